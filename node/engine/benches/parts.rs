@@ -1,11 +1,12 @@
-//! How long other keys of a stripe wait while one long value is read for a copy and stored there: whole, and in parts.
+//! Measures how long other keys of a stripe are blocked while one large value is copied to a replica, whole or in
+//! parts.
 //!
-//! `cargo bench -p dcache-engine --bench parts [-- MIB]` moves one value between two engines of one stripe each. Two threads read
-//! a short value of either all the while; what is printed is the longest of these reads, the longest single step by the time of
-//! the moving thread on its core (of which the lock is held for a part), how long the whole took, and the gaps a loop that only
-//! reads the clock saw.
+//! `cargo bench -p dcache-engine --bench parts [-- MIB]` moves one value between two single-stripe engines. Meanwhile,
+//! one thread per engine reads a short value in a loop. The output shows the slowest of these reads, the longest single
+//! step in CPU time of the moving thread (which holds the lock for part of a step), and the total duration. As a
+//! baseline, it also shows the longest gap seen by a loop that only reads the clock.
 
-// A bench has a clock and a terminal, which the engine has not.
+// Unlike the engine, a benchmark may read the clock and print.
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used)]
 
 use dcache_engine::*;
@@ -15,7 +16,7 @@ use std::time::{Duration, Instant};
 
 const NS: NamespaceId = NamespaceId::DEFAULT;
 
-/// As a full sync has them.
+/// Part and chunk sizes in bytes, as used by a full sync.
 const PART: usize = 256 << 10;
 const CHUNK: usize = 64 << 10;
 
@@ -24,7 +25,7 @@ fn on_core() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Does something and keeps the longest time it took on the core.
+/// Runs `step` and updates `longest` if the step took more CPU time.
 fn timed<R>(longest: &mut Duration, step: impl FnOnce() -> R) -> R {
     let begun = on_core();
     let result = step();
@@ -48,7 +49,7 @@ fn engine(bytes: usize) -> Engine {
     engine
 }
 
-/// The longest read of a short value until it is over.
+/// Reads a short value until `is_over` is set, and returns the duration of the slowest read.
 fn longest_read(engine: &Engine, is_over: &AtomicBool) -> Duration {
     let mut longest = Duration::ZERO;
     while !is_over.load(Relaxed) {
@@ -113,13 +114,13 @@ fn show(what: &str, bytes: usize, moves: fn(&Engine, &Engine) -> (Duration, Dura
         println!("  target: longest step {stored:.1?} on the core; longest read of another key {of_target:.1?}");
     });
     assert!(target.lock(0).peek(0, b"long", 0).unwrap().value().bytes() == bytes as u64);
-    // Replaced, it is gone at once as well.
+    // Replacing the value would also free it in a single step.
     let mut dropped = Duration::ZERO;
     timed(&mut dropped, || source.lock(0).remove(0, b"long", 0)).unwrap();
     println!("  source: removing it took {dropped:.1?}");
 }
 
-/// A slot of so many small entries is copied, and dropped where it was.
+/// Copies a slot with `keys` small entries to another engine, then clears it on the source.
 fn full_slot(keys: usize) {
     let bytes = keys * 300;
     let (source, target) = (engine(bytes), engine(bytes));

@@ -1,12 +1,14 @@
-//! The slowest single operation of the engine: while it grows from nothing to many entries, and while it evicts at full speed.
+//! Measures the engine's worst-case operation latency, both while it grows from empty and while it evicts at full
+//! speed.
 //!
-//! `cargo bench -p dcache-engine --bench pause [-- ENTRIES] [POLICY…]` prints how many operations took how long, and beside each
-//! phase the machine's own jitter: the gaps a loop that only reads the clock saw. An operation the scheduler interrupted shows
-//! in wall time alone; so the time of the thread on its core is shown for those that took longer than 100 µs. What a hypervisor
-//! takes counts as time on the core nevertheless; so each phase runs three times on engines of the same seed, in which each
-//! operation is the same work, and the time an operation took on the core is the least of the three.
+//! `cargo bench -p dcache-engine --bench pause [-- ENTRIES] [POLICY…]` prints a latency histogram for each phase. Next
+//! to it is the machine's own jitter: the gaps seen by a loop that only reads the clock.
+//!
+//! Preemption inflates wall time only, so operations slower than 100 µs are also reported in thread CPU time. Time
+//! stolen by a hypervisor still counts as CPU time. Each phase therefore runs three times with the same seed, so that
+//! each operation does identical work, and an operation's CPU time is the minimum of the three.
 
-// A bench has a clock and a terminal, which the engine has not.
+// Unlike the engine, a benchmark may read the clock and print.
 #![allow(clippy::disallowed_methods, clippy::print_stdout, clippy::unwrap_used)]
 
 use dcache_engine::*;
@@ -14,15 +16,15 @@ use rustix::time::{ClockId, clock_gettime};
 use std::collections::HashMap;
 use std::time::{Duration, Instant};
 
-/// Runs of each phase.
+/// Number of times each phase runs.
 const ROUNDS: usize = 3;
 
-/// Of the engines' hash.
+/// Seed of the engines' hash function.
 const SEED: u64 = 3;
 
 const VALUE: [u8; 32] = [7; 32];
 
-/// From this on an operation's time on the core is looked at too.
+/// Wall time above which an operation's CPU time is measured too.
 const LONG: Duration = Duration::from_micros(100);
 
 fn on_core() -> Duration {
@@ -30,12 +32,12 @@ fn on_core() -> Duration {
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 
-/// Counts by power of two of nanoseconds, and the longest.
+/// A latency histogram with power-of-two nanosecond buckets, plus the maximum.
 #[derive(Default)]
 struct Histogram {
     counts: [u64; 32],
     longest: Duration,
-    /// Of the operations that took [`LONG`] or more by the clock, by their number: the core's time.
+    /// CPU time of each operation that took at least [`LONG`] in wall time, by operation number.
     on_core: HashMap<u64, Duration>,
 }
 
@@ -45,14 +47,14 @@ impl Histogram {
         self.longest = self.longest.max(took);
     }
 
-    /// Adds another run of the same operations.
+    /// Merges in another run of the same operations.
     fn join(&mut self, other: &Histogram) {
         self.counts.iter_mut().zip(other.counts).for_each(|(count, others)| *count += others);
         self.longest = self.longest.max(other.longest);
     }
 }
 
-/// The counts of all rounds, and what the slowest operation of each took.
+/// Prints the combined histogram of all rounds, and the slowest operation of each round.
 fn print(what: &str, rounds: &[Histogram], jitter: &Histogram) {
     let mut all = Histogram::default();
     rounds.iter().for_each(|round| all.join(round));
@@ -66,13 +68,13 @@ fn print(what: &str, rounds: &[Histogram], jitter: &Histogram) {
     println!("  slowest by the clock {:?}; of the clock alone {:?}", all.longest, jitter.longest);
     let slowest: Vec<Duration> = rounds.iter().filter_map(|round| round.on_core.values().max().copied()).collect();
     println!("  slowest on the core, of those of {LONG:?} and more, by round: {slowest:?}");
-    // One that was not long in each of the rounds is not long.
+    // An operation counts as slow only if it was slow in every round.
     let least = |number| rounds.iter().map(|round| round.on_core.get(number).copied()).min().flatten();
     let slowest = rounds[0].on_core.keys().filter_map(least).max();
     println!("  slowest on the core in each of the rounds: {:?}", slowest.unwrap_or(LONG));
 }
 
-/// Gaps between two looks at the clock, for as long as the phase took.
+/// Records the gaps between consecutive clock reads for the duration `span`.
 fn jitter(span: Duration) -> Histogram {
     let mut seen = Histogram::default();
     let begun = Instant::now();
@@ -89,7 +91,7 @@ fn slot_of(key: &[u8]) -> u16 {
     u16::from_be_bytes([key[0], key[1]]) & 0x3fff
 }
 
-/// Spreads numbers over slots.
+/// Returns the key for `number`. Consecutive numbers are spread over the slots.
 fn key_of(number: u64) -> [u8; 16] {
     let mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     let mut key = [0; 16];
@@ -107,7 +109,7 @@ fn set(engine: &Engine, number: u64, value: &[u8], now_ms: u64) {
 
 fn phase(numbers: std::ops::Range<u64>, mut op: impl FnMut(u64)) -> Histogram {
     let mut seen = Histogram::default();
-    // Reading the core's time costs a system call: once for a few operations, and again when one of them was long.
+    // Reading the CPU time costs a system call, so do it only every 16 operations and after a slow one.
     let mut before = on_core();
     for number in numbers {
         let start = Instant::now();
@@ -126,7 +128,7 @@ fn phase(numbers: std::ops::Range<u64>, mut op: impl FnMut(u64)) -> Histogram {
 }
 
 fn grow(entries: u64) -> Histogram {
-    // Room for all of it.
+    // The limit is large enough for all entries.
     let engine = Engine::with_seed(
         EngineConfig { memory_bytes: entries * 100, slots: 16384, threads: 2, slot_of: |_, key| slot_of(key) },
         SEED,
@@ -137,7 +139,7 @@ fn grow(entries: u64) -> Histogram {
 }
 
 fn evict(policy: Policy, entries: u64) -> Histogram {
-    // Room for half of what the loop below writes.
+    // The limit holds about half of the data written below.
     let engine = Engine::with_seed(
         EngineConfig { memory_bytes: entries * 20, slots: 16384, threads: 2, slot_of: |_, key| slot_of(key) },
         SEED,

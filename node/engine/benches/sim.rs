@@ -1,5 +1,7 @@
-//! Policies judged by traces: `cargo bench -p dcache-engine --bench sim -- [--policies a,b] [--gets] [--seed N]
-//! [--requests-per-tick N] FILE…`, files as `engine::sim` reads them, compressed by gzip or not.
+//! Compares eviction policies by replaying request traces.
+//!
+//! Run `cargo bench -p dcache-engine --bench sim -- [--policies a,b] [--gets] [--seed N] [--requests-per-tick N]
+//! FILE…`. The files use the trace format of `engine::sim` and may be gzip-compressed.
 
 #![allow(clippy::print_stdout, clippy::print_stderr)]
 
@@ -33,7 +35,7 @@ struct Options {
 
 fn main() -> ExitCode {
     if std::env::args().skip(1).all(|argument| argument == "--bench") {
-        // One of all benches: without a trace there is nothing to do.
+        // A plain `cargo bench` runs every benchmark without arguments. Without a trace there is nothing to do.
         println!("{USAGE}");
         return ExitCode::SUCCESS;
     }
@@ -61,13 +63,13 @@ fn main() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// `None` when what was asked for makes no sense.
+/// Parses the command line. Returns `None` if it is invalid.
 fn options() -> Option<Options> {
     let mut options = Options { shares: vec![0.001, 0.01, 0.1, 0.25], ..Options::default() };
     let mut arguments = std::env::args().skip(1);
     while let Some(argument) = arguments.next() {
         match argument.as_str() {
-            // What cargo adds.
+            // Cargo appends this flag.
             "--bench" => {}
             "--gets" => options.all_get = true,
             "--seed" => options.clock.seed = arguments.next()?.parse().ok()?,
@@ -90,7 +92,7 @@ fn list<T: FromStr>(text: &str) -> Option<Vec<T>> {
 }
 
 fn read(file: &Path, all_get: bool) -> io::Result<Trace> {
-    // Cargo runs a bench in its package's directory, not where it was called.
+    // Cargo runs a benchmark in the package directory, not in the caller's working directory.
     let from_root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../..").join(file);
     let opened = File::open(file).or_else(|error| File::open(from_root).map_err(|_| error))?;
     let bytes = BufReader::with_capacity(1 << 16, opened);

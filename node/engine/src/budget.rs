@@ -1,22 +1,24 @@
-//! Bytes: who may have how many, and who gives when there are too few.
+//! Memory accounting: enforces the memory limits and decides which namespace evicts when memory is short.
 //!
-//! Everything is counted in the pages of runs: of segments, of spare ones, of tables. Two accounts bound them: the engine's
-//! limit, kept by [`Arena`], and each namespace's maximum. Both are raised before a run is handed out, so no schedule of
-//! threads can pass them. Writes stop a little below each, so that what is walked to make room can always be moved.
+//! Memory is counted in pages: those of segments, spare runs and hash tables. Two limits apply: the engine's limit,
+//! which [`Arena`] enforces, and each namespace's maximum. Both accounts are charged before a run is handed out, so no
+//! interleaving of threads can exceed them. Writes stop slightly below each limit, which leaves space for reclamation
+//! to copy the entries that it keeps.
 //!
 //! ```text
 //!   0 ──────────────────────────────► pressure ─────────► soft limit ───► limit
-//!     writes just take pages           each write reclaims  only reclaiming
-//!                                      what it adds         takes pages
+//!     writes allocate freely           each write reclaims  only reclamation
+//!                                      as much as it adds   may allocate
 //! ```
 //!
-//! Under pressure each write reclaims about as many bytes as it adds, some tens of entries looked at; so room is there
-//! before it is needed, and no write pays for a whole segment.
+//! Under pressure, each write visits a few dozen entries and reclaims about as many bytes as it adds. Space is
+//! therefore free before it is needed, and no single write pays for a whole segment.
 //!
-//! Who gives: for the namespace's own maximum, the namespace itself. For the engine's limit, the one that has most above its
-//! guaranteed minimum: max-min fairness, a small namespace cannot be emptied by a large one, and one at its minimum never
-//! gives to another. Namespaces that evict nothing ([`Policy::None`]) give dead space only. Within a namespace the stripe of
-//! the write gives, unless it has less than its share; then the stripe that has most.
+//! A namespace that reaches its own maximum evicts its own entries. At the engine's limit, the victim is the namespace
+//! with the largest surplus above its guaranteed minimum. This is max-min fairness: a large namespace cannot empty a
+//! small one, and a namespace at its minimum never loses entries to another. Namespaces with [`Policy::None`] release
+//! only dead space. Within the victim namespace, the stripe being written to evicts, unless it holds less than its fair
+//! share. In that case the stripe that holds the most evicts.
 
 use crate::pages::{Arena, Need, PAGE, PageRun};
 use crate::policy::Policy;
@@ -27,34 +29,37 @@ use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// Entries one write under pressure looks at, at most.
+/// Maximum number of entries that one write visits under memory pressure.
 const PAY_ENTRIES: usize = 48;
 
-/// Entries looked at in one hold of a lock when room is missing.
+/// Number of entries visited per lock acquisition while a write waits for space.
 const STEP_ENTRIES: usize = 64;
 
-/// Steps after which what the policy thinks counts for little: a write that waited for so many entries to be looked at has
-/// waited for some tenths of a millisecond.
+/// Number of reclamation steps after which eviction largely overrides the policy. By then the write has waited for a
+/// few tenths of a millisecond.
 const PATIENT_STEPS: usize = 24;
 
-/// Steps after which a write is refused: as many entries as any namespace has segments' worth of.
+/// Number of reclamation steps after which a write is rejected.
 const STEPS_MAX: usize = 1 << 14;
 
-/// The same for a change under way, as others wait for its stripe.
+/// Step limit for a change that already holds its stripe's lock. Lower than `STEPS_MAX`, because other commands are
+/// blocked meanwhile.
 const STEPS_BESIDE_MAX: usize = 1 << 11;
 
-/// The accounts. Relaxed throughout: each is a number of its own, and order between entries is the stripes' locks' business.
+/// The memory accounts of all namespaces.
+///
+/// All atomics are relaxed: the counters are independent, and the stripe locks order access to entries.
 #[derive(Debug)]
 pub struct Budget {
     arena: Arc<Arena>,
     namespaces: Box<[NamespaceBudget]>,
-    /// Ids from this on were never used.
+    /// One more than the highest namespace id ever used.
     ids: AtomicUsize,
     stripes: usize,
     segment_bytes_max: u64,
 }
 
-/// Aligned: two namespaces' writers should not meet on a cache line.
+/// One namespace's account. Aligned to avoid false sharing between writers of different namespaces.
 #[derive(Debug)]
 #[repr(align(64))]
 struct NamespaceBudget {
@@ -63,12 +68,12 @@ struct NamespaceBudget {
     min_bytes: AtomicU64,
     is_evictable: AtomicBool,
     refused: AtomicU64,
-    /// The part of `bytes` in each stripe.
+    /// The portion of `bytes` held by each stripe.
     shares: Box<[AtomicU64]>,
 }
 
 impl NamespaceBudget {
-    /// Raises the account by so many pages, within its maximum; answers their bytes.
+    /// Charges `pages` to the account and returns their size in bytes. Returns `None` if that would exceed the maximum.
     fn raise(&self, pages: u32, need: Need) -> Option<u64> {
         let bytes = u64::from(pages) * PAGE as u64;
         let max = self.max_bytes.load(Relaxed);
@@ -114,7 +119,8 @@ impl Budget {
         &self.arena
     }
 
-    /// A run for a namespace's part of a stripe, within both accounts.
+    /// Allocates a page run for `namespace` in `stripe`, if both the namespace's maximum and the engine's limit allow
+    /// it.
     pub fn take(&self, namespace: NamespaceId, stripe: usize, pages: u32, need: Need) -> Option<PageRun> {
         let account = self.of(namespace);
         let bytes = account.raise(pages, need)?;
@@ -126,7 +132,7 @@ impl Budget {
         run
     }
 
-    /// The same for memory on the heap: true if it is counted.
+    /// Charges `pages` of heap memory to `namespace` in `stripe`. Returns `false` if a limit would be exceeded.
     pub fn charge(&self, namespace: NamespaceId, stripe: usize, pages: u32, need: Need) -> bool {
         let account = self.of(namespace);
         let Some(bytes) = account.raise(pages, need) else { return false };
@@ -138,13 +144,13 @@ impl Budget {
         is_charged
     }
 
-    /// Memory on the heap went back.
+    /// Releases a charge for heap memory that has been freed.
     pub fn discharge(&self, namespace: NamespaceId, stripe: usize, pages: u32) {
         self.give(namespace, stripe, u64::from(pages) * PAGE as u64);
         self.arena.discharge_pages(u64::from(pages));
     }
 
-    /// Memory on the heap that is of no stripe yet is counted; false: the limits do not allow it.
+    /// Charges heap memory that does not belong to a stripe yet. Returns `false` if a limit would be exceeded.
     pub fn charge_unsettled(&self, namespace: NamespaceId, pages: u32) -> bool {
         let account = self.of(namespace);
         let Some(bytes) = account.raise(pages, Need::Write) else { return false };
@@ -155,13 +161,13 @@ impl Budget {
         is_charged
     }
 
-    /// Such memory went back, or is counted elsewhere from now on.
+    /// Releases a charge made by `charge_unsettled`, after the memory was freed or charged to a stripe.
     pub fn discharge_unsettled(&self, namespace: NamespaceId, pages: u32) {
         self.give_unsettled(namespace, u64::from(pages) * PAGE as u64);
         self.arena.discharge_pages(u64::from(pages));
     }
 
-    /// Charged pages of one namespace are another's, which may be above its maximum by them.
+    /// Transfers charged pages to another namespace, which may exceed its maximum as a result.
     pub fn move_charge(&self, from: NamespaceId, to: NamespaceId, stripe: usize, pages: u32) {
         self.notice(to);
         let bytes = u64::from(pages) * PAGE as u64;
@@ -170,7 +176,9 @@ impl Budget {
         self.of(to).shares[stripe].fetch_add(bytes, Relaxed);
     }
 
-    /// The same for a run that is of no stripe yet, so that nobody looks for something to evict in it.
+    /// Grows a run that does not belong to a stripe yet. Returns `false` if a limit would be exceeded.
+    ///
+    /// The pages are not added to any stripe's share, so that eviction does not look for entries in them.
     pub fn grow(&self, namespace: NamespaceId, run: &mut PageRun, pages: u32) -> bool {
         let account = self.of(namespace);
         let Some(bytes) = account.raise(pages, Need::Write) else { return false };
@@ -181,24 +189,25 @@ impl Budget {
         has_grown
     }
 
-    /// A run that was of no stripe is of this one.
+    /// Adds an already charged run of `bytes` to the share of `stripe`.
     pub fn settle(&self, namespace: NamespaceId, stripe: usize, bytes: u64) {
         self.of(namespace).shares[stripe].fetch_add(bytes, Relaxed);
     }
 
-    /// A run that was of no stripe went back to the arena.
+    /// Releases the namespace's charge for a run that never belonged to a stripe.
     pub fn give_unsettled(&self, namespace: NamespaceId, bytes: u64) {
         self.of(namespace).bytes.fetch_sub(bytes, Relaxed);
     }
 
-    /// A run that is of no stripe is another namespace's, which may be above its maximum by it.
+    /// Transfers a run that does not belong to a stripe yet to another namespace, which may exceed its maximum as a
+    /// result.
     pub fn move_unsettled(&self, from: NamespaceId, to: NamespaceId, bytes: u64) {
         self.notice(to);
         self.of(to).bytes.fetch_add(bytes, Relaxed);
         self.give_unsettled(from, bytes);
     }
 
-    /// So many bytes of runs went back to the arena.
+    /// Releases the charge for `bytes` that a stripe has returned to the arena.
     pub fn give(&self, namespace: NamespaceId, stripe: usize, bytes: u64) {
         let account = self.of(namespace);
         let before = account.bytes.fetch_sub(bytes, Relaxed);
@@ -206,7 +215,7 @@ impl Budget {
         account.shares[stripe].fetch_sub(bytes, Relaxed);
     }
 
-    /// Fills in the refusals, and namespaces of which nothing but refusals is known.
+    /// Copies the counts of rejected writes into `stats`, extending it for namespaces that have no other activity.
     pub fn add_refused(&self, stats: &mut Vec<NamespaceCounters>) {
         for (id, namespace) in self.namespaces.iter().enumerate() {
             let refused = namespace.refused.load(Relaxed);
@@ -223,7 +232,7 @@ impl Budget {
         &self.namespaces[namespace.index()]
     }
 
-    /// Ids are looked through by reclaiming, so it is known how far they go.
+    /// Records that `namespace` is in use, so that victim selection scans the ids up to it.
     #[inline]
     pub fn notice(&self, namespace: NamespaceId) {
         if self.ids.load(Relaxed) <= namespace.index() {
@@ -245,17 +254,18 @@ impl Budget {
         max != u64::MAX && account.bytes.load(Relaxed) >= soft(soft(max))
     }
 
-    /// Whether only the namespace itself can make room for so many bytes more, as its maximum is in the way.
+    /// Returns whether the namespace's own maximum blocks a write of `bytes`, so that only its own entries can make
+    /// space.
     fn must_give_itself(&self, namespace: NamespaceId, bytes: u64) -> bool {
         let account = self.of(namespace);
         let max = account.max_bytes.load(Relaxed);
-        // A run is as long as whole pages.
+        // Runs are rounded up to whole pages.
         let wanted = bytes.saturating_add(self.arena.run_bytes_min() as u64);
         let is_passed = account.bytes.load(Relaxed).saturating_add(wanted) > soft(max);
         max != u64::MAX && is_passed || self.is_near_max(namespace)
     }
 
-    /// Whether it can have no further page, whatever it evicts.
+    /// Returns whether the namespace cannot allocate another page, even after evicting all that its policy allows.
     pub fn is_full(&self, namespace: NamespaceId) -> bool {
         let account = self.of(namespace);
         let most = soft(account.max_bytes.load(Relaxed).min(self.arena.limit_bytes()));
@@ -268,18 +278,18 @@ impl Budget {
         account.bytes.load(Relaxed) > account.max_bytes.load(Relaxed)
     }
 
-    /// Bytes a namespace has above what it is guaranteed.
+    /// Returns the bytes that a namespace uses above its guaranteed minimum.
     fn surplus(&self, namespace: NamespaceId) -> u64 {
         let account = self.of(namespace);
         account.bytes.load(Relaxed).saturating_sub(account.min_bytes.load(Relaxed))
     }
 
-    /// Free bytes below which writes begin to pay.
+    /// Returns the amount of free memory below which writes start to reclaim.
     fn pressure_bytes(&self) -> u64 {
         (self.stripes as u64 * self.segment_bytes_max).min(self.arena.limit_bytes() / 16)
     }
 
-    /// Who gives for a write of `writer`, if anybody should.
+    /// Returns the namespace that a write to `writer` should reclaim from, or `None` if there is no memory pressure.
     #[inline]
     fn pressed(&self, writer: NamespaceId) -> Option<NamespaceId> {
         if self.is_near_max(writer) {
@@ -291,7 +301,8 @@ impl Budget {
         self.largest(writer, u64::MAX)
     }
 
-    /// The namespace with the largest surplus below `below` that may be evicted; else the writer's own, for its dead space.
+    /// Returns the evictable namespace with the largest surplus less than `below`. If there is none on the first
+    /// attempt, returns `writer`, whose dead space can still be reclaimed.
     fn largest(&self, writer: NamespaceId, below: u64) -> Option<NamespaceId> {
         self.largest_evictable(below).or((below == u64::MAX).then_some(writer))
     }
@@ -302,26 +313,28 @@ impl Budget {
         largest.map(|(_, Reverse(id))| id)
     }
 
-    /// What the victim gives for a write of `writer`: `what`, or no entry where it evicts none or is at its minimum.
+    /// Returns the urgency `what`, or `DeadSpace` if `victim` never evicts or is another namespace at its guaranteed
+    /// minimum.
     fn allowed_urgency(&self, victim: NamespaceId, writer: NamespaceId, what: ReclaimUrgency) -> ReclaimUrgency {
         let keeps_all = !self.is_evictable(victim) || (victim != writer && self.surplus(victim) == 0);
         if keeps_all { ReclaimUrgency::DeadSpace } else { what }
     }
 
-    /// Whether a stripe has its share of a namespace, about.
+    /// Returns whether `stripe` holds at least its fair share of the namespace's memory, to within one segment.
     fn has_its_share(&self, namespace: NamespaceId, stripe: usize) -> bool {
         let account = self.of(namespace);
         let share = account.shares[stripe].load(Relaxed) + self.segment_bytes_max;
         share >= account.bytes.load(Relaxed) / self.stripes as u64
     }
 
-    /// The stripe with most of a namespace.
+    /// Returns the stripe that holds most of the namespace's memory.
     fn richest(&self, namespace: NamespaceId) -> usize {
         let shares = self.of(namespace).shares.iter().enumerate();
         shares.max_by_key(|(_, share)| share.load(Relaxed)).map_or(0, |(stripe, _)| stripe)
     }
 
-    /// Whether giving all that may be given would be too little. Saves evicting in vain.
+    /// Returns whether `bytes` would not fit even after evicting everything evictable. Avoids evicting for a write that
+    /// must fail.
     pub fn is_hopeless(&self, writer: NamespaceId, bytes: u64) -> bool {
         let account = self.of(writer);
         let own_max = soft(account.max_bytes.load(Relaxed));
@@ -331,7 +344,7 @@ impl Budget {
         let given = |id: NamespaceId| match self.is_evictable(id) {
             true if id == writer => self.of(id).bytes.load(Relaxed),
             true => self.surplus(id),
-            // Dead space; how much of it shows when it is walked.
+            // Assume enough dead space; the real amount is only known once the segments are scanned.
             false if id == writer => bytes,
             false => 0,
         };
@@ -340,16 +353,16 @@ impl Budget {
     }
 }
 
-/// Where writes stop, so that reclaiming can go on.
+/// Returns the soft limit for writes. The remaining sixteenth is reserved for reclamation.
 fn soft(max: u64) -> u64 {
     max - max / 16
 }
 
-/// How far the search for room for one write has come.
+/// Progress of one write's search for free space.
 #[derive(Debug)]
 pub(crate) struct ReclaimProgress {
     steps: usize,
-    /// Namespaces with this surplus or more have nothing to give.
+    /// Namespaces with at least this surplus have been tried and have nothing to reclaim.
     victims_below: u64,
 }
 
@@ -360,7 +373,7 @@ impl Default for ReclaimProgress {
 }
 
 impl Engine {
-    /// Locks a stripe with room for `bytes` in `namespace`.
+    /// Reserves space for `bytes` in `namespace`, evicting if necessary, and locks the stripe.
     pub(crate) fn reserve_and_lock_stripe(
         &self,
         stripe: usize,
@@ -385,7 +398,8 @@ impl Engine {
         }
     }
 
-    /// Lets a run that is of no stripe yet grow by so many pages, which are to be this stripe's. Holds no lock meanwhile.
+    /// Grows a run that will later join `stripe` by `pages`, evicting if necessary. The caller must not hold a stripe
+    /// lock.
     pub(crate) fn reserve_and_grow(
         &self,
         stripe: usize,
@@ -405,7 +419,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Counts so many pages of the heap that are of no stripe yet. Holds no lock meanwhile.
+    /// Charges `pages` of heap memory that does not belong to a stripe yet, evicting if necessary. The caller must not
+    /// hold a stripe lock.
     pub(crate) fn reserve_and_charge(
         &self,
         stripe: usize,
@@ -421,7 +436,8 @@ impl Engine {
         Ok(())
     }
 
-    /// One step of making room for a write, under one stripe's lock at a time.
+    /// Performs one reclamation step for a write, holding one stripe lock at a time. Counts the write as rejected on
+    /// failure.
     fn reclaim_step(
         &self,
         search: &mut ReclaimProgress,
@@ -466,14 +482,14 @@ impl Engine {
             if is_own || !self.budget.is_evictable(victim) {
                 return None;
             }
-            // All its bytes are in open segments or on their way: the next largest.
+            // All of this victim's memory is in open segments or in staged values. Try the next largest namespace.
             search.victims_below = self.budget.surplus(victim);
         }
         Some(())
     }
 
-    /// One step of making room for a change that is under way in a stripe. Takes another one's lock only if nobody holds it. False:
-    /// there is nothing more to be had.
+    /// Performs one reclamation step for a change that already holds the lock of `stripe`. Other stripes are only tried
+    /// with `try_lock`. Returns `false` if nothing more can be reclaimed.
     pub(crate) fn reclaim_step_beside(
         &self,
         search: &mut ReclaimProgress,
@@ -513,7 +529,7 @@ impl Engine {
             return true;
         }
         if is_busy {
-            // Whoever holds it may wait for a processor.
+            // The thread that holds the lock may be waiting for a CPU.
             std::thread::yield_now();
             return true;
         }
@@ -535,7 +551,8 @@ impl Engine {
         last
     }
 
-    /// Reclaims what a write adds. Takes another stripe's lock only if nobody holds it, for the own one is held.
+    /// Reclaims about as many bytes as a write adds. The caller holds one stripe's lock, so other stripes are only
+    /// tried with `try_lock`.
     pub(crate) fn pay(
         &self,
         stripe: usize,
@@ -570,7 +587,7 @@ impl Engine {
         }
     }
 
-    /// The same for a change that adds without having asked for room.
+    /// Reclaims memory, if under pressure, for a change that added `bytes` without reserving them first.
     pub(crate) fn pay_for_change(
         &self,
         stripe: usize,
@@ -584,9 +601,10 @@ impl Engine {
         }
     }
 
-    /// Looks at about `max` entries to give up what is above a limit, which only a limit that was lowered or a reclassification
-    /// leaves behind: first in namespaces above their maximum, then wherever there is most. Returns how many. Namespaces that evict
-    /// nothing stay as they are.
+    /// Evicts entries to get back under the limits, visiting about `max` entries. Returns the number visited.
+    ///
+    /// A limit can only be exceeded after it was lowered or entries were reclassified. Namespaces above their maximum
+    /// are trimmed first, then those with the largest surplus. Namespaces that never evict are left alone.
     pub fn trim_step(&self, max: usize, now_ms: u64) -> usize {
         let mut visited = 0;
         let mut reclaim = |id, urgency| {

@@ -1,7 +1,8 @@
-//! One command's hold on one stripe: the operations on entries. Those on collections are in `guard/collections.rs`.
+//! The stripe lock that a command holds, and the entry operations that it allows.
 //!
-//! Room for what a command adds is made before it looks at anything ([`Engine::reserve_and_lock`]), so that one that is refused
-//! changed nothing; pages that were kept for it and not used go back when the guard is dropped.
+//! [`Engine::reserve_and_lock`] reserves space before the command reads anything, so a rejected command has changed
+//! nothing. Reserved pages that go unused are released when the guard is dropped. Operations on collections are in
+//! `guard/collections.rs`.
 
 mod collections;
 mod fills;
@@ -24,86 +25,92 @@ use crate::{Engine, NamespaceId, OutOfMemory, Refused, TABLE_SHARE};
 use parking_lot::MutexGuard;
 use stale::LookupPurpose;
 
-/// The lock of one slot's stripe. Keys given to it must be keys of that slot.
+/// The lock on one slot's stripe. All keys passed to its methods must belong to that slot.
 pub struct Guard<'a> {
     engine: &'a Engine,
     stripe: MutexGuard<'a, Stripe>,
     number: usize,
     slot: u16,
     prepared: Option<Prepared>,
-    /// The hash of one key, known from before: where the key lies, its length and database.
+    /// A precomputed hash for one key: the key's address, length and database, and then the hash.
     known: Option<(*const u8, usize, u16, u64)>,
     tagging: Tagging,
 }
 
-/// Which tags a value has that is written.
+/// The tags to attach to values written through the guard.
 #[derive(Debug)]
 enum Tagging {
-    /// Those that the key has.
+    /// Keep the key's current tags.
     Kept,
-    /// These: see `tags.rs`.
+    /// Use these tags, encoded as described in `tags.rs`.
     As(Vec<u8>),
 }
 
-/// An entry as a reader sees it.
+/// A borrowed view of an entry.
 #[derive(Clone, Copy, Debug)]
 pub struct EntryRef<'a> {
-    /// From its first byte on.
+    /// The segment's bytes, starting at the entry.
     bytes: &'a [u8],
     layout: Layout,
     word: Word,
     value: ValueRef<'a>,
 }
 
-/// What is known of an entry's use.
+/// Access history of an entry.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EntryUse {
-    /// At this moment, in Unix milliseconds.
+    /// Time of the last access, in Unix milliseconds.
     LastAt(u64),
-    /// So often, as its policy counts.
+    /// Access count, as defined by the eviction policy.
     Times(u8),
 }
 
-/// What became of a [`Guard::splice`].
+/// The outcome of [`Guard::splice`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Spliced {
+    /// The bytes were written.
     Done,
-    /// There is no string that reaches to that place.
+    /// The key does not hold a string, or the string ends before the offset.
     Missing,
-    /// Nothing is changed: the string has to be moved for it, and is to be asked for again with room for a value of so many bytes.
+    /// Nothing was changed because the string must be relocated. Retry after reserving space for a value of this many
+    /// bytes.
     NeedsSpace(usize),
 }
 
 impl<'a> EntryRef<'a> {
+    /// Returns the entry's value.
     pub fn value(&self) -> ValueRef<'a> {
         self.value
     }
 
-    /// Whether it is a string that was changed in parts, and not written whole since; told only of one without an expiry.
+    /// Returns whether the value is a string that has been spliced since it was last written whole. Always `false` for
+    /// an entry with an expiry.
     pub fn is_changed_in_parts(&self) -> bool {
         self.layout.is_changed_in_parts()
     }
 
-    /// Unix milliseconds from which on it is gone; `None`: it stays.
+    /// Returns the expiry time in Unix milliseconds, or `None` if the entry does not expire.
     pub fn expires_at_ms(&self) -> Option<u64> {
         Some(self.layout.expires_at_ms(self.bytes)).filter(|at| *at != NEVER)
     }
 
+    /// Returns the entry's stored tags and invalidation time.
     pub fn tags(&self) -> Tags<'a> {
         self.layout.tags(self.bytes)
     }
 
-    /// Milliseconds since its last use before this lookup by [`Guard::peek`]; 0 after [`Guard::get`].
+    /// Returns the milliseconds since the last access. [`Guard::peek`] does not count as an access; after
+    /// [`Guard::get`] the result is 0.
     pub fn idle_ms(&self, now_ms: u64) -> u64 {
         u64::from(tick_of(now_ms).wrapping_sub(self.layout.used(self.bytes))) * TICK_MS
     }
 
-    /// What the policy of its namespace counts of its uses, up to 255.
+    /// Returns the access counter that the namespace's eviction policy maintains, at most 255.
     pub fn frequency(&self) -> u64 {
         u64::from(self.word.uses())
     }
 
-    /// Bytes it takes of the memory: itself, its share of a table, and what it has on the heap.
+    /// Returns the entry's memory footprint in bytes, including its share of the hash table and its heap allocations.
     pub fn charged_bytes(&self) -> u64 {
         let heap = if let ValueRef::Large(large) = self.value { large.heap_bytes() as u64 } else { 0 };
         self.layout.len() as u64 + TABLE_SHARE + heap
@@ -122,7 +129,7 @@ impl<'a> Guard<'a> {
         Guard { engine, stripe, number, slot, prepared, known: None, tagging: Tagging::Kept }
     }
 
-    /// Tells the hash of a key ([`Engine::hash`]) so that it is not computed again for this very slice.
+    /// Supplies the precomputed [`Engine::hash`] of `key`. It is reused when the same slice is passed to this guard.
     #[inline]
     pub fn knows(mut self, database: u16, key: &[u8], hash: u64) -> Guard<'a> {
         self.known = Some((key.as_ptr(), key.len(), database, hash));
@@ -137,14 +144,16 @@ impl<'a> Guard<'a> {
         }
     }
 
-    /// A read on behalf of a client: counts a hit or a miss of `namespace`, and a use of the entry. In a namespace with a grace it may
-    /// be one whose time is over, and one reader misses it before.
+    /// Reads an entry for a client. Counts a hit or miss for `namespace`, and an access to the entry.
+    ///
+    /// Within a stale-while-revalidate window this may return an expired entry. One reader gets a miss instead, so that
+    /// it refreshes the value.
     #[inline]
     pub fn get(&mut self, database: u16, key: &[u8], namespace: NamespaceId, now_ms: u64) -> Option<EntryRef<'_>> {
         self.get_as(LookupPurpose::Read, database, key, namespace, now_ms)
     }
 
-    /// The same for a client that changes the key: it never gets an old value.
+    /// Like [`Guard::get`], but never returns a stale value. For commands that then modify the key.
     pub fn get_fresh(
         &mut self,
         database: u16,
@@ -174,40 +183,43 @@ impl<'a> Guard<'a> {
         Some(self.entry(found))
     }
 
-    /// [`Guard::get`] that counts neither a hit, a miss nor a use.
+    /// Like [`Guard::get`], but does not count a hit, a miss or an access.
     pub fn get_unnoticed(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
         let (_, found, is_seen) = self.lookup(database, key, now_ms, LookupPurpose::Read);
         Some(self.entry(found.filter(|_| is_seen)?))
     }
 
-    /// A look that counts as nothing. An expired entry is dropped, as by every lookup, once its namespace's grace is over.
+    /// Returns an entry without counting a hit, a miss or an access.
+    ///
+    /// Like every lookup, this removes an expired entry once its stale-while-revalidate window has ended.
     pub fn peek(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
         let found = self.living(database, key, now_ms).1?;
         Some(self.entry(found))
     }
 
-    /// The same of an entry that may be past its time, as long as it is there.
+    /// Like [`Guard::peek`], but also returns an expired entry that is still stored.
     pub fn peek_held(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
         let found = self.lookup(database, key, now_ms, LookupPurpose::Peek).1?;
         Some(self.entry(found))
     }
 
-    /// Counts a use of the entry, and neither a hit nor a miss; false when there is none.
+    /// Counts an access to the entry, but no hit or miss. Returns `false` if the key does not exist.
     pub fn touch(&mut self, database: u16, key: &[u8], now_ms: u64) -> bool {
         let (hash, Some(mut found)) = self.living(database, key, now_ms) else { return false };
         self.stripe.touch(hash, &mut found, tick_of(now_ms));
         true
     }
 
-    /// Takes over what another server knew of an entry's use: when it was last used, or how often ([`EntryRef::frequency`]).
+    /// Sets an entry's last access time or its access count ([`EntryRef::frequency`]), as imported from another server.
     pub fn set_use(&mut self, database: u16, key: &[u8], used: EntryUse, now_ms: u64) {
         if let (_, Some(mut found)) = self.living(database, key, now_ms) {
             self.stripe.set_use(&mut found, used);
         }
     }
 
-    /// Stores a value, its expiry and its namespace; what the key had before is gone. With room for the [`crate::charge`] of
-    /// what is written it is not refused for lack of room.
+    /// Stores a value with its expiry and namespace, replacing any previous value.
+    ///
+    /// Does not run out of memory if the entry's [`crate::charge`] was reserved.
     pub fn set(
         &mut self,
         database: u16,
@@ -261,9 +273,12 @@ impl<'a> Guard<'a> {
         Ok(stored?)
     }
 
-    /// Writes bytes over a part of a string, or behind it, from a place on that it has or ends at. The rest of it is neither looked
-    /// at nor copied, but when it has outgrown its place: then it gets room to grow by an eighth. `has_capacity`: the guard was made
-    /// with as much room as [`Spliced::NeedsSpace`] asked for.
+    /// Writes `patch` into a string at offset `at`, extending the string if necessary. `at` must not be past the
+    /// string's end.
+    ///
+    /// The rest of the string is not read or copied unless the string outgrows its place. It is then relocated, with an
+    /// eighth of its size as padding for further growth. Set `has_capacity` if the guard has reserved the space that
+    /// [`Spliced::NeedsSpace`] asked for.
     pub fn splice(
         &mut self,
         (database, key): (u16, &[u8]),
@@ -308,7 +323,7 @@ impl<'a> Guard<'a> {
             Draft { database, key, value: &value, is_collection: false, grows: true, expires_at_ms, used, tags };
         let target = self.stripe.present_target(&found);
         let word = self.append(namespace, target, hash, &draft, now_ms)?;
-        // Making room may have cost the old one, and then the journal was told that it is gone.
+        // Making space may have evicted the old entry, in which case the journal has already recorded its removal.
         let found = self.stripe.find(self.slot, hash, database, key);
         let value = ValueRef::String(&value);
         let expires_at_ms = Some(expires_at_ms).filter(|at| *at != NEVER);
@@ -329,7 +344,7 @@ impl<'a> Guard<'a> {
         Ok(Spliced::Done)
     }
 
-    /// Stores a value that was staged, as [`Guard::set`] does; `gap`: where its head begins. Nothing of the value is copied.
+    /// Stores a staged value like [`Guard::set`], without copying it. `gap` is the offset of its header.
     pub(crate) fn set_staged(&mut self, staged: Staged, gap: usize, now_ms: u64) -> Result<(), Refused> {
         let (namespace, now) = (staged.namespace(), tick_of(now_ms));
         let bytes = &staged.bytes()[gap..];
@@ -393,7 +408,7 @@ impl<'a> Guard<'a> {
                 false => self.stripe.target(namespace, hash, draft.len(), now),
             };
             let word = self.append(namespace, target, hash, draft, now_ms)?;
-            // Appending may have made room by moving the old one, or at its cost.
+            // Appending may have moved or evicted the old entry to make space.
             match self.stripe.find(self.slot, hash, database, key) {
                 Some(found) => {
                     self.stripe.replace(&found, word);
@@ -410,7 +425,7 @@ impl<'a> Guard<'a> {
         Ok(())
     }
 
-    /// A change that a copy repeats is counted where it was asked for.
+    /// Returns 1 if a change counts in this node's stats, or 0 on a replica, because the primary has counted it.
     fn counts(&self) -> u64 {
         u64::from(self.stripe.role(self.slot) != SlotRole::Kept)
     }
@@ -442,7 +457,7 @@ impl<'a> Guard<'a> {
         word.ok_or(OutOfMemory)
     }
 
-    /// Takes an entry out on request, and counts a deletion; false when there is none.
+    /// Deletes an entry and counts the deletion. Returns `false` if the key does not exist.
     pub fn remove(&mut self, database: u16, key: &[u8], now_ms: u64) -> Result<bool, Refused> {
         let (hash, Some(found)) = self.present(database, key, now_ms) else { return Ok(false) };
         if !self.stripe.may_go(self.slot, hash, found.word, Cause::Deleted) {
@@ -453,8 +468,11 @@ impl<'a> Guard<'a> {
         Ok(true)
     }
 
-    /// Changes when an entry expires, `None` for never; false when there is no entry. Not a use. The first expiry of an
-    /// entry moves it; under a limit where not even that fits, the entry is evicted.
+    /// Sets an entry's expiry, or clears it if `None`. Returns `false` if the key does not exist. Does not count as an
+    /// access.
+    ///
+    /// Adding an expiry enlarges the header, which relocates the entry. If there is no memory for that, the entry is
+    /// evicted.
     pub fn set_expiry(
         &mut self,
         database: u16,
@@ -486,14 +504,14 @@ impl<'a> Guard<'a> {
             let tags = found.layout.tags(self.stripe.bytes_at(found.word)).bytes().to_vec();
             self.rewrite((database, key, hash), found, expires_at_ms, Tags::of_own(&tags), now_ms);
         }
-        // It may lie elsewhere now, or be gone.
+        // The entry may have been moved or evicted.
         if let Some(found) = self.stripe.find(self.slot, hash, database, key) {
             self.stripe.note_written(hash, found.word);
         }
         Ok(())
     }
 
-    /// Moves an entry to where its longer or shorter head fits; where not even that does, it is evicted.
+    /// Relocates an entry whose header changes size. Evicts the entry if there is no memory for that.
     fn rewrite(
         &mut self,
         (database, key, hash): (u16, &[u8], u64),
@@ -509,7 +527,7 @@ impl<'a> Guard<'a> {
         let draft = Draft { database, key, value: &value, is_collection, grows: false, expires_at_ms, used, tags };
         let namespace = self.stripe.namespace_of(found.word);
         let target = self.stripe.present_target(found);
-        // A large collection is in hand meanwhile, so that it stays whatever becomes of the entry.
+        // Hold on to a large collection meanwhile, so that it survives if making space evicts the entry.
         let handle = self.stripe.handle_at(found);
         let large = handle.and_then(|handle| self.stripe.lend_large(handle));
         let word = self.append(namespace, target, hash, &draft, now_ms);
@@ -525,7 +543,7 @@ impl<'a> Guard<'a> {
             (Ok(word), Some(found)) => self.stripe.move_word(&found, word),
             (Ok(word), None) => self.stripe.enter(self.slot, hash, word),
             (Err(OutOfMemory), Some(found)) => {
-                // Whoever had it told takes this too, under this very lock.
+                // The journal accepted the change under this same lock, so it also accepts the eviction.
                 self.stripe.may_go(self.slot, hash, found.word, Cause::Evicted);
                 self.stripe.count_gone(self.slot, hash, found.word, Cause::Evicted);
                 self.stripe.remove(self.slot, &found);
@@ -542,14 +560,15 @@ impl<'a> Guard<'a> {
         EntryRef { bytes, layout: found.layout, word: found.word, value: self.stripe.value(bytes, &found.layout) }
     }
 
-    /// The hash of a key and its entry; one whose time has come is dropped, where that is not for others to say.
+    /// Returns the key's hash and its live entry. Removes an expired entry, unless this is a replica slot.
     #[inline]
     fn living(&mut self, database: u16, key: &[u8], now_ms: u64) -> (u64, Option<Found>) {
         let (hash, found, is_living) = self.lookup(database, key, now_ms, LookupPurpose::Peek);
         (hash, found.filter(|_| is_living))
     }
 
-    /// The same for a change, which must find an entry whose time has come and that is still there. Ends the key's lease.
+    /// Looks up a key for a write and cancels its lease. Also returns an expired entry that could not be removed,
+    /// because the write must replace it.
     #[inline]
     fn present(&mut self, database: u16, key: &[u8], now_ms: u64) -> (u64, Option<Found>) {
         let (hash, found, _) = self.lookup(database, key, now_ms, LookupPurpose::Change);
@@ -557,7 +576,7 @@ impl<'a> Guard<'a> {
         (hash, found)
     }
 
-    /// The hash of a key, its entry, and whether who looks is to see it.
+    /// Returns the key's hash, its entry, and whether the entry is visible to the caller.
     #[inline(always)]
     fn lookup(&mut self, database: u16, key: &[u8], now_ms: u64, purpose: LookupPurpose) -> (u64, Option<Found>, bool) {
         let hash = self.hash(database, key);
@@ -584,10 +603,10 @@ impl<'a> Guard<'a> {
     }
 }
 
-/// A string of so many bytes that has outgrown its place is moved without more being asked.
+/// Maximum size of a string that `splice` relocates without asking the caller to reserve space.
 const INLINE_MOVE_BYTES: usize = 4 << 10;
 
-/// Steps of reclaiming for a write whose room turned out too small, which takes another thread in between.
+/// Maximum number of reclamation steps for a write whose reservation fell short because another thread took the memory.
 const RESCUES: usize = 64;
 
 impl Drop for Guard<'_> {

@@ -1,31 +1,38 @@
-//! Entries as an operator asks for them: the largest, and a random sample. Neither is a scan of all. And why reads found none.
+//! Inspection for operators: the largest entries, a random sample, miss causes and the miss ratio curve. None of these
+//! scans the whole keyspace.
 
 use crate::scan::Visit;
 use crate::value::{Kind, ValueRef};
 use crate::{CurveStats, Engine, MissStats, NamespaceId, item};
 
-/// Entries that a search for the largest looks at, at most.
+/// Maximum number of entries visited in a search for the largest ones.
 const VISITS_MAX: u64 = 2_000_000;
 
-/// An entry without its value.
+/// An entry's metadata, without its value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EntrySummary {
+    /// The key's slot.
     pub slot: u16,
+    /// The key's database.
     pub database: u16,
+    /// The key.
     pub key: Vec<u8>,
+    /// The namespace that the entry is charged to.
     pub namespace: NamespaceId,
+    /// The type of the value.
     pub kind: Kind,
-    /// Of key and value, with what a collection takes to be found in.
+    /// Size of the key and value in bytes, including a collection's index structures.
     pub bytes: u64,
+    /// Expiry time in Unix milliseconds, if any.
     pub expires_at_ms: Option<u64>,
 }
 
-/// The largest entries, and what is known of all others.
+/// The largest entries, and a size bound for all others.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Largest {
-    /// The largest first.
+    /// The entries, largest first.
     pub entries: Vec<EntrySummary>,
-    /// No other entry has more bytes than this.
+    /// Upper bound on the size of any other entry, in bytes.
     pub others_at_most: u64,
 }
 
@@ -52,7 +59,8 @@ fn bytes_of(seen: &Visit<'_>) -> u64 {
 }
 
 impl Engine {
-    /// What a namespace would miss with other amounts of memory; none as long as it evicts nothing. Takes every stripe's lock once.
+    /// Returns a namespace's estimated misses at other memory sizes, or `None` until it starts evicting. Locks each
+    /// stripe once.
     pub fn curve(&self, namespace: NamespaceId) -> Option<CurveStats> {
         let mut stats = self.shared[namespace.index()].curve_stats().filter(|stats| !stats.points.is_empty())?;
         for stripe in &self.stripes {
@@ -63,7 +71,7 @@ impl Engine {
         Some(stats)
     }
 
-    /// Why reads missed, by namespace id, up to the highest that was ever used. Takes every stripe's lock once.
+    /// Returns the causes of misses, indexed by namespace id up to the highest id ever used. Locks each stripe once.
     pub fn miss_stats(&self, now_ms: u64) -> Vec<MissStats> {
         let mut stats: Vec<MissStats> = Vec::new();
         for stripe in &self.stripes {
@@ -77,8 +85,10 @@ impl Engine {
         stats
     }
 
-    /// The `count` largest entries of the slots that are `wanted`. No entry has more bytes than its slot, so it looks at the slots
-    /// with the most, until none is left that could have a larger one than those found, or until it has looked at [`VISITS_MAX`] entries.
+    /// Returns the `count` largest entries in the `wanted` slots.
+    ///
+    /// No entry is larger than its slot, so slots are searched from the largest down. The search stops when no
+    /// remaining slot can hold a larger entry, or after [`VISITS_MAX`] entries.
     pub fn largest(&self, count: usize, now_ms: u64, wanted: impl Fn(u16) -> bool) -> Largest {
         let mut slots: Vec<(u64, u16)> = Vec::new();
         for stripe in &self.stripes {
@@ -88,7 +98,7 @@ impl Engine {
         }
         slots.sort_unstable_by(|a, b| b.cmp(a));
         let (mut found, mut visited): (Vec<EntrySummary>, u64) = (Vec::new(), 0);
-        // The least of what is kept: who is smaller need not be copied.
+        // Size of the smallest entry kept so far. Smaller entries need not be copied.
         let mut least = 0;
         for (bytes, slot) in slots {
             let is_full = found.len() >= count;
@@ -112,13 +122,14 @@ impl Engine {
         Largest { entries: found, others_at_most: least }
     }
 
-    /// About `count` entries of the slots that are `wanted`, each as likely as any other: all of some slots, which are chosen by `seed`.
+    /// Returns a uniform sample of about `count` entries from the `wanted` slots. Samples whole slots, chosen by
+    /// `seed`.
     pub fn sample(&self, count: usize, seed: u64, now_ms: u64, wanted: impl Fn(u16) -> bool) -> Vec<EntrySummary> {
         let mut slots: Vec<(u64, u16)> = Vec::new();
         for stripe in &self.stripes {
             let filled =
                 stripe.lock().slot_stats().map(|(slot, ..)| slot).filter(|slot| wanted(*slot)).collect::<Vec<_>>();
-            // Keys are spread over slots as if by chance, and this order has nothing to do with them.
+            // Keys are spread randomly over the slots, and this order is independent of the keys.
             slots.extend(
                 filled.into_iter().map(|slot| ((u64::from(slot) ^ seed).wrapping_mul(0x9e37_79b9_7f4a_7c15), slot)),
             );
@@ -132,7 +143,7 @@ impl Engine {
             let stripe = self.stripes[self.stripe_of(slot)].lock();
             stripe.each(slot, |word| {
                 let seen = Visit::of(&stripe, slot, word);
-                // A slot that has more than were asked for, as that of a hash tag, is not copied whole.
+                // Do not copy all of an oversized slot, such as one that is filled through a hash tag.
                 if some.len() < count * 2 && !seen.is_over(now_ms) {
                     some.push(EntrySummary::of(&seen));
                 }
@@ -142,7 +153,8 @@ impl Engine {
     }
 }
 
-/// Keeps the `count` largest, in order; the bytes of the last one, 0 while there are fewer.
+/// Sorts `found` and keeps the `count` largest. Returns the size of the smallest one kept, or 0 if there are fewer than
+/// `count`.
 fn keep_largest(found: &mut Vec<EntrySummary>, count: usize) -> u64 {
     found.sort_by(|a, b| b.bytes.cmp(&a.bytes).then_with(|| a.key.cmp(&b.key)));
     found.truncate(count);

@@ -1,19 +1,21 @@
-//! Invalidations: "what has this tag and was written before is dead", and what decides about *before*.
+//! Invalidation by tag or key prefix, using invalidation records and a logical clock.
 //!
 //! ```text
-//!  entry   era 7, tags a b        dead if a mark of a or b has a greater era than 7
-//!  mark    tag a, era 9
+//!  entry    time 7, tags a b       invalid if a record for a or b has a time greater than 7
+//!  record   tag a, time 9
 //! ```
 //!
-//! An era is a number of this node that only grows, and that each mark takes up to its own; how nodes agree on it is not said here. A
-//! tagged entry gets the present one when it is written. One that is not older than the newest mark needs no look at the marks.
+//! Each node has a monotonic *invalidation clock*, and every invalidation record advances it to at least the record's
+//! time. How nodes agree on that time is outside this module. A tagged entry stores the clock's value when it is
+//! written. An entry that is at least as new as the newest record needs no table lookup.
 //!
-//! Invalidations of a beginning of keys are a short list, and concern every entry. While there are any, each entry that is written gets an era; one
-//! without is older than they are.
+//! Prefix invalidations are kept in a short list and can affect any entry. While the list is not empty, every written
+//! entry stores an invalidation time. An entry without one is older than all records.
 //!
-//! Invalidations are forgotten when the table is half full. It is put aside then and another one begins; the sweeper (`stripe/invalid.rs`) goes over
-//! all entries and gives those that live the present era. After that no living entry is older than the marks put aside, which go, and
-//! whatever says that it is older is dead by the *floor*.
+//! Records are discarded in generations. When the current table is half full, it is retired and a new one starts. The
+//! sweeper (`stripe/invalid.rs`) then visits all entries and advances the valid ones to the time of retirement. After
+//! that, no valid entry is older than the retired records, so they are dropped. That time becomes the *floor*: any
+//! tagged entry older than the floor is invalid.
 
 mod table;
 mod timeline;
@@ -25,37 +27,39 @@ use std::sync::atomic::{AtomicBool, AtomicU64};
 use table::InvalidationTable;
 use timeline::Timeline;
 
-/// Most beginnings of keys that are marked at a time.
+/// Maximum number of prefix invalidations that are active at once.
 pub const PREFIXES_MAX: usize = 64;
 
-/// Of the memory, one part in so many may be marks of tags; and so many there may be in any case.
+/// A tag table may use 1/64 of the memory limit, but always holds at least `MIN_ENTRIES`.
 const SHARE_OF_MEMORY: u64 = 64;
 const MIN_ENTRIES: u64 = 1 << 16;
 
-/// Invalidations stay so long at least: copies that lag behind bring older entries.
+/// Minimum retention of invalidation records, because lagging replication may still deliver older entries.
 const KEPT_MS: u64 = 60_000;
 
-/// There is no room for a mark, until old ones are forgotten.
+/// Error returned when no invalidation record can be added until old ones are discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too many tags or prefixes were invalidated in the last minute")]
 pub struct InvalidationsFull;
 
-/// What a mark is about.
+/// The entries that an invalidation applies to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum InvalidationTarget {
+    /// Entries with this tag.
     Tag(TagHash),
-    /// Keys of a database that begin with these bytes.
+    /// Keys in this database that start with these bytes.
     Prefix(u16, Box<[u8]>),
-    /// The same, whose entries are not dead but past their time.
+    /// Entries with this tag, which become stale instead of being removed.
     SoftTag(TagHash),
+    /// Keys in this database that start with these bytes. Their entries become stale instead of being removed.
     SoftPrefix(u16, Box<[u8]>),
 }
 
-/// What marks make of an entry.
+/// The state of an entry according to the invalidation records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Validity {
     Lives,
-    /// Its time is over.
+    /// Soft-invalidated: treated as expired.
     Stale,
     Dead,
 }
@@ -69,48 +73,55 @@ struct PrefixInvalidation {
     put_at_ms: u64,
 }
 
-/// All marks of a node, as other nodes are told them.
+/// A snapshot of a node's invalidation records, as sent to other nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KnownInvalidations {
+    /// The value of the node's invalidation clock.
     pub logical_time: u64,
+    /// The invalidation time below which all tagged entries are invalid.
     pub floor: u64,
+    /// Each record's target and invalidation time.
     pub invalidations: Vec<(InvalidationTarget, u64)>,
 }
 
-/// The marks of one node.
+/// The invalidation clock and records of one node.
 #[derive(Debug)]
 pub struct Invalidations {
     clock: AtomicU64,
-    /// Of the newest mark of a tag.
+    /// Invalidation time of the newest tag record.
     newest: AtomicU64,
-    /// Tagged entries that are older are dead.
+    /// Tagged entries with an earlier invalidation time are invalid.
     floor: AtomicU64,
-    /// Counts how often tagged entries were hidden or shown again. Odd while they are hidden: this node may lack marks that others have.
+    /// Number of switches between showing and hiding tagged entries. Odd while they are hidden, which is when this node
+    /// may be missing records that other nodes have.
     switches: AtomicU64,
-    /// The present table and the one put aside, in turns; and the same of soft marks.
+    /// The current and the retired table, which swap roles on rotation. `soft` is the equivalent for soft
+    /// invalidations.
     tables: [InvalidationTable; 2],
     soft: [InvalidationTable; 2],
     has_prefixes: AtomicBool,
     prefixes: RwLock<Vec<PrefixInvalidation>>,
-    /// LOCK: taken by who adds marks, before `prefixes`.
+    /// LOCK: held while adding records; taken before `prefixes`.
     forgetting: Mutex<Forgetting>,
-    /// Invalidations that were put, ever: the sweeper goes on when there are more.
+    /// Number of times that records were added. The sweeper starts another pass when it changes.
     puts: AtomicU64,
-    /// LOCK: a leaf.
+    /// LOCK: a leaf lock.
     timeline: RwLock<Timeline>,
-    /// How long marks of prefixes and the timeline are kept: as far as any namespace looks back, [`KEPT_MS`] at least.
+    /// Retention of prefix records and the timeline: the longest lookback of any namespace, and at least [`KEPT_MS`].
     kept_ms: AtomicU64,
 }
 
-/// How marks are being forgotten.
+/// State of the table rotation that discards old records.
 #[derive(Debug, Default)]
 struct Forgetting {
-    /// Which table is the present one.
+    /// Index of the current table.
     present: usize,
     turned_at_ms: u64,
-    /// The other one is put aside: entries get this era in the sweeper's passes.
+    /// The invalidation time at which the other table was retired, if it was. The sweeper advances valid entries to
+    /// this time.
     aside_since: Option<u64>,
-    /// By stripe, what its last pass gave entries, and when it began.
+    /// For each stripe's last sweep: the invalidation time that it advanced entries to, and its start in Unix
+    /// milliseconds.
     passes: Vec<(Option<u64>, u64)>,
 }
 
@@ -139,42 +150,46 @@ impl Invalidations {
         }
     }
 
-    /// The present era.
+    /// Returns the current invalidation time.
     pub fn clock(&self) -> u64 {
         self.clock.load(Acquire)
     }
 
-    /// The present era, once the marks that raised it can be seen: an entry that lives after this call lived in that era.
+    /// Returns the current invalidation time, after waiting until the records that advanced the clock are visible. An
+    /// entry that is valid after this call was valid at the returned time.
     pub fn settled_clock(&self) -> u64 {
         let _no_insert_in_progress = self.forgetting.lock();
         self.clock()
     }
 
-    /// An era below those of all marks that arrived at `since_ms` or later.
+    /// Returns an invalidation time earlier than that of every record that arrived at or after `since_ms`.
     pub(crate) fn logical_time_before(&self, since_ms: u64) -> u64 {
         let present = self.clock();
         self.timeline.read().lowest_since(since_ms).map_or(present, |lowest| lowest.saturating_sub(1))
     }
 
-    /// Sets how far back any namespace looks when it judges a [`crate::Fill`].
+    /// Sets the longest time, over all namespaces, that the check of a [`crate::Fill`] looks back.
     pub fn set_lookback(&self, ms: u64) {
         self.kept_ms.store(ms.max(KEPT_MS), Relaxed);
     }
 
-    /// Whether anything was ever invalidated by a mark, here or where this was heard of.
+    /// Returns whether a tag or prefix has ever been invalidated, on this node or on one whose clock it has received.
     pub fn are_used(&self) -> bool {
         self.clock() > 1
     }
 
-    /// Another node is in this era.
+    /// Advances the clock to an invalidation time received from another node.
     pub fn raise(&self, logical_time: u64) {
         if self.clock.load(Relaxed) < logical_time {
             self.clock.fetch_max(logical_time.min(LOGICAL_TIME_END - 1), Release);
         }
     }
 
-    /// Puts marks of an era. The answer is the present era, which no entry has that was written before: if it is above that of the marks,
-    /// they are to be put again with it. `is_last`: it was asked for before.
+    /// Records invalidations at `logical_time`. Returns an invalidation time that is later than that of every entry
+    /// written so far.
+    ///
+    /// If the result is greater than `logical_time`, the caller must repeat the invalidation with that time. `is_last`
+    /// marks this second round.
     pub fn put(
         &self,
         targets: &[InvalidationTarget],
@@ -190,7 +205,8 @@ impl Invalidations {
         } else {
             before.max(logical_time)
         };
-        // Entries here end at once, not with the next round: one that lived on into the new era could pass its tags on to a page.
+        // Invalidate local entries now, not in the second round. An entry that stayed valid at the new time could pass
+        // its tags on to a cached page that is built from it.
         let logical_time = if is_last { logical_time } else { after };
         let put = targets
             .iter()
@@ -248,7 +264,7 @@ impl Invalidations {
         Ok(())
     }
 
-    /// What becomes of an entry; `key` with its database, `named`: tags that it has by its name.
+    /// Returns the validity of an entry. `named` holds the tags derived from its key name.
     #[inline]
     pub(crate) fn verdict(&self, database: u16, key: &[u8], tags: Tags<'_>, named: &[TagHash]) -> Validity {
         match (self.verdict_of_tags(tags, named), self.has_prefixes()) {
@@ -304,30 +320,34 @@ impl Invalidations {
             .unwrap_or(Validity::Lives)
     }
 
-    /// Whether tagged entries are there but not to be shown.
+    /// Returns whether tagged entries are currently hidden from clients.
     #[inline]
     pub fn hides(&self) -> bool {
         self.shown_since().is_none()
     }
 
-    /// A number that stays the same for as long as tagged entries are shown; none while they are hidden.
+    /// Returns a token that stays the same as long as tagged entries remain visible, or `None` while they are hidden.
     #[inline]
     pub fn shown_since(&self) -> Option<u64> {
         Some(self.switches.load(Acquire)).filter(|switches| switches % 2 == 0)
     }
 
-    /// Tagged entries are shown or not from now on: a node that others do not wait for may lack marks.
+    /// Hides or shows tagged entries. They must be hidden while other nodes do not wait for this one, because it may
+    /// miss invalidations.
     pub fn hide(&self, hides: bool) {
         let switched = |switches: u64| ((switches % 2 == 1) != hides).then_some(switches + 1);
         _ = self.switches.fetch_update(Release, Relaxed, switched);
     }
 
-    /// The tags of an entry that is written now.
+    /// Encodes tags with the current invalidation time, for an entry that is being written.
     pub(crate) fn stamp(&self, hashes: impl IntoIterator<Item = TagHash>) -> Vec<u8> {
         encode(self.clock(), hashes)
     }
 
-    /// The tags of an entry that another copy wrote. What is older than the floor was looked at there, against marks forgotten here.
+    /// Returns the tags to store for an entry received from another node.
+    ///
+    /// A valid entry that is older than the floor is advanced to the floor: the sender has checked it against the
+    /// records that this node has discarded.
     pub(crate) fn admit(&self, tags: Tags<'_>) -> Vec<u8> {
         let floor = self.floor.load(Acquire);
         match tags.logical_time() {
@@ -340,7 +360,8 @@ impl Invalidations {
         }
     }
 
-    /// The tags of an entry that lived in an era: no mark up to then ends it.
+    /// Returns the tags of an entry known to be valid at `logical_time`, updated so that no record up to that time
+    /// invalidates it.
     pub fn since(&self, tags: Tags<'_>, logical_time: u64) -> Vec<u8> {
         match tags.logical_time() {
             _ if !self.are_used() => tags.bytes().to_vec(),
@@ -349,22 +370,23 @@ impl Invalidations {
         }
     }
 
-    /// Whether marks may be forgotten that are newer than an entry with these tags.
+    /// Returns whether records newer than an entry with these tags may already have been discarded.
     pub fn is_forgotten(&self, tags: Tags<'_>) -> bool {
         tags.logical_time().is_some_and(|logical_time| logical_time < self.floor.load(Acquire))
     }
 
-    /// Invalidations that were put, ever.
+    /// Returns the number of times that records were added.
     pub(crate) fn puts(&self) -> u64 {
         self.puts.load(Acquire)
     }
 
-    /// Invalidations there are: of tags, and of beginnings of keys.
+    /// Returns the number of tag records and the number of prefix records.
     pub fn count(&self) -> (u64, u64) {
         (self.tables.iter().chain(&self.soft).map(InvalidationTable::count).sum(), self.prefixes.read().len() as u64)
     }
 
-    /// The era that entries get which the sweeper finds living, if marks are to be forgotten after its pass.
+    /// Returns the invalidation time that the sweeper must advance valid entries to, or `None` if no retired table is
+    /// waiting to be dropped.
     pub(crate) fn renews_to(&self) -> Option<u64> {
         self.forgetting.lock().aside_since
     }
@@ -380,7 +402,8 @@ impl Invalidations {
         }
     }
 
-    /// The sweeper has looked at all entries of a stripe: what it gave them ([`Invalidations::renews_to`]), and when it began.
+    /// Records a completed sweep of `stripe`, and discards the records that are no longer needed. `renewed_to` is the
+    /// value that [`Invalidations::renews_to`] returned when the sweep began, at `begun_ms`.
     pub(crate) fn passed(&self, stripe: usize, renewed_to: Option<u64>, begun_ms: u64, now_ms: u64) {
         let mut forgetting = self.forgetting.lock();
         forgetting.passes[stripe] = (renewed_to, begun_ms);
@@ -404,7 +427,7 @@ impl Invalidations {
         }
     }
 
-    /// All there is, for a node that may lack some of it.
+    /// Returns a snapshot of all records, for a node that may have missed some.
     pub fn all(&self) -> KnownInvalidations {
         let mut invalidations: Vec<(InvalidationTarget, u64)> = Vec::new();
         for table in &self.tables {
@@ -420,14 +443,20 @@ impl Invalidations {
         KnownInvalidations { logical_time: self.clock(), floor: self.floor.load(Acquire), invalidations }
     }
 
-    /// Takes over what another node has. A mark that is new here ends what is here already: other copies of that are older than the mark,
-    /// but of what this node alone has written it may have been ahead of the others.
+    /// Merges another node's records into this node's.
+    ///
+    /// A record that is new here is advanced past the local clock, so that it invalidates every matching local entry.
+    /// Replicated entries are older than the record anyway, but entries written only on this node may carry a time that
+    /// is ahead of the other nodes' clocks.
     pub fn merge(&self, all: &KnownInvalidations, now_ms: u64) -> Result<(), InvalidationsFull> {
         self.merge_over(all, |_| u64::MAX, now_ms)
     }
 
-    /// The same where the caller knows more: `own_time` is the highest era of the entries that a mark has to end here whatever its own era
-    /// is. A mark that is raised without need also ends living entries that other nodes send later.
+    /// Like [`Invalidations::merge`], but with a tighter bound on how far records are advanced.
+    ///
+    /// `own_time` returns the latest invalidation time of the local entries that a record must invalidate regardless of
+    /// its own time. Advancing a record further than necessary would also invalidate valid entries that other nodes
+    /// send later.
     pub fn merge_over(
         &self,
         all: &KnownInvalidations,
@@ -451,7 +480,7 @@ impl Invalidations {
         merged
     }
 
-    /// Of a mark; 0: there is none.
+    /// Returns the invalidation time of the record for `target`, or 0 if there is none.
     fn logical_time_of(&self, target: &InvalidationTarget) -> u64 {
         let of_tag = |tables: &[InvalidationTable; 2], hash| {
             tables.iter().map(|table| table.logical_time_of(hash)).max().unwrap_or(0)
@@ -471,7 +500,7 @@ impl Invalidations {
         }
     }
 
-    /// What has tags and was written until now is dead: nobody knows which marks there were.
+    /// Invalidates all tagged entries written so far. Used when invalidation records have been lost.
     pub fn invalidate_all_tagged(&self) {
         let logical_time = self.clock.fetch_add(1, Release) + 1;
         self.floor.fetch_max(logical_time, Release);

@@ -1,39 +1,41 @@
-//! How one entry lies in a segment: a few bytes of header, the key, the value, nothing between them and nothing behind.
+//! The layout of an entry in a segment: a short header, the key and the value, without padding.
 //!
 //! ```text
-//!   byte 0            1 or 4       1, 2 or 4      4         0 or 2      0, 6 or 8       0, or 6 and 4 a tag
+//!   byte 0            1 or 4       1, 2 or 4      4         0 or 2      0, 6 or 8       0, or 6 + 4 per tag
 //! ┌────────┬──────────────┬──────────────┬─────────┬────────────┬──────────────┬───────────────────┬───────┬─────────┐
-//! │ shape  │ key's length │ value's      │ used    │ database   │ expires at   │ era and tags      │ key   │ value   │
-//! │        │              │ length       │ (ticks) │ (if not 0) │ (if it does) │ (if it has them)  │       │         │
+//! │ shape  │ key length   │ value length │ used    │ database   │ expires at   │ invalidation time │ key   │ value   │
+//! │        │              │              │ (ticks) │ (if not 0) │ (optional)   │ and tags (if any) │       │         │
 //! └────────┴──────────────┴──────────────┴─────────┴────────────┴──────────────┴───────────────────┴───────┴─────────┘
-//! shape, from the lowest bit:  2 bits  width of the value's length: 1, 2, 4 bytes; 3: a filler, no entry
-//!                              2 bits  width of the expiry: 0, 6, 8 bytes (Unix milliseconds); 3: it has none, and the string was
-//!                                      changed in parts
-//!                              1 bit   the key's length takes 4 bytes
-//!                              1 bit   dead: nothing refers to it any more
-//!                              1 bit   it has a database; the highest bit of that says that it has an era and tags (`tags.rs`)
+//! shape, from the lowest bit:  2 bits  width of the value length: 1, 2 or 4 bytes; 3: a filler, not an entry
+//!                              2 bits  width of the expiry: 0, 6 or 8 bytes (Unix milliseconds); 3: no expiry, and the
+//!                                      string has been spliced
+//!                              1 bit   the key length takes 4 bytes
+//!                              1 bit   dead: no table word refers to the entry
+//!                              1 bit   the database field is present; its top bit means that tags follow (`tags.rs`)
 //!                              1 bit   the value is a collection (`value.rs`), not a string
-//! filler:  shape 0x03: one byte;  shape 0x07: its whole length in the next 4 bytes
+//! filler:  shape 0x03: one byte;  shape 0x07: the next 4 bytes hold its total length
 //! ```
 //!
-//! So a key and value of up to 255 bytes each cost 7 bytes, 13 with an expiry, and two tags 16 more. Numbers are little-endian. What is not here
-//! is known from elsewhere: the slot follows from the key, the namespace from the segment, uses stand in the table.
+//! With a key and value of up to 255 bytes each, the header takes 7 bytes, or 13 with an expiry. Two tags add 16 more.
+//! Integers are little-endian. Other metadata is not stored here: the slot is computed from the key, the namespace
+//! belongs to the segment, and the access counter is in the hash table.
 //!
-//! A *tick* is [`TICK_MS`] ms; 32 bits of them last 49 days, after which an entry not used since looks fresh.
+//! `used` is the time of the last access, in *ticks* of [`TICK_MS`] ms. It wraps after 49 days, so an entry that has
+//! been idle for that long appears recently used.
 
 use crate::tags::{self, Tags};
 use std::ops::Range;
 
-/// Milliseconds in a tick.
+/// Length of a tick in milliseconds.
 pub const TICK_MS: u64 = 1;
 
-/// The most that all numbers of a header can take.
+/// Maximum size of a header's numeric fields, in bytes.
 const NUMBERS_MAX: usize = 1 + 4 + 4 + 4 + 2 + 8;
 
-/// The most header an entry can have beside its tags.
+/// Maximum size of a header, excluding the tag hashes.
 pub const HEADER_MAX: usize = NUMBERS_MAX + tags::HEAD_BYTES;
 
-/// An expiry that never comes.
+/// The expiry time of an entry that does not expire.
 pub const NEVER: u64 = u64::MAX;
 
 const VALUE_WIDTH: u8 = 0b11;
@@ -47,39 +49,39 @@ const DEAD: u8 = 1 << 5;
 const HAS_DATABASE: u8 = 1 << 6;
 const IS_COLLECTION: u8 = 1 << 7;
 
-/// In an entry's database: it has an era and tags.
+/// Flag in the database field: the entry has an invalidation time and tags.
 const HAS_TAGS: u16 = 1 << 15;
 
-/// The tick of a moment.
+/// Converts Unix milliseconds to a wrapping tick.
 pub fn tick_of(now_ms: u64) -> u32 {
     (now_ms / TICK_MS) as u32
 }
 
-/// What to write.
+/// An entry that is about to be written.
 #[derive(Clone, Copy, Debug)]
 pub struct Draft<'a> {
     pub database: u16,
     pub key: &'a [u8],
     pub value: &'a [u8],
-    /// The value is no string.
+    /// Whether the value is a collection rather than a string.
     pub is_collection: bool,
-    /// It has become longer, and is likely to again.
+    /// Whether the value has just grown, and is therefore likely to grow again.
     pub grows: bool,
-    /// Unix milliseconds, or [`NEVER`].
+    /// Expiry time in Unix milliseconds, or [`NEVER`].
     pub expires_at_ms: u64,
     pub used: u32,
     pub tags: Tags<'a>,
 }
 
-/// What an entry begins with, before its key and value.
+/// The header that precedes an entry's key and value.
 #[derive(Clone, Copy, Debug)]
 pub struct Head<'a> {
     pub database: u16,
     pub key_len: usize,
     pub value_len: usize,
-    /// The value is no string.
+    /// Whether the value is a collection rather than a string.
     pub is_collection: bool,
-    /// Unix milliseconds, or [`NEVER`].
+    /// Expiry time in Unix milliseconds, or [`NEVER`].
     pub expires_at_ms: u64,
     pub used: u32,
     pub tags: Tags<'a>,
@@ -92,13 +94,14 @@ impl<'a> Draft<'a> {
         Head { database, key_len: key.len(), value_len: value.len(), is_collection, expires_at_ms, used, tags }
     }
 
-    /// Bytes it takes in a segment.
+    /// Returns the encoded size of the entry in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         self.head().len() + self.key.len() + self.value.len()
     }
 
-    /// Writes it at the start of `to`, which must have room, and returns its length. What is behind it in `to` may change.
+    /// Writes the entry at the start of `to` and returns its length. `to` must be large enough, and bytes after the
+    /// entry may be overwritten.
     pub fn write(&self, to: &mut [u8]) -> usize {
         let key_at = self.head().write(to);
         let value_at = key_at + self.key.len();
@@ -112,7 +115,7 @@ impl<'a> Draft<'a> {
 }
 
 impl Head<'_> {
-    /// As it is written: 0 has no place.
+    /// Returns the database field with its tag flag. The field is omitted if this is 0.
     #[inline]
     fn database_word(&self) -> u16 {
         if self.tags.is_none() { self.database } else { self.database | HAS_TAGS }
@@ -126,7 +129,7 @@ impl Head<'_> {
         }
     }
 
-    /// Bytes of the head alone.
+    /// Returns the encoded size of the header in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         let key = if self.key_len > 0xff { 4 } else { 1 };
@@ -136,7 +139,8 @@ impl Head<'_> {
         1 + key + value + 4 + database + expiry + self.tags.bytes().len()
     }
 
-    /// Writes it at the start of `to`, which must have room, and returns its length. What is behind it in `to` may change.
+    /// Writes the header at the start of `to` and returns its length. `to` must be large enough, and bytes after the
+    /// header may be overwritten.
     #[inline]
     pub fn write(&self, to: &mut [u8]) -> usize {
         let mut at = if let Some(head) = to.first_chunk_mut() {
@@ -155,8 +159,10 @@ impl Head<'_> {
         at
     }
 
-    /// All but the tags. Every number is put down at its full width, and the next one over what is too much of it: a copy of known
-    /// length is one instruction, one of any length is a call.
+    /// Writes all header fields except the tags.
+    ///
+    /// Each integer is stored at full width, and the next field overwrites the excess. A fixed-length copy is one
+    /// instruction, whereas a variable-length copy is a function call.
     #[inline]
     fn write_numbers(&self, head: &mut [u8; NUMBERS_MAX]) -> usize {
         let (value, expiry) = (value_code(self.value_len), self.expiry_code());
@@ -199,7 +205,7 @@ fn value_code(length: usize) -> u8 {
     }
 }
 
-/// Where the parts of an entry are, counted from its first byte.
+/// The positions of an entry's fields, relative to its first byte.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
     shape: u8,
@@ -210,15 +216,15 @@ pub struct Layout {
     value_len: u32,
 }
 
-/// What stands at a place of a segment.
+/// The record at some offset in a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentRecord {
     Entry(Layout),
-    /// Nothing, for so many bytes.
+    /// Unused space of this many bytes.
     Filler(usize),
 }
 
-/// Reads what stands at the start of `bytes`.
+/// Decodes the record at the start of `bytes`.
 #[inline]
 pub fn read(bytes: &[u8]) -> SegmentRecord {
     match bytes[0] {
@@ -228,20 +234,21 @@ pub fn read(bytes: &[u8]) -> SegmentRecord {
     }
 }
 
-/// Whether an entry starts here that is surely a string, and surely has no tags.
+/// Returns `true` if the first byte alone shows that the entry is a string without tags. May return `false` for such an
+/// entry.
 #[inline]
 pub fn is_plain(bytes: &[u8]) -> bool {
     bytes[0] & (IS_COLLECTION | HAS_DATABASE) == 0
 }
 
-/// Notes it of the entry at the start of `bytes`, if that has no expiry: there is no bit for both.
+/// Flags the entry at the start of `bytes` as spliced. Does nothing if it has an expiry, which uses the same bits.
 pub fn note_changed_in_parts(bytes: &mut [u8]) {
     if bytes[0] >> EXPIRY_SHIFT & 0b11 == 0 {
         bytes[0] |= CHANGED_IN_PARTS << EXPIRY_SHIFT;
     }
 }
 
-/// Marks `bytes` as holding nothing.
+/// Marks `bytes` as unused space.
 pub fn fill(bytes: &mut [u8]) {
     if bytes.len() >= LONG_FILLER_BYTES {
         bytes[0] = LONG_FILLER;
@@ -258,7 +265,7 @@ fn word(bytes: &[u8], at: usize) -> u32 {
 }
 
 impl Layout {
-    /// The layout of the entry at the start of `bytes`, which is not a filler.
+    /// Decodes the layout of the entry at the start of `bytes`, which must not be a filler.
     #[inline(always)]
     pub fn read(bytes: &[u8]) -> Layout {
         let shape = bytes[0];
@@ -273,7 +280,7 @@ impl Layout {
         if shape & HAS_DATABASE != 0 { layout.with_tags(bytes) } else { layout }
     }
 
-    /// The same of an entry with a database, which may have tags.
+    /// Completes the layout of an entry that has a database field, and may therefore have tags.
     #[inline(never)]
     fn with_tags(mut self, bytes: &[u8]) -> Layout {
         if bytes[self.used_at as usize + 5] >= 1 << 7 {
@@ -293,7 +300,7 @@ impl Layout {
         self.used_at + if self.shape & HAS_DATABASE == 0 { 4 } else { 6 }
     }
 
-    /// Bytes of the whole entry.
+    /// Returns the size of the whole entry in bytes.
     #[inline]
     pub fn len(&self) -> usize {
         (self.key_at + self.key_len + self.value_len) as usize
@@ -315,7 +322,7 @@ impl Layout {
         self.value_len
     }
 
-    /// Whether the value is no string.
+    /// Returns whether the value is a collection rather than a string.
     #[inline]
     pub fn is_collection(&self) -> bool {
         self.shape & IS_COLLECTION != 0
@@ -330,7 +337,8 @@ impl Layout {
         matches!(self.shape >> EXPIRY_SHIFT & 0b11, 1 | 2)
     }
 
-    /// Whether the string was changed in parts, and not written whole since; told only of one without an expiry.
+    /// Returns whether the string has been spliced since it was last written whole. Always `false` for an entry with an
+    /// expiry.
     pub fn is_changed_in_parts(&self) -> bool {
         self.shape >> EXPIRY_SHIFT & 0b11 == CHANGED_IN_PARTS
     }
@@ -344,7 +352,7 @@ impl Layout {
         u16::from_le_bytes([bytes[at], bytes[at + 1]]) & !HAS_TAGS
     }
 
-    /// Whether it has an era, and perhaps tags.
+    /// Returns whether the entry has an invalidation time, with or without tags.
     #[inline]
     pub fn has_tags(&self) -> bool {
         self.has_tags
@@ -355,7 +363,7 @@ impl Layout {
         if self.has_tags { Tags::at_start(&bytes[self.tags_at() as usize..]) } else { Tags::NONE }
     }
 
-    /// Writes another era over the present one of an entry that has one.
+    /// Overwrites the entry's invalidation time, if it has one.
     pub fn set_logical_time(&self, bytes: &mut [u8], logical_time: u64) {
         if self.has_tags {
             Tags::set_logical_time(&mut bytes[self.tags_at() as usize..], logical_time);
@@ -373,7 +381,7 @@ impl Layout {
         bytes[at..at + 4].copy_from_slice(&tick.to_le_bytes());
     }
 
-    /// Unix milliseconds, or [`NEVER`].
+    /// Returns the expiry time in Unix milliseconds, or [`NEVER`].
     #[inline]
     pub fn expires_at_ms(&self, bytes: &[u8]) -> u64 {
         let at = self.expiry_at() as usize;
@@ -386,7 +394,7 @@ impl Layout {
         u64::from_le_bytes(word)
     }
 
-    /// Writes another expiry over the present one; false when its width does not fit.
+    /// Overwrites the expiry in place. Returns `false` if the new expiry does not fit the field's width.
     pub fn set_expiry(&self, bytes: &mut [u8], expires_at_ms: u64) -> bool {
         let at = self.expiry_at() as usize;
         let word = expires_at_ms.to_le_bytes();
@@ -404,19 +412,19 @@ impl Layout {
         }
     }
 
-    /// Whether the head has room for another length of the value.
+    /// Returns whether `value_len` fits in the header's value length field.
     pub fn has_width_for(&self, value_len: usize) -> bool {
         value_code(value_len) <= self.shape & VALUE_WIDTH
     }
 
-    /// Writes another length of the value, for which the head has room, over the present one.
+    /// Overwrites the value length in place. The new length must fit the field's width.
     pub fn set_value_len(&self, bytes: &mut [u8], value_len: usize) {
         let width = [1, 2, 4][usize::from(self.shape & VALUE_WIDTH)];
         let at = self.used_at as usize - width;
         bytes[at..at + width].copy_from_slice(&(value_len as u32).to_le_bytes()[..width]);
     }
 
-    /// Marks the entry as dead; `bytes` begin at it.
+    /// Marks the entry at the start of `bytes` as dead.
     pub fn kill(&self, bytes: &mut [u8]) {
         bytes[0] |= DEAD;
     }
@@ -435,7 +443,7 @@ mod tests {
         bytes
     }
 
-    /// The drawing above, byte for byte.
+    /// Checks the diagram in the module header, byte for byte.
     #[test]
     fn an_entry_lies_as_drawn() {
         let plain = Draft {

@@ -1,119 +1,161 @@
-//! What the engine's owner is to each slot, and how it is told of changes.
+//! Slot roles, and the journal through which the engine reports changes.
 //!
-//! A node may hold slots of which another node decides. There ([`SlotRole::Kept`]) nothing expires and nothing is evicted while
-//! anything else can be: what goes is what that node says. And it may decide for slots of which other nodes hold copies
-//! ([`SlotRole::Journaled`]): there each change is told before it is made, in the order in which changes are made, so that the
-//! same can be done elsewhere. The engine knows neither nodes nor copies; whom it tells it is given as a [`Journal`].
+//! In a replica slot ([`SlotRole::Kept`]), the primary decides which entries are removed. Nothing expires there, and
+//! entries are evicted only as a last resort. In a slot that has replicas ([`SlotRole::Journaled`]), each change is
+//! reported before it is applied, and in order, so that it can be replayed elsewhere. The engine knows nothing about
+//! nodes or replication; it only calls the [`Journal`] that it was given.
 
 use crate::{NamespaceId, Tags, ValueRef};
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 
-/// What decides about a slot's entries.
+/// The engine's authority over a slot's entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[repr(u8)]
 pub enum SlotRole {
-    /// The engine, by itself.
+    /// The engine manages the slot on its own.
     #[default]
     Own,
-    /// The engine, and the journal is told before.
+    /// The engine manages the slot, and reports each change to the journal first.
     Journaled,
-    /// Somebody else: entries neither expire nor are evicted unless nothing else can be.
+    /// A replica slot, managed by another node. Entries do not expire, and are evicted only if nothing else can be.
     Kept,
 }
 
-/// A change that is about to be made to one entry.
+/// A change that is about to be applied to one entry.
 #[derive(Clone, Copy, Debug)]
 pub enum EntryChange<'a> {
+    /// Stores a whole value, replacing any previous one.
     Set {
+        /// The key's database.
         database: u16,
+        /// The key.
         key: &'a [u8],
+        /// The key's [`crate::Engine::hash`].
         hash: u64,
+        /// The new value.
         value: ValueRef<'a>,
+        /// Expiry time in Unix milliseconds, if any.
         expires_at_ms: Option<u64>,
+        /// The entry's tags and invalidation time.
         tags: Tags<'a>,
+        /// The entry's namespace.
         namespace: NamespaceId,
     },
-    /// Operations on the elements of a large collection, as bytes ([`crate::ops_in`]).
+    /// Modifies elements of a large collection.
     Edit {
+        /// The key's database.
         database: u16,
+        /// The key.
         key: &'a [u8],
+        /// The key's [`crate::Engine::hash`].
         hash: u64,
+        /// The encoded operations. [`crate::ops_in`] decodes them.
         ops: &'a [u8],
+        /// The entry's namespace.
         namespace: NamespaceId,
     },
-    /// Bytes written over a part of a string, or behind it: from a place on that the string has, or ends at.
+    /// Overwrites part of a string, or extends it.
     Splice {
+        /// The key's database.
         database: u16,
+        /// The key.
         key: &'a [u8],
+        /// The key's [`crate::Engine::hash`].
         hash: u64,
+        /// Byte offset of the write, at most the string's length.
         at: u64,
+        /// The bytes to write.
         bytes: &'a [u8],
+        /// The entry's namespace.
         namespace: NamespaceId,
     },
-    /// Another expiry, or none.
+    /// Sets or clears the expiry.
     Expiry {
+        /// The key's database.
         database: u16,
+        /// The key.
         key: &'a [u8],
+        /// The key's [`crate::Engine::hash`].
         hash: u64,
+        /// The new expiry time in Unix milliseconds, or `None` to clear it.
         expires_at_ms: Option<u64>,
+        /// The entry's namespace.
         namespace: NamespaceId,
     },
-    /// Other tags, and another era.
+    /// Replaces the tags and the invalidation time.
     Tags {
+        /// The key's database.
         database: u16,
+        /// The key.
         key: &'a [u8],
+        /// The key's [`crate::Engine::hash`].
         hash: u64,
+        /// The new tags and invalidation time.
         tags: Tags<'a>,
+        /// The entry's namespace.
         namespace: NamespaceId,
     },
+    /// Removes the entry.
     Remove {
+        /// The key's database.
         database: u16,
+        /// The key.
         key: &'a [u8],
+        /// The key's [`crate::Engine::hash`].
         hash: u64,
+        /// The entry's namespace.
         namespace: NamespaceId,
+        /// The reason for the removal.
         cause: Cause,
     },
 }
 
-/// Why an entry goes.
+/// The reason why an entry is removed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// On request.
+    /// A command deleted the entry.
     Deleted,
-    /// Its time has come.
+    /// The entry's TTL elapsed.
     Expired,
-    /// A mark says that it is dead.
+    /// One of the entry's tags or key prefixes was invalidated.
     Invalidated,
-    /// For room.
+    /// The entry was evicted to free memory.
     Evicted,
 }
 
-/// Whoever keeps the changes. A trait, since the engine must not know who that is.
+/// A receiver of the engine's changes. This trait keeps the engine independent of replication and persistence.
 pub trait Journal: Send + Sync + Debug {
-    /// Told under the stripe's lock, before the change is made; it is made before the lock is released, unless this answers
-    /// false: then it is not made. Of a [`SlotRole::Kept`] slot only evictions are told. Must not call the engine.
+    /// Records a change before it is applied. Returning `false` rejects the change; otherwise it is applied before the
+    /// lock is released.
+    ///
+    /// For a [`SlotRole::Kept`] slot, only evictions are recorded. Called under the stripe lock, so it must not call
+    /// the engine.
     fn record(&self, slot: u16, change: EntryChange<'_>) -> bool;
 
-    /// Told under the stripe's lock of an entry that goes by itself, of slots of which the engine decides, while
-    /// [`crate::Engine::watch_removals`] says so. Must not call the engine.
+    /// Reports that an entry expired, or was evicted or invalidated. Not called for replica slots, or unless
+    /// [`crate::Engine::watch_removals`] is on.
+    ///
+    /// Called under the stripe lock, so it must not call the engine.
     fn gone(&self, database: u16, key: &[u8], cause: Cause) {
         let _ = (database, key, cause);
     }
 
-    /// The same of an entry whose time is over and that stays for a while: its value may be asked for again.
+    /// Reports that an entry has expired but is kept as a stale value, so that clients should read it again. Called
+    /// under the stripe lock, like [`Journal::gone`].
     fn stale(&self, database: u16, key: &[u8]) {
         let _ = (database, key);
     }
 
-    /// The same of fields of a hash whose time has come; with the last one goes the key.
+    /// Reports that fields of a hash have expired. `is_last` means that the key was deleted with them. Called under the
+    /// stripe lock, like [`Journal::gone`].
     fn fields_gone(&self, database: u16, key: &[u8], is_last: bool) {
         let _ = (database, key, is_last);
     }
 }
 
-/// Roles of all slots, and the journal.
+/// The role of each slot, and the journal.
 #[derive(Debug)]
 pub(crate) struct JournalRoles {
     roles: Box<[AtomicU8]>,
@@ -170,7 +212,7 @@ impl JournalRoles {
         }
     }
 
-    /// Whether the change may be made.
+    /// Passes a change to the journal, if there is one. Returns whether the change may be applied.
     pub fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         self.journal.get().is_none_or(|journal| journal.record(slot, change))
     }

@@ -1,11 +1,11 @@
-//! Memory: entries in slots, under lock stripes, within a budget.
+//! The in-memory storage engine: entries grouped by slot, protected by lock stripes, within a memory budget.
 //!
-//! The engine knows no network, no protocol and no cluster. A *slot* and a *database* are plain numbers, a *namespace* is an
-//! id with a policy and bounds, and time is the `now_ms` (Unix milliseconds) of whoever calls. It does no I/O, starts no
-//! threads and has no clock; background work ([`Engine::expire_step`], [`Engine::trim_step`]) is done in bounded steps when
-//! its caller asks.
+//! The engine knows nothing about networks, protocols or clusters. A *slot* and a *database* are plain numbers, and a
+//! *namespace* is an id with an eviction policy and memory bounds. The engine does no I/O, starts no threads and has no
+//! clock: callers pass the time as `now_ms`, in Unix milliseconds. Background work ([`Engine::expire_step`],
+//! [`Engine::trim_step`]) runs in bounded steps when the caller asks for it.
 //!
-//! A command takes one lock and does its work through the [`Guard`]:
+//! A command takes one lock and works through the [`Guard`]:
 //!
 //! ```
 //! use dcache_engine::{Engine, EngineConfig, NamespaceId, ValueRef, charge};
@@ -23,29 +23,32 @@
 //! # Ok::<(), dcache_engine::Refused>(())
 //! ```
 //!
+//! The main modules are:
+//!
 //! ```text
-//!   lib      slots ─► stripes                       │ pages    memory from the system, counted by the page
-//!   guard    a command's lock on one stripe         │ item     how an entry lies in a segment
-//!   staged   a value that comes in pieces           │ value    collections, packed and large
-//!   stripe   segments of entries, one lock each     │ table    per slot: hash ─► where the entry lies
-//!   budget   limit, bounds, who gives               │ policy   who goes
-//!   journal  who decides about a slot, who is told  │ sim      policies judged by traces
-//!   tags     what entries have in common            │ invalidation  by tag or prefix
-//!   prefetch memory for a batch of lookups
+//!   lib       maps slots to stripes                 │ pages          page allocation and the memory limit
+//!   guard     a command's lock on one stripe        │ item           entry layout within a segment
+//!   staged    values that arrive in chunks          │ value          packed and large collections
+//!   stripe    segments of entries, one lock each    │ table          per-slot hash tables
+//!   budget    memory accounts, victim selection     │ policy         eviction policies
+//!   journal   slot roles and change reporting       │ sim            policy evaluation on traces
+//!   tags      tag encoding                          │ invalidations  invalidation by tag or prefix
+//!   prefetch  prefetching for batches of lookups
 //! ```
 //!
-//! What it promises:
-//! - [`Engine::used_bytes`] never passes the limit, not by a byte and not for a moment, and counts all pages of segments and
-//!   tables, so resident memory is bounded by it; beside it stand some 100 bytes for each slot and segment, leases, and records of
-//!   why keys went, a hundredth of it at most each.
-//! - No operation's cost depends on anything but its own key and value, except where it says so.
+//! The engine guarantees:
 //!
-//! | what | who may touch it |
+//! - [`Engine::used_bytes`] never exceeds the limit, even briefly. It counts all pages of segments and tables, so it
+//!   bounds resident memory. Not counted are about 100 bytes per slot and segment, and the leases and miss-cause
+//!   records, which each take at most 1% of the limit.
+//! - An operation's cost depends only on its own key and value, unless its documentation says otherwise.
+//!
+//! | state | synchronization |
 //! |---|---|
-//! | a `stripe` | who holds its lock; one lock per thread at a time, but for `try_lock` |
-//! | budgets, hints | everyone, atomically |
-//! | what a namespace's policy knows in all stripes | who holds its lock: a leaf, below the stripes' |
-//! | holes of the arena | who holds its lock: a leaf, below the stripes' |
+//! | a `stripe` | its lock; a thread holds one stripe lock at a time, except through `try_lock` |
+//! | budgets, prefetch hints | atomics |
+//! | a namespace's policy state, shared by all stripes | a leaf lock, taken after a stripe lock |
+//! | the arena's free ranges | a leaf lock, taken after a stripe lock |
 
 mod budget;
 mod guard;
@@ -99,30 +102,32 @@ use stripe::{Stripe, StripeSetup};
 use table::{CHUNK_BYTES, SEGMENT_BYTES_MAX, Tables};
 use tags::NamedTags;
 
-/// Ids a namespace can have.
+/// Number of possible namespace ids.
 pub const NAMESPACES: usize = 256;
 
-/// Lock stripes an engine has at most.
+/// Maximum number of lock stripes.
 const STRIPES_MAX: usize = 64;
 
-/// Memory below which a further stripe costs more than it helps: each has segments of its own that are not full.
+/// Minimum memory per stripe. Each stripe has its own partly filled segments, so smaller stripes waste more than they
+/// help.
 const STRIPE_BYTES_MIN: u64 = 16 << 20;
 
-/// Segments each stripe's part of the limit makes, at least.
+/// Minimum number of segments that fit in a stripe's share of the memory limit.
 const SEGMENTS_PER_STRIPE: u64 = 256;
 
-/// What an entry takes of its table, about: 8 bytes at a fill of 4/5.
+/// Approximate hash table bytes per entry: 8 bytes at a load factor of 0.8.
 pub(crate) const TABLE_SHARE: u64 = 10;
 
-/// The most an entry can take beyond the bytes of its key and value, its table's share aside; 7 is usual, 13 with an expiry.
+/// Maximum header size of an entry in bytes, excluding tag hashes and its hash table word. Typically 7, or 13 with an
+/// expiry.
 pub const ENTRY_OVERHEAD: u64 = item::HEADER_MAX as u64;
 
-/// Room to ask [`Engine::reserve_and_lock`] for, for an entry with a key and a value of so many bytes.
+/// Returns the bytes to request from [`Engine::reserve_and_lock`] for an entry with this key and value size.
 pub fn charge(key_bytes: usize, value_bytes: u64) -> u64 {
     key_bytes as u64 + value_bytes + ENTRY_OVERHEAD
 }
 
-/// Hashes keys, seeded per engine: clients choose the keys.
+/// The key hasher. Seeded per engine, because clients choose the keys and could otherwise force collisions.
 #[derive(Clone, Debug)]
 pub(crate) struct Hasher(SeedableRandomState);
 
@@ -136,12 +141,12 @@ impl Hasher {
     }
 }
 
-/// A namespace as the engine knows it.
+/// The engine's identifier for a namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NamespaceId(pub u8);
 
 impl NamespaceId {
-    /// The one every key is in unless something else is said.
+    /// The namespace of all keys that are not assigned to another one.
     pub const DEFAULT: NamespaceId = NamespaceId(0);
 
     pub(crate) fn index(self) -> usize {
@@ -149,44 +154,49 @@ impl NamespaceId {
     }
 }
 
+/// Settings that are fixed when an [`Engine`] is created.
 #[derive(Clone, Copy, Debug)]
 pub struct EngineConfig {
-    /// Most bytes of memory for entries and tables; rounded down to the system's pages.
+    /// Memory limit for entries and hash tables, in bytes. Rounded down to the system's page size.
     pub memory_bytes: u64,
-    /// Slots are numbered below this; at least 1, at most 16384.
+    /// Number of slots, from 1 to 16384.
     pub slots: u16,
-    /// Threads that will use the engine, for the number of lock stripes.
+    /// Number of threads that will use the engine. Determines the number of lock stripes.
     pub threads: usize,
-    /// The slot of a key. Keys are found again by it when segments are walked.
+    /// Function that maps a database and key to its slot. Used to find an entry's hash table when scanning a segment.
     pub slot_of: fn(u16, &[u8]) -> u16,
 }
 
-/// What the operator says about a namespace.
+/// The operator's settings for a namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceConfig {
+    /// The eviction policy.
     pub policy: Policy,
-    /// Most bytes of memory for its entries; `None`: only the engine's limit.
+    /// Memory limit for the namespace's entries, in bytes. If `None`, only the engine's limit applies.
     pub memory_max_bytes: Option<u64>,
-    /// Bytes of memory that no other namespace can take from it.
+    /// Guaranteed memory in bytes. Other namespaces cannot evict this one's entries below it.
     pub memory_min_bytes: u64,
+    /// Stale-while-revalidate and refresh-ahead settings.
     pub refresh: Refresh,
 }
 
-/// No room could be made for a write: it is larger than the limit, or what could be evicted is too little.
+/// Error returned when a write does not fit: it exceeds the memory limit, or too little can be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("no room for the write within the memory limit and nothing left that may be evicted")]
 pub struct OutOfMemory;
 
-/// Why a change of an entry was not made.
+/// The reason why a change to an entry was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refused {
+    /// The write does not fit in memory.
     #[error(transparent)]
     OutOfMemory(#[from] OutOfMemory),
+    /// The [`Journal`] rejected the change.
     #[error("the journal does not take changes of this slot now")]
     Journal,
 }
 
-/// All entries of one node.
+/// The store that holds all entries of one node.
 #[derive(Debug)]
 pub struct Engine {
     slots: u16,
@@ -196,13 +206,15 @@ pub struct Engine {
     budget: Arc<Budget>,
     hasher: Arc<Hasher>,
     limits: value::PackingLimits,
-    /// Where each slot's table begins; 0: it has none. Written under the stripes' locks, read by anyone.
+    /// Location of each slot's hash table, for prefetching, or 0 if it has none. Written under the stripe lock and read
+    /// without it.
     hints: Arc<[AtomicU64]>,
-    /// By namespace, what its policy knows in all stripes.
+    /// Each namespace's policy state that is shared by all stripes.
     shared: Arc<[Arc<NamespacePolicy>]>,
     /// Whether each namespace's policy is `auto`.
     is_auto: [AtomicBool; NAMESPACES],
-    /// What [`Engine::configure`] was told last. LOCK: taken before the stripes' locks; keeps two calls of it apart.
+    /// The configuration last passed to [`Engine::configure`]. LOCK: serializes those calls; taken before the stripe
+    /// locks.
     configuring: Mutex<Option<Box<[NamespaceConfig; NAMESPACES]>>>,
 }
 
@@ -219,23 +231,25 @@ impl Deref for Locked {
     }
 }
 
-/// Entries dropped in one hold of a lock.
+/// Maximum number of entries cleared per lock acquisition.
 const CLEAR_STEP: usize = 256;
 
 impl Engine {
-    /// An empty engine in which every namespace has the default policy and no bounds. Panics when the system has not even
-    /// addresses for the memory.
+    /// Creates an empty engine in which every namespace has the default policy and no memory bounds.
+    ///
+    /// Panics if address space for the memory limit cannot be reserved.
     pub fn new(config: EngineConfig) -> Engine {
         Engine::made(config, SeedableRandomState::random(), 0)
     }
 
-    /// [`Engine::new`] where the same operations are the same work each time, for tests and benches; clients who know the seed
-    /// can choose keys that collide.
+    /// Like [`Engine::new`], but with a fixed hash seed, so that runs are reproducible. For tests and benchmarks only:
+    /// a client that knows the seed can choose colliding keys.
     pub fn with_seed(config: EngineConfig, seed: u64) -> Engine {
         Engine::made(config, SeedableRandomState::with_seed(seed, SharedSeed::global_fixed()), 0)
     }
 
-    /// [`Engine::new`] as it is on a kernel with pages of so many bytes, for tests. Larger ones than this machine's only.
+    /// Like [`Engine::new`], but emulates a kernel with a page size of `page_bytes`, for tests. Sizes below the real
+    /// page size are ignored.
     pub fn with_pages(config: EngineConfig, page_bytes: usize) -> Engine {
         Engine::made(config, SeedableRandomState::random(), page_bytes)
     }
@@ -249,7 +263,8 @@ impl Engine {
         let count = prev_power_of_two(by_memory.min(by_threads as u64).min(most)) as usize;
         let share = config.memory_bytes / count as u64 / SEGMENTS_PER_STRIPE;
         let segment_bytes_max = (prev_power_of_two(share.max(1)) as usize).clamp(page_bytes, SEGMENT_BYTES_MAX);
-        // For each stripe what a walk moves into before the walked segment is free, and the next chunks of its tables.
+        // Reserve, per stripe, one segment for reclamation to copy into before it frees the source, plus the next hash
+        // table chunks.
         let chunks = 2 * page_bytes.max(CHUNK_BYTES);
         let reserve = count * (segment_bytes_max + chunks.min(segment_bytes_max * 2));
         let arena = Arena::new(config.memory_bytes, reserve as u64, page_bytes);
@@ -293,9 +308,10 @@ impl Engine {
         }
     }
 
-    /// Sets the policy and the bounds of every namespace; the index is its id. An id that is `None` or missing has the
-    /// policy of id 0 and no bounds, until its entries are reclassified. Entries stay under any change; a lowered maximum
-    /// is reached by later writes and by [`Engine::trim_step`].
+    /// Sets the policy and memory bounds of all namespaces, indexed by id.
+    ///
+    /// An id that is `None` or missing gets the policy of id 0 and no bounds, until its entries are reclassified. This
+    /// call never removes entries: later writes and [`Engine::trim_step`] enforce a lowered maximum.
     pub fn configure(&self, namespaces: &[Option<NamespaceConfig>]) {
         let mut configured = self.configuring.lock();
         let of = |id: usize| namespaces.get(id).copied().flatten();
@@ -317,8 +333,8 @@ impl Engine {
         *configured = Some(Box::new(configs));
     }
 
-    /// Which tags keys of some namespaces have by their names, beside those that they were given; from now on, and also for keys that are
-    /// there.
+    /// Sets the function that derives tags from key names in `namespaces`, in addition to explicit tags. Also applies
+    /// to existing keys.
     pub fn set_named_tags(&self, namespaces: &[NamespaceId], tags_of: Arc<TagsOf>) {
         let named = (!namespaces.is_empty()).then(|| Arc::new(NamedTags::new(namespaces, tags_of)));
         for stripe in &self.stripes {
@@ -326,24 +342,24 @@ impl Engine {
         }
     }
 
-    /// Who is told of changes of [`SlotRole::Journaled`] slots, from now on and for good.
+    /// Sets the journal that receives changes to [`SlotRole::Journaled`] slots. May only be called once.
     pub fn set_journal(&self, journal: Arc<dyn Journal>) {
-        // A second one is nobody's: the first was told of what went before.
+        // A second journal is ignored, because only the first has seen the earlier changes.
         let is_first = self.watch.journal.set(journal).is_ok();
         debug_assert!(is_first, "an engine has one journal");
     }
 
-    /// What was invalidated by tag, or by the beginning of keys.
+    /// Returns the records of invalidated tags and key prefixes.
     pub fn invalidations(&self) -> &Invalidations {
         &self.invalidations
     }
 
-    /// The same, for who must have it beside the engine.
+    /// Returns a shared handle to the invalidation records, which can be held independently of the engine.
     pub fn shared_invalidations(&self) -> Arc<Invalidations> {
         Arc::clone(&self.invalidations)
     }
 
-    /// Whether the journal is told what expires and what is evicted.
+    /// Turns the reporting of expirations and evictions to the journal on or off.
     #[inline]
     pub fn watch_removals(&self, on: bool) {
         if self.watch.is_watched() != on {
@@ -354,23 +370,25 @@ impl Engine {
         }
     }
 
-    /// From now on this decides about a slot's entries. Changes that are under way are made as before.
+    /// Sets the role of a slot. Changes in progress complete under the old role.
     pub fn set_role(&self, slot: u16, role: SlotRole) {
-        // LOCK: so that no change is half-way between two roles.
+        // LOCK: the stripe lock keeps the role from changing in the middle of a write.
         let mut stripe = self.stripes[self.stripe_of(slot)].lock();
         if self.watch.role(slot) == SlotRole::Kept && stripe.invalidations().are_used() {
-            // A copy leaves invalidated entries to its primary, which may be gone before it has dropped them.
+            // A replica leaves the removal of invalidated entries to its primary, which may have failed before removing
+            // them.
             stripe.sweep_invalid_again();
         }
         self.watch.set_role(slot, role);
     }
 
-    /// What decides about a slot's entries.
+    /// Returns the role of a slot.
     pub fn role(&self, slot: u16) -> SlotRole {
         self.watch.role(slot)
     }
 
-    /// What `auto` has chosen for a namespace and why; `None` when its policy is another. Takes no stripe's lock.
+    /// Returns the policy that `auto` has chosen for a namespace, and why. Returns `None` if the namespace does not use
+    /// `auto`. Takes no stripe lock.
     pub fn choice(&self, namespace: NamespaceId) -> Option<Choice> {
         let is_auto = self.is_auto[namespace.index()].load(Relaxed);
         is_auto.then(|| self.shared[namespace.index()].choice())
@@ -380,16 +398,18 @@ impl Engine {
         &self.hasher
     }
 
-    /// Up to which size collections are one block, for what is written from now on; as near to `value` as there is.
+    /// Sets a threshold up to which collections use the packed encoding, to the supported value closest to `value`.
+    /// Affects later writes only.
     pub fn set_limit(&self, limit: Limit, value: i64) {
         self.limits.set(limit, value);
     }
 
+    /// Returns a threshold up to which collections use the packed encoding.
     pub fn limit(&self, limit: Limit) -> i32 {
         self.limits.get(limit)
     }
 
-    /// A collection that is nobody's yet; none if it is left empty.
+    /// Builds a collection that is not stored under any key. Returns `None` if `change` leaves it empty.
     pub fn build(&self, kind: Kind, now_ms: u64, change: impl FnOnce(&mut Edit)) -> Option<Value> {
         let mut edit =
             Edit::new(value::EditedCollection::empty(kind), &self.hasher, self.limits.of(kind), now_ms, false);
@@ -404,31 +424,33 @@ impl Engine {
         })
     }
 
-    /// Frees some of what a stripe's deleted collections left; true when nothing is left.
+    /// Frees part of the memory of a stripe's deleted collections. Returns `true` if nothing is left to free.
     pub fn free_step(&self, stripe: usize) -> bool {
         const STEPS: usize = 4;
         self.stripes.get(stripe).is_none_or(|stripe| stripe.lock().free_steps(STEPS))
     }
 
-    /// The hash of a key, as tables know it. To be computed once a command: see [`Guard::knows`].
+    /// Returns the hash that the tables use for a key. Compute it once per command and pass it to [`Guard::knows`].
     #[inline]
     pub fn hash(&self, database: u16, key: &[u8]) -> u64 {
         self.hasher.hash(database, key)
     }
 
-    /// Locks the stripe of a slot, for reads and for changes that add nothing. Panics unless `slot` is below
-    /// [`EngineConfig::slots`]. Whoever holds a guard must call nothing else of the engine: stripes are shared by many slots.
+    /// Locks a slot's stripe, for reads and for changes that need no additional memory.
+    ///
+    /// Do not call other engine methods while holding the guard: many slots share a stripe, so that can deadlock.
+    /// Panics if `slot` is not below [`EngineConfig::slots`].
     #[inline]
     pub fn lock(&self, slot: u16) -> Guard<'_> {
         let number = self.stripe_of(slot);
         Guard::new(self, number, self.stripes[number].lock(), slot, None)
     }
 
-    /// Makes room for `bytes` in `namespace`, evicting as needed, then locks the stripe of a slot as [`Engine::lock`] does.
+    /// Reserves `bytes` in `namespace`, evicting if necessary, then locks the slot's stripe like [`Engine::lock`].
     ///
-    /// `bytes` is an upper bound of what will be stored, [`charge`] for each entry written. Evicting may hit the very entry
-    /// the caller is about to change: look at it after, not before. Under pressure some tens of entries are looked at; only
-    /// a write for which that left no room looks at more.
+    /// `bytes` is an upper bound on the data to be stored: the sum of [`charge`] over the entries written. Eviction may
+    /// remove the entry that the caller is about to change, so read it after this call, not before. Under memory
+    /// pressure, a call visits a few dozen entries, and more only if that does not free enough space.
     #[inline]
     pub fn reserve_and_lock(
         &self,
@@ -442,38 +464,41 @@ impl Engine {
         Ok(Guard::new(self, number, stripe, slot, Some(prepared)))
     }
 
-    /// Whether a namespace has all the memory it may have and evicts nothing: most writes would be refused.
+    /// Returns whether a namespace is at its memory limit and cannot evict, so that most writes would be rejected.
     pub fn is_full(&self, namespace: NamespaceId) -> bool {
         self.budget.is_full(namespace)
     }
 
-    /// Bytes of all pages taken for entries and tables, filled or not.
+    /// Returns the size of all pages allocated for entries and tables, including their unused parts.
     pub fn used_bytes(&self) -> u64 {
         self.budget.arena().granted_bytes()
     }
 
-    /// Bytes of memory that the engine takes, with those it could give back at once.
+    /// Returns the engine's resident memory in bytes, including free pages that it has not yet returned to the OS.
     pub fn resident_bytes(&self) -> u64 {
         self.budget.arena().resident_bytes()
     }
 
-    /// So much of the limit, at most three quarters of it, is taken by others than entries: writes make room for that too from now on.
+    /// Sets how much of the memory limit is used outside the engine, capped at three quarters. Later writes evict to
+    /// leave space for it.
     pub fn set_outside_bytes(&self, bytes: u64) {
         self.budget.arena().set_outside_bytes(bytes);
     }
 
-    /// The most [`Engine::used_bytes`] can be.
+    /// Returns the upper bound of [`Engine::used_bytes`].
     pub fn limit_bytes(&self) -> u64 {
         self.budget.arena().limit_bytes()
     }
 
-    /// Lock stripes; what [`Engine::expire_step`] takes is below this.
+    /// Returns the number of lock stripes, which bounds the `stripe` argument of [`Engine::expire_step`].
     pub fn stripes(&self) -> usize {
         self.stripes.len()
     }
 
-    /// Drops entries of one stripe whose time has come, or that marks ended, looking at about `max` of either: how many were dropped,
-    /// and whether all that is due was looked at. A segment is looked at when something in it has expired, and then at most once a second.
+    /// Removes expired and invalidated entries from one stripe, visiting about `max` entries for each of the two.
+    /// Returns the number removed, and whether all due work is done.
+    ///
+    /// A segment is scanned for expiry only if something in it has expired, and at most once per second.
     pub fn expire_step(&self, stripe: usize, now_ms: u64, max: usize) -> (usize, bool) {
         let Some(of_number) = self.stripes.get(stripe) else { return (0, true) };
         let (swept, due) = {
@@ -481,33 +506,32 @@ impl Engine {
             let (expired, invalid) = (locked.sweep(now_ms, max), locked.sweep_invalid(now_ms, max));
             ((expired.0 + invalid.0, expired.1 && invalid.1), locked.take_due_fields())
         };
-        // Fields whose time has come go when their hash is looked at.
+        // Looking up a hash removes its expired fields.
         due.iter().for_each(|(slot, database, key)| _ = self.lock(*slot).peek(*database, key, now_ms));
         swept
     }
 
-    /// Entries of one slot in one database, expired ones not dropped yet included.
+    /// Returns the number of entries in one slot and database, including expired ones that have not been removed yet.
     pub fn count_in_slot(&self, slot: u16, database: u16) -> u64 {
         self.stripes[self.stripe_of(slot)].lock().slot_items(slot, database)
     }
 
-    /// Entries of one slot in all databases.
+    /// Returns the number of entries in one slot, across all databases.
     pub fn count_in_slot_of_all(&self, slot: u16) -> u64 {
         self.stripes[self.stripe_of(slot)].lock().slot_items_of_all(slot)
     }
 
-    /// Entries of one database, expired ones not dropped yet included.
+    /// Returns the number of entries in a database, including expired ones that have not been removed yet.
     pub fn count(&self, database: u16) -> u64 {
         self.stripes.iter().map(|stripe| stripe.lock().items(database).0).sum()
     }
 
-    /// Of these, how many have an expiry.
+    /// Returns the number of entries in a database that have an expiry.
     pub fn count_expiring(&self, database: u16) -> u64 {
         self.stripes.iter().map(|stripe| stripe.lock().items(database).1).sum()
     }
 
-    /// Entries of one database in the slots that `counts` names, and those of them in databases other than 0 too; looks at each
-    /// slot that holds any.
+    /// Returns the number of entries of `database` in the slots selected by `counts`. Visits every non-empty slot.
     pub fn count_where(&self, database: u16, counts: &dyn Fn(u16) -> bool) -> u64 {
         let of_stripe = |number: usize| -> u64 {
             self.filled_slots(number, database)
@@ -519,40 +543,44 @@ impl Engine {
         (0..self.stripes.len()).map(of_stripe).sum()
     }
 
-    /// Drops the entries of one slot in all databases; returns how many. Costs what the slot holds, in steps that let other
-    /// commands in between. The journal is not told: whoever asks says it once for the whole.
+    /// Removes a slot's entries from all databases and returns their number.
+    ///
+    /// Takes time proportional to the slot's size, and releases the lock between steps. The removals are not journaled;
+    /// the caller records the operation as a whole.
     pub fn clear_slot(&self, slot: u16) -> u64 {
         self.clear_part(slot, &|_, _| true)
     }
 
-    /// One step of the same under one hold of the lock, from 0 on: where to go on, or none when all entries were looked at.
+    /// Performs one step of [`Engine::clear_slot`] under a single lock acquisition. Start with `from` = 0. Returns the
+    /// next cursor, or `None` when done.
     pub fn clear_slot_step(&self, slot: u16, from: u8) -> Option<u8> {
         self.clear_slot_step_where(slot, from, &|_| true)
     }
 
-    /// The same for the entries of one database.
+    /// Like [`Engine::clear_slot_step`], but only for the entries of one database.
     pub fn clear_slot_step_of(&self, slot: u16, from: u8, database: u16) -> Option<u8> {
         let goes = |of: u16, _: NamespaceId| of == database;
         self.stripes[self.stripe_of(slot)].lock().clear_slot(slot, from, &goes, CLEAR_STEP).1
     }
 
-    /// One step of [`Engine::clear_slot_where`].
+    /// Performs one step of [`Engine::clear_slot_where`].
     pub fn clear_slot_step_where(&self, slot: u16, from: u8, goes: &dyn Fn(NamespaceId) -> bool) -> Option<u8> {
         self.stripes[self.stripe_of(slot)].lock().clear_slot(slot, from, &|_, namespace| goes(namespace), CLEAR_STEP).1
     }
 
-    /// The same of the entries of some namespaces.
+    /// Like [`Engine::clear_slot`], but only for the namespaces selected by `goes`.
     pub fn clear_slot_where(&self, slot: u16, goes: &dyn Fn(NamespaceId) -> bool) -> u64 {
         self.clear_part(slot, &|_, namespace| goes(namespace))
     }
 
-    /// The same of one database, or of all, in the slots that `clears` names.
+    /// Clears one database, or all if `None`, in the slots selected by `clears`. Returns the number of entries removed.
     pub fn clear_slots_where(&self, database: Option<u16>, clears: &dyn Fn(u16) -> bool) -> u64 {
         let goes = |of: u16, _| database.is_none_or(|database| of == database);
         (0..self.slots).filter(|slot| clears(*slot)).map(|slot| self.clear_part(slot, &goes)).sum()
     }
 
-    /// The same in a range of slots, at the cost of those alone.
+    /// Clears one database, or all if `None`, in a range of slots without visiting the others. Returns the number of
+    /// entries removed.
     pub fn clear_slots_of(&self, database: Option<u16>, slots: RangeInclusive<u16>) -> u64 {
         let goes = |of: u16, _| database.is_none_or(|database| of == database);
         slots.filter(|slot| *slot < self.slots).map(|slot| self.clear_part(slot, &goes)).sum()
@@ -568,7 +596,8 @@ impl Engine {
         dropped
     }
 
-    /// Drops the entries of one database; returns how many. Costs what the engine holds, in steps. The journal is not told.
+    /// Removes all entries of a database and returns their number. Takes time proportional to the engine's size, in
+    /// steps. The removals are not journaled.
     pub fn clear_database(&self, database: u16) -> u64 {
         let mut dropped = 0;
         for (number, stripe) in self.stripes.iter().enumerate() {
@@ -593,7 +622,7 @@ impl Engine {
         dropped
     }
 
-    /// Drops every entry and gives the memory back to the system. Figures that count events stay. The journal is not told.
+    /// Removes all entries and returns their memory to the OS. Event counters are kept. The removals are not journaled.
     pub fn clear(&self) {
         for stripe in &self.stripes {
             stripe.lock().clear();
@@ -605,13 +634,15 @@ impl Engine {
         while self.budget.arena().purge_step(16) {}
     }
 
-    /// Asks of every entry of a slot which namespace it is in, given its database and key, and moves those that changed;
-    /// uses and age stay. Returns how many were looked at. `classify` must not call the engine.
+    /// Recomputes the namespace of every entry in a slot, and moves the entries whose namespace changed. Returns the
+    /// number visited.
+    ///
+    /// Access counts and times are preserved. `classify` receives the database and key, and must not call the engine.
     pub fn reclassify_slot(&self, slot: u16, now_ms: u64, classify: &dyn Fn(u16, &[u8]) -> NamespaceId) -> usize {
         self.stripes[self.stripe_of(slot)].lock().reclassify(slot, item::tick_of(now_ms), classify)
     }
 
-    /// Figures by namespace id, up to the highest that was ever used. Takes every stripe's lock once.
+    /// Returns the counters, indexed by namespace id up to the highest id ever used. Locks each stripe once.
     pub fn stats(&self) -> Vec<NamespaceCounters> {
         let mut stats: Vec<NamespaceCounters> = Vec::new();
         for stripe in &self.stripes {
@@ -626,7 +657,7 @@ impl Engine {
         stats
     }
 
-    /// Entries and bytes of every slot that holds any: (slot, items, bytes), in no order. Looks at no entry.
+    /// Returns `(slot, items, bytes)` for every non-empty slot, in no particular order. Does not visit any entry.
     pub fn slot_stats(&self) -> Vec<(u16, u64, u64)> {
         self.stripes.iter().flat_map(|stripe| stripe.lock().slot_stats().collect::<Vec<_>>()).collect()
     }
@@ -634,7 +665,7 @@ impl Engine {
     #[inline]
     fn stripe_of(&self, slot: u16) -> usize {
         assert!(slot < self.slots, "slot {slot} is not below {}", self.slots);
-        // A power of two.
+        // The number of stripes is a power of two.
         usize::from(slot) & (self.stripes.len() - 1)
     }
 }

@@ -1,28 +1,27 @@
-//! Pages: the one place memory for entries comes from, counted to the page.
+//! The page allocator, which supplies all memory for entries and enforces the memory limit to the page.
 //!
-//! An [`Arena`] reserves a range of addresses some times as large as its limit, which costs nothing, and hands out [`PageRun`]s:
-//! whole pages, contiguous, zeroed when they come fresh from the system. Addresses are plenty, so a run of any length
-//! is found however the range is cut up; what is limited is pages with memory behind them.
+//! An [`Arena`] reserves an address range several times as large as its limit, which uses no memory. It hands out
+//! [`PageRun`]s: contiguous whole pages, which are zeroed if they come fresh from the OS. Address space is plentiful,
+//! so a run of any length can be found despite fragmentation. Only pages backed by memory are limited.
 //!
-//! Lengths are counted in pages of 4 KiB everywhere. Kernels may have larger ones (16 KiB and 64 KiB on arm64 and POWER); there
-//! every run begins and ends at a page of the kernel's, because the system takes memory back by whole pages of its own only.
+//! Lengths are always counted in 4 KiB pages. If the kernel's pages are larger (16 KiB or 64 KiB on arm64 and POWER),
+//! every run is aligned to them at both ends, because the OS only takes back whole pages.
 //!
-//! Addresses can be used from the first one up to a frontier, which moves up as they are needed. Where the system counts what
-//! could be written instead of what was (`vm.overcommit_memory=2`), the rest counts for nothing. Huge pages are declined: the
-//! system would put memory behind addresses that nobody owns, and making one of pages that are all in use (`MADV_COLLAPSE`) takes
-//! up to milliseconds.
+//! Addresses are accessible only up to a frontier, which advances on demand. Under strict overcommit accounting
+//! (`vm.overcommit_memory=2`), the rest of the range is therefore not charged. Huge pages are disabled: they would back
+//! unowned addresses with memory, and collapsing a fully used range (`MADV_COLLAPSE`) can take milliseconds.
 //!
 //! ```text
-//!   granted      pages in runs somebody owns                  ≤ soft limit for writes, ≤ limit for reclaiming
-//!   kept         pages of dropped runs, memory still behind   taken again first, without a system call
-//!   clean        addresses without memory                     first fit among the shortest that do
-//!   granted + kept ≤ limit, always: before a fresh page would pass it, kept ones go back to the system
+//!   granted      pages in runs that have an owner         ≤ soft limit for writes, ≤ limit for reclamation
+//!   kept         freed pages, still backed by memory      reused first, without a system call
+//!   clean        addresses not backed by memory           best fit, lowest address first
+//!   granted + kept ≤ limit, always: kept pages are returned to the OS before a fresh page would exceed it
 //! ```
 //!
-//! A run may also be begun with nothing but addresses and grow into them, for what comes piece by piece.
+//! A run can also start as reserved addresses and grow into them, for data that arrives in chunks.
 //!
-//! All `unsafe` code of the store is in this module; every other file works on the slices a run hands out. What is in the
-//! pages is their owners' business.
+//! All of the engine's `unsafe` code is in this module. Other modules work on the slices that a run exposes, and this
+//! module does not interpret their contents.
 
 #![allow(unsafe_code)]
 
@@ -35,75 +34,77 @@ use std::ptr::NonNull;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Bytes of a page as lengths are counted: a page of the kernel's, or a part of one.
+/// The unit in which lengths are counted, in bytes. The kernel's page size is a multiple of it.
 pub const PAGE: usize = 4096;
 
-/// Bytes by which the frontier moves up, at least.
+/// Minimum number of bytes by which the frontier advances.
 const FRONTIER_STEP: usize = 8 << 20;
 
-/// Bytes of a page of this machine's kernel.
+/// Returns the kernel's page size in bytes.
 pub fn system_page_bytes() -> usize {
     if cfg!(miri) { PAGE } else { rustix::param::page_size() }
 }
 
-/// Addresses reserved for each page of the limit. Runs of very different lengths can cut the range up; three quarters of it
-/// being free keeps a hole of any length around.
+/// Ratio of reserved address space to the memory limit. Runs of very different lengths fragment the range; keeping
+/// three quarters of it free leaves a hole for any length.
 const ADDRESSES_PER_PAGE: u64 = 4;
 
-/// Pages given back to the system in one go, at most: that takes the time of the pages, under a lock that all share.
+/// Maximum number of pages returned to the OS in one call. The call takes time proportional to the pages, under a
+/// global lock.
 const PURGED_MAX: u32 = 256;
 
-/// Pages for so many bytes of the heap. For a run, ask its arena.
+/// Returns the number of pages to charge for `bytes` of heap memory. For a run, use [`Arena::pages_for`].
 pub fn pages_for(bytes: usize) -> u32 {
     u32::try_from(bytes.div_ceil(PAGE)).unwrap_or(u32::MAX)
 }
 
-/// A range of addresses, given back to the system when the last owner is gone.
+/// A reserved address range, unmapped when its last owner is dropped.
 #[derive(Debug)]
 struct Mapping {
-    /// At a page of `page_bytes`.
+    /// Start of the usable range, aligned to `page_bytes`.
     base: NonNull<u8>,
     bytes: usize,
-    /// The kernel's, or larger ones that a test emulates.
+    /// The kernel's page size, or a larger one that a test emulates.
     page_bytes: usize,
-    /// What the system gave: address and bytes.
+    /// Address and length of the whole mapping, before alignment.
     whole: (NonNull<u8>, usize),
 }
 
-// SAFETY: a mapping is an address and a length; all access to the memory goes through runs, which own disjoint parts of it.
+// SAFETY: a mapping is only an address and a length. All memory access goes through runs, which own disjoint parts of
+// it.
 unsafe impl Send for Mapping {}
-// SAFETY: as above; `&Mapping` gives no access to the memory.
+// SAFETY: `&Mapping` gives no access to the memory; all access goes through runs, which own disjoint parts of it.
 unsafe impl Sync for Mapping {}
 
 #[cfg(not(miri))]
 impl Mapping {
-    /// Addresses that cannot be used before they are opened.
+    /// Reserves address space. It is inaccessible until `open` is called.
     fn reserve(bytes: usize, page_bytes: usize) -> Option<Mapping> {
         use rustix::mm::{MapFlags, ProtFlags, mmap_anonymous};
-        // What is aligned to the kernel's pages is not aligned to larger ones.
+        // The kernel only aligns to its own page size, so reserve extra space to align to a larger one.
         let extra = if page_bytes > system_page_bytes() { page_bytes } else { 0 };
         let whole_bytes = bytes.checked_add(extra)?;
         let flags = MapFlags::PRIVATE | MapFlags::NORESERVE;
-        // SAFETY: a fresh anonymous mapping at an address of the kernel's choice touches no existing memory.
+        // SAFETY: a new anonymous mapping at an address chosen by the kernel does not affect existing memory.
         let start = unsafe { mmap_anonymous(std::ptr::null_mut(), whole_bytes, ProtFlags::empty(), flags) };
         let start = NonNull::new(start.ok()?.cast::<u8>())?;
-        // SAFETY: the range is the mapping made above.
+        // SAFETY: the range is the mapping created above.
         unsafe { os::forbid_huge_pages(start.as_ptr().cast(), whole_bytes) };
         let gap = start.as_ptr().addr().next_multiple_of(page_bytes) - start.as_ptr().addr();
-        // SAFETY: the gap is below `extra`, so `bytes` from there on are within the mapping.
+        // SAFETY: `gap` is at most `extra`, so the `bytes` that follow it lie within the mapping.
         let base = unsafe { start.add(gap) };
         Some(Mapping { base, bytes, page_bytes, whole: (start, whole_bytes) })
     }
 
-    /// Makes addresses usable; false: the system has no memory to promise for them.
+    /// Makes a range readable and writable. Returns `false` if the OS cannot commit memory for it.
     fn open(&self, first: u32, pages: u32) -> bool {
         use rustix::mm::{MprotectFlags, mprotect};
         let flags = MprotectFlags::READ | MprotectFlags::WRITE;
-        // SAFETY: the range lies within the mapping, and more access than before breaks no reference.
+        // SAFETY: the range lies within the mapping, and granting more access invalidates no reference.
         unsafe { mprotect(self.address(first).as_ptr().cast(), bytes_of(pages), flags) }.is_ok()
     }
 
-    /// Gives the memory behind a range back; it reads as zeros from then on.
+    /// Returns a range's memory to the OS. The range then reads as zeros.
     ///
     /// SAFETY: no reference into the range may exist.
     unsafe fn purge(&self, first: u32, pages: u32) {
@@ -112,9 +113,9 @@ impl Mapping {
             start.as_ptr().addr().is_multiple_of(self.page_bytes),
             "memory goes back by whole pages of the kernel's"
         );
-        // The kernel rounds the length up. Where its pages are emulated, that is done here.
+        // The kernel rounds the length up to its page size. Do the same for an emulated page size.
         let bytes = bytes.next_multiple_of(self.page_bytes);
-        // SAFETY: the range lies within the mapping, as every run and hole does, and nobody refers to it.
+        // SAFETY: the range lies within the mapping, like every run and hole, and no reference into it exists.
         unsafe { os::discard(start.as_ptr().cast(), bytes) };
     }
 }
@@ -122,12 +123,13 @@ impl Mapping {
 #[cfg(not(miri))]
 impl Drop for Mapping {
     fn drop(&mut self) {
-        // SAFETY: `whole` is the mapping made in `reserve`; runs hold it by `Arc`, so none is left.
+        // SAFETY: `whole` is the mapping created in `reserve`. Every run keeps it alive through an `Arc`, so no run
+        // remains.
         let _ = unsafe { rustix::mm::munmap(self.whole.0.as_ptr().cast(), self.whole.1) };
     }
 }
 
-/// Miri knows no mappings; the heap stands in for them, with the same contract.
+/// Miri does not support these mappings, so a heap allocation with the same contract replaces them.
 #[cfg(miri)]
 impl Mapping {
     fn layout(bytes: usize) -> std::alloc::Layout {
@@ -135,7 +137,7 @@ impl Mapping {
     }
 
     fn reserve(bytes: usize, page_bytes: usize) -> Option<Mapping> {
-        // SAFETY: the layout is not empty: an arena has at least one page.
+        // SAFETY: the layout has a non-zero size, because an arena has at least one page.
         let base = NonNull::new(unsafe { std::alloc::alloc_zeroed(Mapping::layout(bytes)) })?;
         Some(Mapping { base, bytes, page_bytes, whole: (base, bytes) })
     }
@@ -146,7 +148,7 @@ impl Mapping {
 
     unsafe fn purge(&self, first: u32, pages: u32) {
         let bytes = bytes_of(pages).next_multiple_of(self.page_bytes);
-        // SAFETY: the range lies within the allocation and nobody refers to it.
+        // SAFETY: the range lies within the allocation, and no reference into it exists.
         unsafe { self.address(first).as_ptr().write_bytes(0, bytes) };
     }
 }
@@ -163,7 +165,7 @@ impl Mapping {
     fn address(&self, page: u32) -> NonNull<u8> {
         let offset = bytes_of(page);
         debug_assert!(offset < self.bytes);
-        // SAFETY: pages handed out are below `bytes / PAGE`, so the sum stays within the mapping.
+        // SAFETY: allocated page numbers are below `bytes / PAGE`, so the result lies within the mapping.
         unsafe { self.base.add(offset) }
     }
 }
@@ -172,70 +174,73 @@ fn bytes_of(pages: u32) -> usize {
     pages as usize * PAGE
 }
 
-/// Pages for runs, within a limit.
+/// An allocator of page runs that enforces a memory limit.
 #[derive(Debug)]
 pub struct Arena {
     mapping: Arc<Mapping>,
-    /// Pages of 4 KiB in one of the kernel's. Runs are multiples of it; charges need not be.
+    /// Number of 4 KiB pages in one kernel page. Run lengths are multiples of this; heap charges need not be.
     unit_pages: u32,
     limit_pages: u64,
-    /// Writes may not take the last pages, so that reclaiming can always move what it keeps.
+    /// Limit for writes. The pages above it are reserved, so that reclamation can always copy the entries that it
+    /// keeps.
     soft_limit_pages: u64,
-    /// Of the limit, what others than entries take now.
+    /// The part of the limit that is currently used outside the engine.
     outside_pages: AtomicU64,
     granted_pages: AtomicU64,
-    /// LOCK: a leaf; taken under a stripe's lock, never the other way round.
+    /// LOCK: a leaf lock; may be taken under a stripe lock, never the reverse.
     holes: Mutex<Holes>,
 }
 
-/// Addresses nobody owns.
+/// The free address ranges.
 #[derive(Debug, Default)]
 struct Holes {
-    /// With memory behind: starts by length.
+    /// Ranges that are still backed by memory: start pages, indexed by length.
     kept: BTreeMap<u32, Vec<u32>>,
     kept_pages: u64,
-    /// Without memory: length by start, neighbours joined; and the same by length.
+    /// Ranges that are not backed by memory: length by start page, with neighbours merged. `clean_by_length` indexes
+    /// the same ranges by length.
     clean: BTreeMap<u32, u32>,
     clean_by_length: BTreeSet<(u32, u32)>,
-    /// Addresses from here on are not open yet.
+    /// The first page that has not been made accessible yet.
     frontier: u32,
 }
 
-/// How far an allocation may go.
+/// The purpose of an allocation, which determines its limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Need {
-    /// A write: up to the soft limit.
+    /// A new write. May allocate up to the soft limit.
     Write,
-    /// What makes room or finishes a write: up to the limit.
+    /// Reclamation, or the completion of a write. May allocate up to the hard limit.
     Reclaim,
 }
 
-/// Some contiguous pages that have one owner. Dropped, they go back to their arena.
+/// Contiguous pages with a single owner. Dropping the run returns them to the arena.
 #[derive(Debug)]
 pub struct PageRun {
     arena: Arc<Arena>,
     base: NonNull<u8>,
     first: u32,
     pages: u32,
-    /// Addresses behind them that it may grow into; no memory is behind these.
+    /// Number of pages after the run that it may grow into. They are not backed by memory.
     reserved: u32,
 }
 
-// SAFETY: a run owns its pages alone, as a `Box<[u8]>` owns its bytes.
+// SAFETY: a run exclusively owns its pages, as a `Box<[u8]>` owns its bytes.
 unsafe impl Send for PageRun {}
-// SAFETY: `&Run` gives out shared slices only.
+// SAFETY: `&PageRun` exposes only shared slices.
 unsafe impl Sync for PageRun {}
 
 impl Arena {
-    /// An arena of `bytes`, rounded down to pages, of which writes leave `reserve_bytes` alone. Panics when the system has
-    /// not even addresses for it.
+    /// Creates an arena with a limit of `bytes`, rounded down to pages. Writes cannot use the last `reserve_bytes`.
+    ///
+    /// Panics if the address space cannot be reserved.
     pub fn new(bytes: u64, reserve_bytes: u64, page_bytes: usize) -> Arc<Arena> {
         let page_bytes = page_bytes.max(system_page_bytes()).next_power_of_two().max(PAGE);
         let unit_pages = (page_bytes / PAGE) as u32;
         let units = (bytes / page_bytes as u64).clamp(1, u64::from(u32::MAX / unit_pages) / ADDRESSES_PER_PAGE);
         let limit_pages = units * u64::from(unit_pages);
         let reserve_pages = (reserve_bytes.div_ceil(PAGE as u64)).min(limit_pages / 2);
-        // Under a limit on addresses (`ulimit -v`) less than the usual plenty has to do.
+        // If address space is limited (`ulimit -v`), fall back to a smaller reservation.
         let mapping = (1..=if cfg!(miri) { 2 } else { ADDRESSES_PER_PAGE }).rev().find_map(|factor| {
             Mapping::reserve(usize::try_from(limit_pages * factor).ok()?.checked_mul(PAGE)?, page_bytes)
         });
@@ -253,7 +258,7 @@ impl Arena {
         })
     }
 
-    /// Pages of a run for so many bytes: up to a page of the kernel's.
+    /// Returns the length in pages of a run that holds `bytes`, rounded up to the kernel's page size.
     pub fn pages_for(&self, bytes: usize) -> u32 {
         self.whole(pages_for(bytes))
     }
@@ -262,13 +267,13 @@ impl Arena {
         pages.max(1).checked_next_multiple_of(self.unit_pages).unwrap_or(u32::MAX)
     }
 
-    /// Bytes of the shortest run.
+    /// Returns the size of the smallest run in bytes.
     pub fn run_bytes_min(&self) -> usize {
         bytes_of(self.unit_pages)
     }
 
-    /// Pages that may be granted now. Reclaiming needs some for a moment even when others than entries took theirs: without them it
-    /// could give nothing back.
+    /// Returns the current limit on granted pages. Reclamation ignores memory used outside the engine, because it must
+    /// allocate briefly in order to free anything.
     fn bound(&self, need: Need) -> u64 {
         match need {
             Need::Write => self.soft_limit_pages - self.outside_pages.load(Relaxed),
@@ -276,12 +281,13 @@ impl Arena {
         }
     }
 
-    /// Pages that may be granted or kept for longer than a moment.
+    /// Returns the limit on granted and kept pages, except for reclamation's temporary allocations.
     fn lasting_pages(&self) -> u64 {
         self.limit_pages - self.outside_pages.load(Relaxed)
     }
 
-    /// So much of the limit, at most three quarters of it, is for others than entries from now on. Runs that are granted stay; kept pages go.
+    /// Sets how much of the limit is used outside the engine, capped at three quarters. Granted runs are unaffected;
+    /// excess kept pages are returned to the OS.
     pub fn set_outside_bytes(&self, bytes: u64) {
         let outside = bytes.div_ceil(PAGE as u64).min(self.soft_limit_pages / 4 * 3);
         self.outside_pages.store(outside, Relaxed);
@@ -295,33 +301,33 @@ impl Arena {
         self.limit_pages * PAGE as u64
     }
 
-    /// Bytes in runs.
+    /// Returns the bytes in granted runs and heap charges.
     pub fn granted_bytes(&self) -> u64 {
         self.granted_pages.load(Relaxed) * PAGE as u64
     }
 
-    /// Whether more is granted than may be, since others than entries need more than before.
+    /// Returns whether granted memory exceeds the limit because usage outside the engine has grown.
     pub fn is_above_limit(&self) -> bool {
         self.granted_pages.load(Relaxed) > self.lasting_pages()
     }
 
-    /// Bytes that writes can still take.
+    /// Returns the bytes that writes can still allocate.
     pub fn free_bytes(&self) -> u64 {
         self.bound(Need::Write).saturating_sub(self.granted_pages.load(Relaxed)) * PAGE as u64
     }
 
-    /// Bytes with memory behind them: granted, also what is charged for the heap, and kept.
+    /// Returns the bytes backed by memory: granted pages, including heap charges, plus kept pages.
     pub fn resident_bytes(&self) -> u64 {
         self.holes.lock().kept_pages * PAGE as u64 + self.granted_bytes()
     }
 
-    /// A run of so many pages, as [`Arena::pages_for`] counts them, if the limit and the addresses allow it. What is in it is
-    /// left over from anybody.
+    /// Allocates a run of `pages`, rounded up as by [`Arena::pages_for`]. Returns `None` if the limit is reached or no
+    /// address range is free. The run may contain old data.
     pub fn take(self: &Arc<Self>, pages: u32, need: Need) -> Option<PageRun> {
         let limit = self.bound(need);
         let pages = self.whole(pages);
         let mut holes = self.holes.lock();
-        // Granted pages change under this lock only; the atomic lets others read the sum without it.
+        // `granted_pages` only changes under this lock. It is atomic so that readers need no lock.
         let granted = self.granted_pages.load(Relaxed) + u64::from(pages);
         if granted > limit {
             return None;
@@ -348,7 +354,7 @@ impl Arena {
         Some(PageRun { arena: Arc::clone(self), base: self.mapping.address(first), first, pages, reserved: 0 })
     }
 
-    /// A run that has no page yet and can grow to so many.
+    /// Reserves addresses for an empty run that can grow to `pages`.
     pub fn reserve(self: &Arc<Self>, pages: u32) -> Option<PageRun> {
         let pages = self.whole(pages);
         let mut holes = self.holes.lock();
@@ -362,13 +368,14 @@ impl Arena {
         Some(PageRun { arena: Arc::clone(self), base: self.mapping.address(first), first, pages: 0, reserved: pages })
     }
 
-    /// Counts memory that is allocated elsewhere against the limit, as a write's, until the charge is dropped.
+    /// Charges memory allocated outside the arena against the soft limit, until the returned charge is dropped.
     pub fn charge(self: &Arc<Self>, bytes: usize) -> Option<Charge> {
         let pages = u64::from(pages_for(bytes));
         self.charge_pages(pages, Need::Write).then(|| Charge { arena: Arc::clone(self), pages })
     }
 
-    /// The same until [`Arena::discharge_pages`]; false: the limit does not allow it.
+    /// Charges `pages` against the limit until [`Arena::discharge_pages`] is called. Returns `false` if the limit would
+    /// be exceeded.
     pub fn charge_pages(&self, pages: u64, need: Need) -> bool {
         let limit = self.bound(need);
         let mut holes = self.holes.lock();
@@ -383,14 +390,14 @@ impl Arena {
         true
     }
 
-    /// Memory that was charged is given back.
+    /// Releases a charge made by [`Arena::charge_pages`].
     pub fn discharge_pages(&self, pages: u64) {
         let _holes = self.holes.lock();
         let granted = self.granted_pages.load(Relaxed);
         self.granted_pages.store(granted - pages, Relaxed);
     }
 
-    /// Gives kept pages back to the system, at most so many times [`PURGED_MAX`]; false when none was left.
+    /// Returns up to `times` batches of [`PURGED_MAX`] kept pages to the OS. Returns `false` once no kept pages remain.
     pub fn purge_step(&self, times: usize) -> bool {
         let mut holes = self.holes.lock();
         for _ in 0..times {
@@ -415,7 +422,7 @@ impl Arena {
     }
 }
 
-/// Memory outside the arena that counts as if it were inside.
+/// Memory allocated outside the arena that counts against its limit.
 #[derive(Debug)]
 pub struct Charge {
     arena: Arc<Arena>,
@@ -434,7 +441,7 @@ impl Holes {
         self.kept_pages += u64::from(pages);
     }
 
-    /// Exactly as long, else the shortest longer one, cut.
+    /// Takes `pages` from the shortest kept range that is long enough, splitting it if necessary.
     fn take_kept(&mut self, pages: u32) -> Option<u32> {
         let (&length, starts) = self.kept.range_mut(pages..).next()?;
         let first = starts.pop()?;
@@ -448,7 +455,7 @@ impl Holes {
         Some(first)
     }
 
-    /// Gives back the longest kept run, or the end of it.
+    /// Returns the longest kept range to the OS, or only its last [`PURGED_MAX`] pages.
     fn purge_one(&mut self, mapping: &Mapping) {
         let Some(mut entry) = self.kept.last_entry() else { return };
         let length = *entry.key();
@@ -463,7 +470,7 @@ impl Holes {
             self.add_kept(first, length - pages);
             first += length - pages;
         }
-        // SAFETY: a kept run has no owner, so nobody refers to its memory.
+        // SAFETY: a kept range has no owner, so no reference into it exists.
         unsafe { mapping.purge(first, pages) };
         self.add_clean(first, pages);
     }
@@ -502,7 +509,7 @@ impl Holes {
 }
 
 impl Holes {
-    /// Moves the frontier up, some way ahead; false: the system has no memory to promise for what is behind it.
+    /// Advances the frontier to at least `end`. Returns `false` if the OS cannot commit memory for the new range.
     fn open_up_to(&mut self, end: u32, mapping: &Mapping) -> bool {
         let Some(missing) = end.checked_sub(self.frontier).filter(|missing| *missing > 0) else { return true };
         let most = pages_for(mapping.bytes) - self.frontier;
@@ -519,33 +526,33 @@ impl PageRun {
     }
 
     pub fn bytes(&self) -> &[u8] {
-        // SAFETY: the run owns these pages, they are mapped and initialized (zeros or earlier content) as long as the arena
-        // lives, which the run keeps alive; `&self` rules out writers.
+        // SAFETY: the run owns these pages. They stay mapped and initialized (with zeros or earlier contents) while the
+        // arena lives, and the run keeps the arena alive. `&self` excludes writers.
         unsafe { std::slice::from_raw_parts(self.base.as_ptr(), self.len()) }
     }
 
     pub fn bytes_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as in `bytes`, and `&mut self` rules out any other reference.
+        // SAFETY: as in `bytes`, and `&mut self` excludes any other reference.
         unsafe { std::slice::from_raw_parts_mut(self.base.as_ptr(), self.len()) }
     }
 
-    /// The same memory as words.
+    /// Returns the run's memory as 64-bit words.
     pub fn words(&self) -> &[u64] {
-        // SAFETY: as in `bytes`; a page is aligned for words, and any bits are a word.
+        // SAFETY: as in `bytes`. A page is aligned for `u64`, and every bit pattern is a valid `u64`.
         unsafe { std::slice::from_raw_parts(self.base.as_ptr().cast(), self.len() / 8) }
     }
 
     pub fn words_mut(&mut self) -> &mut [u64] {
-        // SAFETY: as in `words`, and `&mut self` rules out any other reference.
+        // SAFETY: as in `words`, and `&mut self` excludes any other reference.
         unsafe { std::slice::from_raw_parts_mut(self.base.as_ptr().cast(), self.len() / 8) }
     }
 
-    /// Where the run begins, for [`prefetch`] only.
+    /// Returns the run's start address, for use with [`prefetch`] only.
     pub fn address(&self) -> usize {
         self.base.as_ptr().addr()
     }
 
-    /// Gives the pages from here on back.
+    /// Shortens the run to `pages` and returns the rest to the arena.
     pub fn truncate(&mut self, pages: u32) {
         let pages = self.arena.whole(pages);
         if pages < self.pages {
@@ -554,8 +561,10 @@ impl PageRun {
         }
     }
 
-    /// Takes so many pages more of those it has addresses for; false: the limit or the addresses do not allow it. What is in
-    /// them is zeros, which the system writes when they are first touched.
+    /// Grows the run by `pages` into its reserved addresses. Returns `false` if that would exceed the limit or the
+    /// reservation.
+    ///
+    /// The OS zeroes the new pages when they are first touched.
     pub fn grow(&mut self, pages: u32, need: Need) -> bool {
         let arena = &self.arena;
         let pages = arena.whole(pages);
@@ -581,11 +590,11 @@ impl Drop for PageRun {
     }
 }
 
-/// Asks the processor to bring the line at an address near. Any address will do: nothing is read.
+/// Prefetches the cache line at `address`. Any address is allowed, because nothing is dereferenced.
 #[inline]
 pub fn prefetch(address: usize) {
     #[cfg(all(target_arch = "x86_64", not(miri)))]
-    // SAFETY: a prefetch is a hint that never faults and changes nothing a program can see.
+    // SAFETY: a prefetch is a hint that never faults and has no observable effect.
     unsafe {
         use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
         _mm_prefetch::<_MM_HINT_T0>(std::ptr::without_provenance(address));
@@ -650,7 +659,7 @@ mod tests {
         }
     }
 
-    /// Writes all over what it takes and drops some of it at random; what stays must stay as it was written.
+    /// Fills runs and frees some at random. Checks that purging the freed pages leaves the remaining runs intact.
     fn neighbours_stay_when_memory_goes_back(page_bytes: usize) {
         let arena = Arena::new(4 * MIB, 0, page_bytes);
         let mut state = 7u64;
@@ -690,7 +699,7 @@ mod tests {
         let arena = Arena::new(1 << 30, 0, PAGE);
         let run = arena.take(1, Need::Write).expect("room");
         let maps = std::fs::read_to_string("/proc/self/smaps").expect("the system tells");
-        // Each mapping is a line with its addresses and access, then lines of figures, the last of them its flags.
+        // Each mapping starts with a line of addresses and permissions, followed by statistics and finally its flags.
         let mut of_arena = Vec::new();
         let mut is_within = false;
         for line in maps.lines() {

@@ -1,11 +1,12 @@
-//! What stays and what goes: one file a policy, each with its queues and its verdict and nothing else.
+//! Eviction policies, one per file, and the interface that they implement.
 //!
-//! Entries of a namespace stand in segments, and segments in up to [`QUEUES`] queues in order of age. When room is needed,
-//! the policy names a queue; the oldest segment of it is walked, and the policy says of each entry whether it goes or is
-//! copied forward into a queue's youngest segment. An entry that is used does not move; only its metadata changes. So a
-//! policy is two choices (where does a new entry go, which queue gives) and one judgement, and all of them share one store.
+//! A namespace's entries are stored in segments, which are ordered by age in up to [`QUEUES`] queues. When space is
+//! needed, the policy selects a queue. The oldest segment of that queue is walked, and for each entry the policy
+//! decides whether to evict it or copy it to the newest segment of some queue. An access does not move an entry; it
+//! only updates the metadata.
 //!
-//! Copying, tables and memory are `stripe.rs`.
+//! A policy therefore makes three decisions: the queue for a new entry, the queue to reclaim from, and the verdict on
+//! an entry. All policies share the same storage: copying, hash tables and memory are handled by `stripe.rs`.
 
 mod auto;
 mod cells;
@@ -35,33 +36,35 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
-/// How a namespace chooses what to evict.
+/// A namespace's eviction policy.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub enum Policy {
-    /// The least recently used entry.
+    /// Evicts the least recently used entry.
     Lru,
-    /// The least frequently used entry; among equals, the least recently used.
+    /// Evicts the least frequently used entry, and the least recently used among equals.
     Lfu,
-    /// The entry written longest ago, however often it is read.
+    /// Evicts the oldest entry, regardless of reads.
     Fifo,
-    /// New entries prove themselves in a small queue first (S3-FIFO).
+    /// S3-FIFO: new entries must be reused in a small queue before they enter the main queue.
     S3Fifo,
-    /// A small window, and a main part that lets in what is used more often than what it would replace (W-TinyLFU).
+    /// W-TinyLFU: a small window, and a main queue that admits only entries used more often than those they would
+    /// replace.
     WTinyLfu,
-    /// The entry that is expected to bring fewest hits for the room and the time it takes (hit density).
+    /// Least hit density: evicts the entry with the fewest expected hits per byte and unit of time.
     Lhd,
-    /// The entry with the fewest uses for its bytes (greedy dual by frequency over size).
+    /// Greedy-dual size-frequency: evicts the entry with the fewest accesses per byte.
     Cost,
-    /// Any.
+    /// Evicts a random entry.
     Random,
-    /// Nothing is evicted: a write that does not fit is refused.
+    /// Never evicts. A write that does not fit is rejected.
     None,
-    /// What misses least of `lru`, `lhd`, `cost` and `s3-fifo`, tried on a sample of the keys.
+    /// Simulates `lru`, `lhd`, `cost` and `s3-fifo` on a sample of the keys, and uses the one with the fewest misses.
     #[default]
     Auto,
 }
 
 impl Policy {
+    /// All policies.
     pub const ALL: [Policy; 10] = [
         Policy::Lru,
         Policy::Lfu,
@@ -75,7 +78,7 @@ impl Policy {
         Policy::Auto,
     ];
 
-    /// What the operator calls it.
+    /// Returns the policy's name as used in the configuration.
     pub fn name(self) -> &'static str {
         match self {
             Policy::Lru => "lru",
@@ -91,7 +94,7 @@ impl Policy {
         }
     }
 
-    /// One stripe's part of the policy for a namespace; `shared` is what the stripes have in common.
+    /// Creates one stripe's instance of the policy. `shared` is the namespace's state that all stripes share.
     pub(crate) fn replacement(self, shared: &Arc<NamespacePolicy>) -> Box<dyn Replacement> {
         match self {
             Policy::Lru => Box::new(lru::Lru::default()),
@@ -113,7 +116,7 @@ impl fmt::Display for Policy {
     }
 }
 
-/// The name is no policy's.
+/// Error returned when parsing an unknown policy name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("not a policy: one of lru, lfu, fifo, s3-fifo, w-tinylfu, lhd, cost, random, none, auto")]
 pub struct UnknownPolicy;
@@ -126,71 +129,71 @@ impl FromStr for Policy {
     }
 }
 
-/// Queues a policy can have.
+/// Maximum number of queues that a policy can use.
 pub const QUEUES: usize = 4;
 
-/// An entry as a policy sees it.
+/// The metadata of an entry that is visible to a policy.
 #[derive(Clone, Copy, Debug)]
 pub struct Meta {
-    /// Of the key, seeded.
+    /// Seeded hash of the key.
     pub hash: u64,
-    /// Header, key and value.
+    /// Size of the header, key and value.
     pub bytes: u32,
-    /// Tick of the last use: `now` is the present one; they wrap. In [`Replacement::hit`] the use before this one.
+    /// Wrapping tick of the last access. In [`Replacement::hit`], this is the access before the current one.
     pub used: u32,
-    /// What the policy last said it is.
+    /// The access counter, whose meaning the policy defines.
     pub uses: u8,
     pub queue: u8,
 }
 
 impl Meta {
-    /// Ticks since the last use.
+    /// Returns the ticks since the last access.
     pub fn age(&self, now: u32) -> u32 {
         now.wrapping_sub(self.used)
     }
 }
 
-/// What becomes of an entry of a segment that is reclaimed.
+/// A policy's decision on an entry in a segment that is being reclaimed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Evict,
     Keep { queue: u8, uses: u8 },
 }
 
-/// What stands in a queue.
+/// Statistics of one queue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct QueueStats {
-    /// Live bytes.
+    /// Total size of the live entries.
     pub bytes: u64,
     pub items: u64,
     pub segments: u32,
-    /// Tick at which the oldest segment got its first entry; means nothing where there is no segment.
+    /// Tick at which the oldest segment received its first entry. Meaningless if the queue has no segments.
     pub begun: u32,
 }
 
-/// How one namespace replaces entries within one stripe.
+/// The eviction policy of one namespace within one stripe.
 pub trait Replacement: std::fmt::Debug + Send {
-    /// A new entry: the queue it is appended to, and its first `uses`.
+    /// Returns the queue and the initial `uses` for a new entry.
     fn insert(&mut self, meta: &Meta, now: u32) -> (u8, u8);
 
-    /// An entry was used: its new `uses`.
+    /// Records an access and returns the entry's new `uses`.
     fn hit(&mut self, meta: &Meta, now: u32) -> u8;
 
-    /// Which queue gives its oldest segment.
+    /// Returns the queue whose oldest segment is reclaimed next.
     fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8;
 
     fn verdict(&mut self, meta: &Meta, now: u32) -> Verdict;
 
-    /// Takes what it remembers of more than a few keys from here.
+    /// Makes the policy allocate its per-key history from `arena`, once that exceeds a small size.
     fn use_arena(&mut self, _arena: &Arc<Arena>) {}
 }
 
-/// The last queue that has a segment: entries of an earlier policy stand there, and go first.
+/// Returns the last non-empty queue. Entries left there by a previous policy are thus evicted first.
 pub(crate) fn last_filled(queues: &[QueueStats; QUEUES]) -> u8 {
     (1..QUEUES).rev().find(|queue| queues[*queue].segments > 0).unwrap_or(0) as u8
 }
 
-/// Items and live bytes of all queues.
+/// Returns the total number of entries and live bytes in all queues.
 pub(crate) fn sum(queues: &[QueueStats; QUEUES]) -> (u64, u64) {
     queues.iter().fold((0, 0), |(items, bytes), queue| (items + queue.items, bytes + queue.bytes))
 }

@@ -1,33 +1,33 @@
-//! Asks for the memory that a batch of lookups will need, so that the processor waits for it once a batch, not once a key.
+//! Prefetches the memory for a batch of lookups, so that the CPU stalls once per batch instead of once per key.
 //!
 //! ```text
-//!   slot ─► its table's record ─┬─► word ─► its segment's record ─► entry
-//!       └─► hint ─► bucket ─────┘
+//!   slot ─► table descriptor ─┬─► word ─► segment descriptor ─► entry
+//!       └─► hint ─► bucket ───┘
 //! ```
 //!
-//! Each step needs the memory of the one before, so all keys take one step before any takes the next. The processor also stops at a
-//! prefetch until it knows where the page lies; in short loops it looks up many pages at a time.
+//! Each step depends on the memory loaded by the previous one, so all keys complete one step before any starts the
+//! next. A prefetch also stalls on a TLB miss; short loops let the CPU resolve many of these in parallel.
 
 use crate::stripe::Stripe;
 use crate::{Engine, STRIPES_MAX, pages, table};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Keys that are prefetched together.
+/// Maximum number of keys that are prefetched together.
 const KEYS_MAX: usize = 64;
 
-/// The end of a list of keys.
+/// Marker for the end of a list of keys.
 const NONE: u8 = KEYS_MAX as u8;
 
-/// For each stripe a list of its keys, by their places in the batch.
+/// A linked list of keys for each stripe, stored as indexes into the batch.
 struct KeysByStripe {
-    /// A bit for each stripe that has keys.
+    /// Bit mask of the stripes that have keys.
     stripes: u64,
     firsts: [u8; STRIPES_MAX],
     nexts: [u8; KEYS_MAX],
 }
 
 impl Engine {
-    /// Prefetches for keys given by slot and hash. Waits for no lock: the keys of a stripe that is in use are left out.
+    /// Prefetches the entries for keys given by slot and hash. Never blocks: keys in a locked stripe are skipped.
     pub fn prefetch(&self, keys: &[(u16, u64)]) {
         for keys in keys.chunks(KEYS_MAX) {
             let lists = self.keys_by_stripe(keys);
@@ -57,7 +57,7 @@ impl Engine {
         lists
     }
 
-    /// Visits the place of each key under its stripe's lock.
+    /// Calls `visit` with each key's index in the batch, under its stripe's lock. Skips stripes that are locked.
     #[inline(always)]
     fn visit_keys(&self, lists: &KeysByStripe, mut visit: impl FnMut(&Stripe, usize)) {
         let mut left = lists.stripes;

@@ -1,15 +1,18 @@
-//! What the operator says about entries past their time. Who makes which of them anew is in `stripe/leases.rs`.
+//! A namespace's stale-while-revalidate and refresh-ahead settings. `stripe/leases.rs` selects the reader that
+//! refreshes an entry.
 
 use crate::stripe::LEASE_MS_DEFAULT;
 
-/// How long the entries of a namespace stay past their time, and how they are made anew meanwhile.
+/// Settings for serving a namespace's expired entries and refreshing them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Refresh {
-    /// Milliseconds for which an expired entry stays, and readers but one get it; 0: it goes at once.
+    /// The stale-while-revalidate window: milliseconds for which an expired entry is still served to all readers except
+    /// the refresher. 0 removes the entry on expiry.
     pub grace_ms: u64,
-    /// Milliseconds that one reader has for a new value before the next one is asked for it; 0: 10 s.
+    /// Milliseconds that a reader has to refresh a value before the lease passes to the next reader. 0 selects the
+    /// default of 10 s.
     pub lease_ms: u64,
-    /// Milliseconds before an entry expires from which on a reader is asked for a new value.
+    /// The refresh-ahead window: milliseconds before expiry from which one reader is asked to refresh the value.
     pub ahead_ms: u64,
 }
 

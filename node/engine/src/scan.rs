@@ -1,15 +1,15 @@
-//! Walks over entries: scans with a cursor, the keys of a slot, a random key.
+//! Iteration over entries: cursor scans, copying slots, listing a slot's keys, and picking a random key.
 //!
-//! A scan goes through the slots, and within a slot through the bits of the keys' hashes, in rising order. Neither changes
-//! while an entry lives, whatever is moved for whatever reason; so an entry that is there during a whole scan is visited
-//! exactly once.
+//! A scan proceeds in ascending order of slot, and within a slot by two fields of the key's hash: the *order* and the
+//! *table tag* (see `table.rs`). None of these changes while an entry exists, however it is moved in memory. An entry
+//! that exists for the whole scan is therefore visited exactly once.
 //!
 //! ```text
-//!   cursor:  │ slot, 14 bits │ order, 8 │ tag, 16 │      below 2^38; 0 is both the start and the end
-//!   of a walk for a copy:  │ part, 26 bits │ as above │
+//!   scan cursor:  │ slot, 14 bits │ order, 8 │ tag, 16 │      below 2^38; 0 is both the start and the end
+//!   copy cursor:  │ part, 26 bits │ scan cursor │
 //! ```
 //!
-//! Locks are held for a part of one slot at a time. Slots without entries are passed over without a lock.
+//! A lock is held for only part of one slot at a time. A scan skips empty slots without locking.
 
 use crate::item::Layout;
 use crate::stripe::Stripe;
@@ -19,7 +19,7 @@ use crate::{Engine, NamespaceId, Tags, item};
 use std::ops::Range;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Entries looked at for each that was asked for, at most: expired ones are not visited.
+/// Maximum number of entries examined per entry requested. Bounds the work when many entries have expired.
 const VISITS_PER_ENTRY: usize = 16;
 
 const TAG_BITS: u32 = 16;
@@ -27,32 +27,45 @@ const ORDER_BITS: u32 = 8;
 const SLOT_MASK: u16 = (1 << 14) - 1;
 const PART_SHIFT: u32 = 38;
 
-/// What looking at an entry that is not wanted counts for in a walk.
+/// Bytes counted against a copy step's budget for each entry that is skipped.
 const SKIPPED_ENTRY_BYTES: usize = 64;
 
-/// What a walk for a copy shows of an entry at a time.
+/// The part of an entry that [`Engine::copy_slots`] passes to its visitor.
 #[derive(Clone, Debug)]
 pub enum EntryPart<'a> {
-    /// These bytes of its value, which is a string or a block.
+    /// A byte range of a string or a packed collection.
     Bytes(Range<usize>),
-    /// Some elements of its large collection, as operations that make them.
-    Elements { ops: &'a [u8], is_first: bool, is_last: bool },
+    /// Some elements of a large collection.
+    Elements {
+        /// Encoded operations that recreate the elements.
+        ops: &'a [u8],
+        /// Whether this is the collection's first part.
+        is_first: bool,
+        /// Whether this is the collection's last part.
+        is_last: bool,
+    },
 }
 
-/// An entry as a scan shows it.
+/// An entry as seen by a scan.
 #[derive(Clone, Copy, Debug)]
 pub struct Visit<'a> {
+    /// The key's slot.
     pub slot: u16,
+    /// The namespace that the entry is charged to.
     pub namespace: NamespaceId,
+    /// The key's database.
     pub database: u16,
+    /// The key.
     pub key: &'a [u8],
+    /// The whole value.
     pub value: ValueRef<'a>,
-    /// Unix milliseconds from which on it is gone; `None`: it stays.
+    /// Expiry time in Unix milliseconds, or `None` if the entry does not expire.
     pub expires_at_ms: Option<u64>,
+    /// The entry's stored tags and invalidation time.
     pub tags: Tags<'a>,
-    /// Marks say that it is dead, or that it is not to be shown.
+    /// Whether the entry is invalidated, soft-invalidated or hidden.
     is_invalid: bool,
-    /// Marks ended it, as far as this node knows them, and it has not gone yet.
+    /// Whether the entry is invalidated according to this node's records, but has not been removed yet.
     pub is_dead: bool,
 }
 
@@ -73,13 +86,14 @@ impl<'a> Visit<'a> {
         }
     }
 
-    /// Its time has come, or a mark ended it.
+    /// Returns whether the entry is expired, invalidated or hidden.
     pub(crate) fn is_over(&self, now_ms: u64) -> bool {
         self.is_invalid || self.expires_at_ms.is_some_and(|at| at <= now_ms)
     }
 }
 
-/// A part of one slot in the order of the tags, from `tag` on, and into how many orders the slot is parted.
+/// Returns a slot's table words for one hash order, sorted by table tag and starting at `tag`. Also returns the number
+/// of orders that the slot is split into.
 fn words_from(stripe: &Stripe, slot: u16, order: u8, tag: u16) -> (Vec<Word>, u32) {
     let mut words: Vec<Word> = Vec::new();
     let orders = stripe.each_of_order(slot, order, |word| {
@@ -91,7 +105,8 @@ fn words_from(stripe: &Stripe, slot: u16, order: u8, tag: u16) -> (Vec<Word>, u3
     (words, orders)
 }
 
-/// Shows the large ones among entries whose hashes agree. A part's number is that of one of them, from 1 on, above its place.
+/// Emits the large collections among entries that share a table tag. A part number holds the collection's number, from
+/// 1, in the bits above the position within it.
 struct Larges<'a> {
     engine: &'a Engine,
     part_bytes: usize,
@@ -99,16 +114,16 @@ struct Larges<'a> {
     visit: &'a mut dyn FnMut(Visit<'_>, EntryPart<'_>),
 }
 
-/// Numbers that tell large collections apart.
+/// Number of distinct values that distinguish large collections with the same table tag.
 const LARGES: u64 = 7;
 
 impl Larges<'_> {
-    /// Which of the agreeing ones it is.
+    /// Returns the number, from 1 to `LARGES`, that distinguishes this collection from others with the same table tag.
     fn number_of(&self, seen: &Visit<'_>) -> u64 {
         (self.engine.hash(seen.database, seen.key).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 32) % LARGES + 1
     }
 
-    /// Shows a part of one; the next part's number.
+    /// Emits one part of one collection. Returns the next part number, or `None` when all are done.
     fn show<'v>(&mut self, part: usize, entries: impl Iterator<Item = Visit<'v>>) -> Option<usize> {
         let (number, place) = ((part >> PLACE_BITS) as u64, part as u64 & ((1 << PLACE_BITS) - 1));
         let larges: Vec<(u64, &Large, Visit<'v>)> = entries
@@ -145,14 +160,17 @@ impl Larges<'_> {
 }
 
 impl Engine {
-    /// Whether an entry met at `order` belongs there, of as many orders as its slot is parted into.
+    /// Returns whether an entry belongs to hash order `order`, in a slot that is split into `orders`.
     fn is_of_order(&self, seen: &Visit<'_>, order: u8, orders: u32) -> bool {
         orders == 1 || (order_of(self.hash(seen.database, seen.key)) >> (16 - ORDER_BITS)) as u8 == order
     }
 
-    /// One step of a scan over all databases: visits at least one entry that is not expired unless it looked at 16 × `count`
-    /// others, and at most `count` and those whose hashes agree with the last one's. Returns the cursor for the next step, 0
-    /// after the last. A cursor that no step returned is harmless. `visit` runs under a lock and must not call the engine.
+    /// Performs one step of a scan over all databases. Returns the next cursor, or 0 when done. An invalid cursor is
+    /// harmless.
+    ///
+    /// Visits up to `count` live entries, plus any whose hash bits collide with the last one's. A step visits none only
+    /// if it has examined 16 × `count` expired entries or reached the end. `visit` runs under a lock and must not call
+    /// the engine.
     pub fn scan(&self, cursor: u64, count: usize, now_ms: u64, visit: &mut dyn FnMut(Visit<'_>)) -> u64 {
         let mut visits = count.max(1);
         let mut budget = visits.saturating_mul(VISITS_PER_ENTRY);
@@ -164,7 +182,8 @@ impl Engine {
             if self.hints[usize::from(slot)].load(Relaxed) != 0 {
                 loop {
                     let stripe = self.stripes[self.stripe_of(slot)].lock();
-                    // A part of one slot in the order of the tags; those with the same tag in one step.
+                    // Entries that share a table tag are visited in the same step, because the cursor cannot
+                    // distinguish them.
                     let (words, orders) = words_from(&stripe, slot, order, tag);
                     let mut last = None;
                     for word in words {
@@ -202,24 +221,29 @@ impl Engine {
         0
     }
 
-    /// Where [`Engine::copy_slots`] begins for a slot.
+    /// Returns the cursor at which [`Engine::copy_slots`] starts a slot.
     pub fn cursor_of(slot: u16) -> u64 {
         u64::from(slot) << (TAG_BITS + ORDER_BITS)
     }
 
-    /// One step of a walk over the slots below `end_slot`, in all databases, expired entries included: shows entries of the
-    /// namespaces that are `wanted`, longer values in parts of `part_bytes`, until they have `bytes_max` bytes of keys and
-    /// values together, and those whose hashes agree with the last one's. Returns the cursor for the next step; none after the
-    /// last. `visit` is told which part of the value is meant, runs under a lock, and must not call the engine.
+    /// Performs one step of copying the slots below `end_slot`, in all databases. Returns the next cursor, or `None`
+    /// when done.
     ///
-    /// An entry that is there unchanged during the whole walk is visited exactly once, or once for each of its parts in their
-    /// order. Of a string that changes meanwhile any parts may be met, of the value as it then is; the walk goes on behind it. Of a
-    /// large collection every element is met that is there all the time, at least once, and what is done to the others meanwhile
-    /// is told besides, if all changes are told; once it is shown, it is shown to its end.
+    /// Visits the entries of the `wanted` namespaces, including expired ones, and splits long values into parts of
+    /// `part_bytes`. A step ends after `bytes_max` bytes of keys and values, plus any entries whose hash bits collide
+    /// with the last one's. `visit` receives the entry and the part to copy. It runs under a lock and must not call the
+    /// engine.
     ///
-    /// Entries whose hashes agree are walked side by side, one part of each at a time: so a part's number alone says how far the
-    /// walk is in all of them, whichever of them come and go. Large collections among them come after the others, one after the
-    /// other, told apart by further bits of their hashes; where these agree too, each is shown as one part.
+    /// An entry that stays unchanged during the whole copy is visited exactly once, or once per part, in order. If a
+    /// string changes meanwhile, any of its parts may be visited, each with the value current at that time, and the
+    /// copy then continues past it. For a large collection, every element that exists throughout is visited at least
+    /// once; changes to the other elements must come from the journal. A large collection that has been started is
+    /// always visited to its last part.
+    ///
+    /// Entries with colliding hash bits are copied in lockstep, one part of each at a time. The part number alone then
+    /// identifies the progress in all of them, even if some are added or removed. Large collections among them follow
+    /// one at a time, distinguished by further hash bits. If those bits also collide, each collection is emitted as a
+    /// single part.
     pub fn copy_slots(
         &self,
         cursor: u64,
@@ -238,7 +262,7 @@ impl Engine {
             let (words, orders) = words_from(&stripe, slot, order, tag);
             let place = u64::from(slot) << ORDER_BITS | u64::from(order);
             for same_tag in words.chunk_by(|one, other| one.tag() == other.tag()) {
-                // What the walk was in the middle of may be gone.
+                // The partly copied entry may have been removed since the last step.
                 part = if same_tag[0].tag() == tag { part } else { 0 };
                 loop {
                     if bytes >= bytes_max {
@@ -269,7 +293,7 @@ impl Engine {
                             continue;
                         }
                         let length = seen.value.bytes() as usize;
-                        // A block is a few KiB at most, and always one part.
+                        // A packed collection is small, and is always sent as one part.
                         let is_block = matches!(seen.value, ValueRef::Packed(_));
                         let part_bytes = if is_block { length.max(1) } else { part_bytes };
                         let parts = length.div_ceil(part_bytes).max(1);
@@ -303,8 +327,8 @@ impl Engine {
         None
     }
 
-    /// At most `max` keys of one slot in one database that are not expired, in no order. Costs what the slot holds, in
-    /// all databases.
+    /// Returns up to `max` live keys of one slot and database, in no particular order. Takes time proportional to the
+    /// slot's size in all databases.
     pub fn keys_in_slot(&self, slot: u16, database: u16, max: usize, now_ms: u64) -> Vec<Vec<u8>> {
         let stripe = self.stripes[self.stripe_of(slot)].lock();
         let mut keys = Vec::new();
@@ -317,7 +341,8 @@ impl Engine {
         keys
     }
 
-    /// Databases and keys of one slot's entries that are `wanted`, expired and invalid ones included. `wanted` runs under a lock.
+    /// Returns the database and key of each `wanted` entry in a slot, including expired and invalidated ones. `wanted`
+    /// runs under a lock.
     pub fn keys_where(&self, slot: u16, wanted: &dyn Fn(u16, &[u8]) -> bool) -> Vec<(u16, Vec<u8>)> {
         let stripe = self.stripes[self.stripe_of(slot)].lock();
         let mut keys = Vec::new();
@@ -330,9 +355,10 @@ impl Engine {
         keys
     }
 
-    /// A key of a database that is not expired, chosen by `seed`, which should be random; `None` when there is none. Uniform
-    /// over entries, as far as they are in this database and not expired. Costs a look at the counts of a stripe's slots,
-    /// and at one slot's entries.
+    /// Returns a random live key of a database, or `None` if there is none. `seed` should be random.
+    ///
+    /// The choice is uniform over the database's live entries. Reads the counts of one stripe's slots, and the entries
+    /// of one slot.
     pub fn random_key(&self, database: u16, seed: u64, now_ms: u64) -> Option<Vec<u8>> {
         let counts: Vec<u64> = self.stripes.iter().map(|stripe| stripe.lock().items(database).0).collect();
         let mut chosen = seed.checked_rem(counts.iter().sum())?;

@@ -1,7 +1,8 @@
-//! Policies judged by traces, without a server: the engine's own policies on a store of metadata, and exact references.
+//! A trace simulator that compares the engine's eviction policies with exact reference algorithms, without a server.
 //!
-//! `trace` reads, `shapes` generates, `exact` holds FIFO, LRU and the optimum, `replay` runs a policy, `report` sets one beside the other. The
-//! bench `sim` is all of it at the command line. Nothing of this is used by a node.
+//! `trace` parses traces and `shapes` generates them. `exact` implements FIFO, LRU and the offline optimum, `replay`
+//! runs a policy on a metadata-only store, and `report` compares the results. The `sim` benchmark is the command-line
+//! interface. A node does not use this module.
 
 mod exact;
 mod replay;

@@ -1,17 +1,18 @@
-//! Values that come in pieces: memory that is filled outside of every stripe's lock and becomes an entry in one step.
+//! Values that arrive in chunks. They are filled without holding a stripe lock, and become an entry in one step.
 //!
 //! ```text
-//!   stage ─► addresses for all of it, no memory
-//!   fill  ─► pages for one piece more, counted before it is copied into them; evicts for that, a piece's worth at a time
-//!   enter ─► under the lock: its head is written, its pages become a segment of the stripe
+//!   stage ─► reserves addresses for the whole value, but no memory
+//!   fill  ─► charges pages for one more chunk, evicting only enough for that chunk, then copies it
+//!   enter ─► under the lock: writes the header, and turns the pages into a segment of the stripe
 //!
-//!   pages:  │ filler │ head │ key │ value                  the head's length depends on expiry and tags, which are known last; so
-//!           └──── GAP ──────┘                              it is written from its end, and what is left before it is filler
+//!   pages:  │ filler │ head │ key │ value       The header's length depends on the expiry and tags, which are known
+//!           └──── GAP ──────┘                   last. It is written at the end of the gap, and the rest is filler.
 //! ```
 //!
-//! So neither copying nor the system's zeroing of fresh pages keeps other commands waiting, however long the value is, and one
-//! that is never completed has taken the memory of what came. The account of its namespace has its pages from the beginning;
-//! of a stripe they are once it is entered. Left out: which piece comes when, and what ends a value that is not whole.
+//! However large the value is, neither copying nor the zeroing of fresh pages blocks other commands. A value that is
+//! never completed uses memory only for the chunks received. Its pages are charged to the namespace from the start, and
+//! to a stripe once the value is entered. The caller is responsible for ordering the chunks and abandoning incomplete
+//! values.
 
 use crate::budget::Budget;
 use crate::item::{self, HEADER_MAX, Head, NEVER, tick_of};
@@ -21,58 +22,62 @@ use crate::value::{Kind, Large, Value};
 use crate::{Engine, NamespaceId, OutOfMemory, Refused, charge};
 use std::sync::Arc;
 
-/// Bytes before the key: room for the longest head.
+/// Bytes reserved before the key: enough for the longest header.
 const GAP: usize = HEADER_MAX + max_tag_bytes(TAGS_MAX);
 
-/// A value that is not stored yet. Dropped, it gives its memory back.
+/// A string that is being received and is not stored yet. Dropping it frees its memory.
 #[derive(Debug)]
 pub struct Staged {
     budget: Arc<Budget>,
-    /// None: it is a segment's now.
+    /// The pages, or `None` once they have become a segment.
     run: Option<PageRun>,
     namespace: NamespaceId,
     slot: u16,
     database: u16,
     key_len: usize,
     value_len: usize,
-    /// Bytes of the value that have come.
+    /// Number of value bytes received so far.
     filled: usize,
 }
 
 impl Staged {
+    /// Returns the namespace that the value is charged to.
     pub fn namespace(&self) -> NamespaceId {
         self.namespace
     }
 
-    /// Bytes of the value that have come.
+    /// Returns the number of value bytes received so far.
     pub fn filled_bytes(&self) -> u64 {
         self.filled as u64
     }
 
-    /// Bytes the value will have.
+    /// Returns the length of the complete value in bytes.
     pub fn value_bytes(&self) -> u64 {
         self.value_len as u64
     }
 
+    /// Returns whether all bytes of the value have been received.
     pub fn is_whole(&self) -> bool {
         self.filled == self.value_len
     }
 
+    /// Returns the key's database.
     pub fn database(&self) -> u16 {
         self.database
     }
 
+    /// Returns the key.
     pub fn key(&self) -> &[u8] {
         &self.bytes()[GAP..GAP + self.key_len]
     }
 
-    /// All its pages.
+    /// Returns the contents of all its pages.
     pub(crate) fn bytes(&self) -> &[u8] {
         self.run.as_ref().map_or(&[], PageRun::bytes)
     }
 
-    /// From now on it is of another namespace. That one is not asked for room: it may be above its maximum after, as after
-    /// [`Engine::reclassify_slot`].
+    /// Moves the value to another namespace without reserving space there. That namespace may then exceed its maximum,
+    /// as after [`Engine::reclassify_slot`].
     pub fn move_to(&mut self, namespace: NamespaceId) {
         if namespace != self.namespace {
             self.budget.move_unsettled(self.namespace, namespace, self.bytes().len() as u64);
@@ -80,7 +85,8 @@ impl Staged {
         }
     }
 
-    /// Writes bytes over what has come of the value; what has not come has them by itself.
+    /// Overwrites bytes that have already been received. The rest of the patch is ignored, because later chunks already
+    /// contain it.
     pub fn splice(&mut self, at: u64, bytes: &[u8]) {
         let value_at = GAP + self.key_len;
         let Some(at) = usize::try_from(at).ok().filter(|at| *at < self.filled) else { return };
@@ -90,7 +96,7 @@ impl Staged {
         }
     }
 
-    /// Writes the head and answers where it begins.
+    /// Writes the header and returns its offset.
     fn finish(&mut self, expires_at_ms: Option<u64>, tags: Tags<'_>, now_ms: u64) -> usize {
         let head = Head {
             database: self.database,
@@ -104,13 +110,13 @@ impl Staged {
         let gap = GAP - head.len();
         if let Some(run) = &mut self.run {
             item::fill(&mut run.bytes_mut()[..gap]);
-            // The key is in its place already.
+            // The key is already in place.
             head.write(&mut run.bytes_mut()[gap..GAP]);
         }
         gap
     }
 
-    /// Its pages, which are a stripe's from now on.
+    /// Transfers the pages to the account of `stripe` and returns them.
     pub(crate) fn settle(mut self, stripe: usize) -> PageRun {
         let run = self.run.take().expect("taken here alone, of a value that is not kept");
         self.budget.settle(self.namespace, stripe, run.len() as u64);
@@ -126,7 +132,7 @@ impl Drop for Staged {
     }
 }
 
-/// A large collection that is not stored yet, since only a part of its elements has come. Dropped, it gives its memory back.
+/// A large collection whose elements are still being received. Dropping it frees its memory.
 #[derive(Debug)]
 pub struct StagedCollection {
     budget: Arc<Budget>,
@@ -135,20 +141,22 @@ pub struct StagedCollection {
     slot: u16,
     database: u16,
     key: Box<[u8]>,
-    /// Charged for it.
+    /// Number of pages charged for the collection.
     pages: u32,
 }
 
 impl StagedCollection {
+    /// Returns the key's database.
     pub fn database(&self) -> u16 {
         self.database
     }
 
+    /// Returns the key.
     pub fn key(&self) -> &[u8] {
         &self.key
     }
 
-    /// From now on it is of another namespace, as [`Staged::move_to`].
+    /// Moves the collection to another namespace, like [`Staged::move_to`].
     pub fn move_to(&mut self, namespace: NamespaceId) {
         if namespace != self.namespace {
             self.budget.move_unsettled(self.namespace, namespace, u64::from(self.pages) * crate::pages::PAGE as u64);
@@ -163,14 +171,14 @@ impl Drop for StagedCollection {
     }
 }
 
-/// Bytes of a value that are copied for another length before room is looked for again.
+/// Number of bytes that `restage` copies per memory reservation.
 const INLINE_RESTAGE_BYTES: usize = 1 << 20;
 
-/// What operations can add beyond their own bytes, besides a part of these.
+/// Heap bytes to reserve for a batch of operations, in addition to twice its encoded size.
 const OPS_SLACK: usize = 32 << 10;
 
 impl Engine {
-    /// Begins a collection for a key of a slot. Panics unless `slot` is below [`crate::EngineConfig::slots`].
+    /// Starts staging a collection for a key. Panics if `slot` is not below [`crate::EngineConfig::slots`].
     pub fn stage_collection(
         &self,
         (slot, database, key): (u16, u16, &[u8]),
@@ -184,7 +192,7 @@ impl Engine {
         StagedCollection { budget, large, namespace, slot, database, key: key.into(), pages: 0 }
     }
 
-    /// Does operations on it. Making room for them evicts as a write does.
+    /// Applies encoded operations to a staged collection, evicting like a write if necessary.
     pub fn add(&self, staged: &mut StagedCollection, ops: &[u8], now_ms: u64) -> Result<(), OutOfMemory> {
         let Some(large) = &mut staged.large else { return Ok(()) };
         let wanted = pages_for(large.heap_bytes() + 2 * ops.len() + OPS_SLACK);
@@ -196,7 +204,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Stores it, its expiry and its tags; what the key had before is gone. Refused, it is gone as well.
+    /// Stores a staged collection with its expiry and tags, replacing any previous value. The collection is dropped if
+    /// the write is rejected.
     pub fn enter_collection(
         &self,
         mut staged: StagedCollection,
@@ -214,7 +223,8 @@ impl Engine {
         set.map_err(|(why, _)| why)
     }
 
-    /// Begins a value of `value_bytes` for a key of a slot. Panics unless `slot` is below [`crate::EngineConfig::slots`].
+    /// Starts staging a string of `value_bytes` for a key. Panics if `slot` is not below
+    /// [`crate::EngineConfig::slots`].
     pub fn stage(
         &self,
         (slot, database, key): (u16, u16, &[u8]),
@@ -224,7 +234,7 @@ impl Engine {
     ) -> Result<Staged, OutOfMemory> {
         self.budget.notice(namespace);
         let stripe = self.stripe_of(slot);
-        // An entry's length has 32 bits.
+        // An entry's length must fit in 32 bits.
         let bytes = charge(
             key.len() + max_tag_bytes(TAGS_MAX),
             u64::from(u32::try_from(value_bytes).map_err(|_| OutOfMemory)?),
@@ -250,7 +260,7 @@ impl Engine {
         })
     }
 
-    /// Adds bytes to a value; those beyond its length are left out. Making room for them evicts as a write of as many bytes.
+    /// Appends bytes to a staged value, ignoring any beyond its declared length. Evicts like a write of the same size.
     pub fn fill(&self, staged: &mut Staged, bytes: &[u8], now_ms: u64) -> Result<(), OutOfMemory> {
         let bytes = &bytes[..bytes.len().min(staged.value_len - staged.filled)];
         let Some(run) = &mut staged.run else { return Ok(()) };
@@ -264,7 +274,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Has a value become another length, and keeps what has come of it.
+    /// Changes the declared length of a staged value, keeping the bytes received so far.
     pub fn restage(&self, mut staged: Staged, value_bytes: u64, now_ms: u64) -> Result<Staged, OutOfMemory> {
         let place = (staged.slot, staged.database, staged.key().to_vec());
         let mut longer = self.stage((place.0, place.1, &place.2), staged.namespace, value_bytes, now_ms)?;
@@ -278,8 +288,10 @@ impl Engine {
         Ok(longer)
     }
 
-    /// Stores a value that is whole, its expiry and its tags; what the key had before is gone. Refused, it is gone as well. Panics
-    /// unless it is whole.
+    /// Stores a complete staged value with its expiry and tags, replacing any previous value. The value is dropped if
+    /// the write is rejected.
+    ///
+    /// Panics if the value is incomplete.
     pub fn enter(
         &self,
         mut staged: Staged,

@@ -1,32 +1,34 @@
-//! What happened in each namespace. Counted by the stripes under their locks, so counting costs no shared memory, and
-//! summed when somebody asks.
+//! Per-namespace counters. Each stripe counts under its own lock, which avoids contention, and the counts are summed on
+//! request.
 
-/// Figures of one namespace; counts are since the engine was made.
+/// Statistics of one namespace. Event counts are totals since the engine was created.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NamespaceCounters {
-    /// Entries held, expired ones not dropped yet included.
+    /// Number of entries, including expired ones that have not been removed yet.
     pub items: u64,
-    /// Bytes of memory taken for them: the segments they lie in, dead and unfilled space included.
+    /// Memory allocated for the entries in bytes, including dead and unused space in their segments.
     pub bytes: u64,
-    /// Bytes of their keys and values alone.
+    /// Total size of the keys and values alone, in bytes.
     pub stored_bytes: u64,
+    /// Reads that found the key.
     pub hits: u64,
+    /// Reads that did not find the key.
     pub misses: u64,
-    /// Values written, overwrites included.
+    /// Values written, including overwrites.
     pub sets: u64,
-    /// Entries removed on request; clearing a slot or a database does not count.
+    /// Entries deleted by commands. Clearing a slot or a database is not counted.
     pub deletes: u64,
-    /// Entries removed for space.
+    /// Entries evicted to free memory.
     pub evictions: u64,
-    /// Entries removed because their time had come.
+    /// Entries removed because they expired.
     pub expirations: u64,
-    /// Entries removed because a tag, or a beginning of keys, was invalidated.
+    /// Entries removed because a tag or key prefix was invalidated, plus writes that the fill guard dropped as stale.
     pub invalidations: u64,
-    /// Writes that were refused because no room could be made.
+    /// Writes rejected for lack of memory.
     pub refused: u64,
-    /// Reads that were answered with a value whose time was over; among the hits.
+    /// Reads that returned a stale value. Included in `hits`.
     pub stale_hits: u64,
-    /// Readers that were to make a value anew.
+    /// Refresh leases granted to readers.
     pub leases: u64,
 }
 

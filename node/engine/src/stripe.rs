@@ -1,20 +1,20 @@
-//! One lock stripe: segments of entries, the tables that find them, and what reclaims them.
+//! One lock stripe: segments of entries, the hash tables that index them, and the state for reclaiming them.
 //!
 //! ```text
 //!   tables:   slot, hash ─► word ─► (segment, offset)
-//!   spaces:   namespace ─► policy, queues of segments        oldest ─► … ─► youngest ─► open (entries are appended here)
-//!   segments: a run of pages each, entries one behind another; one too large for that has a segment of its own
+//!   spaces:   namespace ─► policy, queues of segments        oldest ─► … ─► youngest ─► open (receives new entries)
+//!   segments: one page run each, with entries back to back; a large entry gets a segment of its own
 //! ```
 //!
-//! A segment belongs to one namespace; its length follows what the namespace holds here, so that a small one wastes little
-//! and a large one is handled in few pieces. An entry that is removed or moved is marked dead where it lies. Reclaiming
-//! walks a segment from the front, a few entries at a time, moves what stays, and gives the pages back; segments with much
-//! dead space are walked first and keep all they have (compaction).
+//! A segment belongs to one namespace. Its size grows with the namespace's data in this stripe, so that a small
+//! namespace wastes little memory and a large one needs few segments. An entry that is removed or moved is marked dead
+//! in place. Reclamation walks a segment from the front, a few entries at a time, copies the entries that survive, and
+//! frees the pages. Segments with much dead space are walked first and keep all their live entries (compaction).
 //!
-//! Here is what a stripe consists of and how an entry is found; entries come and go in `entries.rs`, segments in `segments.rs`, whole
-//! slots in `slots.rs`.
+//! This file defines the stripe and its lookups. `entries.rs` adds and removes entries, `segments.rs` manages segments,
+//! and `slots.rs` operates on whole slots. `budget.rs` decides when to reclaim, and from which namespace.
 //!
-//! LOCK: everything here is reached through the stripe's mutex. Which namespace gives, and when, is in `budget.rs`.
+//! LOCK: everything here is protected by the stripe's mutex.
 
 mod entries;
 mod fills;
@@ -55,26 +55,27 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
-/// No segment.
+/// The segment number that means "no segment".
 const NIL: u32 = 0;
 
-/// Entries that one step of dropping a slot's looks at, before it goes on with another order.
+/// Number of entries after which a step of `clear_slot` stops at the next hash order boundary.
 const VISITS_PER_STEP: usize = 4096;
 
-/// Segments a namespace's bytes in a stripe are spread over, at least; its share of waste in the open one follows.
+/// Target number of segments for a namespace's data in one stripe. Bounds the fraction wasted in an open segment.
 const SEGMENTS_PER_SPACE: u64 = 192;
 
-/// Of its bytes, one in so many is left unused behind a collection or a string that has outgrown its place, for what it grows by next.
+/// A string or collection that outgrows its place is followed by padding of its size divided by this, for further
+/// growth.
 pub const GROWTH_PADDING_DIVISOR: usize = 8;
 
-/// Bytes of an entry that are asked for ahead at most; the processor itself goes on with what is read in order.
+/// Maximum number of bytes of an entry to prefetch. The hardware prefetcher handles sequential reads beyond that.
 const PREFETCHED_MAX: u32 = 256;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum SegmentState {
     Open,
     Sealed,
-    /// Being reclaimed; in no queue.
+    /// Being reclaimed, and therefore not in any queue.
     Walked,
 }
 
@@ -84,24 +85,24 @@ struct Segment {
     namespace: NamespaceId,
     queue: u8,
     state: SegmentState,
-    /// On the list of those with much dead space.
+    /// Whether the segment is queued for compaction.
     is_sparse: bool,
-    /// An entry here has an era, or had one.
+    /// Whether any entry written to this segment had an invalidation time.
     has_tags: bool,
-    /// Bytes appended.
+    /// Number of bytes appended.
     len: u32,
-    /// Of them, those of living entries.
+    /// Number of bytes in live entries.
     live: u32,
     items: u32,
     previous: u32,
     next: u32,
-    /// The sweeper has nothing to do with any entry before; [`NEVER`] when none expires.
+    /// Time before which no entry in this segment needs the sweeper, or [`NEVER`] if none expires.
     expires_at_ms: u64,
-    /// When the sweeper looks next.
+    /// Time of the next sweep.
     sweep_at_ms: u64,
-    /// When it began to look last.
+    /// Start time of the last sweep.
     swept_at_ms: u64,
-    /// Tick at which it was begun, or went to its queue as a whole.
+    /// Tick at which the segment was created, or was last requeued as a whole.
     begun: u32,
 }
 
@@ -113,12 +114,12 @@ struct SegmentQueue {
     stats: QueueStats,
 }
 
-/// What is being reclaimed.
+/// The position of reclamation within a segment.
 #[derive(Clone, Copy, Debug)]
 struct ReclaimWalk {
     segment: u32,
     at: u32,
-    /// Only for its dead space: everything stays.
+    /// Whether the walk only removes dead space and keeps all live entries.
     compacts: bool,
 }
 
@@ -130,21 +131,22 @@ struct Space {
     queues: [SegmentQueue; QUEUES],
     sparse: VecDeque<u32>,
     walk: Option<ReclaimWalk>,
-    /// A run for the next segment, so that a write that was given room has it whichever queue it goes to.
+    /// A run reserved for the next segment, so that a write with a reservation succeeds whichever queue it goes to.
     spare: Option<PageRun>,
-    /// Bytes of its segments, its spare and its part of the heap.
+    /// Bytes charged for segments, the spare run and heap pages.
     run_bytes: u64,
-    /// Bytes of its large collections, those that are not freed yet included, and pages charged for them.
+    /// Heap bytes of large collections, including deleted ones that are not freed yet. `heap_pages` is the number of
+    /// pages charged for them.
     heap_bytes: u64,
     heap_pages: u32,
     live_bytes: u64,
-    /// Entries the policy kept since it last let one go, and how many it may.
+    /// Number of entries that the policy has kept since the last eviction. `kept_max` is its limit.
     kept: u64,
     kept_max: u64,
-    /// Entries in a row that others decide about.
+    /// Number of replica entries skipped since the last eviction.
     passed: u64,
     stats: NamespaceCounters,
-    /// Why reads miss, and how many would with other amounts of memory.
+    /// Sampled causes of misses. `curve` samples the misses at other memory sizes.
     miss_tracker: MissTracker,
     curve: CurveSample,
 }
@@ -155,7 +157,7 @@ struct SlotState {
     bytes: u64,
 }
 
-/// Where an entry was found.
+/// The location of an entry, as returned by a lookup.
 #[derive(Clone, Copy, Debug)]
 pub struct Found {
     pub place: Place,
@@ -174,41 +176,42 @@ pub struct Stripe {
     named_tags: Option<Arc<NamedTags>>,
     tables: Tables,
     segments: Vec<Option<Segment>>,
-    /// Large collections by handle.
+    /// Large collections, indexed by handle.
     larges: Vec<Option<Box<Large>>>,
-    /// Stamps given to large collections.
+    /// The last version stamp assigned to a large collection.
     stamps: u64,
-    /// Hashes the sweeper met with fields whose time has come: slot, database and key.
+    /// Slot, database and key of entries that the sweeper found to need a lookup: hashes with expired fields, and
+    /// soft-invalidated entries.
     due_fields: Vec<(u16, u16, Vec<u8>)>,
     free_larges: Vec<u32>,
     garbage: VecDeque<Garbage>,
     free_segments: Vec<u32>,
     spaces: Vec<Option<Box<Space>>>,
     policies: Box<[Policy; NAMESPACES]>,
-    /// By namespace, what its policy knows in all stripes.
+    /// Each namespace's policy state that is shared by all stripes.
     shared: Arc<[Arc<NamespacePolicy>]>,
-    /// Tick of the last use, write or walk.
+    /// Tick of the most recent access, write or reclamation.
     now: u32,
     slots: Vec<SlotState>,
-    /// Stripes of the engine: a slot's place here is its number divided by this.
+    /// Number of stripes in the engine. A slot's index within this stripe is its number divided by this.
     stride: u16,
     segment_bytes_max: usize,
-    /// Entries, and those with an expiry, by database.
+    /// Number of entries, and number of entries with an expiry, per database.
     databases: Vec<(u64, u64)>,
-    /// Entries by slot and database other than 0.
+    /// Number of entries per slot and database, for databases other than 0.
     others: BTreeMap<(u16, u16), u32>,
     sweep: Sweep,
     invalid: invalid::Pass,
-    /// Who makes which key anew.
+    /// Refresh leases on this stripe's keys.
     pub leases: FillLeases,
     pub fills: FillLog,
-    /// Records of what became of keys that namespaces may still have beside those they have.
+    /// Remaining number of miss-cause records that namespaces may allocate.
     record_capacity: usize,
-    /// Bytes that pressure asks to be reclaimed and that were not yet.
+    /// Bytes that writes under memory pressure still have to reclaim.
     pub debt: u64,
 }
 
-/// Where the sweeper is.
+/// The position of the expiry sweeper.
 #[derive(Clone, Copy, Debug, Default)]
 struct Sweep {
     segment: u32,
@@ -270,11 +273,11 @@ impl Stripe {
 
     #[inline]
     fn local(&self, slot: u16) -> u32 {
-        // A power of two.
+        // `stride` is a power of two.
         u32::from(slot) >> self.stride.trailing_zeros()
     }
 
-    /// The entry of a key, expired or not.
+    /// Finds the entry for a key, even if it has expired.
     #[inline(always)]
     pub fn find(&self, slot: u16, hash: u64, database: u16, key: &[u8]) -> Option<Found> {
         let mut layout = None;
@@ -302,7 +305,7 @@ impl Stripe {
         self.tables.prefetch_record(self.local(slot));
     }
 
-    /// The word that a hash probably leads to, whose segment's record is asked for.
+    /// Returns the table word that probably matches `hash`, and prefetches its segment's descriptor.
     #[inline]
     pub fn prefetch_segment(&self, slot: u16, hash: u64) -> Option<Word> {
         let word = self.tables.guess(self.local(slot), hash)?;
@@ -312,7 +315,7 @@ impl Stripe {
         Some(word)
     }
 
-    /// Asks for as many bytes as an entry of the segment has on average, wherever in its line it begins. The word may be out of date.
+    /// Prefetches the cache lines of an entry, assuming the segment's average entry size. `word` may be out of date.
     #[inline]
     pub fn prefetch_entry(&self, word: Word) {
         let Some(Some(segment)) = self.segments.get(word.segment() as usize) else { return };
@@ -325,7 +328,7 @@ impl Stripe {
         }
     }
 
-    /// From an entry's first byte to the end of its segment's entries.
+    /// Returns the segment's bytes from the start of the entry onwards.
     #[inline]
     pub fn bytes_at(&self, word: Word) -> &[u8] {
         let segment = self.segment(word.segment());
@@ -391,7 +394,7 @@ impl Stripe {
         })
     }
 
-    /// Whether the namespace's policy lets anything go.
+    /// Returns whether the namespace's policy allows eviction.
     pub fn evicts(&mut self, namespace: NamespaceId) -> bool {
         self.space(namespace).policy != Policy::None
     }
@@ -401,7 +404,7 @@ impl Stripe {
         &mut self.space(namespace).stats
     }
 
-    /// Counts a use.
+    /// Records an access to an entry.
     #[inline]
     pub fn touch(&mut self, hash: u64, found: &mut Found, now: u32) {
         self.now = now;
@@ -438,7 +441,7 @@ impl Stripe {
         }
     }
 
-    /// Applies the policies by namespace; entries stay.
+    /// Sets each namespace's eviction policy. Existing entries are kept.
     pub fn configure(&mut self, policies: &[Policy; NAMESPACES]) {
         *self.policies = *policies;
         for ((space, policy), shared) in self.spaces.iter_mut().zip(policies).zip(self.shared.iter()) {
@@ -451,17 +454,17 @@ impl Stripe {
         }
     }
 
-    /// Entries of one database, and those of them that expire.
+    /// Returns the number of entries in a database, and how many of them have an expiry.
     pub fn items(&self, database: u16) -> (u64, u64) {
         self.databases.get(usize::from(database)).copied().unwrap_or_default()
     }
 
-    /// Entries of all databases.
+    /// Returns the number of entries in all databases.
     pub fn items_of_all(&self) -> u64 {
         self.databases.iter().map(|counts| counts.0).sum()
     }
 
-    /// Figures by namespace id, as far as any were used here.
+    /// Returns the id and counters of each namespace that has used this stripe.
     pub fn stats(&self) -> impl Iterator<Item = (usize, NamespaceCounters)> {
         let of = |space: &Space| {
             let stored_bytes = space.stats.stored_bytes + space.heap_bytes;
@@ -470,7 +473,7 @@ impl Stripe {
         self.spaces.iter().enumerate().filter_map(move |(id, space)| Some((id, of(space.as_deref()?))))
     }
 
-    /// Why reads missed, by namespace id.
+    /// Returns the id and miss causes of each namespace that has used this stripe.
     pub fn miss_stats(&mut self, now: u32) -> impl Iterator<Item = (usize, MissStats)> {
         let spaces = self.spaces.iter_mut().enumerate();
         spaces.filter_map(move |(id, space)| {
@@ -479,7 +482,7 @@ impl Stripe {
         })
     }
 
-    /// Hits and misses of a namespace that its curve has not been told of.
+    /// Returns the hits and misses of a namespace that have not been reported to its miss ratio curve yet.
     pub fn unreported_reads(&self, namespace: NamespaceId) -> (u64, u64) {
         let space = self.spaces.get(namespace.index()).and_then(Option::as_deref);
         space.map_or((0, 0), |space| space.curve.unreported((space.stats.hits, space.stats.misses)))
@@ -490,18 +493,19 @@ impl Stripe {
     }
 }
 
-/// Entries a policy may keep in a row when room is missing. A write that pays ahead of need lets it keep what it will, but for
-/// one round of all entries: it cannot keep everything, whatever it thinks of it.
+/// Maximum number of consecutive entries that a policy may keep while a write waits for space.
+///
+/// Background reclamation allows up to one full pass over the entries, so that no policy can keep everything.
 const KEPT_MAX: u64 = 32;
 
-/// Pages a write was given.
+/// Pages reserved for a write.
 #[derive(Debug)]
 pub struct Prepared {
     namespace: NamespaceId,
     pub run: Option<PageRun>,
 }
 
-/// A policy's part for one stripe, whose memory stands against the limit.
+/// Creates one stripe's instance of a policy, with its memory charged against the limit.
 fn replacement_of(policy: Policy, shared: &Arc<NamespacePolicy>, budget: &Budget) -> Box<dyn Replacement> {
     let mut replacement = policy.replacement(shared);
     replacement.use_arena(budget.shared_arena());

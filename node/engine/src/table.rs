@@ -1,39 +1,42 @@
-//! The tables of one stripe: for each slot a small hash table of 8-byte words, one word an entry.
+//! A stripe's hash tables: one small table per slot, with one 8-byte word per entry.
 //!
 //! ```text
-//!   word:    tag, 16 bits │ uses, 8 │ segment, 20 │ offset in it, 20          0: empty
+//!   word:    tag, 16 bits │ uses, 8 │ segment, 20 │ offset, 20          0: empty
 //!   bucket:  8 words, one cache line, filled from the front
-//!   table:   B buckets; an entry's home is bucket ⌊tag · B / 2¹⁶⌋; a full bucket passes on to the next, around the end.
-//!            Up to 4 entries: half a bucket
+//!   table:   B buckets; an entry's home bucket is ⌊tag · B / 2¹⁶⌋; a full bucket overflows into the next, wrapping around.
+//!            A table for up to 4 entries is half a bucket
 //! ```
 //!
-//! A lookup ends at the first bucket with an empty word. The home follows from the tag, so tables grow, and holes are closed
-//! after a removal, without a look at any key. A table of whole buckets is filled to 7/8 at most and grows by about an
-//! eighth: tables of [`SIZES`] words stand side by side in chunks of 32 KiB. When one is given up, the last of its size moves
-//! into the gap, so that all chunks but the last of each size are full. Where the kernel has
-//! larger pages than that, a chunk is one of them.
+//! A lookup stops at the first bucket with an empty word. The home bucket depends only on the tag, so growing a table
+//! and closing the hole after a removal never read a key. A table of whole buckets is filled to at most 7/8, and grows
+//! by about an eighth.
 //!
-//! A slot with more entries than the largest table holds is split by further bits of the hash ([`order_of`]), the directory
-//! doubling as often as it must; no rehash ever moves more than one table of at most 170 buckets.
+//! Tables of the same size class ([`SIZES`]) are packed into chunks of 32 KiB, or of one kernel page if that is larger.
+//! When a table is freed, the last table of its class moves into the gap, so only the last chunk of each class is
+//! partly filled.
 //!
-//! What the words refer to is in `stripe.rs`.
+//! A slot that outgrows the largest table is split by further hash bits ([`order_of`]), using a directory that doubles
+//! as needed. A rehash therefore never moves more than one table, of at most 170 buckets.
+//!
+//! The segments that words refer to are in `stripe.rs`.
 
 use crate::pages::{Arena, Need, PageRun, pages_for};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Words in a bucket: a cache line.
+/// Words per bucket: one cache line.
 pub const BUCKET: usize = 8;
 pub const BUCKET_BYTES: usize = BUCKET * 8;
 
-/// Bytes of a chunk of tables, where the kernel's pages are not larger.
+/// Size of a chunk of tables in bytes, unless the kernel's pages are larger.
 pub const CHUNK_BYTES: usize = 32 << 10;
 const CHUNK_BUCKETS: usize = CHUNK_BYTES / BUCKET_BYTES;
 
-/// Words of the smallest table: half a bucket, all of which may be used.
+/// Number of words in the smallest table: half a bucket, which may be filled completely.
 const HALF: usize = BUCKET / 2;
 
-/// Words by size class: half a bucket, then as many buckets as go into a chunk 512, 256, 170, … times; class 0 is no table.
+/// Table size in words for each size class. Class 0 is no table and class 1 is half a bucket. The rest are the largest
+/// sizes that fit 512, 256, 170, … times into a chunk.
 const SIZES: [u16; 44] = sizes();
 
 const fn sizes() -> [u16; 44] {
@@ -52,23 +55,23 @@ const fn sizes() -> [u16; 44] {
     sizes
 }
 
-/// The class marking a slot that is split over several tables.
+/// The size class that marks a slot as split into several tables.
 const SPLIT: u8 = u8::MAX;
 
-/// Directory bits a slot can have.
+/// Maximum number of index bits in a slot's directory.
 const DEPTH_MAX: u8 = 16;
 
 const OFFSET_BITS: u32 = 20;
 const SEGMENT_BITS: u32 = 20;
 const LOCATION_BITS: u32 = OFFSET_BITS + SEGMENT_BITS;
 
-/// Segments a stripe can number; 0 is none.
+/// Upper bound on segment numbers in a stripe. Number 0 means no segment.
 pub const SEGMENTS_MAX: u32 = 1 << SEGMENT_BITS;
 
-/// Bytes a segment with more than one entry can have.
+/// Maximum size of a segment that holds more than one entry.
 pub const SEGMENT_BYTES_MAX: usize = 1 << OFFSET_BITS;
 
-/// One word of a table.
+/// A hash table word: 16 bits of an entry's hash (the table tag), its access counter and its location.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Word(pub u64);
 
@@ -104,13 +107,13 @@ impl Word {
     }
 }
 
-/// The bits of a hash that stand in the word.
+/// Returns the hash bits that are stored in a word.
 #[inline]
 pub fn tag_of(hash: u64) -> u16 {
     (hash >> 48) as u16
 }
 
-/// The bits of a hash that choose among the tables of a slot that is split.
+/// Returns the hash bits that select a table within a split slot.
 pub fn order_of(hash: u64) -> u16 {
     (hash >> 32) as u16
 }
@@ -123,31 +126,31 @@ fn words_of_class(class: u8) -> usize {
     usize::from(SIZES[usize::from(class)])
 }
 
-/// Entries a table of so many words holds before it grows.
+/// Returns the number of entries that a table of `words` holds before it grows.
 fn entries_max(words: usize) -> usize {
     if words == HALF { HALF } else { words * 7 / 8 }
 }
 
-/// The words of a bucket; the half one is the only one of its table.
+/// Returns the words of a bucket. A half-bucket table has a single, shorter bucket.
 fn line(words: &mut [u64], bucket: usize) -> &mut [u64] {
     let end = words.len().min((bucket + 1) * BUCKET);
     &mut words[bucket * BUCKET..end]
 }
 
-/// Where a word stands. Good until the next change of the stripe's tables.
+/// The position of a word. Valid until the stripe's tables next change.
 #[derive(Clone, Copy, Debug)]
 pub struct Place {
     table: u32,
     index: u32,
 }
 
-/// One table.
+/// The descriptor of one hash table.
 #[derive(Clone, Copy, Debug, Default)]
 struct SlotTable {
     chunk: u32,
-    /// First word within the chunk; of a split slot, its directory.
+    /// Index of the first word within the chunk. For a split slot, the index of its directory.
     first: u32,
-    /// Which one of its class.
+    /// Index among the tables of the same size class.
     position: u32,
     used: u16,
     class: u8,
@@ -169,35 +172,36 @@ struct Directory {
     tables: Vec<u32>,
 }
 
-/// All tables of one size.
+/// All tables of one size class.
 #[derive(Debug, Default)]
 struct SizeClass {
     chunks: Vec<u32>,
-    /// Which table each block belongs to, by position.
+    /// The table that owns each block, by position.
     owners: Vec<u32>,
 }
 
-/// The tables of a stripe's slots.
+/// The hash tables of a stripe's slots.
 #[derive(Debug)]
 pub struct Tables {
     arena: Arc<Arena>,
-    /// The first ones are the slots', by the slot's number within the stripe.
+    /// All table descriptors. The first `slots` belong to the slots, by index within the stripe.
     tables: Vec<SlotTable>,
     free_tables: Vec<u32>,
     slots: u32,
     directories: Vec<Option<Directory>>,
     chunks: Vec<Option<PageRun>>,
-    /// Words in a chunk.
+    /// Number of words in a chunk.
     chunk_words: usize,
     free_chunks: Vec<u32>,
     classes: Vec<SizeClass>,
-    /// By slot of the engine: where its table begins, for prefetching without a lock. Stripe `offset` of `stride`.
+    /// The address of each slot's table, for prefetching without a lock. Shared by the whole engine; this stripe owns
+    /// every `stride`-th element, starting at `offset`.
     hints: Arc<[AtomicU64]>,
     offset: usize,
     stride: usize,
 }
 
-/// No table could be made or grown: the limit is reached.
+/// Error returned when a table cannot be created or grown because a limit is reached.
 #[derive(Debug)]
 pub struct TableFull;
 
@@ -219,7 +223,7 @@ impl Tables {
         }
     }
 
-    /// The word of an entry: the first with this tag that `is_it` recognizes.
+    /// Returns the first word whose tag matches `hash` and that `is_it` accepts.
     #[inline(always)]
     pub fn find(&self, slot: u32, hash: u64, mut is_it: impl FnMut(Word) -> bool) -> Option<(Place, Word)> {
         let number = self.table_of(slot, hash);
@@ -247,18 +251,18 @@ impl Tables {
         None
     }
 
-    /// The word of the entry at a location.
+    /// Returns the word that points to this segment and offset.
     pub fn find_at(&self, slot: u32, hash: u64, segment: u32, offset: u32) -> Option<(Place, Word)> {
         self.find(slot, hash, |word| word.is_at(segment, offset))
     }
 
-    /// The first word with the tag, for prefetching what it refers to.
+    /// Returns the first word whose tag matches `hash`, without comparing keys. Used for prefetching.
     #[inline]
     pub fn guess(&self, slot: u32, hash: u64) -> Option<Word> {
         self.find(slot, hash, |_| true).map(|found| found.1)
     }
 
-    /// Any word near where a hash leads.
+    /// Returns any word at or after the home bucket of `hash`.
     pub fn guess_any(&self, slot: u32, hash: u64) -> Option<(Place, Word)> {
         let table = self.table_of(slot, hash);
         let words = self.words_of(&self.tables[table as usize]);
@@ -267,13 +271,13 @@ impl Tables {
         Some((Place { table, index: index as u32 }, Word(words[index])))
     }
 
-    /// Asks for what says where a slot's table is.
+    /// Prefetches the descriptor of a slot's table.
     #[inline]
     pub fn prefetch_record(&self, slot: u32) {
         crate::pages::prefetch(std::ptr::from_ref(&self.tables[slot as usize]).addr());
     }
 
-    /// Asks for the bucket a hash leads to.
+    /// Prefetches the home bucket of `hash`.
     pub fn prefetch(&self, slot: u32, hash: u64) {
         let table = &self.tables[self.table_of(slot, hash) as usize];
         if let Some(Some(chunk)) = self.chunks.get(table.chunk as usize) {
@@ -288,8 +292,8 @@ impl Tables {
         self.words_of_mut(&table)[place.index as usize] = word.0;
     }
 
-    /// Adds a word. A table that may not grow is filled to the last word; only then it refuses. `hash_of` knows the hash
-    /// behind a word, which a slot that is split needs.
+    /// Inserts a word. If the table cannot grow, it is filled completely before inserts fail. `hash_of` returns the
+    /// full hash for a word, which splitting a slot requires.
     pub fn insert(&mut self, slot: u32, hash: u64, word: Word, hash_of: impl Fn(Word) -> u64) -> Result<(), TableFull> {
         let number = loop {
             let number = self.table_of(slot, hash);
@@ -310,19 +314,19 @@ impl Tables {
         Ok(())
     }
 
-    /// Takes a word out.
+    /// Removes a word.
     pub fn remove(&mut self, slot: u32, place: Place) {
         let table = self.tables[place.table as usize];
         take(self.words_of_mut(&table), place.index as usize);
         let used = usize::from(table.used) - 1;
         self.tables[place.table as usize].used = used as u16;
-        // Half empty: one smaller by a quarter comes to two thirds.
+        // Shrink at half full. A table that is a quarter smaller is then two thirds full.
         if used == 0 || used * 2 < table.words() {
             self.shrink(slot, place.table);
         }
     }
 
-    /// All words of a slot, in no order, to `visit`.
+    /// Calls `visit` for every word of a slot, in no particular order.
     pub fn each(&self, slot: u32, mut visit: impl FnMut(Word)) {
         let mut all = |number: u32| {
             let words = self.words_of(&self.tables[number as usize]);
@@ -342,14 +346,16 @@ impl Tables {
         }
     }
 
-    /// Words whose order begins with these 8 bits, to `visit`: all of a slot that is not split, whatever `order8` says.
-    /// Returns how many distinct orders of 8 bits the slot knows: 1 or 256.
+    /// Calls `visit` for the words of the tables that cover hash orders starting with the 8 bits `order8`. For a slot
+    /// that is not split, these are all its words.
+    ///
+    /// Returns the number of distinct 8-bit orders in the slot: 1 or 256.
     pub fn each_of_order(&self, slot: u32, order8: u8, mut visit: impl FnMut(Word)) -> u32 {
         let Some(directory) = self.directory(slot) else {
             self.each(slot, visit);
             return 1;
         };
-        // The directory's index is the order's upper bits: one eighth-bit prefix covers several tables, or a part of one.
+        // The directory is indexed by the order's top bits, so an 8-bit prefix covers several tables or part of one.
         let shift = 16 - directory.depth;
         let first = usize::from((u16::from(order8) << 8) >> shift);
         let last = usize::from((u16::from(order8) << 8 | 0xff) >> shift);
@@ -364,13 +370,13 @@ impl Tables {
         256
     }
 
-    /// Bytes of chunks.
+    /// Returns the memory used by chunks, in bytes.
     #[cfg(test)]
     pub fn bytes(&self) -> usize {
         self.chunks.iter().flatten().count() * self.chunk_words * 8
     }
 
-    /// Forgets everything.
+    /// Removes all tables.
     pub fn clear(&mut self) {
         for slot in 0..self.slots {
             self.hint(slot, 0);
@@ -431,16 +437,16 @@ impl Tables {
         let needed = usize::from(table.used) * 3 / 2;
         let smaller = (1..table.class).find(|class| words_of_class(*class) >= needed);
         if let Some(smaller) = smaller {
-            // Without room for the smaller one beside it, it stays as it is.
+            // If there is no memory for the smaller table, keep the current one.
             let _ = self.resize(slot, number, smaller);
         }
     }
 
-    /// Moves a table into a block of another class.
+    /// Rehashes a table into a block of another size class.
     fn resize(&mut self, slot: u32, number: u32, class: u8) -> Result<(), TableFull> {
         let old = self.tables[number as usize];
         let new = SlotTable { used: old.used, ..self.block(number, class)? };
-        // The new block may lie in the chunk of the old one only if the classes were the same.
+        // The size classes differ, so the new block is in a different chunk from the old one.
         let mut to = self.chunks[new.chunk as usize].take().expect("a block's chunk exists");
         let words = &mut to.words_mut()[new.first as usize..new.first as usize + new.words()];
         words.fill(0);
@@ -454,7 +460,7 @@ impl Tables {
         Ok(())
     }
 
-    /// Splits a full table of the largest class in two, by the next bit of the order.
+    /// Splits a full table of the largest class in two, by the next bit of the hash order.
     fn split(&mut self, slot: u32, number: u32, hash_of: &impl Fn(Word) -> u64) -> Result<(), TableFull> {
         let (number, directory) = match self.directory(slot) {
             Some(_) => (number, self.tables[slot as usize].first as usize),
@@ -495,8 +501,8 @@ impl Tables {
             to.fill(0);
             words.iter().for_each(|word| put(to, *word));
         }
-        // The owners of the new blocks are named already; giving the old one up moves whoever was last of its class, which
-        // may be `low` itself.
+        // Install the new tables first. Freeing the old block moves the last table of its class, which may be `low`
+        // itself.
         self.tables[other as usize] = high;
         let old = std::mem::replace(&mut self.tables[number as usize], low);
         self.free_block(old, number);
@@ -506,7 +512,7 @@ impl Tables {
         Ok(())
     }
 
-    /// Makes a slot's table one that a directory names. Returns its new number and the directory's.
+    /// Moves a slot's table under a new directory. Returns the table's new number and the directory's index.
     fn begin_directory(&mut self, slot: u32) -> (u32, usize) {
         let number = self.new_table();
         let table = self.tables[slot as usize];
@@ -535,7 +541,8 @@ impl Tables {
         })
     }
 
-    /// A block of a class for a table, which is named its owner but does not know it yet. What is in it is left over.
+    /// Allocates a block of `class` for table `owner`. The caller must initialize its words and update the owner's
+    /// descriptor.
     fn block(&mut self, owner: u32, class: u8) -> Result<SlotTable, TableFull> {
         let per_chunk = self.chunk_words / words_of_class(class);
         let of_class = &mut self.classes[usize::from(class)];
@@ -558,13 +565,13 @@ impl Tables {
         Ok(place_of(of_class, class, position, self.chunk_words))
     }
 
-    /// Gives the block of a table up, and with it the table, which is none from now on.
+    /// Frees a table's block and resets the table to empty.
     fn release(&mut self, number: u32) {
         let old = std::mem::take(&mut self.tables[number as usize]);
         self.free_block(old, number);
     }
 
-    /// Gives a block up: the last of its class moves into its place.
+    /// Frees a block, and moves the last block of its class into the gap.
     fn free_block(&mut self, block: SlotTable, owner: u32) {
         if block.class == 0 {
             return;
@@ -621,10 +628,11 @@ impl Tables {
 
 const HINT_BITS: u32 = 8;
 
-/// The hint of a slot that is split: not empty, and nothing to prefetch.
+/// The hint for a split slot. Marks the slot as non-empty, but gives no address to prefetch.
 const SPLIT_HINT: u64 = 0xff;
 
-/// The address of the bucket a slot's hint leads to; `None` when there is nothing to prefetch. May be out of date.
+/// Returns the address of the home bucket of `hash` according to a slot's hint, or `None` if there is nothing to
+/// prefetch. The address may be out of date.
 #[inline]
 pub fn bucket_address(hint: u64, hash: u64) -> Option<usize> {
     let buckets = (hint & ((1 << HINT_BITS) - 1)) as usize;
@@ -645,7 +653,7 @@ fn place_of(of_class: &SizeClass, class: u8, position: usize, chunk_words: usize
     }
 }
 
-/// Puts a word into a table that has room.
+/// Inserts a word into a table that is not full.
 fn put(words: &mut [u64], word: u64) {
     let buckets = words.len().div_ceil(BUCKET);
     let mut bucket = home(Word(word).tag(), buckets);
@@ -659,7 +667,7 @@ fn put(words: &mut [u64], word: u64) {
     }
 }
 
-/// Takes the word at an index out, and closes the hole with words that were passed on for lack of it.
+/// Removes the word at `index`, and fills the hole with words that had overflowed past it.
 fn take(words: &mut [u64], index: usize) {
     let buckets = words.len().div_ceil(BUCKET);
     let mut bucket = index / BUCKET;
@@ -673,8 +681,8 @@ fn take(words: &mut [u64], index: usize) {
         if !was_full {
             return;
         }
-        // The next word that came by here: its home is not after this bucket. Lookups go no further than the first bucket
-        // that is not full, so neither need this.
+        // Find the next word that overflowed past this bucket, meaning that its home is at or before it. Like a lookup,
+        // the search can stop at the first bucket that is not full.
         let mut found = None;
         for distance in 1..buckets {
             let at = (bucket + distance) % buckets;
@@ -711,7 +719,7 @@ mod tests {
         n ^ n >> 31
     }
 
-    /// A word whose location is the number it was made of.
+    /// Returns a word whose location encodes `n`.
     fn word(n: u64) -> Word {
         Word::new(mix(n), 7, (n >> 20) as u32 + 1, n as u32 & 0xf_ffff)
     }
@@ -734,7 +742,7 @@ mod tests {
         assert!(SIZES[SIZES.len() - 1] < 0xff * BUCKET as u16, "a hint has 8 bits for the buckets");
     }
 
-    /// Against a map, over tables that grow, shrink, split, and take each other's blocks.
+    /// Compares against a map while tables grow, shrink, split and move into each other's blocks.
     #[test]
     fn tables_hold_what_a_map_holds() {
         let slots = 6;
@@ -743,7 +751,7 @@ mod tests {
         let steps: u64 = if cfg!(miri) { 3_000 } else { 200_000 };
         for step in 0..steps {
             let random = mix(step ^ 0x55);
-            // Slot 0 grows far beyond one table; the others stay small; phases of growth and of shrinking.
+            // Slot 0 grows far beyond one table, and the others stay small. Phases of growth and shrinkage alternate.
             let slot = if random % 4 < 2 { 0 } else { (random >> 8) as u32 % slots };
             let n = (random >> 16) % if slot == 0 { 30_000 } else { 300 };
             let grows = (step / (steps / 8)).is_multiple_of(2);

@@ -1,11 +1,11 @@
-//! Tags of an entry and the era in which it was written, as they lie in its header, in logs and in messages:
+//! The encoding of an entry's tags and invalidation time, as used in entry headers, logs and messages.
 //!
 //! ```text
-//!  era u40 │ count u8 │ hashes of the tags' names, u32 each           nothing at all: it has neither tags nor an era
+//!  invalidation time u40 │ count u8 │ tag name hashes, u32 each        empty: no tags and no invalidation time
 //! ```
 //!
-//! Names are not kept: two tags of one hash share their invalidations, which costs a miss and never shows an old value. The hash is the
-//! same on every node and in every release.
+//! Tag names are not stored. Two tags with the same hash share their invalidations, which can cause a miss but never a
+//! stale read. The hash is the same on every node and in every release.
 
 use crate::{NAMESPACES, NamespaceId};
 use siphasher::sip::SipHasher13;
@@ -13,24 +13,24 @@ use std::fmt;
 use std::hash::Hasher as _;
 use std::sync::Arc;
 
-/// Most tags an entry has.
+/// Maximum number of tags on an entry.
 pub const TAGS_MAX: usize = 128;
 
-/// Eras are below this.
+/// Exclusive upper bound of invalidation times.
 pub const LOGICAL_TIME_END: u64 = 1 << 40;
 
-/// Of a tag's name, as marks and entries have it.
+/// The hash of a tag's name, as stored in entries and invalidation records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TagHash(pub u32);
 
-/// Bytes before the first hash.
+/// Number of bytes before the first hash.
 pub(crate) const HEAD_BYTES: usize = 6;
 const HASH_BYTES: usize = 4;
 
-/// Which tags a key of a database has by its name.
+/// A function that derives tags from a database and a key name.
 pub type TagsOf = dyn Fn(u16, &[u8]) -> Vec<TagHash> + Send + Sync;
 
-/// Namespaces whose keys have tags by their names.
+/// The namespaces whose keys have tags derived from their names, and the function that derives them.
 pub(crate) struct NamedTags {
     has: [bool; NAMESPACES],
     tags_of: Arc<TagsOf>,
@@ -47,7 +47,8 @@ impl NamedTags {
         self.has[namespace.index()]
     }
 
-    /// Of any key: an entry that is there may not have been moved to its namespace yet.
+    /// Returns the tags derived from a key's name. Does not check the namespace, because an existing entry may not have
+    /// been reclassified yet.
     pub fn of(&self, database: u16, key: &[u8]) -> Vec<TagHash> {
         (self.tags_of)(database, key)
     }
@@ -60,12 +61,12 @@ impl fmt::Debug for NamedTags {
     }
 }
 
-/// Tags and era of an entry, borrowed from their bytes.
+/// An entry's tags and invalidation time, borrowed in encoded form.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Tags<'a>(&'a [u8]);
 
 impl TagHash {
-    /// Of a name.
+    /// Hashes a tag's name.
     pub fn of(name: &[u8]) -> TagHash {
         let mut hasher = SipHasher13::new();
         hasher.write(name);
@@ -74,42 +75,44 @@ impl TagHash {
 }
 
 impl<'a> Tags<'a> {
-    /// Neither tags nor an era.
+    /// No tags and no invalidation time.
     pub const NONE: Tags<'static> = Tags(&[]);
 
-    /// None: these are not the bytes of tags.
+    /// Validates encoded tags. Returns `None` if they are malformed.
     pub fn decode(bytes: &'a [u8]) -> Option<Tags<'a>> {
         let is_whole = |count: &u8| bytes.len() == HEAD_BYTES + HASH_BYTES * usize::from(*count);
         let fits = |count: &&u8| usize::from(**count) <= TAGS_MAX && is_whole(count);
         (bytes.is_empty() || bytes.get(HEAD_BYTES - 1).filter(fits).is_some()).then_some(Tags(bytes))
     }
 
-    /// What [`crate::Guard::tags`] answered.
+    /// Wraps the bytes returned by [`crate::Guard::tags`]. Malformed bytes yield no tags.
     pub fn of_entry(bytes: &'a [u8]) -> Tags<'a> {
         Tags::decode(bytes).unwrap_or_default()
     }
 
-    /// Of bytes that [`encode`] made, or none.
+    /// Wraps bytes that are empty or were produced by [`encode`], without validating them.
     pub(crate) fn of_own(bytes: &'a [u8]) -> Tags<'a> {
         Tags(bytes)
     }
 
-    /// Those at the start of `bytes`, which are an entry's and hold as many as they say.
+    /// Returns the tags at the start of `bytes`, which must come from an entry's header.
     pub(crate) fn at_start(bytes: &'a [u8]) -> Tags<'a> {
         Tags(&bytes[..HEAD_BYTES + HASH_BYTES * usize::from(bytes[HEAD_BYTES - 1])])
     }
 
+    /// Returns whether there are no tags and no invalidation time.
     #[inline]
     pub fn is_none(self) -> bool {
         self.0.is_empty()
     }
 
+    /// Returns the encoded form.
     #[inline]
     pub fn bytes(self) -> &'a [u8] {
         self.0
     }
 
-    /// In which the entry was written; none: it is older than every mark.
+    /// Returns the invalidation time at which the entry was written. `None` means older than every invalidation record.
     pub fn logical_time(self) -> Option<u64> {
         let (low, _) = self.0.split_first_chunk::<5>()?;
         let mut word = [0; 8];
@@ -117,18 +120,19 @@ impl<'a> Tags<'a> {
         Some(u64::from_le_bytes(word))
     }
 
-    /// Writes another era at the start of an entry's tags.
+    /// Overwrites the invalidation time in encoded tags.
     pub(crate) fn set_logical_time(bytes: &mut [u8], logical_time: u64) {
         bytes[..5].copy_from_slice(&logical_time.min(LOGICAL_TIME_END - 1).to_le_bytes()[..5]);
     }
 
+    /// Returns the hashes of the tags.
     pub fn hashes(self) -> impl ExactSizeIterator<Item = TagHash> + use<'a> {
         let hashes = self.0.get(HEAD_BYTES..).unwrap_or_default().chunks_exact(HASH_BYTES);
         hashes.map(|hash| TagHash(u32::from_le_bytes([hash[0], hash[1], hash[2], hash[3]])))
     }
 }
 
-/// The bytes of tags; each is there once, and those beyond [`TAGS_MAX`] are left out.
+/// Encodes tags. Drops duplicates, and any tags beyond [`TAGS_MAX`].
 pub(crate) fn encode(logical_time: u64, hashes: impl IntoIterator<Item = TagHash>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(HEAD_BYTES + 2 * HASH_BYTES);
     bytes.extend_from_slice(&logical_time.min(LOGICAL_TIME_END - 1).to_le_bytes()[..5]);
@@ -144,7 +148,7 @@ pub(crate) fn encode(logical_time: u64, hashes: impl IntoIterator<Item = TagHash
     bytes
 }
 
-/// Bytes that so many tags take in an entry, at most.
+/// Returns the maximum bytes that the hashes of `count` tags take in an entry.
 pub const fn max_tag_bytes(count: usize) -> usize {
     HASH_BYTES * if count < TAGS_MAX { count } else { TAGS_MAX }
 }
@@ -171,7 +175,7 @@ mod tests {
         }
     }
 
-    /// Other nodes and later releases must find the same.
+    /// Other nodes and later releases must compute the same hashes.
     #[test]
     fn a_name_has_the_hash_it_always_had() {
         let hashes = ["", "a", "b", "product:42"].map(|name| TagHash::of(name.as_bytes()).0);

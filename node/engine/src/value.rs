@@ -1,14 +1,14 @@
-//! What an entry holds, owned and borrowed: a string, or a collection, packed or large.
+//! Owned and borrowed values: strings, and collections in packed or large form.
 //!
 //! ```text
-//!   in the pages       │ header │ key │ value │
-//!   a string's value   its bytes
-//!   small collection   its packed block (`packed`)
-//!   large collection   │ 0x80 and its kind │ handle u32 │ ─► the stripe ─► `large` on the heap, charged to the same budget
+//!   in a segment       │ header │ key │ value │
+//!   string             the value is its bytes
+//!   small collection   the value is a packed block (`packed`)
+//!   large collection   │ 0x80 + kind │ handle u32 │ ─► stripe ─► `large`, on the heap and charged to the same budget
 //! ```
 //!
-//! A stream is always large. A collection is read through [`HashRef`], [`ListRef`], [`SetRef`] and [`SortedSetRef`], which hide which of both it is, and
-//! changed through an [`Edit`]. Left out: where the lock comes from (`guard.rs`), and what clients call it all.
+//! A stream is always large. [`HashRef`], [`ListRef`], [`SetRef`] and [`SortedSetRef`] read a collection in either
+//! form, and an [`Edit`] modifies it. Locking is in `guard.rs`, and client commands are outside this crate.
 
 mod buckets;
 mod edit;
@@ -32,31 +32,40 @@ pub use op::{Op, ops_in};
 pub use read::{HashRef, ListRef, ScannedElement, SetRef, SortedSetRef};
 pub use stream::{Consumer, Group, Keep, PendingEntry, Precision, Stream, StreamEntry, StreamId};
 
-/// A value of its own.
+/// An owned value.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub enum Value {
+    /// A string.
     String(Box<[u8]>),
+    /// A small collection, as one packed block.
     Packed(Box<[u8]>),
+    /// A large collection.
     Large(Box<Large>),
 }
 
-/// Which type a value is of.
+/// The data type of a value.
 ///
 /// The discriminants are part of the `WATCH` digest that nodes exchange, and must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {
+    /// A byte string.
     String = 0,
+    /// A map from fields to values.
     Hash = 1,
+    /// A sequence of items.
     List = 2,
+    /// A set of members.
     Set = 3,
+    /// A set of members ordered by score.
     SortedSet = 4,
+    /// A log of entries ordered by ID.
     Stream = 5,
 }
 
 impl Kind {
-    /// The word clients know it by (`TYPE`).
+    /// Returns the name that the `TYPE` command reports.
     pub fn name(self) -> &'static str {
         match self {
             Kind::String => "string",
@@ -68,7 +77,7 @@ impl Kind {
         }
     }
 
-    /// As one byte, of a collection.
+    /// Returns the tag byte of a collection of this type.
     pub(crate) fn tag(self) -> u8 {
         match self {
             Kind::String => 0,
@@ -80,7 +89,7 @@ impl Kind {
         }
     }
 
-    /// The kind of a block by its first byte.
+    /// Returns the type for a packed block's first byte.
     pub(crate) fn of_tag(tag: u8) -> Option<Kind> {
         Some(match tag {
             packed::HASH | packed::HASH_WITH_EXPIRIES => Kind::Hash,
@@ -92,68 +101,72 @@ impl Kind {
         })
     }
 
-    /// As one byte, for whoever tells it to another node.
+    /// Returns the byte that identifies this type in messages to other nodes.
     pub fn number(self) -> u8 {
         self.tag()
     }
 
-    /// None: no collection is of this number.
+    /// Returns the collection type with this [`Kind::number`], or `None` if there is none.
     pub fn of_number(number: u8) -> Option<Kind> {
         Kind::of_tag(number).filter(|kind| kind.tag() == number)
     }
 }
 
-/// No block begins with it: a stream is always large.
+/// The tag for streams. No packed block starts with it, because a stream is always large.
 const STREAM: u8 = 7;
 
-/// Set in the first byte of a value whose bytes are elsewhere.
+/// Flag in a stored value's first byte: the value is a handle to a large collection.
 pub(crate) const IS_LARGE: u8 = 0x80;
 
-/// Bytes of such a value.
+/// Size of a stored value that is a handle.
 pub(crate) const HANDLE_BYTES: usize = 5;
 
-/// What an allocator gives for so many bytes: glibc's, with a word of its own and steps of 16.
+/// Returns the real size of an allocation of `bytes`. Models glibc, with an 8-byte header and 16-byte granularity.
 pub(crate) fn allocated(bytes: usize) -> usize {
     match bytes {
         0 => 0,
-        // Beyond that it asks the system for pages.
+        // From 128 KiB, glibc maps whole pages.
         0x20000.. => (bytes + 16).next_multiple_of(4096),
         _ => (bytes + 8).next_multiple_of(16).max(32),
     }
 }
 
 impl Value {
-    /// A string of a copy of these bytes.
+    /// Creates a string value.
     pub fn string(bytes: impl Into<Box<[u8]>>) -> Value {
         Value::String(bytes.into())
     }
 
+    /// Returns the value's type.
     pub fn kind(&self) -> Kind {
         ValueRef::from(self).kind()
     }
 
-    /// Bytes of the value itself.
+    /// Returns the value's size in bytes. For a large collection, this is its heap size.
     pub fn bytes(&self) -> u64 {
         ValueRef::from(self).bytes()
     }
 
-    /// The bytes of a string; `None` for any other type.
+    /// Returns the bytes of a string, or `None` for any other type.
     pub fn as_string(&self) -> Option<&[u8]> {
         ValueRef::from(self).as_string()
     }
 }
 
-/// A value where it lies.
+/// A borrowed value.
 #[derive(Clone, Copy, Debug)]
 #[non_exhaustive]
 pub enum ValueRef<'a> {
+    /// A string.
     String(&'a [u8]),
-    /// A whole block of a collection.
+    /// A small collection, as one packed block.
     Packed(&'a [u8]),
+    /// A large collection.
     Large(&'a Large),
 }
 
 impl<'a> ValueRef<'a> {
+    /// Returns the value's type.
     pub fn kind(self) -> Kind {
         match self {
             ValueRef::String(_) => Kind::String,
@@ -162,12 +175,13 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// A number that a large collection has until it is changed, and no other one at the same place after it.
+    /// Returns a large collection's version stamp, or `None` for other values. The stamp changes with every edit and is
+    /// never reused within a stripe.
     pub fn stamp(self) -> Option<u64> {
         if let ValueRef::Large(large) = self { Some(large.1) } else { None }
     }
 
-    /// The bytes that stand beside the key: of a large collection none.
+    /// Returns the bytes stored inline after the key. Empty for a large collection.
     pub fn beside_key(self) -> &'a [u8] {
         match self {
             ValueRef::String(bytes) | ValueRef::Packed(bytes) => bytes,
@@ -175,7 +189,7 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// Bytes of the value itself.
+    /// Returns the value's size in bytes. For a large collection, this is its heap size.
     pub fn bytes(self) -> u64 {
         match self {
             ValueRef::String(bytes) | ValueRef::Packed(bytes) => bytes.len() as u64,
@@ -183,7 +197,7 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// The bytes of a string; `None` for any other type.
+    /// Returns the bytes of a string, or `None` for any other type.
     pub fn as_string(self) -> Option<&'a [u8]> {
         match self {
             ValueRef::String(bytes) => Some(bytes),
@@ -191,23 +205,27 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// A hash as it is at that moment: fields whose time has come are not in it.
+    /// Returns a view of a hash without the fields that have expired by `now_ms`, or `None` for any other type.
     pub fn as_hash(self, now_ms: u64) -> Option<HashRef<'a>> {
         (self.kind() == Kind::Hash).then(|| HashRef::new(self, now_ms))
     }
 
+    /// Returns a view of a list, or `None` for any other type.
     pub fn as_list(self) -> Option<ListRef<'a>> {
         (self.kind() == Kind::List).then(|| ListRef::new(self))
     }
 
+    /// Returns a view of a set, or `None` for any other type.
     pub fn as_set(self) -> Option<SetRef<'a>> {
         (self.kind() == Kind::Set).then(|| SetRef::new(self))
     }
 
+    /// Returns a view of a sorted set, or `None` for any other type.
     pub fn as_sorted_set(self) -> Option<SortedSetRef<'a>> {
         (self.kind() == Kind::SortedSet).then(|| SortedSetRef::new(self))
     }
 
+    /// Returns the stream, or `None` for any other type.
     pub fn as_stream(self) -> Option<&'a Stream> {
         match self {
             ValueRef::Large(large) => large.as_stream(),
@@ -215,7 +233,8 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// Redis's name for how a collection is kept; none for a string, of which that depends on what is in it.
+    /// Returns Redis's name for a collection's encoding. Returns `None` for a string, whose encoding depends on its
+    /// contents.
     pub fn encoding(self) -> Option<&'static str> {
         match self {
             ValueRef::String(_) => None,
@@ -231,7 +250,7 @@ impl<'a> ValueRef<'a> {
         }
     }
 
-    /// A copy that stands for itself.
+    /// Returns an owned copy.
     pub fn to_owned(self) -> Value {
         match self {
             ValueRef::String(bytes) => Value::String(bytes.into()),

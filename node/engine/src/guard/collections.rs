@@ -1,4 +1,4 @@
-//! Collections as values: stored, moved, taken out and changed in place, and fields of hashes whose time has come.
+//! Guard operations on collections: store, rename, take, edit in place, and remove expired hash fields.
 
 use super::{Guard, Tagging};
 use crate::budget::ReclaimProgress;
@@ -10,20 +10,24 @@ use crate::tags::Tags;
 use crate::value::{Edit, EditedCollection, JournalNote, Kind, Large, Value, ValueRef};
 use crate::{NamespaceId, OutOfMemory, Refused};
 
-/// What a change of a large collection can take beyond what is added: a leaf and a bucket cut, and a piece of a directory.
+/// Heap bytes that an edit of a large collection may need beyond the added data: one leaf split, one bucket split and
+/// one directory chunk.
 const HEAP_SLACK: u64 = 24 << 10;
 
-/// Why a collection was not changed.
+/// The reason why a collection was not edited.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unedited {
+    /// The key holds a value of a different type.
     #[error("the value is of another type")]
     WrongKind,
+    /// The write was rejected.
     #[error(transparent)]
     Refused(#[from] Refused),
 }
 
 impl Guard<'_> {
-    /// Stores a value of the caller's, as [`Guard::set`] does; a large collection is not copied. Refused, the value comes back.
+    /// Stores an owned value like [`Guard::set`], without copying a large collection. Returns the value if the write is
+    /// rejected.
     pub fn set_value(
         &mut self,
         database: u16,
@@ -46,8 +50,10 @@ impl Guard<'_> {
         }
     }
 
-    /// Gives a large collection another name, in this slot, which is not copied for that; the expiry may become another one.
-    /// False: there is none. Refused, it has the name that it had.
+    /// Renames a large collection within this slot without copying it. `expiry` maps the old expiry to the new one.
+    ///
+    /// Returns `false` if `from` is not a large collection. If the write is rejected, the collection keeps its old
+    /// name.
     pub fn move_large(
         &mut self,
         from: (u16, &[u8]),
@@ -72,7 +78,7 @@ impl Guard<'_> {
         match self.set_large(to, large, expiry(expires_at_ms), namespace, other, now_ms) {
             Ok(()) => Ok(true),
             Err((why, large)) => {
-                // It just went from there, so its room is still charged or was free a moment ago.
+                // The collection was just removed from there, so its memory is still charged or was free a moment ago.
                 let back = self.set_large(from, large, expires_at_ms, before, None, now_ms);
                 back.map_err(|(why, _)| why)?;
                 Err(why)
@@ -80,7 +86,8 @@ impl Guard<'_> {
         }
     }
 
-    /// `reserve`: bytes to make room for on the heap; none where it was there until now.
+    /// Stores a large collection. `reserve` is the heap space to reserve in bytes, or `None` if the collection was
+    /// already charged to this namespace.
     pub(super) fn set_large(
         &mut self,
         (database, key): (u16, &[u8]),
@@ -90,7 +97,7 @@ impl Guard<'_> {
         reserve: Option<u64>,
         now_ms: u64,
     ) -> Result<(), (Refused, Box<Large>)> {
-        // What was kept as a run is room on the heap now.
+        // Release the reserved pages so that they can be charged as heap memory instead.
         if let Some(prepared) = self.prepared.take() {
             self.stripe.release_prepared(prepared);
         }
@@ -126,7 +133,7 @@ impl Guard<'_> {
         Err((why.into(), large))
     }
 
-    /// Makes room for so many bytes more on the heap.
+    /// Reserves `bytes` of heap memory, evicting if necessary.
     fn reserve_heap(&mut self, namespace: NamespaceId, bytes: u64, now_ms: u64) -> Result<(), OutOfMemory> {
         if self.stripe.reserve_heap(namespace, bytes, Need::Write) {
             return Ok(());
@@ -140,9 +147,11 @@ impl Guard<'_> {
         Err(OutOfMemory)
     }
 
-    /// Has `change` change a collection of a kind, an empty one where there is none, and keeps what it left, or deletes the key if
-    /// that is empty. A new one gets an expiry. `reserve`: bytes of all that may be added, with 64 for each element. Nothing is
-    /// changed when that is refused.
+    /// Applies `change` to the collection at a key and stores the result. Deletes the key if the result is empty.
+    ///
+    /// If the key does not exist, `change` starts from an empty collection of `kind`, which expires at
+    /// `if_new_expires_at_ms`. `reserve` is an upper bound on the bytes added, including 64 per element. Nothing is
+    /// changed if that space cannot be reserved.
     #[allow(clippy::too_many_arguments)]
     #[inline]
     pub fn edit<R>(
@@ -163,7 +172,7 @@ impl Guard<'_> {
             }
             handle = self.stripe.handle_at(of);
             if handle.is_some() && reserve > 0 {
-                // Twice, as buckets are cut with what is added; and what one cut takes besides.
+                // Reserve double, because additions also split buckets, plus the slack for one more split.
                 let of_entry = self.stripe.namespace_of(of.word);
                 self.reserve_heap(of_entry, 2 * reserve as u64 + HEAP_SLACK, now_ms).map_err(Refused::from)?;
                 found = self.stripe.find(self.slot, hash, database, key);
@@ -195,7 +204,7 @@ impl Guard<'_> {
         Ok(result)
     }
 
-    /// Keeps what an edit left.
+    /// Stores the result of an edit.
     #[allow(clippy::too_many_arguments)]
     fn close(
         &mut self,
@@ -278,7 +287,7 @@ impl Guard<'_> {
         }
     }
 
-    /// Does what was done to another copy of a collection; nothing where there is none.
+    /// Replays operations that the primary applied to a collection. Does nothing if the key does not hold a collection.
     pub fn repeat(&mut self, database: u16, key: &[u8], ops: &[u8], now_ms: u64) -> Result<(), Refused> {
         let (_, Some(found)) = self.present(database, key, now_ms) else { return Ok(()) };
         let value = self.entry(found).value;
@@ -296,7 +305,7 @@ impl Guard<'_> {
         }
     }
 
-    /// Takes a value out, and its expiry, as [`Guard::remove`] does; it is not copied if it is large.
+    /// Deletes an entry like [`Guard::remove`], and returns its value and expiry. A large collection is not copied.
     pub fn take(&mut self, database: u16, key: &[u8], now_ms: u64) -> Result<Option<(Value, Option<u64>)>, Refused> {
         let (hash, Some(found)) = self.present(database, key, now_ms) else { return Ok(None) };
         if !self.stripe.may_go(self.slot, hash, found.word, Cause::Deleted) {
@@ -317,7 +326,7 @@ impl Guard<'_> {
         Ok(Some((value, expires_at_ms)))
     }
 
-    /// What was told to the journal did not come about: it is told what is there.
+    /// Journals the key's actual state after a change was journaled but could not be applied.
     #[cold]
     pub(super) fn roll_back(&mut self, database: u16, key: &[u8], hash: u64, namespace: NamespaceId) {
         let change = match self.stripe.find(self.slot, hash, database, key) {
@@ -329,17 +338,17 @@ impl Guard<'_> {
             }
             None => EntryChange::Remove { database, key, hash, namespace, cause: Cause::Evicted },
         };
-        // It took the one before under this very lock.
+        // The journal accepted the previous change under this same lock, so it also accepts this one.
         self.stripe.record(self.slot, change);
     }
 
-    /// Whether a hash has fields whose time has come, and this decides about it.
+    /// Returns whether the entry is a hash with expired fields that this node may remove, which a replica may not.
     pub(super) fn has_due_fields(&self, found: &Found, now_ms: u64) -> bool {
         let soonest = self.entry(*found).value.as_hash(now_ms).and_then(|hash| hash.soonest_ms());
         soonest.is_some_and(|at| at <= now_ms) && self.stripe.role(self.slot) != SlotRole::Kept
     }
 
-    /// Takes them out, and finds the entry again, if it still is.
+    /// Removes a hash's expired fields and looks the entry up again. The entry is deleted with its last field.
     #[cold]
     pub(super) fn without_due_fields(
         &mut self,
@@ -362,7 +371,7 @@ impl Guard<'_> {
         let fits = self.engine.limits.of(Kind::Hash);
         let mut edit = Edit::new(body, self.engine.hasher(), fits, now_ms, is_journaled);
         edit.remove_expired();
-        // Refused or not: who reads leaves out what has expired.
+        // A failure is harmless, because readers skip expired fields.
         let place = (database, key, hash);
         let _ = self.close(place, Some(found), handle, edit, heap_before, expires_at_ms, namespace, now_ms);
         let found = self.stripe.find(self.slot, hash, database, key);

@@ -1,14 +1,18 @@
-//! The race of cache-aside: a client misses and reads its source, the source changes and the key is invalidated, and then the client writes
-//! the old value. A write that answers a miss is a *fill*, and it counts as being as old as the miss.
+//! The fill guard: stale-write protection for cache-aside clients.
+//!
+//! A client misses and reads its data source. The source then changes and the key is invalidated, after which the
+//! client writes the old value. To detect this race, a write that follows a miss (a *fill*) is treated as being as old
+//! as that miss.
 //!
 //! ```text
-//!  miss ─ miss ─ INVALIDATE ─ write     old, whichever miss it answers: not stored
-//!  miss ─ INVALIDATE ─ miss ─ write     old or new: stored for 2 s
-//!         INVALIDATE ─ miss ─ write     new
-//!         INVALIDATE ──────── write     its miss is not known here: stored for 2 s
+//!  miss ─ miss ─ INVALIDATE ─ write     stale, whichever miss it follows: not stored
+//!  miss ─ INVALIDATE ─ miss ─ write     possibly stale: stored for 2 s
+//!         INVALIDATE ─ miss ─ write     fresh
+//!         INVALIDATE ──────── write     no miss recorded on this node: stored for 2 s
 //! ```
 //!
-//! Always dropping a doubtful value would keep a hot key out of the cache. Misses and deletions are kept in `stripe/fills.rs`.
+//! Dropping every possibly stale value would keep a hot key out of the cache. `stripe/fills.rs` records the misses and
+//! deletions.
 
 use super::{EntryRef, Guard, Tagging};
 use crate::invalidations::Validity;
@@ -16,26 +20,31 @@ use crate::stripe::{KeyMisses, Moment, Stamp};
 use crate::tags::{TagHash, Tags, encode};
 use crate::{NamespaceId, Refused};
 
-/// How long a value lives that may be older than an invalidation.
+/// TTL of a value that may have been computed before an invalidation.
 const POSSIBLY_STALE_TTL_MS: u64 = 2_000;
 
-/// A key that a client reads or writes in a namespace that guards against the race.
+/// A client's read or write of a key in a namespace that has the fill guard enabled.
 #[derive(Clone, Copy, Debug)]
 pub struct Fill<'a> {
+    /// The key's database.
     pub database: u16,
+    /// The key being read or written.
     pub key: &'a [u8],
+    /// The key's namespace.
     pub namespace: NamespaceId,
-    /// A hash of the client's address without its port: miss and write may come by different connections of a pool.
+    /// Hash of the client's address, without the port: the miss and the write may use different connections of a pool.
     pub host: u64,
-    /// The longest time between a miss and its write; 0: misses are not kept.
+    /// Maximum time between a miss and its write, in milliseconds. 0 disables miss tracking.
     pub window_ms: u64,
-    /// How long after an invalidation the source may still have the old value.
+    /// The source lag window: milliseconds after an invalidation during which the data source may still return the old
+    /// value.
     pub settle_ms: u64,
+    /// The current time in Unix milliseconds.
     pub now_ms: u64,
 }
 
 impl Guard<'_> {
-    /// Completes a read that has just found the key or missed it: the entry again, or the miss is recorded.
+    /// Completes a read that was just performed. Returns the entry again after a hit, or records the miss.
     pub fn hit_or_note_miss(&mut self, fill: &Fill<'_>, is_hit: bool) -> Option<EntryRef<'_>> {
         let hash = self.hash(fill.database, fill.key);
         if is_hit {
@@ -48,19 +57,21 @@ impl Guard<'_> {
         None
     }
 
-    /// Records that a client deleted the key, or invalidated it softly, whether or not it was there.
+    /// Records that a client deleted or soft-invalidated the key, whether or not the key existed.
     pub fn note_deletion(&mut self, fill: &Fill<'_>, is_soft: bool) {
         let hash = self.hash(fill.database, fill.key);
         self.stripe.fills.note_deletion(hash, is_soft, fill.now_ms);
     }
 
-    /// Records that another process served this slot until now.
+    /// Records that another process served this slot until now, so that earlier deletions are unknown here.
     pub fn note_takeover(&mut self, now_ms: u64) {
         self.stripe.fills.note_takeover(self.slot, now_ms);
     }
 
-    /// Judges the string that this guard is about to write, with the tags it was given. The answer is until when it can live at most:
-    /// `now_ms` if it is known to be old, none if it is new.
+    /// Checks whether the string that this guard is about to write may be stale, using the tags set on the guard.
+    ///
+    /// Returns the latest time at which the value must expire: `now_ms` if it is known to be stale, or `None` if it is
+    /// fresh.
     pub fn check_fill(&mut self, fill: &Fill<'_>) -> Option<u64> {
         let hash = self.hash(fill.database, fill.key);
         let given = if let Tagging::As(tags) = &self.tagging { Tags::of_own(tags) } else { Tags::NONE };
@@ -80,7 +91,8 @@ impl Guard<'_> {
                 || misses.is_some() && self.stripe.fills.was_flushed_since(begun.stamp)
         });
         self.stripe.fills.set_deadline(hash, deadline_ms);
-        // The value gets the era of its miss, so that a mark which is being put just now ends it.
+        // Give the value the invalidation time of its miss, so that an invalidation that is being recorded concurrently
+        // still applies to it.
         if let Some(misses) = misses.filter(|_| !tags.is_empty() || self.stripe.needs_logical_time(fill.namespace)) {
             let logical_time = if deadline_ms.is_some() { misses.newest.logical_time } else { begun.logical_time };
             self.tagging = Tagging::As(encode(logical_time.min(given_time.unwrap_or(logical_time)), tags));
@@ -88,9 +100,11 @@ impl Guard<'_> {
         deadline_ms
     }
 
-    /// Shortens the life of a value that is written in several steps, if it may be old: a collection that was just begun (`is_new`), or
-    /// a value that was just given tags. It is never dropped, since the next steps would leave a part of it; and deletions do not count,
-    /// since clients delete a collection before they write it anew.
+    /// Shortens the TTL of a possibly stale value that is written in several steps: a collection that was just created
+    /// (`is_new`), or a value that was just tagged.
+    ///
+    /// The value is never dropped, because the remaining steps would then store only part of it. Deletions are ignored,
+    /// because clients delete a collection before they rebuild it.
     pub fn check_stored_fill(&mut self, fill: &Fill<'_>, is_new: bool) -> Result<(), Refused> {
         let Fill { database, key, host, window_ms, now_ms, .. } = *fill;
         let hash = self.hash(database, key);
@@ -111,12 +125,12 @@ impl Guard<'_> {
         Ok(())
     }
 
-    /// Until when the key's present value can live at most, whatever expiry a client gives it.
+    /// Returns the latest time at which the key's current value must expire, regardless of any TTL that a client sets.
     pub fn fill_deadline(&self, fill: &Fill<'_>) -> Option<u64> {
         self.stripe.fills.deadline(self.hash(fill.database, fill.key), fill.now_ms)
     }
 
-    /// The earliest moment at which the client may have begun to compute the value.
+    /// Returns the earliest moment at which the client may have started to compute the value.
     fn earliest_start(&self, fill: &Fill<'_>, misses: Option<KeyMisses>) -> Moment {
         let horizon_ms = fill.now_ms.saturating_sub(fill.window_ms);
         match misses {

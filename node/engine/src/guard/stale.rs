@@ -1,52 +1,59 @@
-//! Entries whose time is over, or nearly, and that their namespace keeps for a while: who gets the old value, and who makes it anew.
+//! Stale-while-revalidate and refresh-ahead: decides which reader refreshes an entry and which readers get the old
+//! value.
 //!
 //! ```text
-//!   written          ahead of time    expires             grace is over
+//!   written          refresh-ahead    expiry              stale window ends
 //!   ├────────────────┼────────────────┼───────────────────┤
-//!   │ all get it     │ one misses, others get it          │ gone
+//!   │ all reads hit  │ one reader misses, the others hit  │ removed
 //! ```
 //!
-//! Only readers see an old value ([`Guard::get`]). To everything else the entry is gone, and a write begins anew. Who misses is
-//! decided by leases (`stripe/leases.rs`).
+//! Only reads ([`Guard::get`]) see a stale value. All other operations treat the entry as missing, and a write starts
+//! from scratch. Leases (`stripe/leases.rs`) select the reader that misses.
 
 use super::{EntryRef, Guard};
 use crate::journal::Cause;
 use crate::stripe::{Found, LeaseRole};
 use crate::{NamespaceId, Refresh, Refused};
 
-/// Why an entry is looked for.
+/// The purpose of a lookup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum LookupPurpose {
-    /// For its value, which may be an old one.
+    /// Read the value, which may be stale.
     Read,
-    /// For what it is now.
+    /// Inspect the current state, without taking a lease or seeing a stale value.
     Peek,
-    /// To be changed: one whose time is over goes first.
+    /// Modify the entry. An expired entry is removed first.
     Change,
 }
 
-/// What a reader with a lease is told of a key.
+/// The state of a key, as reported by [`Guard::lease`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Freshness {
+    /// The entry exists and has not expired.
     Fresh,
-    /// Past its time, or softly invalidated.
+    /// The entry has expired or was soft-invalidated.
     Stale,
+    /// The key does not exist.
     Missing,
 }
 
-/// An answer to [`Guard::lease`].
+/// The result of [`Guard::lease`].
 #[derive(Clone, Copy, Debug)]
 pub struct Leased<'a> {
+    /// The entry, whether fresh or stale.
     pub entry: Option<EntryRef<'a>>,
+    /// The state of the key.
     pub freshness: Freshness,
-    /// The reader's lease; none: there is nothing to do, or somebody else does it.
+    /// The lease token, if this reader should refresh the value. `None` if no refresh is due or another reader holds
+    /// the lease.
     pub token: Option<u64>,
-    /// Until when the value is fresh, or the lease lasts, whoever has it; none: for ever.
+    /// Time in Unix milliseconds at which the value stops being fresh or the current lease ends, whichever reader holds
+    /// it. `None` means never.
     pub until_ms: Option<u64>,
 }
 
 impl Guard<'_> {
-    /// What a look at an entry comes to whose time is over or nearly over; none: as at any other.
+    /// Returns the lookup result for an entry that has expired or is about to. Returns `None` if it is an ordinary hit.
     #[cold]
     pub(super) fn check_due(
         &mut self,
@@ -86,7 +93,7 @@ impl Guard<'_> {
         }
     }
 
-    /// An entry was written that expires so soon that it would be due at once: it has no refresh ahead of time.
+    /// Disables refresh-ahead for a newly written entry whose TTL is so short that it would be due immediately.
     #[inline]
     pub(super) fn note_expiry(&mut self, hash: u64, namespace: NamespaceId, expires_at_ms: u64, now_ms: u64) {
         if expires_at_ms <= now_ms.saturating_add(self.stripe.leases.ahead_ms()) {
@@ -94,7 +101,9 @@ impl Guard<'_> {
         }
     }
 
-    /// A read that says how old the value is, and gives out a lease on one that is old or missing. Counts as [`Guard::get`] does.
+    /// Reads an entry and reports its freshness. Grants a lease if the key is missing, stale or due for refresh-ahead.
+    ///
+    /// Counts hits, misses and accesses like [`Guard::get`].
     pub fn lease(&mut self, database: u16, key: &[u8], namespace: NamespaceId, now_ms: u64) -> Leased<'_> {
         let (hash, found, is_living) = self.lookup(database, key, now_ms, LookupPurpose::Peek);
         let refresh = self.stripe.leases.refresh_of(namespace);
@@ -128,7 +137,8 @@ impl Guard<'_> {
         Leased { entry: Some(self.entry(found)), freshness, token, until_ms }
     }
 
-    /// Has a reader make a value anew that is due by a rule of its own, unless somebody else does it already.
+    /// Takes the refresh lease for a key that the caller's own rule considers due. Returns `false` if another reader
+    /// holds it.
     pub fn acquire_refresh_lease(&mut self, database: u16, key: &[u8], namespace: NamespaceId, now_ms: u64) -> bool {
         let hash = self.hash(database, key);
         let refresh = self.stripe.leases.refresh_of(namespace);
@@ -138,7 +148,7 @@ impl Guard<'_> {
         is_own
     }
 
-    /// Whether somebody makes the key's value anew.
+    /// Returns whether a reader holds the lease to refresh the key.
     pub fn is_leased(&mut self, database: u16, key: &[u8], now_ms: u64) -> bool {
         let hash = self.hash(database, key);
         self.stripe.leases.is_held(hash, now_ms)
@@ -149,14 +159,17 @@ impl Guard<'_> {
         self.stripe.leases.acquire(hash, refresh, now_ms, is_ahead, logical_time)
     }
 
-    /// The era in which this token was given out for a key ([`Guard::lease`]), if nothing has happened to the key since.
+    /// Returns the invalidation time at which [`Guard::lease`] granted `token`, or `None` if the token is no longer
+    /// valid for the key.
     pub fn lease_logical_time(&mut self, database: u16, key: &[u8], token: u64) -> Option<u64> {
         let hash = self.hash(database, key);
         self.stripe.leases.logical_time_of(hash, token)
     }
 
-    /// Invalidates an entry softly: from now on it is stale, and goes when its namespace's grace is over; at once where there is
-    /// none. Whoever is making the key anew has read what is old now, and loses the lease. False: nothing there was fresh.
+    /// Soft-invalidates an entry. Returns `false` if there was no fresh entry.
+    ///
+    /// The entry becomes stale and is removed when its stale-while-revalidate window ends, or immediately if the
+    /// namespace has none. Any lease is cancelled, because its holder has read data that is now out of date.
     pub fn expire_now(&mut self, database: u16, key: &[u8], now_ms: u64) -> Result<bool, Refused> {
         let (hash, found, is_living) = self.lookup(database, key, now_ms, LookupPurpose::Peek);
         self.stripe.leases.end(hash);

@@ -1,5 +1,6 @@
-//! Tags of entries, and what marks make of them: which tags a value has that is written, and what a look finds of an entry that was
-//! invalidated. What marks are is in `invalidations.rs`.
+//! Guard operations on tags: attaches tags to written values and checks entries against invalidations during lookups.
+//!
+//! See `invalidations.rs` for invalidation records.
 
 use super::{Guard, LookupPurpose, Tagging};
 use crate::invalidations::Validity;
@@ -9,12 +10,14 @@ use crate::tags::{TagHash, Tags, encode};
 use crate::{NamespaceId, Refused};
 
 impl Guard<'_> {
-    /// What is written by this guard from now on has these tags, none others, and the present era. Otherwise it has those of its key.
+    /// Attaches exactly these tags, and the current invalidation time, to later writes through this guard. By default,
+    /// a write keeps the key's existing tags.
     pub fn tag(&mut self, hashes: impl IntoIterator<Item = TagHash>) {
         self.tagging = Tagging::As(self.stripe.invalidations().stamp(hashes));
     }
 
-    /// The same with an earlier era, in which what is written was read where it comes from. False: it has been invalidated since.
+    /// Like [`Guard::tag`], but with the earlier invalidation time at which the value was read from its source. Returns
+    /// `false` if the value has been invalidated since.
     pub fn tag_since(
         &mut self,
         (database, key): (u16, &[u8]),
@@ -27,20 +30,20 @@ impl Guard<'_> {
         lives
     }
 
-    /// The same without tags.
+    /// Makes later writes through this guard store no tags.
     #[inline]
     pub fn untag(&mut self) {
         self.tagging = Tagging::As(Vec::new());
     }
 
-    /// The same with tags and era that the value had elsewhere.
+    /// Attaches the tags and invalidation time that the value had elsewhere to later writes through this guard.
     #[inline]
     pub fn tag_as(&mut self, tags: Tags<'_>) {
         let tags = if tags.is_none() { Vec::new() } else { self.stripe.invalidations().admit(tags) };
         self.tagging = Tagging::As(tags);
     }
 
-    /// Tags and era of what is written now in the place of an entry.
+    /// Returns the encoded tags and invalidation time for a value that is about to replace `found`.
     #[inline]
     pub(super) fn tags_beside(&self, found: &Option<Found>, namespace: NamespaceId) -> Vec<u8> {
         let has_tags = match &self.tagging {
@@ -60,23 +63,26 @@ impl Guard<'_> {
             (Tagging::Kept, Some(found)) => found.layout.tags(self.stripe.bytes_at(found.word)).bytes().to_vec(),
             (Tagging::Kept, None) => Vec::new(),
         };
-        // Marks that concern any entry tell by its era what was written after them.
+        // Some invalidations apply to untagged entries too. The invalidation time shows that this entry was written
+        // after them.
         if tags.is_empty() && self.counts() == 1 { self.stripe.invalidations().stamp([]) } else { tags }
     }
 
-    /// Tags and era of an entry, as they are written in it; nothing where there is none.
+    /// Returns an entry's tags and invalidation time in their stored encoding. Empty if there are none or the key does
+    /// not exist.
     pub fn tags(&mut self, database: u16, key: &[u8], now_ms: u64) -> Vec<u8> {
         self.peek(database, key, now_ms).map(|entry| entry.tags().bytes().to_vec()).unwrap_or_default()
     }
 
-    /// The tags of a living entry, those by its name included.
+    /// Returns the tags of a live entry, including those derived from its key name.
     pub fn all_tags(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<Vec<TagHash>> {
         let mut tags: Vec<TagHash> = self.peek(database, key, now_ms)?.tags().hashes().collect();
         tags.extend(self.stripe.named_tags(database, key));
         Some(tags)
     }
 
-    /// Gives an entry these tags in place of those it has, and the present era; false when there is none. Not a use.
+    /// Replaces an entry's tags and gives it the current invalidation time. Returns `false` if the key does not exist.
+    /// Does not count as an access.
     pub fn set_tags(
         &mut self,
         database: u16,
@@ -88,7 +94,7 @@ impl Guard<'_> {
         self.set_tags_as(database, key, Tags::of_own(&tags), now_ms)
     }
 
-    /// The same with an era that it has elsewhere.
+    /// Like [`Guard::set_tags`], but keeps the invalidation time in `tags`.
     pub fn set_tags_as(&mut self, database: u16, key: &[u8], tags: Tags<'_>, now_ms: u64) -> Result<bool, Refused> {
         let (hash, Some(found)) = self.present(database, key, now_ms) else { return Ok(false) };
         if self.stripe.role(self.slot) == SlotRole::Journaled {
@@ -102,8 +108,10 @@ impl Guard<'_> {
         Ok(true)
     }
 
-    /// What a look comes to at an entry that marks may concern: where it lies now if it lives, or what is found of one that was ended. One
-    /// that was invalidated softly has its time over from now on.
+    /// Checks an entry against the invalidation records. Returns its current location if the lookup should continue, or
+    /// else the final lookup result.
+    ///
+    /// A soft-invalidated entry has its expiry set to now.
     #[cold]
     pub(super) fn check_invalidations(
         &mut self,
@@ -113,7 +121,7 @@ impl Guard<'_> {
         purpose: LookupPurpose,
     ) -> Result<Found, (u64, Option<Found>, bool)> {
         let bytes = self.stripe.bytes_at(found.word);
-        // Only a change has a use for what is there and not to be seen.
+        // Only a write needs an entry that is stored but invisible.
         let there = (purpose == LookupPurpose::Change).then_some(found);
         let expires_at_ms = found.layout.expires_at_ms(bytes);
         match self.stripe.verdict(bytes, &found.layout) {

@@ -1,13 +1,13 @@
-//! Invalidations of tags by hash, one word each, read without a lock while one thread writes.
+//! A hash table of tag invalidation records, one word each, with lock-free readers and a single writer.
 //!
 //! ```text
-//!  level 0   256 buckets of 8 words, chosen by the hash's 8 highest bits
-//!  level 1   512 buckets, by 9 bits; and so on: each level is made when it is needed first
-//!  word      the hash's 24 lowest bits │ era u40          0: free
+//!  level 0   256 buckets of 8 words, indexed by the top 8 bits of the hash
+//!  level 1   512 buckets, indexed by 9 bits, and so on; each level is allocated on first use
+//!  word      low 24 bits of the hash │ invalidation time u40          0: free
 //! ```
 //!
-//! A mark lies in the first level whose bucket had a free word for it, so whoever meets a free word has seen all. Words come and their eras
-//! grow; they go all at once.
+//! A record is stored in the first level whose bucket has a free word, so a lookup can stop at the first free word.
+//! Records are only added or advanced in time. They are never removed individually; the whole table is cleared at once.
 
 use super::InvalidationsFull;
 use crate::tags::{LOGICAL_TIME_END, TagHash};
@@ -15,7 +15,7 @@ use std::sync::OnceLock;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// Words in a bucket: those of a line of the processor's cache.
+/// Words per bucket: one CPU cache line.
 const BUCKET: usize = 8;
 const FIRST_BITS: u32 = 8;
 const LEVELS_MAX: usize = 20;
@@ -36,10 +36,10 @@ fn bucket_of(level: usize, hash: TagHash) -> usize {
 }
 
 impl InvalidationTable {
-    /// Of so many marks at most, or somewhat more.
+    /// Creates a table that holds up to `max_entries` records.
     pub fn new(max_entries: u64) -> InvalidationTable {
         let words = |levels: usize| ((BUCKET << FIRST_BITS) * ((1 << levels) - 1)) as u64;
-        // Buckets fill unevenly: the last level is there for what overflows.
+        // Buckets fill unevenly, so allow twice the capacity. The last level takes the overflow.
         let levels = (1..LEVELS_MAX).find(|levels| words(*levels) >= 2 * max_entries).unwrap_or(LEVELS_MAX);
         InvalidationTable {
             levels: (0..levels).map(|_| OnceLock::new()).collect(),
@@ -56,7 +56,7 @@ impl InvalidationTable {
         self.count() >= self.max_entries / 2
     }
 
-    /// The era of a tag's mark; 0: it has none.
+    /// Returns the invalidation time of a tag's record, or 0 if it has none.
     pub fn logical_time_of(&self, hash: TagHash) -> u64 {
         let key = key_of(hash);
         for (number, level) in self.levels.iter().enumerate() {
@@ -73,7 +73,7 @@ impl InvalidationTable {
         0
     }
 
-    /// Called by one thread at a time.
+    /// Adds a record or advances its time. Must be called by one thread at a time.
     pub fn put(&self, hash: TagHash, logical_time: u64) -> Result<(), InvalidationsFull> {
         let key = key_of(hash);
         for (number, level) in self.levels.iter().enumerate() {
@@ -115,7 +115,7 @@ impl InvalidationTable {
         }
     }
 
-    /// Empties it. Called by one thread at a time, when nobody asks for what is in it.
+    /// Removes all records. Must be called by one thread at a time, once no reader depends on them.
     pub fn clear(&self) {
         for words in self.levels.iter().filter_map(OnceLock::get) {
             words.iter().for_each(|word| word.store(0, Release));

@@ -1,16 +1,17 @@
-//! When marks arrived, so that "invalidated in the last 30 s" can be asked as "invalidated since era 7".
+//! Arrival times of invalidation records. Translates "invalidated in the last 30 s" into "invalidated since
+//! invalidation time 7".
 
 use std::collections::VecDeque;
 
-/// Marks that arrive within one tick share a record.
+/// Resolution of the timeline. Records that arrive within one tick share an element.
 const TICK_MS: u64 = 50;
 
-/// Ticks, each with the lowest era of a mark that arrived in it or later. Both ascend.
+/// Pairs of a tick and the lowest invalidation time of any record that arrived in or after it. Both ascend.
 #[derive(Debug, Default)]
 pub(super) struct Timeline(VecDeque<(u64, u64)>);
 
 impl Timeline {
-    /// Records a mark, and forgets those that arrived more than `kept_ms` ago.
+    /// Notes the arrival of a record, and drops arrivals older than `kept_ms`.
     pub fn note(&mut self, logical_time: u64, now_ms: u64, kept_ms: u64) {
         let tick = (now_ms / TICK_MS).max(self.0.back().map_or(0, |(tick, _)| *tick));
         while self.0.back().is_some_and(|(_, lowest)| *lowest >= logical_time) {
@@ -22,7 +23,7 @@ impl Timeline {
         self.0.drain(..self.first_since(now_ms.saturating_sub(kept_ms)));
     }
 
-    /// The lowest era of the marks that arrived at `since_ms` or later.
+    /// Returns the lowest invalidation time of the records that arrived at or after `since_ms`.
     pub fn lowest_since(&self, since_ms: u64) -> Option<u64> {
         self.0.get(self.first_since(since_ms)).map(|(_, logical_time)| *logical_time)
     }

@@ -1,8 +1,10 @@
-//! The default: of a few candidates the one that misses least, found by trying all of them on a sample of the keys.
+//! The default policy, `auto`: simulates several candidates on a sample of the keys and uses the one with the fewest
+//! misses.
 //!
-//! [`shadows`] tries them and chooses; it is one for each namespace and lives in [`NamespacePolicy`]. Each stripe has a [`Follower`],
-//! which tells the shadows of requests of sampled keys and does as they chose: for all other keys its cost is a compare.
-//! A change keeps every entry where it stands; the next policy begins with what its shadow found.
+//! [`shadows`] runs the simulations and makes the choice, once per namespace, inside [`NamespacePolicy`]. Each stripe
+//! has a [`Follower`], which forwards requests for sampled keys to the simulations and applies the chosen policy. For
+//! all other keys, the overhead is one comparison. A policy change moves no entries, and the new policy starts with the
+//! state that its simulation has learned.
 
 mod shadows;
 
@@ -14,25 +16,28 @@ use super::{Meta, Policy, QUEUES, QueueStats, Replacement, Verdict, sum};
 use crate::pages::Arena;
 use std::sync::Arc;
 
-/// What `auto` has chosen for a namespace, and why.
+/// The policy that `auto` has chosen for a namespace, and the evidence for it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Choice {
+    /// The policy in use.
     pub policy: Policy,
-    /// The `now_ms` of the last change; 0: it is as it was at the start.
+    /// Time of the last policy change in Unix milliseconds, or 0 if it has never changed.
     pub since_ms: u64,
+    /// Number of policy changes so far.
     pub changes: u32,
-    /// Entries of the sample that each candidate holds, about.
+    /// Approximate number of sampled entries in each candidate's simulation.
     pub sampled_entries: u64,
-    /// Part of the keys that is sampled, up to 1.
+    /// Fraction of the keys that is sampled, at most 1.
     pub sample_rate: f64,
-    /// Misses of the sampled requests by candidate, 0 to 1, old ones counting less; none before anything had to go.
+    /// Each candidate's miss ratio on the sampled requests, with older requests weighted less. Empty until the first
+    /// eviction.
     pub candidates: Vec<(Policy, f64)>,
-    /// A sentence for the operator.
+    /// An explanation for the operator.
     pub reason: String,
 }
 
 impl Choice {
-    /// Before anything was sampled.
+    /// Returns the choice that applies before any key has been sampled.
     pub(crate) fn of_nothing() -> Choice {
         Choice {
             policy: Policy::Lru,
@@ -46,12 +51,12 @@ impl Choice {
     }
 }
 
-/// One stripe's part: the policy chosen, and the eyes of the shadows.
+/// One stripe's instance of `auto`. Runs the chosen policy and feeds sampled requests to the simulations.
 #[derive(Debug)]
 pub struct Follower {
     shared: Arc<NamespacePolicy>,
     part: StripeReport,
-    /// Of the choice and of the densities in use.
+    /// Generation of the choice in use. `version` is the version of the hit densities in use.
     generation: u32,
     version: u32,
     real: CandidatePolicy,
@@ -72,7 +77,7 @@ impl Follower {
         }
     }
 
-    /// Does as was chosen and learnt meanwhile.
+    /// Picks up any new policy choice and hit densities.
     fn follow(&mut self, now: u32) {
         let generation = self.shared.generation();
         let has_changed = generation != self.generation;
@@ -130,7 +135,7 @@ mod tests {
     use super::*;
     use crate::policy::mini::Mini;
 
-    /// A store of metadata, a policy in charge of it and what it missed.
+    /// A metadata-only store with its policy and miss count.
     struct Trial {
         store: Mini,
         policy: Box<dyn Replacement>,
@@ -153,7 +158,7 @@ mod tests {
             self.now += 1;
         }
 
-        /// Keys drawn evenly; every other one is forty times as large.
+        /// Runs uniformly random requests in which every second key is 40 times as large.
         fn two_sizes(policy: Policy, keys: u64, capacity: u64) -> Trial {
             let mut trial = Trial::new(policy, capacity);
             for key in drawn(200_000, keys) {
@@ -163,7 +168,7 @@ mod tests {
         }
     }
 
-    /// Numbers below a bound.
+    /// Returns `count` pseudo-random numbers below `bound`.
     fn drawn(count: usize, bound: u64) -> impl Iterator<Item = u64> {
         let mut state = 0x2545_f491_4f6c_dd1du64;
         std::iter::repeat_with(move || {
@@ -198,7 +203,7 @@ mod tests {
 
     #[test]
     fn where_the_recent_is_what_comes_it_is_no_worse_than_lru() {
-        // A window of 1,500 keys that moves on by one every three requests; 1,000 are held.
+        // A window of 1,500 keys that advances by one every three requests. The cache holds 1,000 keys.
         let run = |policy| {
             let mut trial = Trial::new(policy, 100_000);
             for (number, back) in (0u64..).zip(drawn(300_000, 1500 * 1500)) {

@@ -1,24 +1,27 @@
-//! A table of small cells that doubles without ever copying more than one chunk: what sketches and ghosts stand in.
+//! A table of small cells that doubles without copying more than one chunk at a time. Backs the sketches and ghost
+//! tables.
 //!
-//! Its size is a power of two, and a key's cell is its hash modulo the size; so after doubling the upper half begins as a copy
-//! of the lower. The copy is made chunk by chunk when one is first written to. Chunks beyond the first are pages of the
-//! arena where there is one, so they stand against the memory limit; at the limit a chunk is not made, and its cells go on
-//! sharing those they would have been copied from. What is in the cells is the users' business.
+//! The size is a power of two, and a key's cell is its hash modulo the size. After doubling, the upper half therefore
+//! starts as a copy of the lower half. Each chunk is copied lazily, on its first write.
+//!
+//! If an arena is set, all chunks except the first are allocated from it and count against the memory limit. At the
+//! limit, a new chunk is not allocated, and its cells keep aliasing the ones that they would have been copied from.
+//! This module does not interpret the cells.
 
 use crate::pages::{Arena, Need, PageRun};
 use std::sync::Arc;
 
-/// Bytes of a chunk.
+/// Size of a chunk in bytes.
 const CHUNK: usize = 16 << 10;
 
-/// Cells of so many bytes each, a power of two.
+/// A table of cells of `BYTES` bytes each. `BYTES` must be a power of two.
 #[derive(Debug)]
 pub struct Cells<const BYTES: usize> {
     arena: Option<Arc<Arena>>,
     first: Vec<[u8; BYTES]>,
     /// The chunks after the first.
     others: Vec<Option<Chunk>>,
-    /// Cells in all.
+    /// Total number of cells.
     count: usize,
 }
 
@@ -47,12 +50,12 @@ impl Chunk {
 impl<const BYTES: usize> Cells<BYTES> {
     const PER_CHUNK: usize = CHUNK / BYTES;
 
-    /// Sixteen zeroed cells.
+    /// Creates a table of 16 zeroed cells.
     pub fn new() -> Self {
         Self { arena: None, first: vec![[0; BYTES]; 16], others: Vec::new(), count: 16 }
     }
 
-    /// Takes its memory from here from now on.
+    /// Allocates future chunks from `arena`.
     pub fn use_arena(&mut self, arena: &Arc<Arena>) {
         self.arena = Some(Arc::clone(arena));
     }
@@ -61,7 +64,7 @@ impl<const BYTES: usize> Cells<BYTES> {
         self.count
     }
 
-    /// Doubles until there are so many cells at least, up to 2^27. It never shrinks.
+    /// Doubles the table until it has at least `cells` cells, up to 2^27. Never shrinks it.
     pub fn grow_to(&mut self, cells: usize) {
         let wanted = cells.next_power_of_two().min(1 << 27);
         while self.count < wanted {
@@ -73,7 +76,7 @@ impl<const BYTES: usize> Cells<BYTES> {
         self.others.resize_with((self.count / Self::PER_CHUNK).saturating_sub(1), || None);
     }
 
-    /// The cell of a hash.
+    /// Returns the cell for a hash.
     #[inline]
     pub fn get(&self, hash: u64) -> [u8; BYTES] {
         let (chunk, index) = self.place(hash);
@@ -92,13 +95,14 @@ impl<const BYTES: usize> Cells<BYTES> {
         }
     }
 
-    /// Changes the cells from `from` on, `most` of them or those up to the end of a chunk; the cell to go on with.
+    /// Applies `change` to up to `most` cells starting at `from`, without crossing a chunk boundary. Returns the index
+    /// of the next cell.
     pub fn change(&mut self, from: usize, most: usize, change: impl Fn([u8; BYTES]) -> [u8; BYTES]) -> usize {
         let (chunk, index) = (from / Self::PER_CHUNK, from % Self::PER_CHUNK);
         let cells = match chunk.checked_sub(1).map(|other| self.others.get_mut(other)) {
             None => &mut self.first[..],
             Some(Some(Some(chunk))) => chunk.bytes_mut().as_chunks_mut::<BYTES>().0,
-            // Not made, or beyond the end.
+            // The chunk is not allocated, or lies past the end.
             Some(_) => return (chunk + 1) * Self::PER_CHUNK,
         };
         let end = (index + most).min(cells.len());
@@ -106,31 +110,31 @@ impl<const BYTES: usize> Cells<BYTES> {
         if end < Self::PER_CHUNK { from - index + end } else { (chunk + 1) * Self::PER_CHUNK }
     }
 
-    /// Bytes of memory it takes.
+    /// Returns the memory used, in bytes.
     #[cfg(test)]
     pub fn memory(&self) -> usize {
         let made = self.others.iter().flatten().count();
         self.first.capacity() * BYTES + self.others.capacity() * size_of::<Option<Chunk>>() + made * CHUNK
     }
 
-    /// The chunk and the index in it of a hash's cell, where it is now.
+    /// Returns the chunk and index that currently hold the cell for a hash.
     #[inline]
     fn place(&self, hash: u64) -> (usize, usize) {
         let at = hash as usize & (self.count - 1);
         (self.made(at / Self::PER_CHUNK), at % Self::PER_CHUNK)
     }
 
-    /// The chunk that stands in for one that is not made yet.
+    /// Returns `chunk` if it is allocated, or else the allocated chunk that it aliases.
     #[inline]
     fn made(&self, mut chunk: usize) -> usize {
         while chunk > 0 && self.others[chunk - 1].is_none() {
-            // The one in the lower half it is to be a copy of.
+            // Move to its counterpart in the lower half.
             chunk ^= 1 << chunk.ilog2();
         }
         chunk
     }
 
-    /// Makes the chunk of a cell, if there is memory for it.
+    /// Allocates the chunk that contains cell `at`, if memory is available.
     fn make(&mut self, at: usize) {
         let chunk = at / Self::PER_CHUNK;
         if chunk == 0 || self.others[chunk - 1].is_some() {
@@ -153,7 +157,7 @@ impl<const BYTES: usize> Cells<BYTES> {
 }
 
 impl<const BYTES: usize> Clone for Cells<BYTES> {
-    /// A copy on the heap.
+    /// Returns a copy on the heap, outside the arena.
     fn clone(&self) -> Self {
         let copy = |chunk: &Option<Chunk>| chunk.as_ref().map(|chunk| Chunk::Heap(chunk.bytes()[..CHUNK].into()));
         let others = self.others.iter().map(copy).collect();

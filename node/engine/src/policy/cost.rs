@@ -1,23 +1,23 @@
-//! Greedy dual by size and frequency: small and often used entries stay.
+//! Greedy-dual size-frequency (GDSF): favours small, frequently used entries.
 //!
-//! GDSF (L. Cherkasova 1998): an entry's value is L + uses / bytes, L the value of the recent victims when it was last
-//! used. One queue walked in circles; instead of L at the last use, which metadata has no room for, the value ages by
-//! the time since: a score of uses / bytes / (age + mean age), of which a set share falls. A sketch that outlives
-//! eviction gives a key that comes back the count it had.
+//! In GDSF (L. Cherkasova, 1998), an entry's value is L + uses / bytes, where L is the value of the recent victims at
+//! its last access. The metadata has no space for L, so the value decays with the time since that access instead: the
+//! score is roughly uses / bytes / (age + mean age). One queue is walked cyclically, and a fixed fraction with the
+//! lowest scores is evicted. A frequency sketch restores the count of an evicted key that returns.
 
 use super::sketch::Sketch;
 use super::threshold::Threshold;
 use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, last_filled, sum};
 
-/// Share of the walked bytes that goes: three bytes are copied for one evicted.
+/// Fraction of the walked bytes that is evicted. Three bytes are copied for each one evicted.
 const SHARE: f32 = 0.25;
 
-/// One queue, ranked by uses a byte and tick.
+/// The `cost` policy: one queue, ranked by accesses per byte and tick.
 #[derive(Debug, Clone)]
 pub struct Cost {
     threshold: Threshold,
     sketch: Sketch,
-    /// Ticks: a running mean of the ages met.
+    /// Moving average of the ages of walked entries, in ticks.
     mean: f32,
 }
 
@@ -28,7 +28,7 @@ impl Cost {
 }
 
 impl Cost {
-    /// Memory this takes.
+    /// Returns the memory used, in bytes.
     #[cfg(test)]
     pub fn memory_bytes(&self) -> usize {
         size_of::<Cost>() + self.sketch.memory_bytes() + Threshold::MEMORY_BYTES

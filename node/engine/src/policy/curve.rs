@@ -1,19 +1,21 @@
-//! How many reads would miss with less memory or with more: the miss-ratio curve of the policy in force, at a few sizes.
+//! The miss ratio curve: estimates how many reads would miss under the current policy with less or more memory.
 //!
-//! For each size a store of metadata alone ([`Mini`]) is driven by the requests of sampled keys, as `auto` tries its candidates. What such a
-//! store misses of its requests is not what the namespace misses, since one hot key more or less in the sample changes it by
-//! points. But the misses at two sizes change alike when both are asked for the same keys. So misses are counted beside those of the
-//! present size on the same keys: their quotient, times the misses that were counted of all keys, is the estimate. Both have to be of
-//! the same time: while a cache fills it misses other keys, and more of them. So all reads are counted here too, by periods. A period
-//! begins when another size is warm, or after a while, and has the counts of the sizes that were warm all the time.
+//! For each of a few sizes, a metadata-only store ([`Mini`]) is driven by the requests for sampled keys, as in the
+//! simulations of `auto`. A store's own miss ratio is unreliable, because a single hot key in the sample shifts it by
+//! several points. That error affects two sizes alike if both see the same keys. The estimate is therefore the ratio of
+//! a size's misses to those of the current size on the same keys, multiplied by the real number of misses.
 //!
-//! Larger stores take fewer keys, so none has more than [`HELD_MAX`] entries, about, and fewer where there is little memory. With more
-//! requests than [`A_SECOND`] for sampled keys there are fewer of these. Where few are left, they are looked at for a while, then not
-//! for a while: the stores keep what they have, which is not what they would have, so this is the last resort. Nothing is there before the
-//! namespace evicts.
+//! Both factors must cover the same time, because a cache that is still filling misses more keys, and different ones.
+//! All reads are therefore counted here too, in periods. A period starts when another size has warmed up, or after
+//! enough reads. It holds the counts of the sizes that were warm throughout.
 //!
-//! LOCK: `state` is a leaf below the stripes' locks, but for what `auto` chose and learnt. It is taken for requests of sampled keys
-//! only, and only if nobody holds it.
+//! Larger stores sample fewer keys, so that none holds more than about [`HELD_MAX`] entries, or fewer if memory is
+//! small. If sampled keys receive more than [`A_SECOND`] requests per second, the sample shrinks. If it is already
+//! small, sampling pauses periodically. That is a last resort, because the stores go out of date during a pause.
+//! Nothing is allocated until the namespace starts evicting.
+//!
+//! LOCK: `state` is taken after a stripe lock. Only the locks for `auto`'s choice and the hit densities are taken under
+//! it. Requests take it only for sampled keys, and only with `try_lock`.
 
 use super::auto::CandidatePolicy;
 use super::lhd::Lhd;
@@ -26,48 +28,49 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Sizes in quarters of the present one, and how often the keys are halved for each.
+/// The simulated sizes, in quarters of the current size, each with the number of additional halvings of its key sample.
 const SIZES: [(u64, u32); 5] = [(1, 0), (2, 0), (4, 0), (8, 1), (16, 2)];
 const PRESENT: usize = 2;
 
-/// Entries a store has at most, about, and the fewest that are worth it.
+/// Approximate maximum number of entries in a store. Below `HELD_LEAST`, a simulation is not worthwhile.
 const HELD_MAX: u64 = 1792;
 const HELD_LEAST: u64 = 256;
 
-/// Bytes of all stores for each of these, about.
+/// Approximate memory of all stores together, per entry of `HELD_MAX`, in bytes.
 const ENTRY_BYTES: u64 = 216;
 
-/// Of the memory limit, all of it takes one part in so many at most.
+/// The curve may use at most 1/64 of the memory limit.
 const LIMIT_SHARE: u64 = 64;
 
-/// Pages that are taken at once at most.
+/// Maximum number of pages charged in one step.
 const PAGES_A_STEP: usize = 16;
 
-/// Segments a store's bytes are spread over.
+/// Number of segments in each store.
 const SEGMENTS: u64 = 64;
 
-/// Requests of sampled keys that are looked at, in a second on average, and in a row for each entry held.
+/// Rate limit on simulated requests: `A_SECOND` per second on average, checked after `IN_A_ROW` requests per stored
+/// entry.
 const A_SECOND: u64 = 5000;
 const IN_A_ROW: u64 = 16;
 
-/// No store counts before there were so many requests for each entry held at present. One that was not full by then waits until it is,
-/// or until there were that many times as many: it may have all there is.
+/// Warm-up length, in reads per entry at the current size. A store that is not full by then counts as warm once it
+/// fills, or after `WARM` times as many reads, since it may already hold every key.
 const WARM: u64 = 4;
 
-/// Reads of sampled keys in a period for each entry held, at most, and how many periods are remembered.
+/// Maximum length of a period, in sampled reads per stored entry. The last `PERIODS` periods are kept.
 const PERIOD: u64 = 128;
 const PERIODS: usize = 4;
 
-/// Misses of sampled keys below which little can be said.
+/// Minimum number of sampled misses for a meaningful estimate.
 pub const CURVE_MISSES_MIN: u64 = 1000;
 
-/// A stripe's part: which keys it tells of.
+/// One stripe's state for the curve, which determines the keys that it reports.
 #[derive(Debug)]
 pub struct CurveSample {
-    /// One key of 2^halvings; none at [`ASLEEP`].
+    /// One key in 2^`halvings` is reported, or none if this is [`ASLEEP`].
     halvings: u32,
     report: Option<StripeReport>,
-    /// Hits and misses of the namespace in this stripe that the curve knows of.
+    /// The namespace's hits and misses in this stripe that have been reported to the curve.
     reported: (u64, u64),
 }
 
@@ -80,12 +83,12 @@ impl Default for CurveSample {
 }
 
 impl CurveSample {
-    /// Tells of no key until the stripe evicts again.
+    /// Stops reporting keys until the stripe evicts again.
     pub fn sleep(&mut self) {
         self.halvings = ASLEEP;
     }
 
-    /// Of all hits and misses in the stripe those that nobody was told of yet; none where it evicts nothing.
+    /// Returns the stripe's hits and misses that have not been reported yet, or zeros if the stripe has never evicted.
     pub fn unreported(&self, (hits, misses): (u64, u64)) -> (u64, u64) {
         match self.report {
             Some(_) => (hits.saturating_sub(self.reported.0), misses.saturating_sub(self.reported.1)),
@@ -99,12 +102,12 @@ impl CurveSample {
     }
 }
 
-/// What a request does to a key.
+/// The effect of a request on a key.
 #[derive(Clone, Copy, Debug)]
 pub enum KeyAccess {
-    /// Nothing was found. What the client makes of it is written as any other.
+    /// A read that missed. Any write that follows is reported separately.
     Miss,
-    /// Where a store has not got the key, the client would have written what it found here.
+    /// A read that hit. A simulated store that lacks the key inserts this entry, as the client would have after a miss.
     Hit(SampledWrite),
     Write(SampledWrite),
     Remove,
@@ -113,44 +116,47 @@ pub enum KeyAccess {
 #[derive(Clone, Copy, Debug)]
 pub struct SampledWrite {
     pub bytes: u32,
-    /// The tick at which it expires; 0: it does not.
+    /// Tick at which the entry expires, or 0 if it does not.
     pub expires: u32,
 }
 
-/// Misses by parts of the sampled keys.
+/// Miss counts for each group of sampled keys.
 pub type MissesByPart = [f32; GROUPS];
 
-/// One size's misses, beside those of the present size on the same keys.
+/// The misses at one simulated size, and those at the current size for the same keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct MissesAtSize {
-    /// In quarters of the present size.
+    /// The simulated size, in quarters of the current size.
     pub quarters: u64,
+    /// Sampled misses at this size.
     pub misses: MissesByPart,
+    /// Sampled misses at the current size, for the same keys.
     pub at_present: MissesByPart,
-    /// The standard error of the memory that the sampled keys stand for, in parts of it.
+    /// Relative standard error of the memory size that the sampled keys represent.
     pub bytes_error: f32,
 }
 
-/// What a namespace misses, and would miss with other amounts of memory.
+/// A namespace's misses, and its estimated misses at other memory sizes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CurveStats {
-    /// What its entries take at present.
+    /// Current size of the namespace's entries in bytes.
     pub memory_bytes: u64,
-    /// Reads that the points are about, all counted, and those of them that missed.
+    /// Exact number of reads in the time that `points` covers.
     pub reads: u64,
+    /// Number of those `reads` that missed.
     pub misses: u64,
-    /// The smallest size first.
+    /// The simulated sizes, smallest first.
     pub points: Vec<MissesAtSize>,
 }
 
-/// One namespace's.
+/// The miss ratio curve of one namespace.
 #[derive(Debug, Default)]
 pub struct Curve {
     sample: SampledPart,
     state: Mutex<ShortageTrial>,
 }
 
-/// Where memory is short, as it is when a namespace evicts, what the stores need is taken page by page.
+/// The simulation and its memory charges. Memory is short whenever a namespace evicts, so it is acquired page by page.
 #[derive(Debug, Default)]
 struct ShortageTrial {
     charges: Vec<Charge>,
@@ -158,7 +164,7 @@ struct ShortageTrial {
 }
 
 impl ShortageTrial {
-    /// Whether so many bytes are there by now.
+    /// Charges up to `PAGES_A_STEP` more pages. Returns whether `bytes` are now charged.
     fn takes(&mut self, bytes: u64, arena: &Arc<Arena>) -> bool {
         let wanted = (bytes / PAGE as u64) as usize;
         for _ in 0..PAGES_A_STEP {
@@ -175,23 +181,23 @@ impl ShortageTrial {
 #[derive(Debug)]
 struct CurveState {
     policy: Policy,
-    /// Of what `auto` chose and of the densities in use.
+    /// Generation of `auto`'s choice in use. `version` is the version of the hit densities in use.
     generation: u32,
     version: u32,
     halvings: u32,
-    /// Entries a store may have by the memory limit, and by how many requests there are.
+    /// Maximum entries per store that the memory limit allows. `held_max` is the maximum that the request rate allows.
     held_most: u64,
     held_max: u64,
     sizes: [SimulatedSize; SIZES.len()],
     reads: u64,
-    /// Reads that do not count yet: the stores have not seen what is in use now.
+    /// Number of upcoming reads to ignore while the stores catch up with the current working set.
     stale: u64,
-    /// Looked at in a row, since a tick.
+    /// Number of requests simulated since tick `row_began`.
     row: u64,
     row_began: u32,
-    /// No request is looked at before this tick.
+    /// Tick until which the simulation is paused.
     paused_until: Option<u32>,
-    /// The newest first.
+    /// The recent periods, newest first.
     periods: VecDeque<CurvePeriod>,
 }
 
@@ -201,14 +207,15 @@ struct SimulatedSize {
     store: Mini,
 }
 
-/// What was counted in a stretch of time.
+/// The counts of one period.
 #[derive(Debug, Default)]
 struct CurvePeriod {
-    /// The smallest sizes, so many, were warm all the time. No later period has fewer.
+    /// Number of sizes, starting from the smallest, that were warm for the whole period. Never decreases in later
+    /// periods.
     sizes: usize,
-    /// Reads of sampled keys.
+    /// Number of reads of sampled keys.
     sampled: u64,
-    /// All hits and misses of the namespace.
+    /// Hits and misses of the whole namespace, not only of sampled keys.
     hits: u64,
     misses: u64,
     counts: [CurveCounts; SIZES.len()],
@@ -228,7 +235,7 @@ impl CurveCounts {
 }
 
 impl SimulatedSize {
-    /// Whether a read finds the key; `held`: what there is to be written where it does not.
+    /// Simulates a read and returns whether it hit. After a miss, inserts `held`, if given.
     fn read(&mut self, hash: u64, held: Option<SampledWrite>, now: u32) -> bool {
         let is_hit = self.store.read(self.policy.get(), hash, now);
         if let Some(SampledWrite { bytes, expires }) = held.filter(|_| !is_hit) {
@@ -238,10 +245,10 @@ impl SimulatedSize {
     }
 }
 
-/// The policy of one store.
+/// The policy of one simulated store.
 #[derive(Debug)]
 enum InForce {
-    /// One that learns, or changes.
+    /// A policy that receives hit densities, or that `auto` may replace.
     Candidate(CandidatePolicy),
     Fixed(Box<dyn Replacement>),
 }
@@ -283,7 +290,7 @@ impl CurveState {
         }
     }
 
-    /// Whether requests are looked at now.
+    /// Returns whether the simulation is running, and resumes it if its pause has ended.
     fn is_awake(&mut self, now: u32) -> bool {
         if self.paused_until.is_some_and(|until| until.wrapping_sub(now).cast_signed() > 0) {
             return false;
@@ -295,12 +302,13 @@ impl CurveState {
         true
     }
 
-    /// Entries of the present size.
+    /// Returns the number of entries in the store of the current size, at least `HELD_MIN`.
     fn held(&self) -> u64 {
         self.sizes[PRESENT].store.len().max(HELD_MIN) as u64
     }
 
-    /// Counts a request that is looked at. When there were too many, fewer keys are looked at from now on, or none for a while.
+    /// Counts a simulated request against the rate limit. If the limit is exceeded, shrinks the sample or pauses the
+    /// simulation.
     fn spend(&mut self, now: u32) {
         self.row += 1;
         let held = self.held();
@@ -314,7 +322,7 @@ impl CurveState {
             return;
         }
         if took < ticks {
-            // Less than are held, so that every other key leaves the sample.
+            // Set the maximum below the current count, so that the sample is halved.
             self.held_max = held * 3 / 4;
         } else if took / 8 > ticks {
             self.held_max = (self.held_max * 2).min(self.held_most);
@@ -322,7 +330,7 @@ impl CurveState {
         (self.row, self.row_began) = (0, now);
     }
 
-    /// Follows what there is, which policy is in force, and what that has learnt.
+    /// Adapts the stores to the namespace's size, and picks up any new policy choice and hit densities.
     fn follow(&mut self, (items, bytes): (u64, u64), shared: &NamespacePolicy, now: u32) {
         let mut halvings = adapted(self.halvings, items, self.held_max);
         while items >> halvings > self.held_max {
@@ -395,7 +403,7 @@ impl CurveState {
         }
     }
 
-    /// Begins the next period when another size is warm, or the present one has lasted long enough.
+    /// Starts a new period if another size has warmed up or the current period is long enough.
     fn rotate(&mut self) {
         let held = self.held();
         let (is_warm, is_old) = (self.reads > WARM * held, self.reads > WARM * WARM * held);
@@ -413,7 +421,8 @@ impl CurveState {
         }
     }
 
-    /// All sizes are compared over the same time. One that is warm since lately is left out until enough is known of it.
+    /// Returns the curve, with all sizes compared over the same periods. A recently warmed size is omitted until it has
+    /// enough data.
     fn stats(&self, memory_bytes: u64) -> CurveStats {
         let of = |sizes: usize| {
             let mut counts = [CurveCounts::default(); SIZES.len()];
@@ -440,7 +449,8 @@ impl CurveState {
 }
 
 impl NamespacePolicy {
-    /// A stripe has to evict, and holds so much: from now on it tells of the keys that are asked for here.
+    /// Reports the entries and bytes of a stripe that is evicting. Starts or updates the simulation, and sets the keys
+    /// that the stripe reports.
     pub fn follow_curve(
         self: &Arc<Self>,
         view: &mut CurveSample,
@@ -466,7 +476,8 @@ impl NamespacePolicy {
         view.halvings = if state.is_awake(now) { state.halvings } else { ASLEEP };
     }
 
-    /// A request of a key that the stripe tells of; `reads`: all hits and misses of the namespace there.
+    /// Simulates a request for a sampled key at all sizes. `reads` is the namespace's total hits and misses in the
+    /// calling stripe.
     #[cold]
     pub fn try_sizes(&self, view: &mut CurveSample, hash: u64, request: KeyAccess, reads: (u64, u64), now: u32) {
         let Some(mut trial) = self.curve().state.try_lock() else { return };
@@ -482,12 +493,12 @@ impl NamespacePolicy {
         }
     }
 
-    /// All keys are gone.
+    /// Resets the curve after all keys were removed.
     pub fn empty_curve(&self) {
         *self.curve().state.lock() = ShortageTrial::default();
     }
 
-    /// None before there is anything to tell.
+    /// Returns the curve, or `None` if the simulation has not started.
     pub fn curve_stats(&self) -> Option<CurveStats> {
         let curve = self.curve();
         let trial = curve.state.lock();

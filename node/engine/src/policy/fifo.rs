@@ -1,8 +1,8 @@
-//! First in, first out: what was written first goes first, however often it is read.
+//! First in, first out: evicts the oldest entry, regardless of reads.
 
 use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, last_filled};
 
-/// One queue, nothing kept.
+/// The `fifo` policy: one queue, from which every walked entry is evicted.
 #[derive(Debug, Default)]
 pub struct Fifo;
 

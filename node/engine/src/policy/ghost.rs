@@ -1,12 +1,14 @@
-//! A table of fingerprints of evicted keys, each with a byte that outlives the eviction: about 2 B an entry held.
+//! A ghost table: fingerprints of evicted keys, each with one byte of policy data. Takes about 2 bytes per cached
+//! entry.
 //!
-//! Sets of four; within one the oldest is replaced. A false match happens about once in 64 lookups.
+//! The table is 4-way set-associative, and replaces the oldest fingerprint in a set. About one lookup in 64 is a false
+//! positive.
 
 use super::cells::Cells;
 use crate::pages::Arena;
 use std::sync::Arc;
 
-/// Fingerprints (8 bits) with a byte each.
+/// A table of 8-bit fingerprints with one data byte each.
 #[derive(Debug, Clone)]
 pub struct Ghost {
     sets: Cells<8>,
@@ -22,25 +24,25 @@ impl Ghost {
         self.sets.use_arena(arena);
     }
 
-    /// Makes room for this many fingerprints; growing keeps what is known.
+    /// Grows the table to hold `items` fingerprints, keeping its contents.
     pub fn fit(&mut self, items: u64) {
         self.sets.grow_to(items as usize / 4);
     }
 
-    /// Memory this takes.
+    /// Returns the memory used, in bytes.
     #[cfg(test)]
     pub fn memory_bytes(&self) -> usize {
         self.sets.memory()
     }
 
-    /// Notes an evicted key.
+    /// Records an evicted key with its data byte.
     pub fn put(&mut self, hash: u64, held: u8) {
-        // The oldest, at the high end, goes.
+        // The oldest fingerprint is shifted out at the high end.
         let set = u64::from_le_bytes(self.sets.get(hash >> 8)) << 16 | u64::from(tag(hash) | u16::from(held));
         self.sets.set(hash >> 8, set.to_le_bytes());
     }
 
-    /// What was noted of a key, which is forgotten.
+    /// Removes a key and returns its data byte, if it was recorded.
     pub fn take(&mut self, hash: u64) -> Option<u8> {
         let set = u64::from_le_bytes(self.sets.get(hash >> 8));
         let shift = (0..64).step_by(16).find(|shift| (set >> shift) as u16 & 0xff00 == tag(hash))?;
@@ -49,7 +51,7 @@ impl Ghost {
     }
 }
 
-/// A fingerprint, in the upper byte. 0 is an empty place, so none is 0.
+/// Returns a key's fingerprint in the upper byte. It is never 0, which marks an empty position.
 fn tag(hash: u64) -> u16 {
     ((hash >> 56) as u16).max(1) << 8
 }

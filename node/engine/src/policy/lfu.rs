@@ -1,16 +1,16 @@
-//! Least frequently used, with aging: what was used least often lately goes first.
+//! Least frequently used, with aging: evicts the entries with the fewest recent accesses.
 //!
-//! One queue walked in circles. Uses are counted logarithmically in effect by halving them at every walk; a sketch that
-//! outlives eviction gives a key that comes back the count it had. What falls is a set share of the bytes walked.
+//! One queue is walked cyclically, and a fixed fraction of the walked bytes is evicted. Each walk reduces a surviving
+//! entry's count by a quarter. A frequency sketch restores the count of an evicted key that returns.
 
 use super::sketch::Sketch;
 use super::threshold::Threshold;
 use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, last_filled, sum};
 
-/// Share of the walked bytes that goes: three bytes are copied for one evicted.
+/// Fraction of the walked bytes that is evicted. Three bytes are copied for each one evicted.
 const SHARE: f32 = 0.25;
 
-/// One queue, ranked by uses.
+/// The `lfu` policy: one queue, ranked by access count.
 #[derive(Debug)]
 pub struct Lfu {
     threshold: Threshold,
@@ -51,7 +51,7 @@ impl Replacement for Lfu {
     }
 
     fn verdict(&mut self, meta: &Meta, now: u32) -> Verdict {
-        // Among equally used ones the older goes: an octave of age weighs an eighth of a use.
+        // Break ties by age: each doubling of the age costs 0.03 of an access.
         let score = f32::from(meta.uses) + 1.0 - 0.03 * (meta.age(now) as f32 + 1.0).log2();
         if self.threshold.falls(score.max(0.01), meta.bytes) {
             Verdict::Evict

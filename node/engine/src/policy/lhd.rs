@@ -1,15 +1,17 @@
-//! Hit density: what is expected to bring fewest hits for the room and the time it takes goes first.
+//! Least hit density (LHD): evicts the entry with the fewest expected hits per byte and unit of time.
 //!
-//! N. Beckmann, H. Chen, A. Cidon, "LHD: Improving Cache Hit Rate by Maximizing Hit Density", NSDI 2018. Taken from it: the
-//! score, expected hits by bytes and time, learnt from ages at hits and ends; classes of entries by what they were used like.
-//! Other than there:
-//! - It does not sample for victims. An entry waits in a [wheel](super::wheel) until its score is due to fall below a
-//!   threshold, and the threshold is steered so that the wheel is neither late nor early.
-//! - Time is ticks, not requests, on a logarithmic scale that needs no fitting to the cache.
-//! - The density at an age is that up to the best later moment to give up (as a Gittins index), not up to the end.
-//! - A small ghost table gives a key that comes back the class it had.
+//! Based on N. Beckmann, H. Chen, A. Cidon, "LHD: Improving Cache Hit Rate by Maximizing Hit Density", NSDI 2018. As in
+//! the paper, entries are classified by access history, and the score is learned from the ages at which hits and ends
+//! of lifetime occur. The differences are:
 //!
-//! `class` tells entries apart, `learner` finds the densities, here they are used.
+//! - Victims are not sampled. An entry waits in a [wheel](super::wheel) until its score is due to fall below a
+//!   threshold. Feedback adjusts the threshold so that the wheel runs neither late nor early.
+//! - Time is measured in ticks, not requests, on a logarithmic scale that needs no tuning to the cache size.
+//! - The density at an age is computed up to the best later time to evict (a Gittins index), not over the whole
+//!   lifetime.
+//! - A small ghost table restores the class of an evicted key that returns.
+//!
+//! `class` classifies entries, `learner` estimates the densities, and this file applies them.
 
 mod class;
 mod learner;
@@ -25,47 +27,48 @@ use crate::pages::Arena;
 use class::{AGES, Class, age_bucket, bucket_start};
 use std::sync::Arc;
 
-/// The longest wait in parts of the time in which all bytes are replaced: how soon an entry is looked at again when the
-/// threshold has risen. Shorter copies more.
+/// Maximum wait in the wheel, as a fraction of the cache's turnover time. Bounds how soon an entry is re-evaluated
+/// after the threshold rises. A shorter horizon causes more copying.
 const HORIZON: f32 = 0.3;
 
-/// Parts of the horizon by which an entry may be looked at early: scores are no more exact than that.
+/// Fraction of the horizon by which an entry may be evaluated early. Scores are not more precise than that.
 const EARLY: f32 = 0.0625;
 
-/// Ticks; less cannot be told apart by the wheel.
+/// Minimum horizon in ticks. The wheel cannot resolve a shorter one.
 const HORIZON_MIN: f32 = 8.0;
 
-/// How much of a segment's lateness goes into the threshold at each reclaim.
+/// Feedback gain: the fraction of a segment's lateness that is applied to the threshold on each reclaim.
 const GAIN: f32 = 0.02;
 
-/// What is added to that at first, when the threshold may be far off, and the reclaims after which half of it is left.
+/// Additional initial gain, while the threshold may be far off. It has halved after `RECLAIMS_FIRST` reclaims.
 const GAIN_FIRST: f32 = 0.2;
 const RECLAIMS_FIRST: f32 = 8.0;
 
-/// Share of the walked bytes that must go, else the threshold rises by [`PUSH`] a reclaim: four are copied for one evicted
-/// at most, in the long run.
+/// Minimum fraction of the walked bytes to evict. Below it, the threshold rises by [`PUSH`] per reclaim. In the long
+/// run, at most four bytes are copied for each one evicted.
 const EVICTED_MIN: f32 = 0.2;
 const PUSH: f32 = 0.03;
 
-/// Bytes of the namespace for each of the ghost table's, at least: so it takes a hundred-and-twenty-eighth.
+/// The ghost table holds at most one 2-byte fingerprint per this many bytes of the namespace, so it takes 1/128 of the
+/// memory.
 const GHOST_SHARE: u64 = 256;
 
-/// Four queues, by the time until the score falls below the threshold.
+/// The LHD state of one store: four queues, by the time until an entry's score falls below the threshold.
 #[derive(Debug, Clone)]
 pub struct Lhd {
     densities: Option<Arc<Densities>>,
     ghost: Ghost,
-    /// An entry with a lower density by byte goes.
+    /// Entries with a lower hit density per byte are evicted.
     threshold: f32,
-    /// Ticks; 0 until the first reclaim.
+    /// The wheel's horizon in ticks, or 0 until the first reclaim.
     horizon: f32,
-    /// Ticks in which as many bytes are inserted as are held.
+    /// Ticks that it takes to insert as many bytes as the store holds.
     turnover: f32,
-    /// So far.
+    /// Number of reclaims so far.
     reclaims: u32,
-    /// Bytes inserted since a tick.
+    /// Bytes inserted, and the tick at which counting started.
     inserted: (u64, u32),
-    /// Bytes reclaiming copied and evicted lately.
+    /// Bytes recently copied by reclamation. `evicted` is the equivalent for evictions.
     copied: u64,
     evicted: u64,
 }
@@ -87,23 +90,24 @@ impl Default for Lhd {
 }
 
 impl Lhd {
-    /// Goes by these densities from now on.
+    /// Replaces the hit densities in use.
     pub fn learn(&mut self, densities: Option<Arc<Densities>>) {
         self.densities = densities;
     }
 
-    /// A copy for a store that another policy filled; what was found of thresholds and times holds there too.
+    /// Returns a copy that can take over a store filled by another policy. The learned threshold and times remain valid
+    /// there.
     pub fn resumed(&self, now: u32) -> Lhd {
         Lhd { inserted: (0, now), copied: 0, evicted: 0, ..self.clone() }
     }
 
-    /// Memory this takes, the densities aside, which are shared.
+    /// Returns the memory used in bytes, excluding the shared densities.
     #[cfg(test)]
     pub fn memory_bytes(&self) -> usize {
         size_of::<Lhd>() + self.ghost.memory_bytes()
     }
 
-    /// The first reclaim: all that is known is how old the oldest is.
+    /// Initializes the threshold and horizon on the first reclaim, from the age of the oldest segment.
     fn begin(&mut self, queues: &[QueueStats; QUEUES], now: u32) {
         let (items, bytes) = sum(queues);
         let mean_bytes = bytes as f32 / items.max(1) as f32;
@@ -117,7 +121,7 @@ impl Lhd {
         self.inserted = (0, now);
     }
 
-    /// Follows how fast bytes are replaced.
+    /// Updates the turnover time and the horizon from the rate of inserts.
     fn follow_turnover(&mut self, bytes: u64, now: u32) {
         let (inserted, since) = self.inserted;
         if inserted > bytes / 16 {
@@ -129,7 +133,7 @@ impl Lhd {
         }
     }
 
-    /// Ticks until the score of an entry falls below the threshold.
+    /// Returns the ticks until an entry's score falls below the threshold.
     fn left(&self, meta: &Meta, now: u32) -> f32 {
         let age = meta.age(now);
         let limit = self.threshold * meta.bytes as f32;
@@ -141,7 +145,7 @@ impl Lhd {
         }
         let below = row[first..].iter().position(|density| *density < limit);
         let last = below.map_or(AGES, |below| first + below) - 1;
-        // Where between two ages the score crosses the threshold; it stands for the middle of a bucket.
+        // Interpolate the age at which the score crosses the threshold. A bucket's density applies to its midpoint.
         let next = row.get(last + 1).copied().unwrap_or(0.0);
         let part = ((row[last] - limit) / (row[last] - next).max(1e-30)).clamp(0.0, 1.0);
         let (start, end) = (bucket_start(last), bucket_start(last + 1));
@@ -209,12 +213,12 @@ impl Replacement for Lhd {
     }
 }
 
-/// Hit density as a policy of its own: it teaches the namespace's learner, and goes by what that has learnt.
+/// The `lhd` policy. Feeds sampled requests to the namespace's learner and evicts by the learned densities.
 #[derive(Debug)]
 pub struct LhdPolicy {
     shared: Arc<NamespacePolicy>,
     part: StripeReport,
-    /// Of the densities in use.
+    /// Version of the hit densities in use.
     version: u32,
     lhd: Lhd,
 }

@@ -1,25 +1,26 @@
-//! Least recently used: what was not used for longest goes first.
+//! Least recently used: evicts the entries that have been idle the longest.
 //!
-//! A [wheel] of which the horizon is the age at which an entry goes. A new entry waits one horizon; one that was used
-//! meanwhile has a rest of it left and waits for that. The horizon is steered so that what is reclaimed is neither late nor
-//! early. An unused entry is never copied, a used one about once a horizon and up to three times before it goes.
+//! Uses a [wheel] whose horizon is the idle time at which an entry is evicted. A new entry waits for one horizon. If it
+//! was accessed meanwhile, it waits again for the time that it has left. Feedback adjusts the horizon so that segments
+//! are reclaimed neither late nor early. An entry that is never accessed is never copied. An accessed entry is copied
+//! about once per horizon, and up to three times between its last access and its eviction.
 
 use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, wheel};
 
-/// How much of a segment's lateness goes into the horizon at each reclaim.
+/// Feedback gain: the fraction of a segment's lateness that is applied to the horizon on each reclaim.
 const GAIN: f32 = 0.15;
 
-/// Parts of the horizon by which an entry may go early.
+/// Fraction of the horizon by which an entry may be evicted early.
 const EARLY: f32 = 0.01;
 
-/// Ticks; below, everything is due, beyond, ages wrap.
+/// Bounds of the horizon in ticks. Below the minimum every entry is due, and above the maximum ages wrap.
 const HORIZON_MIN: f32 = 0.25;
 const HORIZON_MAX: f32 = (1u32 << 31) as f32;
 
-/// Four queues, by the time left.
+/// The `lru` policy: four queues, by the time left until eviction.
 #[derive(Debug, Default, Clone)]
 pub struct Lru {
-    /// Ticks; 0 until the first reclaim.
+    /// The wheel's horizon in ticks, or 0 until the first reclaim.
     horizon: f32,
 }
 

@@ -1,7 +1,8 @@
-//! A store of metadata alone that drives a policy as the engine does: `auto`'s shadows and the simulator run on it.
+//! A metadata-only store that drives a policy the way the engine does. Used by `auto`'s shadows, the miss ratio curve
+//! and the simulator.
 //!
-//! It counts the bytes of living entries and keeps no keys and no values. Entries stand in segments and segments in queues,
-//! as in `stripe.rs`; what differs: no pages and no compaction. About 32 B an entry.
+//! It counts the bytes of live entries but stores no keys or values. As in `stripe.rs`, entries are grouped into
+//! segments and segments into queues, but there are no pages and no segment compaction. Takes about 32 bytes per entry.
 
 use std::collections::VecDeque;
 
@@ -9,32 +10,32 @@ use super::{Meta, QUEUES, QueueStats, Replacement, Verdict};
 
 const NIL: u32 = u32::MAX;
 
-/// Entries a policy may keep in a row; the next one goes, whatever the policy thinks of it. Less is in the way of policies
-/// that find most of a segment worth keeping, as they often do.
+/// Maximum number of consecutive entries that a policy may keep; the next one is evicted regardless. A lower limit
+/// would distort policies that keep most of a segment, which is common.
 const KEPT_MAX: u32 = 256;
 
-/// Places are made for a so-manieth more entries when there are none left.
+/// When the entry array is full, it grows by its length divided by this.
 const GROWTH: usize = 8;
 
-/// Entries that each write looks at for whether their time is over.
+/// Number of entries that each write checks for expiry.
 const SWEPT: usize = 2;
 
-/// Places without an entry that are not worth moving the others for.
+/// Number of unused array positions that is always tolerated before compacting.
 const SPARE: usize = 64;
 
 #[derive(Debug, Clone, Copy)]
 struct MiniEntry {
     hash: u64,
-    /// 0: it was removed and stands in its segment as dead space.
+    /// Size of the entry, or 0 if it was removed and remains in its segment as dead space.
     bytes: u32,
     used: u32,
-    /// The tick from which on it is gone; 0: it stays.
+    /// Tick at which the entry expires, or 0 if it does not.
     expires: u32,
     uses: u8,
     queue: u8,
-    /// The next in its segment or among the free ones.
+    /// The next entry in the same segment, or in the free list.
     next: u32,
-    /// The next of its bucket.
+    /// The next entry in the same hash bucket.
     chain: u32,
 }
 
@@ -42,7 +43,7 @@ fn is_over(entry: &MiniEntry, now: u32) -> bool {
     entry.expires != 0 && entry.expires.wrapping_sub(now).cast_signed() <= 0
 }
 
-/// A list of entries, dead ones among them.
+/// A linked list of entries, including dead ones.
 #[derive(Debug, Clone, Copy)]
 struct MiniSegment {
     first: u32,
@@ -51,37 +52,37 @@ struct MiniSegment {
     begun: u32,
 }
 
-/// What reclaiming did, in bytes.
+/// Bytes evicted and copied by reclamation.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct ReclaimWork {
     pub evicted: u64,
     pub copied: u64,
 }
 
-/// Entries without keys and values.
+/// A simulated cache that stores entry metadata but no keys or values.
 #[derive(Debug, Clone)]
 pub struct Mini {
     capacity: u64,
-    /// Segments the bytes are spread over.
+    /// Target number of segments.
     segments: u64,
     bytes: u64,
     items: usize,
-    /// Power of two; heads of chains.
+    /// Heads of the hash chains. The length is a power of two.
     buckets: Vec<u32>,
     entries: Vec<MiniEntry>,
     free: u32,
     queues: [VecDeque<MiniSegment>; QUEUES],
     stats: [QueueStats; QUEUES],
-    /// The next entry of the segment that is reclaimed.
+    /// The next entry in the segment being reclaimed.
     walked: u32,
     kept: u32,
-    /// The entry that was looked at last for whether its time is over.
+    /// Index of the entry last checked for expiry.
     swept: usize,
     pub work: ReclaimWork,
 }
 
 impl Mini {
-    /// Holds `capacity` bytes in segments of about a `segments`-th of that.
+    /// Creates a store that holds `capacity` bytes in about `segments` segments.
     pub fn new(capacity: u64, segments: u64) -> Mini {
         Mini {
             capacity,
@@ -100,29 +101,29 @@ impl Mini {
         }
     }
 
-    /// Entries held.
+    /// Returns the number of entries.
     pub fn len(&self) -> usize {
         self.items
     }
 
-    /// How far the bytes of as many such entries, drawn at random, would be off: the standard error in parts of them.
+    /// Returns the relative standard error of the total size, treating the entries as a random sample.
     pub fn bytes_error(&self) -> f32 {
         let squares: f64 = self.entries.iter().map(|entry| f64::from(entry.bytes).powi(2)).sum();
         (squares.sqrt() / self.bytes.max(1) as f64) as f32
     }
 
-    /// Bytes held.
+    /// Returns the total size of the entries in bytes.
     #[cfg(test)]
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// A lower one is reached with the next insert.
+    /// Sets the capacity. A reduction takes effect on the next insert.
     pub fn set_capacity(&mut self, capacity: u64) {
         self.capacity = capacity;
     }
 
-    /// Memory this takes.
+    /// Returns the memory used, in bytes.
     #[cfg(test)]
     pub fn memory_bytes(&self) -> usize {
         let segments: usize = self.queues.iter().map(VecDeque::capacity).sum();
@@ -131,7 +132,7 @@ impl Mini {
             + segments * size_of::<MiniSegment>()
     }
 
-    /// A request for a key: true if it was held. What is missing is inserted; what is held has the new size from now on.
+    /// Simulates a request and returns whether it hit. Inserts a missing key, or updates the size of an existing one.
     pub fn request(&mut self, policy: &mut dyn Replacement, hash: u64, bytes: u32, now: u32) -> bool {
         let bytes = bytes.max(1);
         let Some(index) = self.find(hash) else {
@@ -143,7 +144,7 @@ impl Mini {
         let held = &mut self.entries[index as usize];
         (held.uses, held.used) = (uses, now);
         if bytes < entry.bytes {
-            // In place, as the engine does.
+            // Shrink in place, as the engine does.
             held.bytes = bytes;
             let shrunk = u64::from(entry.bytes - bytes);
             self.bytes -= shrunk;
@@ -155,7 +156,7 @@ impl Mini {
         true
     }
 
-    /// A read of a key, which brings none here: true if it was held and its time was not over.
+    /// Simulates a read and returns whether it found an unexpired entry. Does not insert a missing key.
     pub fn read(&mut self, policy: &mut dyn Replacement, hash: u64, now: u32) -> bool {
         let Some(index) = self.find(hash) else { return false };
         let entry = self.entries[index as usize];
@@ -169,7 +170,7 @@ impl Mini {
         true
     }
 
-    /// A key is written, and expires at a tick, or never with 0. Others whose time is over go by and by.
+    /// Simulates a write that expires at tick `expires`, or never if 0. Also removes a few expired entries.
     pub fn write(&mut self, policy: &mut dyn Replacement, hash: u64, bytes: u32, expires: u32, now: u32) {
         for _ in 0..SWEPT.min(self.entries.len()) {
             self.swept = if self.swept + 1 < self.entries.len() { self.swept + 1 } else { 0 };
@@ -178,7 +179,7 @@ impl Mini {
                 self.forget(self.swept as u32);
             }
         }
-        // Those that went stand in their segments still; where nothing is reclaimed, they would stay for ever.
+        // Removed entries stay in their segments. If nothing is being reclaimed, only compaction frees them.
         if self.entries.len() > self.items + self.items / 4 + SPARE {
             self.compact();
         }
@@ -191,14 +192,14 @@ impl Mini {
         }
     }
 
-    /// Forgets a key.
+    /// Removes a key.
     pub fn remove(&mut self, hash: u64) {
         if let Some(index) = self.find(hash) {
             self.forget(index);
         }
     }
 
-    /// Forgets all keys for which `keep` says no.
+    /// Removes all keys for which `keep` returns `false`.
     pub fn retain(&mut self, keep: impl Fn(u64) -> bool) {
         for index in 0..self.entries.len() {
             let entry = self.entries[index];
@@ -209,7 +210,7 @@ impl Mini {
         self.compact();
     }
 
-    /// Gives up the places of removed entries that stand in segments still, and free ones.
+    /// Rebuilds the entry array without dead and free positions.
     fn compact(&mut self) {
         let before = std::mem::take(&mut self.entries);
         self.entries.reserve_exact(self.items + self.items / GROWTH);
@@ -257,7 +258,7 @@ impl Mini {
         None
     }
 
-    /// Takes an entry out of the map and the account; it stays in its segment, dead.
+    /// Removes an entry from the hash map and the counters. It remains in its segment as dead space.
     fn forget(&mut self, index: u32) {
         let MiniEntry { hash, bytes, queue, chain, .. } = self.entries[index as usize];
         let bucket = self.bucket(hash);
@@ -282,7 +283,8 @@ impl Mini {
         stats.items -= 1;
     }
 
-    /// `target`: the queue and uses of an entry that was held with fewer bytes.
+    /// Inserts an entry, evicting as necessary. `target` is the queue and `uses` to retain if an existing entry has
+    /// grown.
     fn insert(&mut self, policy: &mut dyn Replacement, hash: u64, bytes: u32, target: Option<(u8, u8)>, now: u32) {
         if u64::from(bytes) > self.capacity {
             return;
@@ -319,7 +321,7 @@ impl Mini {
         index
     }
 
-    /// Buckets as many as are wanted for the entries there are.
+    /// Rebuilds the hash buckets, sized for the current number of entries.
     fn rehash(&mut self) {
         self.buckets = vec![NIL; (self.items * 2).next_power_of_two().max(16)];
         for index in 0..self.entries.len() {
@@ -330,12 +332,12 @@ impl Mini {
         }
     }
 
-    /// Puts a living entry at the end of its queue.
+    /// Appends a live entry to its queue.
     fn append(&mut self, index: u32, now: u32) {
         let MiniEntry { bytes, queue, .. } = self.entries[index as usize];
         let queue = usize::from(queue);
         let bytes = u64::from(bytes);
-        // The target follows what is held, as in the engine.
+        // The segment size grows with the stored bytes, as in the engine.
         let target = self.bytes / self.segments;
         match self.queues[queue].back_mut() {
             Some(open) if open.bytes + bytes <= target => {
@@ -350,7 +352,7 @@ impl Mini {
         stats.items += 1;
     }
 
-    /// Judges one entry of the segment that is walked, or begins with the next segment.
+    /// Evaluates one entry of the segment being walked, or starts on the next segment.
     fn reclaim(&mut self, policy: &mut dyn Replacement, now: u32) {
         if self.walked == NIL {
             self.walked = self.next_walk(policy, now);
@@ -361,7 +363,7 @@ impl Mini {
         self.evaluate(policy, index, now);
     }
 
-    /// The first entry of the segment to reclaim, which is taken out of its queue.
+    /// Dequeues the next segment to reclaim and returns its first entry.
     fn next_walk(&mut self, policy: &mut dyn Replacement, now: u32) -> u32 {
         for (stats, queue) in self.stats.iter_mut().zip(&self.queues) {
             stats.segments = queue.len() as u32;
@@ -405,7 +407,7 @@ mod tests {
     use super::super::fifo::Fifo;
     use super::*;
 
-    /// A key's hash.
+    /// Returns the hash for key `number`.
     fn key(number: u64) -> u64 {
         (number + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15)
     }
@@ -455,7 +457,7 @@ mod tests {
         assert_eq!(held.len(), store.len());
         assert!(held.iter().all(|number| key(*number).is_multiple_of(2)));
         assert_eq!(store.entries.len(), held.len(), "no place is left of the others");
-        // What is left goes in the order it came in.
+        // The remaining entries are evicted in insertion order.
         store.set_capacity(1000);
         store.request(&mut policy, key(1000), 50, 0);
         let left: Vec<u64> = (0..100).filter(|number| store.find(key(*number)).is_some()).collect();
@@ -463,7 +465,7 @@ mod tests {
         assert_eq!(left.len() + 1, store.len());
     }
 
-    /// A policy that keeps everything ends all the same.
+    /// A policy that tries to keep every entry.
     #[derive(Debug)]
     struct Miser;
 

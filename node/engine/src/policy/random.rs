@@ -1,10 +1,10 @@
-//! Random: every entry met goes with the same probability, whatever its use.
+//! Random eviction: every entry is equally likely to be evicted, regardless of its accesses.
 //!
-//! One queue walked in circles; a draw decides, so that half of the bytes walked go.
+//! One queue is walked cyclically, and each entry is evicted with a probability of one half.
 
 use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, last_filled};
 
-/// One queue and a generator.
+/// The `random` policy: one queue and a random number generator.
 #[derive(Debug)]
 pub struct Random {
     state: u64,

@@ -1,18 +1,18 @@
-//! S3-FIFO (J. Yang et al., SOSP 2023): a small queue filters what is used once.
+//! S3-FIFO (J. Yang et al., SOSP 2023): a small queue filters out entries that are used only once.
 //!
-//! New entries stand in the small queue, a tenth of the bytes; one used more than once meanwhile goes to the main
-//! queue, another goes and leaves a fingerprint in the ghost table. A key whose fingerprint is met goes straight to the
-//! main queue, where every use (three at most) gives another round.
+//! New entries enter the small queue, which holds a tenth of the bytes. An entry that is accessed more than once there
+//! moves to the main queue. Any other is evicted and leaves a fingerprint in the ghost table. A new key that is found
+//! in the ghost table goes straight to the main queue, where each access, up to three, earns it another round.
 
 use super::ghost::Ghost;
 use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, last_filled, sum};
 
 const MAIN: u8 = 0;
 const SMALL: u8 = 1;
-/// Share of the bytes the small queue may have.
+/// Target fraction of the bytes in the small queue.
 const SMALL_SHARE: f64 = 0.1;
 
-/// Two queues and a ghost table of 2 B an entry.
+/// The `s3-fifo` policy: two queues and a ghost table of 2 bytes per entry.
 #[derive(Debug, Clone)]
 pub struct S3Fifo {
     ghost: Ghost,
@@ -25,7 +25,7 @@ impl S3Fifo {
 }
 
 impl S3Fifo {
-    /// Memory this takes.
+    /// Returns the memory used, in bytes.
     #[cfg(test)]
     pub fn memory_bytes(&self) -> usize {
         size_of::<S3Fifo>() + self.ghost.memory_bytes()

@@ -1,47 +1,46 @@
-//! Which keys stand for a whole namespace, and how large that whole is.
+//! Selects the keys that represent a namespace, and tracks the namespace's total size.
 //!
-//! Spatial sampling (C. Waldspurger et al., "Efficient MRC construction with SHARDS", FAST 2015): a key is of the sample if
-//! some bits of its hash are zero, so of each key all requests are seen or none, and a cache of a 2^h-th of the room over a
-//! 2^h-th of the keys behaves as the whole. `h` follows the entries held, so that a few thousand of them at most are of the
-//! sample.
+//! This is spatial sampling (C. Waldspurger et al., "Efficient MRC construction with SHARDS", FAST 2015). A key is
+//! sampled if `h` bits of its hash are zero, so either all or none of its requests are seen. A cache with 1/2^h of the
+//! memory and 1/2^h of the keys behaves like the full one. `h`, the number of *halvings*, adapts so that at most a few
+//! thousand cached entries are sampled.
 //!
-//! Each stripe reports what it holds when it reclaims; before the first report the size is not known, and infinite for all
-//! that look at it. Atomics throughout, relaxed: each number stands for itself.
+//! Each stripe reports its size when it reclaims. Before the first report, the total is unknown and is treated as
+//! infinite. All atomics are relaxed, because the values are independent.
 
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering::Relaxed};
 
-/// Sampled entries a namespace holds at most, about.
+/// Approximate maximum number of sampled entries in a namespace.
 pub const HELD_MAX: u64 = 4096;
 
-/// Sampled entries below which little can be said.
+/// Minimum number of sampled entries for a meaningful result.
 pub const HELD_MIN: usize = 200;
 
-/// The part of the keys that is looked at, and the account of what there is.
+/// A namespace's sampling rate and total size.
 #[derive(Debug, Default)]
 pub struct SampledPart {
-    /// One key of 2^halvings is of the sample.
+    /// One key in 2^`halvings` is sampled.
     halvings: AtomicU32,
-    /// Stripes that hold a part of the namespace, and those of them that have reported.
+    /// Number of stripes that hold part of the namespace. `reported` is the number that have reported their size.
     parts: AtomicU32,
     reported: AtomicU32,
-    /// Sums of the reports.
+    /// Sum of the reported entry counts. `bytes` is the sum of the reported sizes.
     items: AtomicU64,
     bytes: AtomicU64,
 }
 
-/// A key's hash mixed anew, so that the sample has nothing to do with what else the hash's bits are used for.
+/// Remixes a key's hash, so that sampling is independent of other uses of its bits.
 pub fn mixed(hash: u64) -> u32 {
     (hash.wrapping_mul(0xd6e8_feb8_6659_fd93) >> 32) as u32
 }
 
-/// Whether a key is of a sample of one key in 2^halvings.
+/// Returns whether a key is in a sample of one key in 2^`halvings`.
 #[inline]
 pub fn is_sampled(mixed: u32, halvings: u32) -> bool {
     mixed & ((1 << halvings) - 1) == 0
 }
 
-/// The halvings for so many entries in all, of which `most` shall be sampled at most and a quarter of that at least: one
-/// more or one less than there are, or as many.
+/// Adjusts `halvings` by at most one, towards a sample of between `most / 4` and `most` of the `items`.
 pub fn adapted(halvings: u32, items: u64, most: u64) -> u32 {
     match items >> halvings {
         held if held > most && halvings < 31 => halvings + 1,
@@ -55,21 +54,21 @@ impl SampledPart {
         self.halvings.load(Relaxed)
     }
 
-    /// Whether a key is of the sample.
+    /// Returns whether a key is sampled.
     #[inline]
     pub fn has(&self, hash: u64) -> bool {
         is_sampled(mixed(hash), self.halvings())
     }
 
-    /// What all stripes hold, those that have not reported taken as the mean of those that have: (items, bytes); `None`
-    /// before the first report.
+    /// Returns the namespace's total entries and bytes, or `None` before the first report. Stripes that have not
+    /// reported are assumed to be of average size.
     pub fn whole(&self) -> Option<(u64, u64)> {
         let (parts, reported) = (u64::from(self.parts.load(Relaxed)), u64::from(self.reported.load(Relaxed)));
         let (items, bytes) = (self.items.load(Relaxed), self.bytes.load(Relaxed));
         (reported > 0 && items > 0).then(|| (items * parts.max(1) / reported, bytes * parts.max(1) / reported))
     }
 
-    /// To be called by one at a time.
+    /// Sets the sampling rate. Must be called by one thread at a time.
     pub fn set_halvings(&self, halvings: u32) {
         self.halvings.store(halvings, Relaxed);
     }
@@ -79,7 +78,7 @@ impl SampledPart {
         StripeReport::default()
     }
 
-    /// True when it was the last.
+    /// Unregisters a stripe. Returns `true` if it was the last one.
     pub fn leave(&self, part: &mut StripeReport) -> bool {
         if part.has_reported {
             self.items.fetch_sub(part.items, Relaxed);
@@ -89,7 +88,7 @@ impl SampledPart {
         self.parts.fetch_sub(1, Relaxed) == 1
     }
 
-    /// What a stripe holds now; small changes are not worth a write to what all stripes read.
+    /// Reports a stripe's current size. Small changes are skipped, to avoid writing to memory that all stripes read.
     pub fn report(&self, part: &mut StripeReport, items: u64, bytes: u64) {
         if part.has_reported && items.abs_diff(part.items) * 32 < items && bytes.abs_diff(part.bytes) * 32 < bytes {
             return;
@@ -97,7 +96,7 @@ impl SampledPart {
         if !std::mem::replace(&mut part.has_reported, true) {
             self.reported.fetch_add(1, Relaxed);
         }
-        // Sums of differences, so a part that shrinks subtracts.
+        // The differences wrap, so adding them subtracts if the stripe has shrunk.
         self.items.fetch_add(items.wrapping_sub(std::mem::replace(&mut part.items, items)), Relaxed);
         self.bytes.fetch_add(bytes.wrapping_sub(std::mem::replace(&mut part.bytes, bytes)), Relaxed);
     }
@@ -109,7 +108,7 @@ pub struct StripeReport {
     items: u64,
     bytes: u64,
     has_reported: bool,
-    /// Entries inserted, saturating.
+    /// Number of entries inserted, saturating.
     pub inserted: u32,
 }
 

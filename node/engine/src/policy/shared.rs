@@ -1,11 +1,12 @@
-//! What the stripes of a namespace have in common: the sample of its keys, what is learnt from it, `auto`'s shadows, and the curve.
+//! Policy state that all stripes of a namespace share: the key sample, the LHD learner, `auto`'s shadows and the miss
+//! ratio curve.
 //!
-//! Nothing is allocated before some hundred entries were inserted into a stripe, and all of it goes when the last stripe has
-//! another policy. About 290 KiB for `lhd` and 800 KiB for `auto`, whatever the namespace holds; it counts against the memory
-//! limit.
+//! Nothing is allocated until a stripe has received a few hundred inserts, and the state is freed when the last stripe
+//! switches to another policy. It takes about 290 KiB for `lhd` and 800 KiB for `auto`, regardless of the namespace's
+//! size, and counts against the memory limit.
 //!
-//! LOCK: `state` and `lessons` are leaves below the stripes' locks, `lessons` below `state`. `state` is taken for requests
-//! of sampled keys only, and only if nobody holds it: a request that is not seen is a sample lost, which harms nothing.
+//! LOCK: the order is stripe lock, `state`, `lessons`. Requests take `state` only for sampled keys, and only with
+//! `try_lock`. A skipped request is just a lost sample, which is harmless.
 
 use super::auto::{Choice, Shadows};
 use super::curve::Curve;
@@ -18,30 +19,31 @@ use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering::Relaxed};
 
-/// Entries inserted into a stripe before its namespace is worth a sample.
+/// Number of inserts into a stripe after which its namespace starts sampling.
 const AWAKE: u32 = 256;
 
-/// Bytes of the limit for each of what is remembered, at least: below, all of the memory is better used for entries.
+/// A structure is only allocated if the memory limit is at least this many times its size. Otherwise the memory is
+/// better used for entries.
 const LIMIT_SHARE: u64 = 24;
 
-/// How stale the clock ticks are referred to may be: far less than they take to wrap.
+/// Maximum age of the reference time for ticks. Well below the period after which ticks wrap.
 const CLOCK_STEP_MS: u64 = 1 << 30;
 
-/// One namespace's.
+/// One namespace's policy state that is shared by all stripes.
 #[derive(Debug, Default)]
 #[repr(align(64))]
 pub struct NamespacePolicy {
     sample: SampledPart,
     is_awake: AtomicBool,
-    /// Counts the changes of `auto`'s choice, and the lessons.
+    /// Number of times that `auto`'s choice has changed. `version` counts the updates of the hit densities.
     generation: AtomicU32,
     version: AtomicU32,
-    /// A `now_ms` of the last weeks, to which ticks are referred.
+    /// A recent time in Unix milliseconds, used to convert ticks to timestamps.
     clock_ms: AtomicU64,
     state: Mutex<Option<Box<LearnedState>>>,
     lessons: Mutex<Option<Arc<Densities>>>,
     curve: Curve,
-    /// What its memory is charged to.
+    /// The arena that this state's memory is charged to.
     arena: Option<Arc<Arena>>,
 }
 
@@ -53,12 +55,12 @@ struct LearnedState {
 }
 
 impl NamespacePolicy {
-    /// One whose memory stands against a limit; while there is no room for it nothing is sampled.
+    /// Creates the state with its memory charged to `arena`. Nothing is sampled while that memory is unavailable.
     pub fn in_arena(arena: &Arc<Arena>) -> NamespacePolicy {
         NamespacePolicy { arena: Some(Arc::clone(arena)), ..NamespacePolicy::default() }
     }
 
-    /// Room for so many bytes, unless the limit denies it.
+    /// Charges `bytes` to the arena, if there is one. Returns `None` if the limit is too small or would be exceeded.
     fn charge(&self, bytes: usize) -> Option<Option<Charge>> {
         let Some(arena) = &self.arena else { return Some(None) };
         let is_worth_it = bytes as u64 * LIMIT_SHARE <= arena.limit_bytes();
@@ -73,12 +75,12 @@ impl NamespacePolicy {
         &self.sample
     }
 
-    /// A stripe begins to take part.
+    /// Registers a stripe.
     pub fn join(&self) -> StripeReport {
         self.sample.join()
     }
 
-    /// A stripe no longer takes part; with the last, all is forgotten.
+    /// Unregisters a stripe. The learned state is dropped with the last one.
     pub fn leave(&self, part: &mut StripeReport) {
         if self.sample.leave(part) {
             let mut state = self.state.lock();
@@ -95,12 +97,12 @@ impl NamespacePolicy {
         }
     }
 
-    /// A request of a sampled key, to learn from.
+    /// Feeds a request for a sampled key to the learner.
     pub fn learn(&self, hash: u64, now: u32) {
         self.with_state(|state| self.teach(state, hash, now));
     }
 
-    /// A request of a sampled key, to learn from and to try the candidates on.
+    /// Feeds a request for a sampled key to the learner and to `auto`'s shadows.
     pub fn observe(&self, meta: &Meta, now: u32) {
         self.with_state(|state| {
             self.teach(state, meta.hash, now);
@@ -139,7 +141,7 @@ impl NamespacePolicy {
             *self.lessons.lock() = Some(densities);
             self.version.fetch_add(1, Relaxed);
         }
-        // Before anything had to go, all that was seen is held.
+        // Before the first eviction, every key seen so far is still cached.
         let items = self.sample.whole().map_or(state.learner.tracked() << self.sample.halvings(), |whole| whole.0);
         let halvings = adapted(self.sample.halvings(), items, HELD_MAX);
         if halvings != self.sample.halvings() {
@@ -148,7 +150,7 @@ impl NamespacePolicy {
         }
     }
 
-    /// The densities, if there are newer ones than of this version, which is brought up to date.
+    /// Returns the hit densities if they are newer than `version`, and updates `version`.
     pub fn densities_since(&self, version: &mut u32) -> Option<Arc<Densities>> {
         let newest = self.version.load(Relaxed);
         if std::mem::replace(version, newest) == newest {
@@ -157,20 +159,20 @@ impl NamespacePolicy {
         self.lessons.lock().clone()
     }
 
-    /// Counts the changes of `auto`'s choice.
+    /// Returns the number of times that `auto`'s choice has changed.
     #[inline]
     pub fn generation(&self) -> u32 {
         self.generation.load(Relaxed)
     }
 
-    /// What `auto` has chosen, to go on with in a store as it stands.
+    /// Returns a copy of the policy that `auto` has chosen, ready to take over an existing store.
     pub fn chosen(&self, now: u32) -> auto::CandidatePolicy {
         let state = self.state.lock();
         let shadows = state.as_ref().and_then(|state| state.shadows.as_ref());
         shadows.map_or_else(auto::CandidatePolicy::default, |(shadows, _)| shadows.chosen(now))
     }
 
-    /// `auto`'s choice and its reasons.
+    /// Returns `auto`'s choice and the evidence for it.
     pub fn choice(&self) -> Choice {
         let state = self.state.lock();
         let shadows = state.as_ref().and_then(|state| state.shadows.as_ref());
@@ -179,7 +181,7 @@ impl NamespacePolicy {
         Choice { since_ms, ..shadows.choice() }
     }
 
-    /// Tells the time, so that ticks, which wrap, can be told as moments.
+    /// Updates the reference time that converts wrapping ticks to timestamps.
     #[inline]
     pub fn note_time(&self, now_ms: u64) {
         if now_ms.abs_diff(self.clock_ms.load(Relaxed)) > CLOCK_STEP_MS {
@@ -193,7 +195,7 @@ impl NamespacePolicy {
         (clock_ms / TICK_MS).saturating_add_signed(i64::from(ahead)) * TICK_MS
     }
 
-    /// Memory of `auto`'s shadows.
+    /// Returns the memory used by `auto`'s shadows, in bytes.
     #[cfg(test)]
     pub fn memory_bytes(&self) -> usize {
         let state = self.state.lock();

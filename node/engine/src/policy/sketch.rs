@@ -1,21 +1,22 @@
-//! A count-min sketch: how often keys were seen lately, entries evicted since included.
+//! A count-min sketch that estimates how often keys were seen recently, including keys that have been evicted.
 //!
-//! Four rows of 4-bit counters within one 16-byte block a key (one cache line), halved when as many keys were noted as
-//! ten times the entries it is made for (TinyLFU, G. Einziger et al. 2017). 2 B an entry.
+//! A key's four 4-bit counters lie in one 16-byte block, and thus in one cache line. All counters are halved after ten
+//! times as many increments as the entries that the sketch is sized for (TinyLFU, G. Einziger et al., 2017). Takes 2
+//! bytes per entry.
 
 use super::cells::Cells;
 use crate::pages::Arena;
 use std::sync::Arc;
 
-/// Blocks halved at each note while halving goes on, so that no note pays for all.
+/// Number of blocks halved per increment while a halving is in progress, which spreads out its cost.
 const HALVED: usize = 16;
 
-/// Frequencies of 0 to 15.
+/// A frequency sketch with counts from 0 to 15.
 #[derive(Debug, Clone)]
 pub struct Sketch {
     blocks: Cells<16>,
     noted: u64,
-    /// The block that is halved next; none beyond the last.
+    /// The next block to halve. Past the end if no halving is in progress.
     halving: usize,
 }
 
@@ -29,18 +30,18 @@ impl Sketch {
         self.blocks.use_arena(arena);
     }
 
-    /// Makes room for this many entries; growing keeps what is known.
+    /// Grows the sketch for `items` entries, keeping its counts.
     pub fn fit(&mut self, items: u64) {
         self.blocks.grow_to(items as usize / 8);
     }
 
-    /// Memory this takes.
+    /// Returns the memory used, in bytes.
     #[cfg(test)]
     pub fn memory_bytes(&self) -> usize {
         self.blocks.memory()
     }
 
-    /// Counts a key.
+    /// Increments a key's count.
     pub fn note(&mut self, hash: u64) {
         let (mut block, shifts) = self.block(hash);
         let least = least(block, &shifts);
@@ -64,13 +65,13 @@ impl Sketch {
         }
     }
 
-    /// How often a key was counted, at most 15; never too low but for the halvings.
+    /// Returns a key's estimated count, at most 15. Apart from halving, it never underestimates.
     pub fn frequency(&self, hash: u64) -> u8 {
         let (block, shifts) = self.block(hash);
         least(block, &shifts)
     }
 
-    /// A key's block, and where its counters are: of 32, one of each eight.
+    /// Returns a key's block and the bit offsets of its counters: one from each of the block's four rows of eight.
     fn block(&self, hash: u64) -> (u128, [u32; 4]) {
         let low = hash as u32;
         let shifts = [0u32, 1, 2, 3].map(|row| (row * 8 + (low >> (3 * row) & 7)) * 4);

@@ -1,33 +1,33 @@
-//! The running threshold of the ranked policies: the score below which a set fraction of what is walked falls.
+//! The eviction threshold of the ranking policies: the score below which a fixed fraction of the walked bytes falls.
 //!
-//! A decayed histogram, by bytes, of the scores met, on a logarithmic scale of eight steps an octave. It knows neither
-//! entries nor queues.
+//! The threshold comes from a decaying, byte-weighted histogram of scores, on a logarithmic scale with eight buckets
+//! per octave. This module knows nothing about entries or queues.
 
-/// Steps an octave (a step is 9 %); between them the threshold is interpolated.
+/// Buckets per octave, each about 9% wide. The threshold is interpolated within a bucket.
 const STEPS: u32 = 8;
-/// Bits of a float below a step.
+/// Number of mantissa bits below the bucket index.
 const FRACTION: u32 = 20;
-/// Octaves covered, from 2^-LOW upwards; scores beyond are taken as the ends.
+/// Number of octaves covered, starting at 2 to the power of `LOW`. Scores outside the range are clamped.
 const OCTAVES: u32 = 64;
 const LOW: i32 = -31;
-/// The bits of the lowest score covered.
+/// Bit pattern of the lowest score covered.
 const BASE: i32 = (127 + LOW) << 23;
 const BUCKETS: usize = (OCTAVES * STEPS) as usize;
 
 /// A running quantile of positive scores.
 #[derive(Debug, Clone)]
 pub struct Threshold {
-    /// Share of the walked bytes that shall fall below, 0 to 1.
+    /// Target fraction of the walked bytes that falls below the threshold, from 0 to 1.
     share: f32,
     buckets: Box<[f32; BUCKETS]>,
     total: f32,
-    /// Scores noted since the last halving, and those after which the histogram is halved.
+    /// Number of scores since the last halving. The histogram is halved when this reaches `window`.
     noted: u32,
     window: u32,
-    /// Scores until the value is computed again.
+    /// Number of scores until `value` is recomputed.
     due: u32,
     value: i32,
-    /// Correction of the value by what fell really.
+    /// Feedback correction to `value`, based on the fraction that actually fell below it.
     offset: f32,
     count: f32,
     state: u32,
@@ -52,13 +52,15 @@ impl Threshold {
         }
     }
 
-    /// Entries the store holds: the histogram forgets over about half a walk through it.
+    /// Sets the number of entries in the store, so that the histogram decays over about half a pass through it.
     pub fn set_items(&mut self, items: u64) {
         self.window = (items / 4).clamp(32, 1 << 20) as u32;
     }
 
-    /// Notes a score met with its weight in bytes and says whether it falls below the threshold. The score is blurred
-    /// by up to one step, so that of many equal ones the wanted share falls and no walk ends empty.
+    /// Records a score, weighted by `bytes`, and returns whether it falls below the threshold.
+    ///
+    /// The score is dithered by up to one bucket. Among many equal scores, the target fraction therefore still falls,
+    /// and no walk ends without an eviction.
     pub fn falls(&mut self, score: f32, bytes: u32) -> bool {
         self.state ^= self.state << 13;
         self.state ^= self.state >> 17;
@@ -83,14 +85,14 @@ impl Threshold {
             self.value = self.quantile();
         }
         self.due -= 1;
-        // What the histogram's steps blur, the offset makes good in the long run.
+        // The offset corrects the histogram's quantization error over time.
         let fell = place < self.value + self.offset as i32;
         let gain = (16 << FRACTION) as f32 / self.window as f32 * weight * self.seen() / self.total.max(1.0);
         self.offset += gain.min((1 << FRACTION) as f32) * (self.share - f32::from(u8::from(fell)));
         fell
     }
 
-    /// Scores the histogram holds, decayed as it is.
+    /// Returns the decayed number of scores in the histogram.
     fn seen(&self) -> f32 {
         self.count
     }
@@ -109,7 +111,8 @@ impl Threshold {
     }
 }
 
-/// Where a score stands on the scale: the bits of a float, which rise with it, counted from the lowest score covered.
+/// Returns a score's position on the logarithmic scale: its float bits, which increase with the value, relative to the
+/// lowest score covered.
 fn place(score: f32) -> i32 {
     (score.max(f32::MIN_POSITIVE).to_bits() as i32 - BASE).clamp(0, ((BUCKETS as i32) << FRACTION) - 1)
 }

@@ -1,8 +1,9 @@
-//! W-TinyLFU (G. Einziger et al. 2017): an entry must have been asked for more often than those it would displace.
+//! W-TinyLFU (G. Einziger et al., 2017): admits an entry only if it is requested more often than those that it would
+//! displace.
 //!
-//! New entries stand in a window; at its end one that the sketch counted no more often than the running threshold of
-//! the main queue goes. The main queue is walked in circles and a set share of it falls, by count and age; uses since
-//! the last walk are added to the sketch at the walk, so that a hit does not touch it.
+//! New entries enter a window queue. At the end of the window, an entry is evicted if its score in the frequency sketch
+//! is below the running threshold. The main queue is walked cyclically, and a fixed fraction is evicted, ranked by
+//! count and age. Accesses are added to the sketch during the walk, so that a hit does not touch the sketch.
 
 use super::sketch::Sketch;
 use super::threshold::Threshold;
@@ -10,17 +11,17 @@ use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, last_filled, sum};
 
 const MAIN: u8 = 0;
 const WINDOW: u8 = 1;
-/// Share of the bytes the window may have.
+/// Target fraction of the bytes in the window.
 const WINDOW_SHARE: f64 = 0.05;
-/// Share of the walked bytes that goes.
+/// Fraction of the walked bytes that is evicted.
 const SHARE: f32 = 0.3;
 
-/// A window and a main queue.
+/// The `w-tinylfu` policy: a window queue and a main queue.
 #[derive(Debug)]
 pub struct WTinyLfu {
     threshold: Threshold,
     sketch: Sketch,
-    /// Ticks: a running mean of the ages met in the main queue.
+    /// Moving average of the ages of entries walked in the main queue, in ticks.
     mean: f32,
 }
 

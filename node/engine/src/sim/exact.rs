@@ -1,7 +1,7 @@
-//! Exact references: LRU, FIFO and an estimate of the offline optimum.
+//! Reference algorithms: exact LRU, exact FIFO and an estimate of the offline optimum.
 //!
-//! All count alike: misses of gets over gets; sets and changed sizes store the newest size; an object bigger than the
-//! cache is not cached.
+//! All follow the same rules. The miss ratio counts only gets, every request updates the object's size, and an object
+//! larger than the cache is not cached.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,14 @@ use super::trace::{Trace, TraceOp};
 
 const NONE: u32 = u32::MAX;
 
-/// Misses over gets.
+/// The outcome of replaying a trace.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Score {
+    /// Number of get requests.
     pub gets: u64,
+    /// Number of gets that missed.
     pub misses: u64,
-    /// Entries held at the end.
+    /// Number of entries cached at the end.
     pub held: usize,
 }
 
@@ -24,17 +26,18 @@ impl Score {
         self.misses += u64::from(!is_hit);
     }
 
+    /// Returns the miss ratio, from 0 to 1.
     pub fn ratio(&self) -> f64 {
         self.misses as f64 / self.gets.max(1) as f64
     }
 }
 
-/// Exact LRU: every use and every overwrite moves an entry to the young end.
+/// Replays a trace with exact LRU. Every read and overwrite makes the entry the most recent.
 pub fn lru(trace: &Trace, capacity: u64) -> Score {
     list(trace, capacity, true)
 }
 
-/// Exact FIFO: an overwrite does not move an entry.
+/// Replays a trace with exact FIFO. An overwrite does not change the entry's position.
 pub fn fifo(trace: &Trace, capacity: u64) -> Score {
     list(trace, capacity, false)
 }
@@ -94,9 +97,10 @@ fn list(trace: &Trace, capacity: u64, touch: bool) -> Score {
     score
 }
 
-/// An estimate of the best that can be reached knowing the future: the lowest miss ratio of Belady's rule and, where
-/// sizes vary, of evicting the largest next-use distance times size among 64 drawn entries (L. Belady 1966; Belady-size
-/// as in libCacheSim).
+/// Estimates the best miss ratio that is achievable with knowledge of the future.
+///
+/// Uses Belady's algorithm (L. Belady, 1966). If sizes vary, also tries Belady-size as in libCacheSim, which evicts the
+/// entry with the largest product of reuse distance and size among 64 samples. Returns the best result.
 pub fn optimum(trace: &Trace, capacity: u64) -> Score {
     let next = next_uses(trace);
     let mut best = belady(trace, &next, capacity);
@@ -112,7 +116,7 @@ pub fn optimum(trace: &Trace, capacity: u64) -> Score {
     best
 }
 
-/// For each request the index of the next one of its key that profits from a held entry: a set or a delete ends it.
+/// Returns, for each request, the index of the next get of the same key, or `NONE` if a set or delete comes first.
 fn next_uses(trace: &Trace) -> Vec<u32> {
     let mut coming = vec![NONE; trace.keys];
     let mut next = vec![NONE; trace.requests.len()];
@@ -161,7 +165,7 @@ fn belady(trace: &Trace, next: &[u32], capacity: u64) -> Score {
 
 fn belady_size(trace: &Trace, next: &[u32], capacity: u64, power: f32) -> Score {
     let mut place = vec![NONE; trace.keys];
-    // Key, next use and the size's weight.
+    // Key, next use, size weight and size.
     let mut held: Vec<(u32, u32, f32, u32)> = Vec::new();
     let mut score = Score::default();
     let mut used = 0u64;
@@ -234,7 +238,7 @@ mod tests {
         assert_eq!(list(&trace, 20, true).misses, 6);
         // FIFO: 0m 1m 0h 2m(0) 0m(1) 1m(2) 2m(0) 0m(1).
         assert_eq!(list(&trace, 20, false).misses, 7);
-        // Optimum: 0m 1m 0h 2m 0h, then one of 1 and 2 is missed.
+        // Optimum: 0m 1m 0h 2m 0h, then either 1 or 2 misses.
         assert_eq!(optimum(&trace, 20).misses, 4);
     }
 

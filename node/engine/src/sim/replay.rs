@@ -1,6 +1,7 @@
-//! A trace driven through one of the engine's policies on a store of metadata.
+//! Replays a trace through one of the engine's policies, on a metadata-only store.
 //!
-//! What differs from a node: entries take the bytes of their key and value alone, there is one stripe, and nothing expires.
+//! Unlike in a node, entries have no overhead beyond their key and value, there is only one stripe, and nothing
+//! expires.
 
 use super::exact::Score;
 use super::trace::{Trace, TraceOp};
@@ -9,14 +10,15 @@ use crate::policy::mini::Mini;
 use crate::policy::{NamespacePolicy, Policy};
 use std::sync::Arc;
 
-/// Segments the store is spread over, about as many as the engine has for a namespace in a stripe.
+/// Number of segments in the store, roughly as many as a namespace has per stripe in the engine.
 const SEGMENTS: u64 = 128;
 
-/// How fast ticks pass, and what keys are hashed with.
+/// The clock rate and hash seed of a replay.
 #[derive(Clone, Copy, Debug)]
 pub struct ReplayClock {
-    /// Requests that share a tick.
+    /// Number of requests per tick.
     pub requests_per_tick: u32,
+    /// Seed for hashing keys.
     pub seed: u64,
 }
 
@@ -26,17 +28,18 @@ impl Default for ReplayClock {
     }
 }
 
-/// What a replay gave.
+/// The result of a replay.
 #[derive(Clone, Debug)]
 pub struct ReplayResult {
+    /// The gets and misses.
     pub score: Score,
-    /// Bytes copied by reclaiming for one evicted.
+    /// Bytes copied by reclamation per byte evicted.
     pub copied: f64,
-    /// Of `auto`.
+    /// The final choice, if the policy is `auto`.
     pub choice: Option<Choice>,
 }
 
-/// Replays a trace through a policy with room for so many bytes of keys and values.
+/// Replays a trace through a policy, in a cache that holds `capacity` bytes of keys and values.
 pub fn replay(trace: &Trace, capacity: u64, policy: Policy, clock: ReplayClock) -> ReplayResult {
     let shared = Arc::new(NamespacePolicy::default());
     let mut replacement = policy.replacement(&shared);
@@ -59,7 +62,7 @@ pub fn replay(trace: &Trace, capacity: u64, policy: Policy, clock: ReplayClock) 
     ReplayResult { score, copied, choice: (policy == Policy::Auto).then(|| shared.choice()) }
 }
 
-/// splitmix64.
+/// Hashes a key with SplitMix64.
 pub(super) fn hash(key: u64) -> u64 {
     let mut value = (key + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     value = (value ^ (value >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

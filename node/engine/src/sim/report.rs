@@ -1,6 +1,6 @@
-//! Miss ratios of policies beside the exact references, cell by cell, and what follows from them over all cells.
+//! A report that compares the miss ratios of policies with the reference algorithms, per cell and in summary.
 //!
-//! A cell is a trace at one share of its footprint.
+//! A *cell* is one trace at one cache size, given as a fraction of the trace's footprint.
 
 use super::exact::{fifo, lru, optimum};
 use super::replay::{ReplayClock, replay};
@@ -8,7 +8,7 @@ use super::trace::Trace;
 use crate::Policy;
 use std::fmt::Write as _;
 
-/// Objects held and share from which on a cell counts for the gap closed.
+/// Minimum number of cached objects, and minimum size fraction (`SHARE_MIN`), for a cell to count in the summary.
 const HELD_MIN: usize = 500;
 const SHARE_MIN: f64 = 0.01;
 
@@ -19,11 +19,11 @@ struct Cell {
     lru: f64,
     fifo: f64,
     optimum: f64,
-    /// Of each policy.
+    /// Miss ratio of each policy.
     misses: Vec<f64>,
 }
 
-/// The cells so far.
+/// The results of the replays so far.
 #[derive(Debug)]
 pub struct ReplayReport {
     policies: Vec<Policy>,
@@ -32,16 +32,19 @@ pub struct ReplayReport {
 }
 
 impl ReplayReport {
+    /// Creates an empty report that compares `policies`.
     pub fn new(policies: &[Policy], clock: ReplayClock) -> ReplayReport {
         ReplayReport { policies: policies.to_vec(), clock, cells: Vec::new() }
     }
 
+    /// Returns the table's header line.
     pub fn heading(&self) -> String {
         let names = self.policies.iter().map(|policy| format!(" {:>9}", policy.name())).collect::<String>();
         format!("{:<14} {:>5} {:>7} {:>7} {:>7} {:>7} |{names}", "trace", "%", "objects", "lru*", "fifo*", "optimum")
     }
 
-    /// One line for each share of the footprint, in parts of 1.
+    /// Replays a trace at each cache size in `shares`, given as fractions of its footprint. Returns one table row per
+    /// size.
     pub fn add(&mut self, name: &str, trace: &Trace, shares: &[f64]) -> String {
         let mut lines = String::new();
         for &share in shares {
@@ -68,8 +71,8 @@ impl ReplayReport {
         lines
     }
 
-    /// Over all cells: of each policy what it closes of the gap from LRU to the optimum and its worst cell against LRU; how
-    /// far `lru` and `fifo` are from the exact ones.
+    /// Summarizes all cells. Shows how much of the gap between LRU and the optimum each policy closes, and its worst
+    /// cell relative to LRU. Also shows how far `lru` and `fifo` deviate from the exact algorithms.
     pub fn summary(&self) -> String {
         let mut lines = String::new();
         let counts = |cell: &&Cell| cell.held >= HELD_MIN && cell.share >= SHARE_MIN;

@@ -1,30 +1,33 @@
-//! Traces made from a seed, each in a shape that real workloads have. The seed also chooses the shape's numbers, so that a policy can be
-//! tuned on some seeds and judged on others.
+//! Synthetic traces that imitate the access patterns of real workloads.
+//!
+//! The seed also selects the pattern's parameters, so that a policy can be tuned on some seeds and evaluated on others.
 
 use super::replay::hash;
 use super::trace::{Trace, TraceOp, TraceRequest};
 
+/// An access pattern for a synthetic trace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WorkloadShape {
-    /// Popularity that never changes.
+    /// A fixed Zipf popularity distribution.
     Zipf,
-    /// All keys in one order, again and again.
+    /// All keys in the same order, repeatedly.
     Loop,
-    /// Loops of three lengths beside popular keys.
+    /// Loops of three lengths, mixed with Zipf-distributed keys.
     Loops,
-    /// Popular keys, and now and then a run of keys that are read once.
+    /// Zipf-distributed keys, interrupted by scans of keys that are read only once.
     Scans,
-    /// Each key is asked for in a burst after its birth, and less and less later.
+    /// Each key is requested in a burst after it is created, and then less and less often.
     Bursts,
-    /// The popular keys are others from time to time.
+    /// The set of popular keys changes periodically.
     Phases,
-    /// A working set that slides on, evenly asked for.
+    /// A sliding working set with uniform access.
     Window,
-    /// As `Bursts`, and values grow with their age.
+    /// Like `Bursts`, but values grow with age.
     Growing,
 }
 
 impl WorkloadShape {
+    /// All access patterns.
     pub const ALL: [WorkloadShape; 8] = [
         WorkloadShape::Zipf,
         WorkloadShape::Loop,
@@ -36,6 +39,7 @@ impl WorkloadShape {
         WorkloadShape::Growing,
     ];
 
+    /// Generates the trace for `seed`.
     pub fn trace(self, seed: u64) -> Trace {
         let mut rng = ShapeRng(hash(seed << 8 | self as u64));
         let (keys, skew) = (4_000 + rng.below(12_000), 0.6 + 0.35 * rng.fraction());
@@ -78,7 +82,7 @@ impl ShapeRng {
         (self.fraction() * f64::from(bound)) as u32
     }
 
-    /// By the inverse of the continuous distribution; `skew` is below 1.
+    /// Draws from a Zipf distribution by inverting its continuous approximation. `skew` must be below 1.
     fn zipf(&mut self, bound: u32, skew: f64) -> u32 {
         let mass = f64::from(bound + 1).powf(1.0 - skew) - 1.0;
         ((1.0 + mass * self.fraction()).powf(1.0 / (1.0 - skew)) as u32).clamp(1, bound) - 1

@@ -1,45 +1,49 @@
-//! Request traces: the CSV `time_s,key_id,key_size,value_size,op,ttl_s`, one request a line.
+//! Request traces in CSV format, with one request per line: `time_s,key_id,key_size,value_size,op,ttl_s`.
 //!
-//! Times and TTLs are left out: no replay here uses them. Decompressing is the caller's.
+//! Times and TTLs are ignored, because no replay uses them. The caller is responsible for decompression.
 
 use std::io::{self, BufRead};
 
 const HEADER: &str = "time_s,key_id,key_size,value_size,op,ttl_s";
 
-/// Ids are dense, so one beyond this is a mistake.
+/// Upper bound on key ids. Ids are dense, so a larger one indicates a malformed trace.
 const KEYS_MAX: u32 = 1 << 28;
 
-/// What a request does.
+/// The operation of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TraceOp {
-    /// A get; a miss is followed by a set.
+    /// Reads the key, and stores it after a miss.
     Get,
+    /// Stores the key.
     Set,
+    /// Deletes the key.
     Delete,
 }
 
-/// One request.
+/// One request of a trace.
 #[derive(Clone, Copy, Debug)]
 pub struct TraceRequest {
-    /// Dense from 0.
+    /// The key's id. Ids are dense and start at 0.
     pub key: u32,
-    /// Key and value.
+    /// Size of the key and value in bytes.
     pub bytes: u32,
+    /// The operation.
     pub op: TraceOp,
 }
 
-/// Requests in order.
+/// A sequence of requests.
 #[derive(Debug, Default)]
 pub struct Trace {
+    /// The requests, in order.
     pub requests: Vec<TraceRequest>,
-    /// Unique keys.
+    /// Number of distinct keys.
     pub keys: usize,
-    /// Bytes of the unique objects, each at its newest size.
+    /// Total size of the distinct objects in bytes, each at its last size.
     pub footprint: u64,
 }
 
 impl Trace {
-    /// Reads lines as above. With `all_get`, sets are taken as gets, as simulators do.
+    /// Parses a CSV trace. If `all_get` is set, sets are treated as gets, as in other cache simulators.
     pub fn read(mut lines: impl BufRead, all_get: bool) -> io::Result<Trace> {
         let invalid =
             |line: &str| io::Error::new(io::ErrorKind::InvalidData, format!("not of a trace: {}", line.trim_end()));
@@ -58,7 +62,7 @@ impl Trace {
         }
     }
 
-    /// Of requests at hand.
+    /// Builds a trace from a list of requests.
     pub fn of(requests: Vec<TraceRequest>) -> Self {
         let keys = requests.iter().map(|request| request.key as usize + 1).max().unwrap_or(0);
         let mut sizes = vec![0u32; keys];

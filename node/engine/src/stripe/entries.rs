@@ -1,10 +1,12 @@
-//! How entries of a stripe come, change where they lie and go, and what is counted and told of that. Left out: which segment one
-//! goes to (`segments.rs`), and what large collections have on the heap (`heap.rs`).
+//! Adds, overwrites and removes a stripe's entries, and keeps the counters and the journal up to date.
+//!
+//! `segments.rs` chooses the segment for an entry, and `heap.rs` manages the memory of large collections.
 
 use super::*;
 
 impl Stripe {
-    /// Appends an entry and returns its word; the table does not know it yet. Nothing happened when there is no room.
+    /// Appends an entry and returns its table word, which the caller must insert. Returns `None`, with no change, if
+    /// there is no space.
     pub fn append(
         &mut self,
         namespace: NamespaceId,
@@ -18,7 +20,8 @@ impl Stripe {
         let bytes = draft.len();
         let wanted = if draft.grows { bytes + bytes / GROWTH_PADDING_DIVISOR } else { bytes };
         let is_apart = wanted > bytes && self.gets_own_segment(namespace, bytes);
-        // Pages of its own are as many as were asked for; a shared segment has some room anyway.
+        // A dedicated segment is only as large as requested, so include the padding. A shared segment usually has spare
+        // space anyway.
         let number = match is_apart.then(|| self.segment_with_space(namespace, queue, wanted, need, prepared)).flatten()
         {
             Some(number) => number,
@@ -37,7 +40,7 @@ impl Stripe {
         Some(word)
     }
 
-    /// Leaves so many bytes unused behind what was appended last, if they are there.
+    /// Leaves up to `bytes` of padding after the last entry of a segment.
     fn leave_padding(&mut self, number: u32, bytes: usize) {
         let segment = self.segment_mut(number);
         let end = segment.len as usize;
@@ -48,8 +51,8 @@ impl Stripe {
         }
     }
 
-    /// Takes pages with an entry in them as a segment of their own, and returns its word; the table does not know it yet. The
-    /// entry begins after `gap` bytes of filler.
+    /// Turns a staged value's pages into a dedicated segment. Returns the entry's table word, which the caller must
+    /// insert. The entry starts after `gap` bytes of filler.
     pub fn adopt(&mut self, target: (u8, u8), hash: u64, gap: usize, staged: Staged) -> Option<Word> {
         let (namespace, (queue, uses)) = (staged.namespace(), target);
         let run = staged.settle(self.number);
@@ -68,7 +71,7 @@ impl Stripe {
         Some(word)
     }
 
-    /// Counts an entry that was appended to a segment.
+    /// Updates the counters for an entry that was appended to a segment.
     pub(super) fn count_in(
         &mut self,
         number: u32,
@@ -103,8 +106,9 @@ impl Stripe {
         }
     }
 
-    /// Marks an entry as dead where it lies and counts it out; the table is the caller's, and so is a large collection: the entry
-    /// may lie elsewhere now. May free its segment.
+    /// Marks an entry as dead and updates the counters. May free its segment.
+    ///
+    /// The caller is responsible for the table word and any large collection, because the entry may only have moved.
     pub fn kill(&mut self, word: Word, layout: Layout) {
         let number = word.segment();
         let bytes = self.bytes_at(word);
@@ -139,12 +143,12 @@ impl Stripe {
             }
         }
         if is_empty && is_open && self.segment(number).run.len() > self.segment_bytes(namespace) {
-            // Made for a namespace that held more.
+            // The segment was sized when the namespace held more data.
             self.space(namespace).queues[queue].open = NIL;
             self.free_segment(number);
             self.release_spare(namespace);
         } else if is_empty && is_open {
-            // Nothing refers to it: it begins anew.
+            // No entry is left in the open segment, so reuse it from the start.
             let segment = self.segment_mut(number);
             segment.len = 0;
             (segment.expires_at_ms, segment.sweep_at_ms) = (NEVER, NEVER);
@@ -158,18 +162,19 @@ impl Stripe {
         }
     }
 
-    /// What decides about a slot's entries.
+    /// Returns the role of a slot.
     #[inline]
     pub fn role(&self, slot: u16) -> SlotRole {
         self.watch.role(slot)
     }
 
-    /// Whether a change may be made; told to the journal where there is one to be told.
+    /// Passes a change to the journal, if there is one. Returns whether the change may be applied.
     pub fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         self.watch.record(slot, change)
     }
 
-    /// Whether an entry may go.
+    /// Returns whether an entry may be removed for `cause`. Journals and reports the removal as the slot's role
+    /// requires.
     #[inline]
     pub fn may_go(&self, slot: u16, hash: u64, word: Word, cause: Cause) -> bool {
         let role = self.role(slot);
@@ -191,7 +196,7 @@ impl Stripe {
         self.watch.gone(layout.database(bytes), &bytes[layout.key()], cause);
     }
 
-    /// Clients that keep a copy of an entry's value are to ask again: its time is over.
+    /// Reports that an entry is stale, so that clients that cache its value read it again.
     pub fn notify_stale(&self, word: Word) {
         if self.watch.is_watched() {
             let bytes = self.bytes_at(word);
@@ -200,7 +205,7 @@ impl Stripe {
         }
     }
 
-    /// Fields of a hash have expired, of a slot of which this decides; with the last one goes the key.
+    /// Reports expired hash fields, unless this is a replica slot. `is_last` means that the key was deleted with them.
     pub fn fields_are_gone(&self, slot: u16, database: u16, key: &[u8], is_last: bool) {
         if self.watch.is_watched() && self.role(slot) != SlotRole::Kept {
             self.watch.fields_gone(database, key, is_last);
@@ -216,14 +221,14 @@ impl Stripe {
         self.watch.record(slot, EntryChange::Remove { database, key, hash, namespace, cause })
     }
 
-    /// Takes an entry out of its table and its segment.
+    /// Removes an entry from its hash table and its segment.
     pub fn remove(&mut self, slot: u16, found: &Found) {
         self.tables.remove(self.local(slot), found.place);
         self.release(found.word, found.layout);
         self.kill(found.word, found.layout);
     }
 
-    /// Enters a word for a key that has none. When the table is full and may not grow, one of its entries goes.
+    /// Inserts the table word for a new key. Evicts another entry if the table is full and cannot grow.
     pub fn enter(&mut self, slot: u16, hash: u64, word: Word) {
         let local = self.local(slot);
         for _ in 0..2 {
@@ -246,8 +251,8 @@ impl Stripe {
             self.count_gone(slot, hash_of_victim, victim.1, Cause::Evicted);
             self.remove(slot, &Found { place: victim.0, word: victim.1, layout });
         }
-        // There is no memory for a first table and no entry to give way: the entry is one that was evicted at once. Whoever had
-        // it told that it was there is told the rest, and cannot have it otherwise.
+        // With no memory for a table and no entry to evict, the new entry is evicted immediately. The journal has just
+        // accepted the write under this lock, so it cannot reject the removal.
         self.may_go(slot, hash, word, Cause::Evicted);
         let layout = Layout::read(self.bytes_at(word));
         self.count_gone(slot, hash, word, Cause::Evicted);
@@ -255,7 +260,7 @@ impl Stripe {
         self.kill(word, layout);
     }
 
-    /// Reads that miss the key of a new entry, or of one that expires at another time now, are to be told why.
+    /// Updates the miss tracking and the miss ratio curve after an entry was created or its expiry changed.
     pub fn note_written(&mut self, hash: u64, word: Word) {
         let (namespace, now) = (self.namespace_of(word), self.now);
         self.try_write(namespace, hash, word);
@@ -269,7 +274,7 @@ impl Stripe {
         }
     }
 
-    /// An entry was written, or expires at another time: tries what that makes of stores of other sizes.
+    /// Feeds a write or an expiry change to the miss ratio curve, if the key is sampled.
     #[inline]
     pub fn try_write(&mut self, namespace: NamespaceId, hash: u64, word: Word) {
         if self.space(namespace).curve.has(hash) {
@@ -294,13 +299,13 @@ impl Stripe {
         shared.try_sizes(&mut space.curve, hash, request, reads, now);
     }
 
-    /// Counts an entry that is about to be removed, and why.
+    /// Counts an entry that is about to be removed, by cause.
     pub fn count_gone(&mut self, slot: u16, hash: u64, word: Word, cause: Cause) {
         let (namespace, now, is_kept) = (self.namespace_of(word), self.now, self.role(slot) == SlotRole::Kept);
         let space = self.space(namespace);
         let stats = &mut space.stats;
         match cause {
-            // What a copy repeats is counted where it was asked for.
+            // A replicated deletion is counted on the primary only.
             Cause::Deleted => stats.deletes += u64::from(!is_kept),
             Cause::Evicted => stats.evictions += 1,
             Cause::Expired => stats.expirations += 1,
@@ -314,7 +319,7 @@ impl Stripe {
             return;
         }
         let (removal_cause, at) = match cause {
-            // A copy is not told why.
+            // A replica does not learn why the primary removed an entry.
             Cause::Deleted if is_kept => (None, now),
             Cause::Deleted | Cause::Invalidated => (Some(RemovalCause::Deleted), now),
             Cause::Evicted => (Some(RemovalCause::Evicted), now),
@@ -328,7 +333,7 @@ impl Stripe {
         self.record_capacity = capacity;
     }
 
-    /// Counts a read that found nothing to answer with; `is_there`: but an entry that is past its time.
+    /// Counts a miss. `is_there` means that an entry is stored, but has expired or is due for a refresh.
     pub fn count_miss(&mut self, namespace: NamespaceId, hash: u64, is_there: bool, now: u32) {
         let space = self.space(namespace);
         space.stats.misses += 1;
@@ -351,19 +356,20 @@ impl Stripe {
         }
     }
 
-    /// Another entry takes the place of one.
+    /// Replaces an entry with the one at `word`, and frees the old entry's large collection, if any.
     pub fn replace(&mut self, found: &Found, word: Word) {
         self.release(found.word, found.layout);
         self.move_word(found, word);
     }
 
-    /// The entry at a found place lies elsewhere now.
+    /// Points an entry's table word at its new location, and marks the old location as dead.
     pub fn move_word(&mut self, found: &Found, word: Word) {
         self.tables.set(found.place, word);
         self.kill(found.word, found.layout);
     }
 
-    /// Writes a new value over the old one if it fits there, or with the unused bytes behind it, and is of the same namespace.
+    /// Overwrites an entry in place. Returns `false` if the namespace differs, or the new entry does not fit in the old
+    /// one plus the unused space after it.
     pub fn overwrite(&mut self, slot: u16, found: &mut Found, draft: &Draft<'_>, namespace: NamespaceId) -> bool {
         let (old, new) = (found.layout.len(), draft.len());
         let number = found.word.segment();
@@ -373,7 +379,7 @@ impl Stripe {
         }
         let pages_for = |bytes| self.budget.arena().pages_for(bytes);
         if segment.items == 1 && segment.state == SegmentState::Sealed && pages_for(new) < pages_for(old) {
-            // Alone in its segment: pages would stay with nothing in them.
+            // The entry is alone in its segment, so shrinking it in place would leave whole pages unused.
             return false;
         }
         let offset = found.word.offset() as usize;
@@ -412,7 +418,7 @@ impl Stripe {
         true
     }
 
-    /// An entry of a segment, which has counted that already, has another length.
+    /// Updates the counters after an entry changed length. The segment's own counters must already be updated.
     fn count_length(&mut self, slot: u16, number: u32, old: u64, new: u64) {
         let segment = self.segment(number);
         let (namespace, queue) = (segment.namespace, usize::from(segment.queue));
@@ -425,8 +431,8 @@ impl Stripe {
         self.note_dead(number);
     }
 
-    /// Writes bytes over a part of a string, or behind it, where it lies: the cost is that of these bytes. False: it cannot become
-    /// as long as that there.
+    /// Writes `patch` into a string in place, in time proportional to the patch. Returns `false` if the string cannot
+    /// grow enough in place.
     pub fn splice(&mut self, slot: u16, found: &Found, at: usize, patch: &[u8]) -> bool {
         let (number, offset) = (found.word.segment(), found.word.offset() as usize);
         let before = found.layout.value_len() as usize;
@@ -441,7 +447,7 @@ impl Stripe {
         true
     }
 
-    /// Whether a value can become so long where it lies.
+    /// Returns whether a value can grow to `value_len` in place.
     pub fn may_lengthen(&self, found: &Found, value_len: usize) -> bool {
         let segment = self.segment(found.word.segment());
         let more = value_len - found.layout.value_len() as usize;
@@ -450,7 +456,7 @@ impl Stripe {
             && segment.free_bytes_after(found.word.offset() as usize + found.layout.len(), more) >= more
     }
 
-    /// Has a value take unused bytes behind it; what is in them is left over.
+    /// Extends a value into the unused space after it. The new bytes are not zeroed.
     fn lengthen(&mut self, slot: u16, found: &Found, value_len: usize) -> bool {
         let (number, offset) = (found.word.segment(), found.word.offset() as usize);
         let old = found.layout.len();
@@ -473,20 +479,21 @@ impl Stripe {
         true
     }
 
-    /// When the sweeper is to look at an entry that expires then: as soon as it may go, or as clients are to hear that it is old.
+    /// Returns when the sweeper must visit an entry with this expiry: at the expiry if removals are being reported,
+    /// otherwise when its stale-while-revalidate window ends.
     #[inline]
     pub(super) fn sweep_due(&self, namespace: NamespaceId, expires_at_ms: u64) -> u64 {
         if self.watch.is_watched() { expires_at_ms } else { self.leases.stays_until(namespace, expires_at_ms) }
     }
 
-    /// Has the sweeper look at all that expires: what it is to tell has changed.
+    /// Schedules a sweep of all segments with expiring entries, after the reporting of removals was turned on.
     pub fn restart_sweep(&mut self) {
         for segment in self.segments.iter_mut().flatten().filter(|segment| segment.expires_at_ms != NEVER) {
             segment.sweep_at_ms = 0;
         }
     }
 
-    /// An entry at a place has another expiry, or other bytes became its own: a sweep that is under way there hears of it.
+    /// Updates a sweep in progress after the entry at `place` changed its expiry or size.
     fn sweeps_past(&mut self, number: u32, place: Range<usize>, expires_at_ms: u64) {
         if self.sweep.segment == number {
             self.sweep.soonest = self.sweep.soonest.min(expires_at_ms);
@@ -496,7 +503,7 @@ impl Stripe {
         }
     }
 
-    /// Changes an entry's expiry where it lies, if its header has the room.
+    /// Changes an entry's expiry in place. Returns `false` if the new expiry does not fit in its header.
     pub fn set_expiry(&mut self, found: &Found, expires_at_ms: u64) -> bool {
         if !found.layout.set_expiry(self.bytes_at_mut(found.word), expires_at_ms) {
             return false;

@@ -1,17 +1,17 @@
-//! Recent misses and deletions of a stripe's keys: what it takes to tell whether a value was computed before its key was invalidated.
-//! What follows from them is decided in `guard/fills.rs`.
+//! A log of a stripe's recent misses and deletions, used to detect values that were computed before an invalidation.
 //!
-//! Nothing here is copied to other nodes, and all of it is bounded. Whatever is not known counts as "may have been deleted".
+//! The log is bounded and is not replicated. A key whose history is unknown counts as possibly deleted.
+//! `guard/fills.rs` makes the decisions.
 
 use foldhash::fast::FixedState;
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
-/// Each generation of a table has one record for so many bytes of the stripe, within these bounds.
+/// Each generation holds one record per this many bytes of the stripe's memory, clamped to `RECORDS`.
 const BYTES_PER_RECORD: u64 = 16 << 10;
 const RECORDS: RangeInclusive<u64> = 1 << 10..=1 << 14;
 
-/// A time in milliseconds, with a count in its low bits that orders the events of one millisecond.
+/// A time in milliseconds, with a counter in the low bits that orders events within one millisecond.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Stamp(u64);
 
@@ -27,7 +27,8 @@ impl Stamp {
     }
 }
 
-/// When a client began to compute a value. The stamp is compared with deletions, the era with marks.
+/// The moment at which a client started to compute a value. `stamp` is compared with deletions, and `logical_time` with
+/// invalidation records.
 #[derive(Clone, Copy, Debug)]
 pub struct Moment {
     pub stamp: Stamp,
@@ -39,25 +40,25 @@ pub struct Moment {
 pub struct KeyMisses {
     pub oldest: Moment,
     pub newest: Moment,
-    /// How many of them no write has answered yet.
+    /// Number of misses that have not been followed by a write yet.
     pub open: u32,
 }
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Deletion {
-    /// The last deletion.
+    /// Time of the last deletion.
     hard: Stamp,
-    /// The last deletion or soft invalidation.
+    /// Time of the last deletion or soft invalidation.
     any: Stamp,
 }
 
-/// The newest records, in two generations: when the young one is full, the old one is dropped.
+/// A bounded map with two generations. When the young generation is full, the old one is dropped.
 #[derive(Debug)]
 struct Generations<V> {
     young: HashMap<u64, V, FixedState>,
     old: HashMap<u64, V, FixedState>,
     records_max: usize,
-    /// When the young generation began, and when the old one did.
+    /// Start time of the young generation. `complete_since` is the start time of the old one.
     young_since: Stamp,
     complete_since: Stamp,
 }
@@ -85,19 +86,19 @@ impl<V: Copy> Generations<V> {
 #[derive(Debug)]
 pub struct FillLog {
     last: Stamp,
-    /// By the key's hash and the client's host.
+    /// Misses, keyed by the key's hash and the client's host.
     misses: Generations<KeyMisses>,
     deletions: Generations<Deletion>,
-    /// Until when values that may be old can live at most, by the key's hash.
+    /// Latest allowed expiry of possibly stale values, keyed by the key's hash.
     deadlines: Generations<u64>,
-    /// When slots were taken over from another process, whose deletions are not known here.
+    /// Time at which each slot was taken over from another process, whose deletions are unknown here.
     taken_over: HashMap<u16, Stamp, FixedState>,
     flushed: Stamp,
 }
 
 impl FillLog {
     pub fn new(stripe_bytes: u64) -> FillLog {
-        // A hash table doubles when it is seven eighths full.
+        // Stay within the 7/8 load factor at which a `HashMap` doubles.
         let records = (stripe_bytes / BYTES_PER_RECORD).clamp(*RECORDS.start(), *RECORDS.end());
         let records = (1 << records.ilog2()) / 8 * 7;
         FillLog {
@@ -115,7 +116,7 @@ impl FillLog {
         self.last
     }
 
-    /// Opens a miss. Earlier ones that are older than `window_ms` count as given up.
+    /// Records a miss. Earlier misses count as abandoned if all of them are older than `window_ms`.
     pub fn note_miss(&mut self, hash: u64, host: u64, logical_time: u64, window_ms: u64, now_ms: u64) {
         let newest = Moment { stamp: self.next_stamp(now_ms), logical_time };
         let misses = match self.misses(hash, host, window_ms, now_ms).filter(|misses| misses.open > 0) {
@@ -125,12 +126,13 @@ impl FillLog {
         self.misses.put(hash ^ host, misses, self.last);
     }
 
-    /// A host's misses of a key, open or answered, unless all are older than `window_ms`.
+    /// Returns a host's misses of a key, resolved or not. Returns `None` if all are older than `window_ms`.
     pub fn misses(&self, hash: u64, host: u64, window_ms: u64, now_ms: u64) -> Option<KeyMisses> {
         self.misses.get(hash ^ host).filter(|misses| misses.newest.stamp.ms() + window_ms >= now_ms)
     }
 
-    /// Counts a write as the answer to one of the open misses, and returns these.
+    /// Matches a write to one unresolved miss, and returns the misses as they were before. Returns `None` if none is
+    /// unresolved.
     pub fn resolve_miss(&mut self, hash: u64, host: u64, window_ms: u64, now_ms: u64) -> Option<KeyMisses> {
         let misses = self.misses(hash, host, window_ms, now_ms).filter(|misses| misses.open > 0)?;
         self.misses.put(hash ^ host, KeyMisses { open: misses.open - 1, ..misses }, self.last);
@@ -148,7 +150,7 @@ impl FillLog {
         self.taken_over.insert(slot, now);
     }
 
-    /// Any key may have been dropped.
+    /// Records a flush, which may have deleted any key.
     pub fn note_flush(&mut self) {
         self.flushed = self.next_stamp(0);
     }
@@ -167,7 +169,7 @@ impl FillLog {
             || self.taken_over.get(&slot).is_some_and(|at| *at > since)
     }
 
-    /// Sets until when the value that is written now can live at most; none: there is no such bound.
+    /// Sets the latest allowed expiry of the value being written, or clears it if `None`.
     pub fn set_deadline(&mut self, hash: u64, deadline_ms: Option<u64>) {
         if deadline_ms.is_some() || self.deadlines.get(hash).is_some() {
             self.deadlines.put(hash, deadline_ms.unwrap_or(0), self.last);

@@ -1,22 +1,23 @@
-//! Large collections of one stripe: what entries' handles lead to, what of the heap they take, and how they are freed.
+//! Storage, memory accounting and incremental freeing of a stripe's large collections.
 //!
-//! The heap they take stands in the same accounts as pages, in whole pages for each namespace, a few of them ahead; so the limit
-//! holds for both together. One whose entry is gone is freed in steps, by whoever needs room and by [`crate::Engine::free_step`].
-//! Left out: what is in them (`value/large.rs`).
+//! An entry refers to its large collection by handle. Heap memory is charged to the same accounts as segments, in whole
+//! pages per namespace and slightly in advance, so one limit covers both. A deleted collection is freed in steps, by
+//! writes that need space and by [`crate::Engine::free_step`]. The collections themselves are defined in
+//! `value/large.rs`.
 
 use super::*;
 use crate::value::{HANDLE_BYTES, IS_LARGE, Kind, Large, ValueRef};
 
-/// Pages charged ahead of need, so that not every change of a collection asks for one.
+/// Number of pages charged in advance, so that most changes to a collection need no new charge.
 const PAGES_AHEAD: u32 = 8;
 
-/// What is smaller is freed at once.
+/// Collections up to this size are freed immediately.
 const INLINE_FREE_BYTES: usize = 32 << 10;
 
-/// What a step of freeing counts for among the entries that reclaiming looks at.
+/// Cost of one freeing step, as a number of entries visited by reclamation.
 const FREE_STEP_ENTRIES: usize = 8;
 
-/// A collection that no entry leads to any more.
+/// A deleted collection that is waiting to be freed.
 #[derive(Debug)]
 pub(super) struct Garbage {
     namespace: NamespaceId,
@@ -25,7 +26,7 @@ pub(super) struct Garbage {
 }
 
 impl Stripe {
-    /// The value of an entry.
+    /// Returns the value of an entry, resolving the handle of a large collection.
     #[inline]
     pub fn value<'a>(&'a self, bytes: &'a [u8], layout: &Layout) -> ValueRef<'a> {
         let value = &bytes[layout.value()];
@@ -38,7 +39,7 @@ impl Stripe {
         }
     }
 
-    /// Bytes of the heap that an entry's value takes.
+    /// Returns the heap bytes used by an entry's value.
     #[inline]
     pub fn heap_of(&self, bytes: &[u8], layout: &Layout) -> usize {
         if !layout.is_collection() {
@@ -50,13 +51,13 @@ impl Stripe {
         }
     }
 
-    /// The handle of an entry whose collection is large.
+    /// Returns the handle of the entry's large collection, if it has one.
     pub fn handle_at(&self, found: &Found) -> Option<u32> {
         let bytes = self.bytes_at(found.word);
         found.layout.is_collection().then(|| handle_of(&bytes[found.layout.value()])).flatten()
     }
 
-    /// Whether there is room for so many bytes more on the heap; it is kept for what comes next.
+    /// Reserves `more` bytes of heap memory for the next change. Returns `false` if a limit would be exceeded.
     pub fn reserve_heap(&mut self, namespace: NamespaceId, more: u64, need: Need) -> bool {
         let space = self.space(namespace);
         let wanted = pages_for((space.heap_bytes + more) as usize);
@@ -74,7 +75,8 @@ impl Stripe {
         is_charged
     }
 
-    /// A collection takes another amount of the heap than before. Of a slot, unless it is of none any more.
+    /// Updates the accounts after a collection's heap size changed. `slot` is `None` if the size no longer counts
+    /// towards a slot.
     pub fn heap_changed(&mut self, namespace: NamespaceId, slot: Option<u16>, before: u64, after: u64) {
         if let Some(slot) = slot {
             let state = &mut self.slots[usize::from(slot / self.stride)];
@@ -85,7 +87,7 @@ impl Stripe {
         let wanted = pages_for(space.heap_bytes as usize);
         let charged = space.heap_pages;
         if wanted > charged {
-            // More than was reserved, by little.
+            // The change used slightly more than was reserved.
             let _ = self.charge_heap(namespace, wanted - charged, Need::Reclaim);
         } else if charged > wanted + 2 * PAGES_AHEAD || (wanted == 0 && charged > 0) {
             let keeps = if wanted == 0 { 0 } else { wanted + PAGES_AHEAD };
@@ -95,7 +97,7 @@ impl Stripe {
         }
     }
 
-    /// Keeps a collection, for which room was reserved; its handle.
+    /// Stores a collection and returns its handle. Its memory must already be reserved.
     pub fn add_large(&mut self, mut large: Box<Large>, namespace: NamespaceId, slot: u16) -> u32 {
         self.stamp(&mut large);
         self.heap_changed(namespace, Some(slot), 0, large.heap_bytes() as u64);
@@ -111,13 +113,13 @@ impl Stripe {
         }
     }
 
-    /// Tells a collection apart from what it was, and from all others of this stripe.
+    /// Gives a collection a new version stamp that is unique within this stripe.
     pub fn stamp(&mut self, large: &mut Large) {
         self.stamps += 1;
         large.1 = self.stamps;
     }
 
-    /// Takes a collection in hand; its handle stays its own.
+    /// Takes a collection out temporarily. Its handle stays allocated until `return_large` puts it back.
     pub fn lend_large(&mut self, handle: u32) -> Option<Box<Large>> {
         self.larges[handle as usize].take()
     }
@@ -126,7 +128,7 @@ impl Stripe {
         self.larges[handle as usize] = Some(large);
     }
 
-    /// Takes out the collection of an entry that is going; it is somebody else's from then on.
+    /// Takes ownership of the collection of an entry that is being removed, and frees its handle.
     pub fn take_large(&mut self, handle: u32, namespace: NamespaceId, slot: u16) -> Option<Box<Large>> {
         let large = self.larges[handle as usize].take()?;
         self.free_larges.push(handle);
@@ -134,7 +136,8 @@ impl Stripe {
         Some(large)
     }
 
-    /// Lets go of the collection of an entry that is going, if it has a large one that nobody has in hand.
+    /// Discards the large collection of an entry that is being removed, unless it has none or the collection is lent
+    /// out.
     pub(super) fn release(&mut self, word: Word, layout: Layout) {
         if !layout.is_collection() {
             return;
@@ -148,7 +151,7 @@ impl Stripe {
         self.discard(large, namespace, Some(slot));
     }
 
-    /// Frees a collection that was kept here, now or later.
+    /// Frees a collection immediately if it is small, or else queues it for incremental freeing.
     pub fn discard(&mut self, large: Box<Large>, namespace: NamespaceId, slot: Option<u16>) {
         let bytes = large.heap_bytes() as u64;
         if bytes <= INLINE_FREE_BYTES as u64 {
@@ -161,7 +164,7 @@ impl Stripe {
         self.garbage.push_back(Garbage { namespace, large, bytes });
     }
 
-    /// Frees some of what no entry leads to; the bytes, none when nothing is left.
+    /// Frees part of a deleted collection. Returns the bytes freed, or `None` if nothing is left to free.
     pub(super) fn free_some(&mut self) -> Option<u64> {
         let garbage = self.garbage.front_mut()?;
         let (namespace, freed) = (garbage.namespace, garbage.large.free_step());
@@ -177,12 +180,12 @@ impl Stripe {
         Some(freed)
     }
 
-    /// Frees at most so many steps' worth; true when nothing is left.
+    /// Performs up to `steps` freeing steps. Returns `true` if nothing is left to free.
     pub fn free_steps(&mut self, steps: usize) -> bool {
         (0..steps).any(|_| self.free_some().is_none())
     }
 
-    /// The same while room is looked for.
+    /// Frees deleted collections as part of reclamation, until `done.visited` reaches `max`.
     pub(super) fn free_under_pressure(&mut self, max: usize, done: &mut Reclaimed) {
         while done.visited < max {
             let Some(freed) = self.free_some() else { return };
@@ -191,7 +194,7 @@ impl Stripe {
         }
     }
 
-    /// When the first field of a hash expires; [`NEVER`] for anything else.
+    /// Returns the earliest field expiry of a hash, or [`NEVER`] for any other entry.
     fn soonest_field(&self, bytes: &[u8]) -> u64 {
         let layout = Layout::read(bytes);
         if layout.is_dead() || !layout.is_collection() {
@@ -200,7 +203,8 @@ impl Stripe {
         self.value(bytes, &layout).as_hash(0).and_then(|hash| hash.soonest_ms()).unwrap_or(NEVER)
     }
 
-    /// The sweeper is to look at an entry when its first field expires, and the pass over invalid ones if it has tags.
+    /// Schedules a sweep for the entry's earliest field expiry, and flags its segment for the invalidation sweep if it
+    /// has tags.
     #[inline]
     pub fn note_fields(&mut self, word: Word) {
         if !item::is_plain(self.bytes_at(word)) {
@@ -215,7 +219,7 @@ impl Stripe {
         segment.sweep_at_ms = segment.sweep_at_ms.min(soonest);
     }
 
-    /// Notes a hash of which fields are due, at a place of a segment; when the next one is.
+    /// Queues the hash at this offset for cleanup if it has expired fields. Returns when it must be checked again.
     pub(super) fn sweep_fields(&mut self, segment: u32, at: u32, now_ms: u64) -> u64 {
         let bytes = &self.segment(segment).run.bytes()[at as usize..];
         let soonest = self.soonest_field(bytes);
@@ -225,7 +229,7 @@ impl Stripe {
         let layout = Layout::read(bytes);
         let (database, key) = (layout.database(bytes), bytes[layout.key()].to_vec());
         self.due_fields.push(((self.slot_of)(database, &key), database, key));
-        // What is left in it says when to come again; at the latest then.
+        // The remaining fields determine the next sweep. Check again in one second at the latest.
         now_ms + 1000
     }
 
@@ -233,7 +237,7 @@ impl Stripe {
         std::mem::take(&mut self.due_fields)
     }
 
-    /// All collections are let go of at once.
+    /// Discards all large collections.
     pub(super) fn discard_all(&mut self) {
         for number in 1..self.segments.len() {
             let Some(segment) = &self.segments[number] else { continue };
@@ -262,7 +266,7 @@ impl Stripe {
         }
     }
 
-    /// The collection of an entry is another namespace's from now on.
+    /// Transfers `bytes` of heap memory to another namespace.
     pub(super) fn heap_moves(&mut self, from: NamespaceId, to: NamespaceId, bytes: u64) {
         if bytes == 0 || from == to {
             return;
@@ -281,7 +285,7 @@ impl Stripe {
     }
 }
 
-/// The handle in a value that is kept elsewhere.
+/// Decodes the handle from a large collection's stored value. Returns `None` for a packed collection.
 pub(crate) fn handle_of(value: &[u8]) -> Option<u32> {
     match *value {
         [tag, a, b, c, d] if tag & IS_LARGE != 0 => Some(u32::from_le_bytes([a, b, c, d])),
@@ -289,7 +293,7 @@ pub(crate) fn handle_of(value: &[u8]) -> Option<u32> {
     }
 }
 
-/// A value that leads to a collection.
+/// Encodes the stored value that refers to a large collection.
 pub(crate) fn value_of(kind: Kind, handle: u32) -> [u8; HANDLE_BYTES] {
     let [a, b, c, d] = handle.to_le_bytes();
     [IS_LARGE | kind.number(), a, b, c, d]

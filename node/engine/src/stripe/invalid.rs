@@ -1,52 +1,56 @@
-//! What marks ended goes: a pass over the entries that have an era, or over all while marks may concern any. It also gives living
-//! entries a new era when old marks are to be forgotten. What marks are is in `invalidations.rs`.
+//! The invalidation sweep, which removes invalidated entries in the background.
 //!
-//! An entry that is moved while a pass is under way may be missed. Then it goes with the next pass, or, if it is older than marks that are
-//! forgotten, it is lost. An old value is never shown for that.
+//! A pass visits the entries that have an invalidation time, or all entries while invalidations can affect untagged
+//! ones. Before old invalidation records are discarded, it also advances the invalidation time of valid entries. See
+//! `invalidations.rs` for the records.
+//!
+//! A pass may miss an entry that moves while it runs. The next pass then handles it, or the entry is lost if it is
+//! older than the discarded records. In neither case is an invalidated value served.
 
 use super::*;
 use crate::invalidations::Validity;
 use crate::tags::Tags;
 
-/// After a pass the next one may begin when so many times as long as it took are over, unless it dropped most of what it saw.
+/// Pause after a pass, as a multiple of its duration. There is no pause if the pass removed most of the entries that it
+/// checked.
 const IDLE_FACTOR: u64 = 9;
 
-/// How soon the next one begins at most without new marks: old ones of beginnings of keys wait to be forgotten.
+/// Interval between passes when there are no new invalidations. Old prefix records can only be discarded after a pass.
 const RESWEEP_INTERVAL_MS: u64 = 60_000;
 
-/// How far the pass is.
+/// Progress of the invalidation sweep.
 #[derive(Debug, Default)]
 pub(super) struct Pass {
-    /// None: no pass is under way.
+    /// The next segment and offset to visit, or `None` if no pass is in progress.
     at: Option<(u32, u32)>,
-    /// What [`Invalidations::puts`] said when it began.
+    /// The value of [`Invalidations::puts`] when the pass began.
     puts: u64,
     renews_to: Option<u64>,
     begun_ms: u64,
     ended_ms: u64,
-    /// Entries that it dropped, less those that it found living.
+    /// Number of entries removed, minus the number found valid.
     gain: i64,
 }
 
 impl Stripe {
     pub fn set_named_tags(&mut self, named: Option<Arc<NamedTags>>) {
         self.named_tags = named;
-        // What is there already may have been invalidated before.
+        // Existing entries may now match earlier invalidations.
         self.sweep_invalid_again();
     }
 
-    /// Has another pass follow, although there is no new mark.
+    /// Schedules another pass, even if there are no new invalidations.
     pub fn sweep_invalid_again(&mut self) {
         self.invalid.puts = u64::MAX;
     }
 
-    /// Whether marks may concern entries that have neither tags nor an era.
+    /// Returns whether invalidations can affect entries that have no tags and no invalidation time.
     #[inline]
     pub fn affects_all_entries(&self) -> bool {
         self.named_tags.is_some() || self.invalidations.has_prefixes()
     }
 
-    /// Whether what is written into a namespace needs an era, whatever tags it has.
+    /// Returns whether entries written to `namespace` need an invalidation time even if they have no tags.
     #[inline]
     pub fn needs_logical_time(&self, namespace: NamespaceId) -> bool {
         self.invalidations.has_prefixes() || self.named_tags.as_ref().is_some_and(|named| named.has(namespace))
@@ -56,7 +60,7 @@ impl Stripe {
         self.named_tags.as_ref().map(|named| named.of(database, key)).unwrap_or_default()
     }
 
-    /// What marks make of an entry.
+    /// Returns the validity of an entry according to the invalidation records.
     #[inline]
     pub fn verdict(&self, bytes: &[u8], layout: &Layout) -> Validity {
         if !layout.has_tags() && !self.affects_all_entries() {
@@ -65,7 +69,7 @@ impl Stripe {
         self.verdict_of(layout.database(bytes), &bytes[layout.key()], layout.tags(bytes))
     }
 
-    /// What they would make of an entry with these tags.
+    /// Returns the validity that an entry with this key and these tags would have.
     pub fn verdict_of(&self, database: u16, key: &[u8], tags: Tags<'_>) -> Validity {
         self.invalidations.verdict(database, key, tags, &self.named_tags(database, key))
     }
@@ -75,14 +79,14 @@ impl Stripe {
         self.verdict(bytes, layout) == Validity::Dead
     }
 
-    /// Whether an entry is not to be shown now, since marks may be missing.
+    /// Returns whether an entry is tagged and must be hidden, because this node may have missed invalidations.
     pub fn is_hidden(&self, bytes: &[u8], layout: &Layout) -> bool {
         let is_tagged = || layout.tags(bytes).hashes().len() > 0;
         self.invalidations.hides()
             && (is_tagged() || !self.named_tags(layout.database(bytes), &bytes[layout.key()]).is_empty())
     }
 
-    /// Whether marks leave nothing of an entry to be seen now.
+    /// Returns whether an entry is invalidated, soft-invalidated or hidden.
     #[inline]
     pub fn is_invalid(&self, bytes: &[u8], layout: &Layout) -> bool {
         (layout.has_tags() || self.affects_all_entries())
@@ -94,14 +98,14 @@ impl Stripe {
         &self.invalidations
     }
 
-    /// An entry that was appended to a segment may have tags.
+    /// Flags the segment for the invalidation sweep if the entry at `word` has an invalidation time.
     pub(super) fn note_tags(&mut self, word: Word) {
         if Layout::read(self.bytes_at(word)).has_tags() {
             self.segment_mut(word.segment()).has_tags = true;
         }
     }
 
-    /// Gives an entry that was moved the era that its place may have been passed with.
+    /// Advances the invalidation time of a moved entry, because the current pass may already be past its new location.
     pub(super) fn renew_moved(&mut self, word: Word) {
         if let Some(logical_time) = self.invalid.renews_to {
             self.renew(word, logical_time);
@@ -131,7 +135,8 @@ impl Stripe {
         is_due
     }
 
-    /// Drops entries that marks ended, looking at no more than `max`; (dropped, nothing is left to be looked at now).
+    /// Removes invalidated entries, visiting at most `max`. Returns the number removed, and whether all due work is
+    /// done.
     pub fn sweep_invalid(&mut self, now_ms: u64, max: usize) -> (usize, bool) {
         let (mut visited, mut dropped) = (0, 0);
         if self.invalid.at.is_none() && !self.begins_pass(now_ms) {
@@ -157,7 +162,7 @@ impl Stripe {
                 }
                 SegmentRecord::Entry(layout) => layout,
             };
-            // Dropping the entry may free its segment, and another may begin under its number.
+            // Advance first: removing the entry may free its segment, and the segment number may be reused.
             self.invalid.at = Some((number, at + layout.len() as u32));
             if layout.is_dead() || !layout.has_tags() && !checks_all {
                 continue;
@@ -166,7 +171,7 @@ impl Stripe {
             let (hash, slot) = (self.hasher.hash(database, key), (self.slot_of)(database, key));
             let (verdict, expires_at_ms) = (self.verdict(bytes, &layout), layout.expires_at_ms(bytes));
             if verdict == Validity::Stale && expires_at_ms > now_ms && self.role(slot) != SlotRole::Kept {
-                // Its time is over once it is looked at.
+                // The next lookup sets its expiry to now.
                 let key = key.to_vec();
                 self.due_fields.push((slot, database, key));
                 continue;
@@ -178,14 +183,14 @@ impl Stripe {
                     self.renew(word, logical_time);
                 }
             } else if self.may_go(slot, hash, word, Cause::Invalidated) {
-                // Dropping costs more than looking.
+                // A removal costs more than a visit.
                 visited += 3;
                 dropped += 1;
                 self.invalid.gain += 1;
                 self.count_gone(slot, hash, word, Cause::Invalidated);
                 self.remove(slot, &Found { place, word, layout });
             } else if self.role(slot) != SlotRole::Kept {
-                // The log takes nothing while the slot changes hands.
+                // The journal rejects changes while the slot is being handed over, so retry in another pass.
                 self.sweep_invalid_again();
             }
         }

@@ -1,57 +1,58 @@
-//! Who makes a value anew: leases on keys whose time is over, or that are missing.
+//! Refresh leases, which select one reader to recompute a key that is stale or missing.
 //!
-//! The first reader of such a key gets the lease and is the *refresher*. Others get the old value, if there is one, until the key
-//! is written or the lease is over; then the next reader has the next lease. A lease that ran out unused makes the next one twice as
-//! long, so that a source that is down is asked less and less often.
+//! The first reader of such a key gets the lease and becomes the *refresher*. Other readers get the stale value, if
+//! there is one, until the key is written or the lease expires. The next reader then gets a new lease. A lease that
+//! expires unused doubles the length of the next one, so that requests to a failed data source back off.
 //!
-//! The table is bounded, and never copied: in a full one the lease that ends first gives way, and its key has a second refresher.
-//! After a failover each key has a new one. Left out: when an entry is stale (`guard/stale.rs`).
+//! The table is bounded and is not replicated. If it is full, the lease that expires first is evicted, and its key may
+//! get a second refresher. After a failover, every key gets a new refresher. `guard/stale.rs` decides when an entry is
+//! stale.
 
 use crate::{NAMESPACES, NamespaceId, Refresh};
 
-/// How long a lease is where the namespace does not say.
+/// Lease duration for namespaces that do not configure one.
 pub const LEASE_MS_DEFAULT: u64 = 10_000;
 
-/// Leases looked at for a key.
+/// Associativity of the table: the number of leases searched for a key.
 const WAYS: usize = 8;
 
-/// Of the stripe's memory, a lease for so many bytes: together they take less than a hundredth.
+/// The table holds one lease per this many bytes of the stripe's memory, so it takes less than 1% of it.
 const BYTES_PER_LEASE: u64 = 4096;
 
 const LEASES_MIN: u64 = 64;
 const LEASES_MAX: u64 = 1 << 16;
 
-/// One key's lease. After a write it has no token, and only says how soon the next one may be had ahead of time.
+/// One key's lease. After a write it has no token, and only delays the next refresh-ahead lease.
 #[derive(Clone, Copy, Debug, Default)]
 struct Lease {
     hash: u64,
-    /// Never 0 while the lease counts.
+    /// The lease token, or 0 once the lease is cancelled.
     token: u64,
     until_ms: u64,
     length_ms: u64,
-    /// In which it was given out.
+    /// Invalidation time at which the lease was granted.
     logical_time: u64,
 }
 
-/// What a reader is to the key it asks for.
+/// A reader's role in refreshing a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseRole {
-    /// It has the lease.
+    /// This reader holds the lease.
     Refresher { token: u64, until_ms: u64 },
-    /// Somebody else has it.
+    /// Another reader holds the lease.
     Other { until_ms: u64 },
 }
 
 #[derive(Debug)]
 pub struct FillLeases {
-    /// By namespace; none while no namespace has a grace.
+    /// Settings by namespace, or `None` if no namespace has a stale-while-revalidate window.
     refreshes: Option<Box<[Refresh; NAMESPACES]>>,
-    /// The longest time ahead of any namespace.
+    /// The longest refresh-ahead window of any namespace.
     ahead_ms: u64,
-    /// Sets of [`WAYS`]; empty until the first lease.
+    /// Sets of [`WAYS`] leases each. Allocated on first use.
     table: Vec<Lease>,
     most: usize,
-    /// Leases given out.
+    /// Number of lease requests so far, used to generate tokens.
     count: u64,
 }
 
@@ -67,7 +68,7 @@ impl FillLeases {
         self.ahead_ms = refreshes.iter().map(|refresh| refresh.ahead_ms).max().unwrap_or(0);
     }
 
-    /// How long before its end an entry may be due for a refresh, in any namespace.
+    /// Returns the longest refresh-ahead window of any namespace.
     #[inline]
     pub fn ahead_ms(&self) -> u64 {
         self.ahead_ms
@@ -77,13 +78,15 @@ impl FillLeases {
         self.refreshes.as_ref().map_or_else(Refresh::default, |refreshes| refreshes[namespace.index()])
     }
 
-    /// Until when an entry stays that expires then.
+    /// Returns when an entry with this expiry is removed, at the end of its stale-while-revalidate window.
     pub fn stays_until(&self, namespace: NamespaceId, expires_at_ms: u64) -> u64 {
         expires_at_ms.saturating_add(self.refresh_of(namespace).grace_ms)
     }
 
-    /// A reader wants a value that is due: who is it? `is_ahead`: the value is still good, and a write since the last lease counts
-    /// as a refresh. `logical_time`: the present one, as marks have it.
+    /// Tries to take the lease on a key that is due for a refresh, and returns the reader's role.
+    ///
+    /// `is_ahead` means that the value is still fresh, in which case a write since the last lease counts as the
+    /// refresh. `logical_time` is the current invalidation time.
     pub fn acquire(
         &mut self,
         hash: u64,
@@ -102,7 +105,7 @@ impl FillLeases {
             Some(lease) if lease.until_ms > now_ms && (lease.token != 0 || is_ahead) => {
                 return LeaseRole::Other { until_ms: lease.until_ms };
             }
-            // Unused, and asked for again soon.
+            // The last lease expired unused a short time ago, so back off.
             Some(lease) if lease.token != 0 && now_ms - lease.until_ms <= lease.length_ms => {
                 (lease.length_ms * 2).min(refresh.grace_ms.max(first))
             }
@@ -113,8 +116,8 @@ impl FillLeases {
         LeaseRole::Refresher { token, until_ms }
     }
 
-    /// An entry was written whose whole life is no longer than the time ahead of its namespace: until it expires there is no lease
-    /// on it, or each reader behind a write would get one.
+    /// Suppresses refresh-ahead leases for a new entry whose TTL is within the refresh-ahead window. Otherwise the
+    /// first reader after every write would get a lease.
     #[cold]
     pub fn put_off(&mut self, hash: u64, namespace: NamespaceId, expires_at_ms: u64, now_ms: u64) {
         if expires_at_ms <= now_ms.saturating_add(self.refresh_of(namespace).ahead_ms) {
@@ -129,18 +132,18 @@ impl FillLeases {
         }
     }
 
-    /// Whether somebody has a lease on the key now.
+    /// Returns whether a reader currently holds the lease on the key.
     pub fn is_held(&mut self, hash: u64, now_ms: u64) -> bool {
         self.find(hash).is_some_and(|lease| lease.token != 0 && lease.until_ms > now_ms)
     }
 
-    /// The era in which the key's lease with this token was given out, if nothing has happened to the key since. One that is over holds
-    /// until the next one is given out.
+    /// Returns the invalidation time at which `token` was granted, or `None` if the key has changed since. An expired
+    /// lease stays valid until the next one is granted.
     pub fn logical_time_of(&mut self, hash: u64, token: u64) -> Option<u64> {
         self.find(hash).filter(|lease| token != 0 && lease.token == token).map(|lease| lease.logical_time)
     }
 
-    /// The key is written, deleted or invalidated: its lease counts no more.
+    /// Cancels the lease on a key that is being written, deleted or invalidated.
     #[inline]
     pub fn end(&mut self, hash: u64) {
         if !self.table.is_empty() {
@@ -155,7 +158,7 @@ impl FillLeases {
         }
     }
 
-    /// Any key may be gone: all leases end.
+    /// Cancels all leases, after a flush that may have deleted any key.
     pub fn end_all(&mut self) {
         self.table = Vec::new();
     }
@@ -169,13 +172,13 @@ impl FillLeases {
 
     fn set_of(&mut self, hash: u64) -> &mut [Lease] {
         let sets = self.table.len() / WAYS;
-        // The low bits of a hash tell slots of the tables apart; these are as good.
+        // Other hash bits select positions in other tables; these bits are equally well distributed.
         let set = (hash >> 20) as usize % sets;
         &mut self.table[set * WAYS..][..WAYS]
     }
 }
 
-/// In a full set the lease that ends first gives way, and before it one that was used.
+/// Inserts a lease. If the set is full, replaces a cancelled lease, or else the one that expires first.
 fn put(set: &mut [Lease], lease: Lease) {
     let ends = |of: &Lease| if of.token == 0 { 0 } else { of.until_ms };
     let known = set.iter().position(|of| of.hash == lease.hash);
@@ -183,7 +186,8 @@ fn put(set: &mut [Lease], lease: Lease) {
     set[place.unwrap_or(0)] = lease;
 }
 
-/// A number that no other node gives out for the same key: the hash is seeded by each engine. Above 0 and within `i64`.
+/// Returns a positive token that fits in an `i64`. Each engine seeds its own hash, so other nodes generate different
+/// tokens for the same key.
 fn token_of(hash: u64, count: u64) -> u64 {
     let mut mixed = hash ^ count.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);

@@ -1,58 +1,64 @@
-//! Why reads miss: what became of the keys of one namespace in one stripe, for a sample of them.
+//! Tracks the causes of misses for a sample of one namespace's keys in one stripe.
 //!
-//! A sampled key that is written leaves a record of 12 bytes, and when the key goes, the record says how. A read that misses finds it
-//! there: the key expired, was evicted or was deleted. Without a record it was never there, or went more than [`KNOWN_MS`] ago.
+//! Writing a sampled key creates a 12-byte record, and removing the key stores the cause in it. A later miss looks up
+//! whether the key expired, was evicted or was deleted. If there is no record, the key never existed or was removed
+//! more than [`KNOWN_MS`] ago.
 //!
-//! A key is of the sample by its hash, so all of its misses are seen or none. When records of the last [`KNOWN_MS`] have no room, every
-//! other key leaves the sample; each miss that is seen stands for as many as there are keys for one sampled. Counts are kept in
-//! [`GROUPS`] by the key's hash: how much these differ tells how far off a sum may be.
+//! Keys are sampled by hash, so either all or none of a key's misses are seen. If the records of the last [`KNOWN_MS`]
+//! do not fit, the sampling rate is halved. Each sampled miss is weighted by the inverse of the rate. Counts are split
+//! into [`GROUPS`] by key hash, and the variance between groups indicates the sampling error.
 
 use crate::item::TICK_MS;
 
-/// Keys that went this long ago are still known, at least.
+/// Minimum time for which the cause of a key's removal is remembered.
 pub const KNOWN_MS: u64 = 30 * 60 * 1000;
 const KNOWN: u32 = (KNOWN_MS / TICK_MS) as u32;
 
-/// A key that was evicted is asked for again soon when it is within this.
+/// A miss within this many ticks of the key's eviction counts as `evicted_soon`.
 const SOON: u32 = (60_000 / TICK_MS) as u32;
 
-/// Parts of the sampled keys that are counted apart.
+/// Number of groups into which the sampled keys are split for counting.
 pub const GROUPS: usize = 16;
 
-/// Records a namespace has in all stripes together, about, and in one of them at least.
+/// Approximate maximum number of records per namespace, across all stripes. Each stripe may have at least
+/// `RECORDS_LEAST`.
 const RECORDS: usize = 8192;
 const RECORDS_LEAST: usize = 128;
 
-/// Of the memory limit, the records of all namespaces take one part in so many at most.
+/// The records of all namespaces may use at most 1/100 of the memory limit.
 const MEMORY_SHARE: u64 = 100;
 
-/// Records that are looked through for one key.
+/// Associativity of the table: the number of records searched for a key.
 const WAYS: usize = 8;
 
-/// Records that a namespace begins with, whatever there is room for.
+/// Number of records that a namespace starts with, even if the capacity is exhausted.
 const FIRST: usize = 32;
 
-/// A time to live is kept in units of so many ticks.
+/// Resolution of stored TTLs, in ticks.
 const LIFE_UNIT: u32 = 16;
 const LIFE_MAX: u32 = (1 << 27) - 1;
 
-/// Misses of sampled keys, each with its weight, so these are estimates of all.
+/// Estimated miss counts by cause, extrapolated from the sampled keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MissCauseCounts {
-    /// Of keys that were never there, or went long ago.
+    /// Misses of keys that never existed or were removed long ago.
     pub new: u64,
+    /// Misses of keys that had expired.
     pub expired: u64,
+    /// Misses of keys that had been evicted.
     pub evicted: u64,
-    /// Of keys that were deleted, invalidated or flushed.
+    /// Misses of keys that had been deleted, invalidated or flushed.
     pub deleted: u64,
-    /// Keys that were evicted, and those of them that were asked for again within a minute.
+    /// Number of keys evicted.
     pub evictions: u64,
+    /// Number of evicted keys that were requested again within a minute.
     pub evicted_soon: u64,
-    /// Misses of expired keys that would have been hits had the keys had twice the time to live.
+    /// Misses of expired keys that would have been hits with twice the TTL.
     pub expired_soon: u64,
 }
 
 impl MissCauseCounts {
+    /// Adds the counts of `other` to these.
     pub fn add(&mut self, other: &MissCauseCounts) {
         self.new += other.new;
         self.expired += other.expired;
@@ -64,17 +70,18 @@ impl MissCauseCounts {
     }
 }
 
-/// Why reads of one namespace missed.
+/// The causes of one namespace's misses.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct MissStats {
-    /// Since the engine was made.
+    /// Counts since the engine was created.
     pub total: MissCauseCounts,
-    /// Of the last [`KNOWN_MS`] to twice that, by parts of the sampled keys.
+    /// Counts for each group of sampled keys, over a recent window of between one and two times [`KNOWN_MS`].
     pub recent: [MissCauseCounts; GROUPS],
-    /// Misses that were seen for those of `recent`.
+    /// Number of sampled misses that `recent` is based on.
     pub sampled: u64,
-    /// Reads of that time, all counted.
+    /// Exact number of hits in the window of `recent`.
     pub hits: u64,
+    /// Exact number of misses in the window of `recent`.
     pub misses: u64,
 }
 
@@ -88,11 +95,11 @@ impl MissStats {
     }
 }
 
-/// What became of a key.
+/// The last known event for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u32)]
 pub enum RemovalCause {
-    /// It was written; if it is not there, all keys were dropped at once.
+    /// The key was written. If it is missing now, it was flushed.
     Written = 1,
     Expired,
     Evicted,
@@ -100,18 +107,19 @@ pub enum RemovalCause {
 }
 
 const CAUSE_MASK: u32 = 7;
-/// It was asked for since it went.
+/// Flag: the key has been requested since its removal.
 const REQUESTED: u32 = 8;
-/// Its last miss would have been a hit with twice the time to live. Then the next would not: the key would have expired meanwhile.
+/// Flag: the key's last miss would have been a hit with twice the TTL. The next miss then would not, because the key
+/// would have expired in between.
 const SPARED: u32 = 16;
 const LIFE_SHIFT: u32 = 5;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct RemovalRecord {
     tag: u32,
-    /// Tick at which it was written, or went.
+    /// Tick at which the key was written or removed.
     at: u32,
-    /// [`CAUSE_MASK`], which is 0 where there is no record, the bits above, and the time to live.
+    /// The cause ([`CAUSE_MASK`], 0 for an empty record), the `REQUESTED` and `SPARED` flags, and the TTL.
     bits: u32,
 }
 
@@ -123,7 +131,7 @@ impl RemovalRecord {
     }
 
     fn age(self, now: u32) -> u32 {
-        // One that expired may be told of with a time that is not over everywhere.
+        // An expiry time may be slightly ahead of this caller's clock, so clamp the age to 0.
         u32::try_from(now.wrapping_sub(self.at).cast_signed()).unwrap_or(0)
     }
 
@@ -136,25 +144,25 @@ impl RemovalRecord {
 struct MissPeriod {
     counts: [[u32; 7]; GROUPS],
     sampled: u32,
-    /// Hits and misses of the namespace when it began.
+    /// The namespace's hit and miss counts at the start of the period.
     reads: (u64, u64),
 }
 
-/// Records that a stripe of so many bytes may have for all namespaces.
+/// Returns the maximum number of records, across all namespaces, for a stripe of this size.
 pub fn record_capacity(stripe_bytes: u64) -> usize {
     usize::try_from(stripe_bytes / MEMORY_SHARE).unwrap_or(usize::MAX) / size_of::<RemovalRecord>()
 }
 
 #[derive(Debug)]
 pub struct MissTracker {
-    /// One key of 2^halvings leaves records. Misses are counted of one key of 2^counted: of keys that came to the sample lately there
-    /// may be no record yet.
+    /// One key in 2^`halvings` is recorded. Misses are counted for one key in 2^`counted`, because keys that recently
+    /// joined the sample may have no record yet.
     halvings: u32,
     counted: u32,
-    /// Buckets of [`WAYS`]; a power of two of them, or none.
+    /// Buckets of [`WAYS`] records each. The number of buckets is 0 or a power of two.
     records: Vec<RemovalRecord>,
     records_max: usize,
-    /// Number of the present period, which is [`KNOWN_MS`] long.
+    /// Number of the current period. Each period lasts [`KNOWN_MS`].
     period: u32,
     present: MissPeriod,
     previous: MissPeriod,
@@ -162,7 +170,7 @@ pub struct MissTracker {
 }
 
 impl MissTracker {
-    /// For one of so many stripes.
+    /// Creates the tracker for one stripe of an engine with `stripes` stripes.
     pub fn new(stripes: usize) -> MissTracker {
         let most = (RECORDS / stripes.max(1)).max(RECORDS_LEAST);
         MissTracker {
@@ -177,13 +185,13 @@ impl MissTracker {
         }
     }
 
-    /// Whether a key is of the sample.
+    /// Returns whether a key is sampled.
     #[inline]
     pub fn has(&self, hash: u64) -> bool {
         is_sampled(tag_of(hash), self.halvings)
     }
 
-    /// A key of the sample was written that was not there; `life`: the ticks after which it expires.
+    /// Records the write of a sampled key. `life` is its TTL in ticks.
     #[cold]
     pub fn written(&mut self, hash: u64, life: Option<u32>, now: u32, capacity: &mut usize) {
         let life = life.map_or(0, |ticks| ticks / LIFE_UNIT).min(LIFE_MAX);
@@ -191,7 +199,8 @@ impl MissTracker {
         self.put(hash, RemovalCause::Written as u32 | spared | life << LIFE_SHIFT, now, now, capacity);
     }
 
-    /// A key of the sample went at a tick; no fate: nobody said why. `reads`: hits and misses of the namespace.
+    /// Records the removal of a sampled key at tick `at`. If the cause is `None`, the key's record is dropped. `reads`
+    /// is the namespace's hit and miss counts.
     #[cold]
     pub fn went(
         &mut self,
@@ -212,7 +221,7 @@ impl MissTracker {
         }
     }
 
-    /// A read missed a key of the sample; `is_there`: past its time, but not gone yet.
+    /// Counts a miss of a sampled key. `is_there` means that its entry has expired but is still stored.
     #[cold]
     pub fn missed(&mut self, hash: u64, is_there: bool, now: u32, reads: (u64, u64)) {
         self.rotate(now, reads);
@@ -260,19 +269,19 @@ impl MissTracker {
         *total(&mut self.total) += u64::from(weight);
     }
 
-    /// Begins the next period when its time has come.
+    /// Starts the next period if it is due.
     fn rotate(&mut self, now: u32, reads: (u64, u64)) {
         let period = now / KNOWN;
-        // Clocks of two callers may differ where one period ends.
+        // Callers' clocks may disagree slightly around a period boundary.
         if period == self.period || period.wrapping_add(1) == self.period {
             return;
         }
         let is_next = period == self.period.wrapping_add(1);
         let ended = std::mem::replace(&mut self.present, MissPeriod { reads, ..MissPeriod::default() });
-        // Nothing was missed in a period that was not begun.
+        // If a period was skipped, it had no misses.
         self.previous = if is_next { ended } else { MissPeriod { reads, ..MissPeriod::default() } };
         self.period = period;
-        // By now there are records of all keys that were of the sample in the last period.
+        // Every key that was sampled during the last period has a record by now.
         self.counted = self.halvings;
         let young = self.records.iter().filter(|record| record.cause().is_some() && record.age(now) < KNOWN).count();
         if young * 8 < self.records.len() && self.halvings > 0 {
@@ -280,7 +289,7 @@ impl MissTracker {
         }
     }
 
-    /// The records among which that of a key is; none as long as there are none at all.
+    /// Returns the bucket for a key, or an empty slice if no records are allocated.
     fn bucket(&mut self, tag: u32) -> &mut [RemovalRecord] {
         let buckets = self.records.len() / WAYS;
         let first = if buckets == 0 { 0 } else { (tag as usize & (buckets - 1)) * WAYS };
@@ -310,7 +319,7 @@ impl MissTracker {
         }
     }
 
-    /// More records if there may be more; otherwise every other key leaves the sample.
+    /// Doubles the number of records if the limits allow it. Otherwise halves the sampling rate.
     fn grow_or_thin(&mut self, capacity: &mut usize) {
         let (held, wanted) = (self.records.len(), (self.records.len() * 2).max(FIRST));
         if held == 0 || wanted <= self.records_max && wanted - held <= *capacity {
@@ -348,7 +357,7 @@ fn tag_of(hash: u64) -> u32 {
     hash as u32
 }
 
-/// Other bits than those that say where a key's record is.
+/// Returns whether a key is sampled. The tag is remixed so that sampling is independent of the bucket index.
 #[inline]
 fn is_sampled(tag: u32, halvings: u32) -> bool {
     tag.wrapping_mul(0x9e37_79b1) <= u32::MAX >> halvings.min(31)

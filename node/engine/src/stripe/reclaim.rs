@@ -1,54 +1,55 @@
-//! Reclaiming of one stripe: which segment is walked, what of it stays, and the sweeper that takes what has expired. What a
-//! policy thinks of an entry is in `policy/`; which namespace gives is in `budget.rs`.
+//! Reclaims a stripe's memory by compacting and evicting segments, and sweeps expired entries.
+//!
+//! The policies in `policy/` decide which entries to evict, and `budget.rs` decides which namespace to reclaim from.
 
 use super::*;
 
-/// Entries of a segment looked at before the first of them is judged, so that their tables are near by then.
+/// Number of entries scanned ahead, so that their hash table buckets are prefetched before they are evaluated.
 const LOOKAHEAD: usize = 16;
 
-/// Entries in a row that others decide about and that an eviction passes over at least.
+/// Minimum number of consecutive replica entries that eviction skips before it evicts one.
 const PASSED_LEAST: u64 = 4096;
 
-/// How soon the sweeper comes back to a segment in which more will expire.
+/// Minimum interval between sweeps of the same segment.
 const SWEEP_INTERVAL_MS: u64 = 1000;
 
-/// What reclaiming may take.
+/// The aggressiveness of reclamation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReclaimUrgency {
-    /// No entry: dead space only.
+    /// Reclaims dead space only, and evicts nothing.
     DeadSpace,
-    /// What the policy lets go, ahead of need.
+    /// Evicts in advance, as the policy decides.
     Background,
-    /// Room is missing: what the policy lets go, and it cannot keep many in a row.
+    /// A write is waiting for space. The policy decides, but may keep only a few entries in a row.
     Now,
-    /// A write has waited for long: every other entry, whatever the policy thinks of it.
+    /// A write has waited too long. Evicts at least every second entry, regardless of the policy.
     Forced,
 }
 
-/// What a step of reclaiming did.
+/// The result of a reclamation step.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reclaimed {
     pub visited: usize,
-    /// Bytes of entries that went, and dead space that was given up.
+    /// Bytes of removed entries and of reclaimed dead space.
     pub bytes: u64,
-    /// Nothing of the namespace here can be reclaimed.
+    /// Whether nothing more of the namespace can be reclaimed in this stripe.
     pub is_stuck: bool,
 }
 
 impl Stripe {
-    /// Where a new entry goes by its namespace's policy, and its first uses.
+    /// Asks the namespace's policy for a new entry's queue and initial access counter.
     pub fn target(&mut self, namespace: NamespaceId, hash: u64, bytes: usize, now: u32) -> (u8, u8) {
         self.now = now;
         let meta = Meta { hash, bytes: bytes as u32, used: now, uses: 0, queue: 0 };
         self.space(namespace).replacement.insert(&meta, now)
     }
 
-    /// Queue and uses of an entry that moves within its namespace.
+    /// Returns an entry's current queue and access counter, for a move within its namespace.
     pub fn present_target(&self, found: &Found) -> (u8, u8) {
         (self.segment(found.word.segment()).queue, found.word.uses())
     }
 
-    /// Looks at no more than `max` entries to make room.
+    /// Reclaims memory from `namespace`, visiting at most `max` entries.
     pub fn reclaim(&mut self, namespace: NamespaceId, now_ms: u64, max: usize, urgency: ReclaimUrgency) -> Reclaimed {
         let mut done = Reclaimed::default();
         self.now = item::tick_of(now_ms);
@@ -97,7 +98,7 @@ impl Stripe {
         Some(walk)
     }
 
-    /// The sealed segment with most dead space, if a sixteenth of it is.
+    /// Returns the sealed segment with the most dead space, if at least a sixteenth of it is dead.
     fn most_dead(&mut self, namespace: NamespaceId) -> Option<u32> {
         let of = |(number, segment): (usize, &Option<Segment>)| {
             let segment = segment.as_ref()?;
@@ -123,7 +124,7 @@ impl Stripe {
             shared.follow_curve(&mut space.curve, space.policy, crate::policy::sum(&stats), now, budget.shared_arena());
         }
         let wanted = usize::from(space.replacement.reclaim_from(&stats, item::tick_of(now_ms))) % QUEUES;
-        // After a round in which nothing there might go, it is another queue's turn.
+        // After a full pass in which nothing in this queue could be evicted, move on to the next queue.
         let rounds = space.passed / stats[wanted].items.max(1);
         let wanted = (wanted + rounds as usize) % QUEUES;
         for queue in std::iter::once(wanted).chain(0..QUEUES) {
@@ -134,7 +135,7 @@ impl Stripe {
             }
             if open != NIL && self.segment(open).items > 0 {
                 self.seal(open);
-                // Sealing may have found it sparse; it is walked now all the same.
+                // Sealing may have queued the segment for compaction, but it is walked now anyway.
                 self.forget_sparse(open);
                 return Some(open);
             }
@@ -150,7 +151,7 @@ impl Stripe {
         }
     }
 
-    /// Goes on with a walk; false when what must stay has nowhere to go.
+    /// Continues a walk. Returns `false` if an entry must be kept and there is no space to copy it to.
     fn walk_some(
         &mut self,
         namespace: NamespaceId,
@@ -160,7 +161,7 @@ impl Stripe {
         keeps_all: bool,
         done: &mut Reclaimed,
     ) -> bool {
-        // Looking ahead: where the entries are, and their tables called near.
+        // First pass: locate the next entries and prefetch their hash table buckets.
         let number = walk.segment;
         let segment = self.segment(number);
         let bytes = segment.run.bytes();
@@ -203,12 +204,12 @@ impl Stripe {
                 done,
             ) {
                 self.space(namespace).walk = Some(ReclaimWalk { at: offset, ..walk });
-                // It waits at the old end of its queue for better times.
+                // Put the segment back at the head of its queue, to retry later.
                 self.relink_oldest(number);
                 return false;
             }
             if self.space(namespace).walk.is_none() {
-                // A segment of one entry that stays: it moved as a whole.
+                // The segment held a single surviving entry, and was requeued as a whole.
                 return true;
             }
         }
@@ -222,7 +223,8 @@ impl Stripe {
         true
     }
 
-    /// Ends a walk that cannot go on: what was walked is dead, the rest is reclaimed another time.
+    /// Aborts a walk and puts the segment back at the head of its queue. The part already walked is dead space, and the
+    /// rest is reclaimed later.
     fn relink_oldest(&mut self, number: u32) {
         let segment = self.segment_mut(number);
         segment.state = SegmentState::Sealed;
@@ -246,7 +248,7 @@ impl Stripe {
         }
     }
 
-    /// What becomes of one entry of a walked segment; false when it must stay and cannot be moved.
+    /// Removes or keeps one entry of the segment being walked. Returns `false` if it must be kept but cannot be moved.
     #[allow(clippy::too_many_arguments)]
     fn evaluate(
         &mut self,
@@ -273,7 +275,7 @@ impl Stripe {
             return true;
         }
         let (expires_at_ms, used) = (layout.expires_at_ms(bytes), layout.used(bytes));
-        // What is kept past its time goes when room is needed.
+        // Stale entries survive compaction, but not an eviction pass.
         let ends_ms = if keeps { self.leases.stays_until(namespace, expires_at_ms) } else { expires_at_ms };
         let is_expired = ends_ms <= now_ms;
         if is_expired && self.may_go(slot, hash, word, Cause::Expired) {
@@ -305,18 +307,18 @@ impl Stripe {
                 _ => (queue, word.uses()),
             }
         };
-        // What was staged begins behind the room its header did not need.
+        // A staged entry starts after the filler that its header did not need.
         let before = item::read(self.segment(number).run.bytes());
         let is_first = offset == 0 || before == SegmentRecord::Filler(offset as usize);
         let is_alone = self.segment(number).items == 1 && is_first && self.gets_own_segment(namespace, length);
-        // Moved as it is, one with much dead space would be looked at again and again.
+        // A segment with much dead space must be compacted, or it would be selected again and again.
         if is_alone && !self.segment(number).has_much_dead() {
             self.move_whole(number, queue);
             self.tables.set(place, word.with_uses(uses));
             return true;
         }
         if expires_at_ms <= now_ms && self.role(slot) != SlotRole::Kept {
-            // The sweeper may have been where it goes already.
+            // The sweeper may already have passed the entry's new location.
             self.notify_stale(word);
         }
         if self.forward(namespace, hash, slot, &found, (queue, uses)) {
@@ -333,8 +335,8 @@ impl Stripe {
         true
     }
 
-    /// Whether an entry stays because others decide about it. They do not when a whole round of such entries came in a row:
-    /// then nothing else is there.
+    /// Returns whether eviction skips an entry because it is in a replica slot. After a full pass of only such entries
+    /// there is nothing else to evict, so they are no longer skipped.
     fn passes(&mut self, namespace: NamespaceId, slot: u16) -> bool {
         if self.role(slot) != SlotRole::Kept {
             return false;
@@ -344,7 +346,7 @@ impl Stripe {
         space.passed <= space.stats.items.max(PASSED_LEAST)
     }
 
-    /// A walked segment with one entry that stays goes to the young end of a queue as it is.
+    /// Moves a walked segment with a single surviving entry to the tail of `queue`, without copying.
     fn move_whole(&mut self, number: u32, queue: u8) {
         let now = self.now;
         let segment = self.segment_mut(number);
@@ -360,7 +362,7 @@ impl Stripe {
         self.seal(number);
     }
 
-    /// Copies an entry to the young end of a queue; false when there is no room.
+    /// Copies an entry to the tail of a queue. Returns `false` if there is no space.
     fn forward(&mut self, namespace: NamespaceId, hash: u64, slot: u16, found: &Found, target: (u8, u8)) -> bool {
         let length = found.layout.len();
         let Some(to) = self.segment_with_space(namespace, target.0, length, Need::Reclaim, &mut None) else {
@@ -376,7 +378,7 @@ impl Stripe {
         let stored = u64::from(found.layout.key_len() + found.layout.value_len());
         self.count_in(to, length as u32, stored, database, expires_at_ms, &bytes[found.layout.key()]);
         self.segments[from as usize] = Some(source);
-        // Making room may have freed nothing of this slot, but it may have moved tables: the place is looked up again.
+        // Allocating may have moved hash tables, so the table position is looked up again below.
         let word = Word::new(hash, target.1, to, offset);
         self.note_fields(word);
         self.renew_moved(word);
@@ -387,7 +389,7 @@ impl Stripe {
         true
     }
 
-    /// Moves an entry to another namespace; it is evicted where there is no room for it.
+    /// Moves an entry to another namespace, or evicts it if there is no space.
     pub(super) fn move_to(&mut self, slot: u16, hash: u64, found: &Found, namespace: NamespaceId, now: u32) {
         let target = (self.target(namespace, hash, found.layout.len(), now).0, found.word.uses());
         let old = self.namespace_of(found.word);
@@ -400,7 +402,7 @@ impl Stripe {
         }
     }
 
-    /// Drops entries whose time has come, looking at no more than `max`; (dropped, all that is due was looked at).
+    /// Removes expired entries, visiting at most `max`. Returns the number removed, and whether all due work is done.
     pub fn sweep(&mut self, now_ms: u64, max: usize) -> (usize, bool) {
         let (mut visited, mut dropped) = (0, 0);
         while visited < max {
@@ -415,7 +417,7 @@ impl Stripe {
                 let segment = self.segment_mut(number);
                 segment.expires_at_ms = soonest;
                 segment.swept_at_ms = began_at_ms;
-                // Not again at once for each of many that expire one by one.
+                // Rate-limit sweeps, so that entries that expire one after another do not each trigger one.
                 segment.sweep_at_ms = if soonest == NEVER { NEVER } else { soonest.max(now_ms + SWEEP_INTERVAL_MS) };
                 self.sweep = Sweep::default();
                 visited += 8;
@@ -426,7 +428,7 @@ impl Stripe {
                 SegmentRecord::Filler(length) => self.sweep.at = at + length as u32,
                 SegmentRecord::Entry(layout) => {
                     visited += 1;
-                    // Dropping the entry may end the sweep of this segment, so it is moved on before.
+                    // Removing the entry may end the sweep of this segment, so advance the cursor first.
                     let next = at + layout.len() as u32;
                     let expires_at_ms = if layout.is_dead() { NEVER } else { layout.expires_at_ms(bytes) };
                     if expires_at_ms > now_ms {
@@ -450,11 +452,11 @@ impl Stripe {
                     self.sweep.at = next;
                     if let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, at) {
                         if !self.may_go(slot, hash, word, Cause::Expired) {
-                            // Others decide; it is looked at again with the rest of the segment.
+                            // The primary or the journal blocks the removal. Check again in the segment's next sweep.
                             self.sweep.soonest = soonest.min(now_ms + SWEEP_INTERVAL_MS);
                             continue;
                         }
-                        // Dropping costs more than looking.
+                        // A removal costs more than a visit.
                         visited += 3;
                         dropped += 1;
                         self.count_gone(slot, hash, word, Cause::Expired);

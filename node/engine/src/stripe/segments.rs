@@ -1,15 +1,17 @@
-//! Where a stripe's entries lie: which segment has room for the next one, and how segments begin, are sealed and go. Left out: how
-//! they are reclaimed (`reclaim.rs`), and the pages themselves (`pages.rs`).
+//! The life cycle of a stripe's segments: allocating, choosing one for the next entry, sealing and freeing.
+//!
+//! Reclamation is in `reclaim.rs`, and page allocation is in `pages.rs`.
 
 use super::*;
 
 impl Segment {
-    /// Whether a quarter of it is dead.
+    /// Returns whether at least a quarter of the segment is dead space.
     pub(super) fn has_much_dead(&self) -> bool {
         (self.len - self.live) as usize * 4 >= self.run.len()
     }
 
-    /// Unused bytes from a place on: those that nothing was appended to, or fillers, no more of them than it takes for `needed`.
+    /// Returns the unused bytes at offset `place`, in fillers or at the end of the segment. Stops counting once
+    /// `needed` is reached.
     pub(super) fn free_bytes_after(&self, place: usize, needed: usize) -> usize {
         let end = self.len as usize;
         if place == end {
@@ -28,7 +30,7 @@ impl Segment {
 }
 
 impl Stripe {
-    /// Bytes a segment of this namespace should have now.
+    /// Returns the size in bytes for the namespace's next segment.
     pub(super) fn segment_bytes(&mut self, namespace: NamespaceId) -> usize {
         let max = self.segment_bytes_max;
         let wanted = (self.space(namespace).live_bytes / SEGMENTS_PER_SPACE) as usize;
@@ -39,14 +41,14 @@ impl Stripe {
         self.budget.arena().pages_for(bytes)
     }
 
-    /// Whether so many bytes waste less in pages of their own, half of one of them, than at the end of a shared segment, half as
-    /// many as they are.
+    /// Returns whether an entry of `bytes` wastes less in a dedicated segment than in a shared one. On average, a
+    /// dedicated segment wastes half a page, and a shared one wastes half an entry at its end.
     pub(super) fn gets_own_segment(&mut self, namespace: NamespaceId, bytes: usize) -> bool {
         let segment_bytes = self.segment_bytes(namespace);
         bytes > segment_bytes || bytes.pow(2) > self.budget.arena().run_bytes_min() * segment_bytes
     }
 
-    /// Sees to it that `bytes` more can be appended, whatever queue they go to; what could be had is kept if it is not all.
+    /// Reserves space to append `bytes` to any of the namespace's queues. Returns `None` if a limit would be exceeded.
     pub fn prepare(&mut self, namespace: NamespaceId, bytes: usize) -> Option<Prepared> {
         if self.gets_own_segment(namespace, bytes) {
             let run = self.take(namespace, self.pages_for(bytes), Need::Write)?;
@@ -78,7 +80,7 @@ impl Stripe {
         }
     }
 
-    /// Gives back what a write had prepared and did not use.
+    /// Releases the pages that a write reserved but did not use.
     pub fn release_prepared(&mut self, prepared: Prepared) {
         if let Some(run) = prepared.run {
             self.give(prepared.namespace, run);
@@ -96,7 +98,7 @@ impl Stripe {
         self.budget.give(namespace, self.number, run.len() as u64);
     }
 
-    /// A segment of a queue with room for so many bytes.
+    /// Returns a segment of `queue` with space for `bytes`, allocating one if necessary.
     pub(super) fn segment_with_space(
         &mut self,
         namespace: NamespaceId,
@@ -190,7 +192,7 @@ impl Stripe {
         Some(self.segments.len() as u32 - 1)
     }
 
-    /// Puts a segment at the young end of its queue; nothing is appended to it from now on.
+    /// Closes a segment to further entries and adds it to the tail of its queue.
     pub(super) fn seal(&mut self, number: u32) {
         let segment = self.segment_mut(number);
         let (namespace, queue) = (segment.namespace, usize::from(segment.queue));
@@ -233,7 +235,7 @@ impl Stripe {
         of_queue.stats.segments -= 1;
     }
 
-    /// A segment with much dead space is worth a walk of its own.
+    /// Queues a sealed segment for compaction if it has much dead space.
     pub(super) fn note_dead(&mut self, number: u32) {
         let segment = self.segment_mut(number);
         if segment.state == SegmentState::Sealed && !segment.is_sparse && segment.has_much_dead() {

@@ -1,10 +1,9 @@
-//! What a stripe does with all entries of a slot, or all it has: drops them, in steps if there are many, asks of each which namespace it is
-//! in, and counts them.
+//! Stripe operations on whole slots, or on all entries: clearing, reclassifying and counting.
 
 use super::*;
 
 impl Stripe {
-    /// Forgets every entry.
+    /// Removes all entries and returns their number.
     pub fn clear(&mut self) -> u64 {
         let mut items = 0;
         self.discard_all();
@@ -18,7 +17,7 @@ impl Stripe {
             if self.spaces[id.index()].is_some() {
                 self.shared[id.index()].empty_curve();
                 self.release_spare(id);
-                // What the policy remembers of the keys takes memory too.
+                // Reset the policy too, because its history of keys takes memory.
                 let replacement = replacement_of(self.policies[id.index()], &self.shared[id.index()], &self.budget);
                 let space = self.space(id);
                 space.replacement = replacement;
@@ -42,8 +41,10 @@ impl Stripe {
         items
     }
 
-    /// Drops some of a slot's entries, `max` at most; where to go on, with 0 to begin with, or none when all were looked at. Looks at
-    /// about [`VISITS_PER_STEP`], so that what is in the way of those that go takes no longer either.
+    /// Removes up to `max` of a slot's entries that `goes` selects. Returns the number removed and the next cursor, or
+    /// `None` when done. Start with `from` = 0.
+    ///
+    /// Visits about [`VISITS_PER_STEP`] entries at most, so that a step stays short even if few entries match.
     pub fn clear_slot(
         &mut self,
         slot: u16,
@@ -67,7 +68,7 @@ impl Stripe {
             if dropped < max {
                 next = order.checked_add(1).filter(|next| u32::from(*next) < orders);
             }
-            // Before the next order is looked at: one table may have several.
+            // Remove these before visiting the next order, because one table may cover several orders.
             for word in words {
                 let bytes = self.bytes_at(word);
                 let layout = Layout::read(bytes);
@@ -85,7 +86,8 @@ impl Stripe {
         Layout::read(bytes).database(bytes)
     }
 
-    /// Asks of every entry of a slot which namespace it is in and moves those that changed; how many were looked at.
+    /// Recomputes the namespace of every entry in a slot, and moves the entries whose namespace changed. Returns the
+    /// number visited.
     pub fn reclassify(&mut self, slot: u16, now: u32, classify: &dyn Fn(u16, &[u8]) -> NamespaceId) -> usize {
         let local = self.local(slot);
         let (mut visited, mut moving) = (0, Vec::new());
@@ -108,7 +110,8 @@ impl Stripe {
         visited
     }
 
-    /// Words of a slot whose order begins with 8 bits; see [`Tables::each_of_order`].
+    /// Visits the table words of a slot whose hash order starts with the 8 bits `order8`. See
+    /// [`Tables::each_of_order`].
     pub fn each_of_order(&self, slot: u16, order8: u8, visit: impl FnMut(Word)) -> u32 {
         self.tables.each_of_order(self.local(slot), order8, visit)
     }
@@ -117,7 +120,7 @@ impl Stripe {
         self.tables.each(self.local(slot), visit);
     }
 
-    /// Entries of one slot in one database.
+    /// Returns the number of entries in one slot and database.
     pub fn slot_items(&self, slot: u16, database: u16) -> u64 {
         let others = self.others.range((slot, 0)..=(slot, u16::MAX));
         match database {
@@ -126,12 +129,12 @@ impl Stripe {
         }
     }
 
-    /// Entries of one slot in all databases.
+    /// Returns the number of entries in one slot, across all databases.
     pub fn slot_items_of_all(&self, slot: u16) -> u64 {
         u64::from(self.slots[usize::from(slot / self.stride)].items)
     }
 
-    /// Entries and bytes of the slots that hold any.
+    /// Returns `(slot, items, bytes)` for every non-empty slot.
     pub fn slot_stats(&self) -> impl Iterator<Item = (u16, u64, u64)> {
         let (stride, offset) = (self.stride, self.number as u16);
         let filled = (0u16..).zip(&self.slots).filter(|(_, slot)| slot.items > 0);

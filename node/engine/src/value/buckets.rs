@@ -1,31 +1,32 @@
-//! A large hash or set: elements in buckets by the hash of their key, each bucket one packed block (linear hashing).
+//! The hash table behind large hashes and sets. Uses linear hashing, with each bucket stored as one packed block.
 //!
 //! ```text
 //!   buckets   0 … split … 2^level … 2^level + split
-//!             those before `split`, and their other halves behind 2^level, are told apart by one bit of the hash more
-//!   element   │ hash's first byte │ key's length │ value's length, if there are values │ key │ value │
+//!             buckets before `split`, and their counterparts from 2^level on, use one more bit of the hash
+//!   element   │ top byte of the hash │ key length │ value length, if the table has values │ key │ value │
 //! ```
 //!
-//! It grows and shrinks by one bucket at a time, so no change costs more than a few buckets, whatever the number of elements. An
-//! element has a *position*, the bits of its hash in reverse: a bucket's elements are all those of one range of positions, and
-//! splitting it cuts its range in two. So a walk by positions meets whatever is there all the time exactly once.
-//! W. Litwin: Linear hashing, VLDB 1980. Left out: what keys and values are.
+//! The table grows and shrinks by one bucket at a time, so a change touches only a few buckets, whatever the table's
+//! size. An element's *position* is its hash with the bits reversed. Each bucket covers one range of positions, and a
+//! split halves that range. A scan by position therefore visits every element that is present throughout exactly once.
+//!
+//! Keys and values are opaque here. See W. Litwin, "Linear Hashing", VLDB 1980.
 
 use super::allocated;
 use super::packed::{length_at, length_bytes, put_length};
 use crate::Hasher;
 use std::ops::Range;
 
-/// Elements a bucket has on average, at most and at least, and bytes.
+/// Bounds on the average bucket load, in elements and in bytes, that trigger a split or a merge.
 const ELEMENTS_MAX: usize = 8;
 const ELEMENTS_MIN: usize = 2;
 const BYTES_MAX: usize = 1024;
 const BYTES_MIN: usize = 128;
 
-/// Buckets in one piece of the list of them.
+/// Number of buckets in one chunk of the directory.
 const CHUNK: usize = 256;
 
-/// Elements looked at for one that is drawn.
+/// Maximum number of sampling attempts for a random element.
 const DRAWS: usize = 64;
 
 type Bucket = Box<[u8]>;
@@ -38,13 +39,13 @@ pub struct Buckets {
     split: usize,
     has_values: bool,
     items: usize,
-    /// Of all elements.
+    /// Total encoded size of the elements.
     bytes: usize,
-    /// As the allocator gives them.
+    /// Heap bytes used, including allocator overhead.
     heap: usize,
 }
 
-/// Where an element is.
+/// The location of an element.
 #[derive(Clone, Debug)]
 struct ElementPlace {
     bucket: usize,
@@ -95,7 +96,7 @@ impl Buckets {
         self.items
     }
 
-    /// Bytes of memory, as the allocator gives them.
+    /// Returns the heap bytes used, including allocator overhead.
     pub fn heap_bytes(&self) -> usize {
         self.heap
     }
@@ -143,13 +144,13 @@ impl Buckets {
         Some(ElementPlace { bucket, element: found.place, value: found.value })
     }
 
-    /// The value of a key; empty where there are none.
+    /// Returns the value for a key. The value is empty if the table stores no values.
     pub fn get(&self, key: &[u8]) -> Option<&[u8]> {
         let found = self.find(self.hash(key), key)?;
         Some(&self.bucket(found.bucket)[found.value])
     }
 
-    /// Puts a value; true: there was none before.
+    /// Inserts or replaces a value. Returns `true` if the key is new.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> bool {
         let hash = self.hash(key);
         let found = self.find(hash, key);
@@ -188,7 +189,7 @@ impl Buckets {
         found.is_none()
     }
 
-    /// False: there is none.
+    /// Removes a key. Returns `false` if it was not present.
     pub fn remove(&mut self, key: &[u8]) -> bool {
         let Some(found) = self.find(self.hash(key), key) else { return false };
         let bucket = self.bucket(found.bucket);
@@ -205,7 +206,7 @@ impl Buckets {
     }
 
     fn split_one(&mut self) {
-        // One that can have no more buckets than hashes tell apart goes on with fuller ones.
+        // At the maximum number of buckets, let the buckets get fuller instead.
         if self.level >= 47 {
             return;
         }
@@ -220,7 +221,7 @@ impl Buckets {
         }
         let before = self.directory_bytes();
         if number.is_multiple_of(CHUNK) {
-            // The first chunk grew by itself; each further one is made whole.
+            // The first chunk grows on demand. Later chunks are allocated at full size.
             self.chunks.push(Vec::with_capacity(CHUNK));
         }
         self.chunks[number / CHUNK].push(Bucket::default());
@@ -249,14 +250,15 @@ impl Buckets {
         self.set_bucket(self.split, joined);
     }
 
-    /// Shows every element: key and value.
+    /// Calls `visit` with every key and value.
     pub fn each<'a>(&'a self, mut visit: impl FnMut(&'a [u8], &'a [u8])) {
         for bucket in self.chunks.iter().flatten() {
             elements(bucket, self.has_values).for_each(|element| visit(element.key, &bucket[element.value]));
         }
     }
 
-    /// Shows the elements from a position on to the end of their bucket; the position behind it, 0 at the end of all.
+    /// Visits the elements from `position` to the end of its bucket. Returns the next position, or 0 at the end of the
+    /// table.
     pub fn walk<'a>(&'a self, position: u64, mut visit: impl FnMut(&'a [u8], &'a [u8])) -> u64 {
         let hash = position.reverse_bits();
         let number = self.number_of(hash);
@@ -274,12 +276,13 @@ impl Buckets {
         (position & !(width - 1)).wrapping_add(width)
     }
 
-    /// An element chosen by dice; none when there is none.
+    /// Returns a random element, or `None` if the table is empty.
     pub fn draw(&self, rng: &mut dyn FnMut() -> u64) -> Option<(&[u8], &[u8])> {
         if self.items == 0 {
             return None;
         }
-        // Of every bucket as many places, most of them empty: so each element is as likely as any other.
+        // Rejection sampling: give every bucket the same number of positions, mostly empty, so that all elements are
+        // equally likely.
         const PLACES: u64 = 4 * ELEMENTS_MAX as u64;
         let count = self.count() as u64;
         for _ in 0..DRAWS {
@@ -297,7 +300,8 @@ impl Buckets {
         })
     }
 
-    /// Frees about `max` buckets: the bytes they had; none when nothing is left. It holds nothing that makes sense from then on.
+    /// Frees about `max` buckets. Returns the bytes freed, or `None` if nothing is left. The table is unusable
+    /// afterwards.
     pub fn free_step(&mut self, max: usize) -> Option<usize> {
         let mut freed = None;
         for _ in 0..max.div_ceil(CHUNK) {

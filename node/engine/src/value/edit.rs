@@ -1,8 +1,8 @@
-//! One command's changes of one collection.
+//! One command's changes to one collection.
 //!
-//! A packed one is changed in a copy of its block, and becomes large when it passes the limits; a large one is changed where it
-//! is. What was done to a large one is noted as operations, for the journal, and can be taken back, for when the journal refuses.
-//! Left out: where the collection comes from and goes to (`guard.rs`).
+//! A packed collection is edited in a copy of its block, and becomes large when it exceeds the limits. A large
+//! collection is edited in place. Its changes are recorded as operations for the journal, together with an undo log in
+//! case the journal rejects them. `guard/collections.rs` loads and stores the collection.
 
 use super::large::{Collection, ListItems};
 use super::limits::Fits;
@@ -13,7 +13,7 @@ use super::{Kind, Large, Op, ValueRef};
 use crate::Hasher;
 use std::ops::Range;
 
-/// A collection that is being changed.
+/// A collection that is being edited.
 #[derive(Debug)]
 pub(crate) enum EditedCollection {
     Packed(Vec<u8>),
@@ -25,7 +25,7 @@ impl EditedCollection {
         if kind == Kind::Stream {
             return EditedCollection::Large(Box::new(Large::of_nothing()));
         }
-        // Sets begin as numbers, as long as they are some.
+        // A set starts in the integer encoding, and keeps it while all members are integers.
         EditedCollection::Packed(packed::empty(if kind == Kind::Set { packed::INTEGERS } else { kind.tag() }))
     }
 
@@ -46,41 +46,42 @@ impl EditedCollection {
     }
 }
 
-/// What brings a change back.
+/// An undo log record.
 #[derive(Debug)]
 pub(super) enum Undo {
-    /// Operations, in their order.
+    /// Encoded operations to apply in order.
     Op(Vec<u8>),
-    /// Nodes of a stream that went from its front.
+    /// Nodes to restore at the front of a stream.
     Front(Vec<Node>),
     Insert(usize, Vec<u8>),
     Remove(usize),
     First(i64),
 }
 
-/// What the journal is to be told of a change.
+/// The form in which an edit is journaled.
 #[derive(Debug)]
 pub(crate) enum JournalNote<'a> {
     /// The whole value.
     Whole,
-    /// What was done to it.
+    /// The encoded operations that were applied.
     Ops(&'a [u8]),
 }
 
-/// A collection in a command's hands. What is not there yet is empty; what is left empty is deleted.
+/// Mutable access to a collection for one command. A missing key starts as an empty collection, and a collection that
+/// is left empty is deleted.
 #[derive(Debug)]
 pub struct Edit {
     pub(super) body: EditedCollection,
     hasher: Hasher,
-    /// What fits into a block.
+    /// The limits of the packed encoding.
     pub(super) fits: Fits,
     now_ms: u64,
     was_large: bool,
-    /// Whether anybody is told of what happens.
+    /// Whether operations and undo records are being collected for the journal.
     pub(super) notes: bool,
     pub(super) is_changed: bool,
     is_repeat: bool,
-    /// It was not there before.
+    /// Whether the key did not exist before.
     pub(crate) is_new: bool,
     pub(super) ops: Vec<u8>,
     pub(super) undo: Vec<Undo>,
@@ -106,17 +107,18 @@ impl Edit {
         }
     }
 
-    /// The collection as it is now.
+    /// Returns the collection in its current state.
     pub fn value(&self) -> ValueRef<'_> {
         self.body.value()
     }
 
-    /// The moment the command runs at.
+    /// Returns the command's time in Unix milliseconds.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
 
-    /// Whether nothing is left in it that is worth a key. A stream that is there stays until it is deleted.
+    /// Returns whether the collection is empty, so that no key should remain. An existing stream is kept even without
+    /// entries.
     pub fn is_empty(&self) -> bool {
         match self.value().kind() {
             Kind::Stream => self.is_new && !self.is_changed,
@@ -140,7 +142,7 @@ impl Edit {
         self.body
     }
 
-    /// Takes everything back that was done to a large collection.
+    /// Undoes all changes to a large collection.
     pub(crate) fn roll_back(&mut self) {
         self.notes = false;
         let EditedCollection::Large(large) = &mut self.body else { return };
@@ -156,7 +158,7 @@ impl Edit {
         }
     }
 
-    /// Notes an operation, and what brings back what was there.
+    /// Records an operation for the journal, and its inverse for rollback.
     fn note(&mut self, op: &Op<'_>, undo: Op<'_>) {
         if self.notes {
             op.encode(&mut self.ops);
@@ -166,14 +168,14 @@ impl Edit {
         }
     }
 
-    /// Does an operation of another copy of this collection; it is large from then on, as that one is.
+    /// Replays an operation from the primary. Converts the collection to the large form, which the primary's has.
     pub(crate) fn repeat(&mut self, op: &Op<'_>) {
         (self.is_changed, self.is_repeat) = (true, true);
         self.grow().apply(op);
     }
 
-    /// Whether this is done because another copy did it. That one says too when the key goes: what is empty here may be so for a
-    /// moment only, in a copy that is filled while it is changed.
+    /// Returns whether this edit replays the primary's operations. If so, an empty result does not delete the key: the
+    /// primary sends deletions explicitly, and a collection may be empty temporarily during a full sync.
     pub(crate) fn is_repeat(&self) -> bool {
         self.is_repeat
     }
@@ -188,7 +190,7 @@ impl Edit {
         }
     }
 
-    /// Puts a field's value and expiry; true: there was no such field.
+    /// Sets a hash field's value and expiry. Returns `true` if the field is new.
     pub fn put_field(&mut self, field: &[u8], value: &[u8], expires_at_ms: Option<u64>) -> bool {
         self.is_changed = true;
         if let EditedCollection::Packed(block) = &mut self.body {
@@ -241,7 +243,7 @@ impl Edit {
         }
     }
 
-    /// False: there is no such field.
+    /// Removes a hash field. Returns `false` if it did not exist.
     pub fn remove_field(&mut self, field: &[u8]) -> bool {
         if let EditedCollection::Packed(block) = &mut self.body {
             let found = packed::elements(block).find(|place| &block[item_at(block, place.start)] == field);
@@ -264,7 +266,7 @@ impl Edit {
         is_removed
     }
 
-    /// Takes out fields whose time has come; how many.
+    /// Removes the expired fields of a hash and returns their number.
     pub fn remove_expired(&mut self) -> usize {
         let is_due = |hash: super::HashRef<'_>| hash.soonest_ms().is_some_and(|at| at <= self.now_ms);
         let mut due: Vec<Vec<u8>> = Vec::new();
@@ -296,7 +298,7 @@ impl Edit {
         true
     }
 
-    /// Adds a member of a set; false: it was there.
+    /// Adds a member to a set. Returns `false` if it was already present.
     pub fn add(&mut self, member: &[u8]) -> bool {
         if self.value().as_set().is_none_or(|set| set.contains(member)) {
             return false;
@@ -332,7 +334,7 @@ impl Edit {
         true
     }
 
-    /// False: it is not there.
+    /// Removes a member from a set. Returns `false` if it was not present.
     pub fn remove_member(&mut self, member: &[u8]) -> bool {
         if let EditedCollection::Packed(block) = &mut self.body {
             if block[0] == packed::INTEGERS {
@@ -353,12 +355,13 @@ impl Edit {
         true
     }
 
-    /// Gives a member of a sorted set this score; true: it was not there. A score is a number.
+    /// Sets the score of a sorted set member. Returns `true` if the member is new. `score` must not be NaN.
     pub fn put_score(&mut self, member: &[u8], score: f64) -> bool {
         self.put_score_with(member, |_| Some(score)).is_none()
     }
 
-    /// Gives a member of a sorted set the score that `decide` makes of the one it has, if any, and answers the latter.
+    /// Sets the score of a sorted set member to the result of `decide`, which receives the current score, if any.
+    /// Changes nothing if `decide` returns `None`. Returns the previous score.
     pub fn put_score_with(&mut self, member: &[u8], decide: impl FnOnce(Option<f64>) -> Option<f64>) -> Option<f64> {
         let found = match &self.body {
             EditedCollection::Packed(block) => packed::find_scored(block, member),
@@ -399,7 +402,7 @@ impl Edit {
         old
     }
 
-    /// False: it is not there.
+    /// Removes a member from a sorted set. Returns `false` if it was not present.
     pub fn remove_scored(&mut self, member: &[u8]) -> bool {
         if let EditedCollection::Packed(block) = &mut self.body {
             let found = packed::find_scored(block, member);
@@ -412,7 +415,7 @@ impl Edit {
         true
     }
 
-    /// Takes out the elements of a range of ranks, showing each.
+    /// Removes the sorted set members in a range of ranks, and calls `removed` for each.
     pub fn remove_ranks(&mut self, range: Range<usize>, mut removed: impl FnMut(&[u8], f64)) {
         let mut members = Vec::with_capacity(range.len());
         if let Some(set) = self.value().as_sorted_set() {
@@ -429,15 +432,17 @@ impl Edit {
         self.value().as_list().map_or(0, |list| list.len())
     }
 
+    /// Prepends an item to a list.
     pub fn push_front(&mut self, item: &[u8]) {
         self.insert(0, item);
     }
 
+    /// Appends an item to a list.
     pub fn push_back(&mut self, item: &[u8]) {
         self.insert(self.list_len(), item);
     }
 
-    /// Puts an item before the one at an index, or at the end.
+    /// Inserts a list item at `index`, which may equal the list's length.
     pub fn insert(&mut self, index: usize, item: &[u8]) {
         self.is_changed = true;
         if let EditedCollection::Packed(block) = &mut self.body {
@@ -470,7 +475,7 @@ impl Edit {
         }
     }
 
-    /// Puts another item in the place of one that is there.
+    /// Replaces the list item at `index`.
     pub fn set_item(&mut self, index: usize, item: &[u8]) {
         self.is_changed = true;
         if let EditedCollection::Packed(block) = &mut self.body {
@@ -498,13 +503,13 @@ impl Edit {
         }
     }
 
-    /// Takes out the items at these indexes, which ascend.
+    /// Removes the list items at `indexes`, which must be ascending.
     pub fn remove_each(&mut self, indexes: &[usize]) {
         let [first, .., last] = *indexes else {
             return indexes.iter().for_each(|index| self.remove_items(*index..*index + 1, |_| {}));
         };
         if let EditedCollection::Packed(_) = &self.body {
-            // From the last one on, so that the others' indexes stay.
+            // Remove from the back, so that the remaining indexes stay valid.
             return indexes.iter().rev().for_each(|index| self.remove_items(*index..*index + 1, |_| {}));
         }
         self.is_changed = true;
@@ -512,7 +517,7 @@ impl Edit {
         let mut undo = Vec::new();
         let Collection::List(window) = &mut self.grow().0 else { return };
         let first_number = window.first;
-        // The items before the last one that goes have other numbers afterwards, or those behind the first one.
+        // Renumber the shorter side: the items before the last one removed, or those after the first.
         let goes_left = last < window.items.len() - first;
         for index in indexes.iter().rev() {
             window.items.remove(*index..*index + 1, &mut |item| {
@@ -541,7 +546,7 @@ impl Edit {
         }
     }
 
-    /// Takes out the items of a range, showing each.
+    /// Removes the list items in a range, and calls `removed` for each.
     pub fn remove_items(&mut self, range: Range<usize>, mut removed: impl FnMut(&[u8])) {
         if range.is_empty() {
             return;
@@ -577,7 +582,7 @@ impl Edit {
             let mut ops = std::mem::take(&mut self.ops);
             let Collection::List(window) = &self.grow().0 else { return };
             let count = window.items.len();
-            // What stays where it was is not told; the rest has other numbers.
+            // Journal only the items on the shorter side, whose numbers have changed.
             if goes_left {
                 journal_items(window, 0..range.start, true, &mut ops);
                 Op::From { number: window.first }.encode(&mut ops);
@@ -592,7 +597,8 @@ impl Edit {
     }
 }
 
-/// Tells the items of a range with their numbers: downwards, so that each is beside one that was there, or upwards.
+/// Encodes the items in `range` with their numbers. `is_downwards` reverses the order, so that each item is adjacent to
+/// an existing one when replayed.
 fn journal_items(window: &ListItems, range: Range<usize>, is_downwards: bool, ops: &mut Vec<u8>) {
     let at = |index: usize, item: &[u8], ops: &mut Vec<u8>| {
         Op::At { number: window.first + index as i64, item }.encode(ops);

@@ -1,14 +1,16 @@
-//! Large collections, on the heap: hashes and sets in buckets, lists in a sequence, sorted sets in both, streams in nodes of their own
+//! Large collections, stored on the heap.
+//!
+//! Hashes and sets use `buckets`, lists use a `sequence`, sorted sets use both, and streams have their own structure
 //! (`stream`).
 //!
 //! ```text
-//!   hash         field ─► │ 1 if it expires │ expires at ms u64, if so │ value │
+//!   hash         field ─► │ 1 if it expires │ expiry in ms u64, if so │ value │
 //!   set          member ─► nothing
-//!   sorted set   member ─► score;  │ score, 8 bytes │ member │ in their order
-//!   list         items in their order, the first of which has the number `first`
+//!   sorted set   member ─► score, plus a sorted sequence of │ score, 8 bytes │ member │
+//!   list         a sequence of items, numbered consecutively from `first`
 //! ```
 //!
-//! Left out: how a change is made (`edit`), read (`read`) or told (`op`).
+//! `edit` modifies collections, `read` reads them, and `op` encodes their changes.
 
 use super::buckets::Buckets;
 use super::packed::word;
@@ -18,13 +20,13 @@ use super::{Kind, Op, Value, ValueRef, allocated, packed};
 use crate::Hasher;
 use std::cmp::Ordering;
 
-/// Bits of a place in a large collection, as walks tell places apart.
+/// Number of bits in a cursor position within a large collection.
 pub(crate) const PLACE_BITS: u32 = 23;
 
-/// Items of a list that share one place of a walk.
+/// Number of list items that share one cursor position.
 const ITEMS_A_PLACE: i64 = 64;
 
-/// A large collection. The number is another one after each change ([`ValueRef::stamp`]).
+/// A large collection, with a version stamp that changes on every edit ([`ValueRef::stamp`]).
 #[derive(Clone, Debug)]
 pub struct Large(pub(super) Collection, pub(crate) u64);
 
@@ -40,9 +42,9 @@ pub(super) enum Collection {
 #[derive(Clone, Debug)]
 pub(super) struct HashFields {
     pub table: Buckets,
-    /// Fields with an expiry.
+    /// Number of fields with an expiry.
     pub expiring: usize,
-    /// None of them expires before; `u64::MAX` when none does.
+    /// Lower bound on the fields' expiry times, or `u64::MAX` if none expires.
     pub soonest_ms: u64,
 }
 
@@ -58,7 +60,7 @@ pub(super) struct ListItems {
     pub items: Sequence,
 }
 
-/// The parts of a field's value in its bucket.
+/// Splits a stored hash field into its value and expiry.
 pub(super) fn field_parts(stored: &[u8]) -> (&[u8], Option<u64>) {
     match stored[0] {
         0 => (&stored[1..], None),
@@ -66,12 +68,12 @@ pub(super) fn field_parts(stored: &[u8]) -> (&[u8], Option<u64>) {
     }
 }
 
-/// The parts of an element of a sorted set's order.
+/// Splits an item of a sorted set's sequence into its score and member.
 pub(super) fn scored_parts(item: &[u8]) -> (f64, &[u8]) {
     (f64::from_bits(word(item)), &item[8..])
 }
 
-/// The order of sorted sets: by score, then by the member's bytes.
+/// Compares sorted set elements by score, then by the member's bytes.
 pub(super) fn compare(one: (f64, &[u8]), other: (f64, &[u8])) -> Ordering {
     one.0.partial_cmp(&other.0).unwrap_or(Ordering::Equal).then_with(|| one.1.cmp(other.1))
 }
@@ -105,7 +107,7 @@ impl Scored {
         self.scores.get(member).map(|stored| f64::from_bits(word(stored)))
     }
 
-    /// Elements before this place.
+    /// Returns the number of elements that sort before this score and member.
     pub fn before(&self, score: f64, member: &[u8]) -> usize {
         self.order.partition_point(|item| compare(scored_parts(item), (score, member)) == Ordering::Less)
     }
@@ -149,18 +151,19 @@ impl Large {
         Large(shape, 0)
     }
 
-    /// A stream without entries.
+    /// Creates an empty stream.
     pub(super) fn of_nothing() -> Large {
         Large(Collection::Stream(Stream::default()), 0)
     }
 
-    /// What a block holds.
+    /// Converts a packed block to a large collection.
     pub(crate) fn of_block(block: &[u8], hasher: &Hasher) -> Large {
         let mut large = Large::empty(ValueRef::Packed(block).kind(), hasher);
         ValueRef::Packed(block).each_op(&mut |op| large.apply(&op));
         large
     }
 
+    /// Returns the collection's type.
     pub fn kind(&self) -> Kind {
         match &self.0 {
             Collection::Hash(_) => Kind::Hash,
@@ -171,11 +174,12 @@ impl Large {
         }
     }
 
+    /// Returns the stream, or `None` for any other type.
     pub fn as_stream(&self) -> Option<&Stream> {
         if let Collection::Stream(stream) = &self.0 { Some(stream) } else { None }
     }
 
-    /// Elements.
+    /// Returns the number of elements.
     pub fn len(&self) -> usize {
         match &self.0 {
             Collection::Hash(fields) => fields.table.len(),
@@ -186,11 +190,12 @@ impl Large {
         }
     }
 
+    /// Returns whether the collection has no elements.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Bytes of memory, as the allocator gives them.
+    /// Returns the heap bytes used, including allocator overhead.
     pub fn heap_bytes(&self) -> usize {
         allocated(size_of::<Large>())
             + match &self.0 {
@@ -202,7 +207,8 @@ impl Large {
             }
     }
 
-    /// Does an operation; what is not of this kind, or has no place in a list, changes nothing.
+    /// Applies an operation. Ignores operations for another type, and list items that are neither inside the list nor
+    /// adjacent to it.
     pub fn apply(&mut self, op: &Op<'_>) {
         match (&mut self.0, op) {
             (Collection::Hash(fields), Op::Put { field, value, expires_at_ms }) => {
@@ -219,7 +225,8 @@ impl Large {
         }
     }
 
-    /// Frees some tens of blocks: the bytes they had; none when nothing is left. It is good for nothing else from then on.
+    /// Frees a bounded number of blocks. Returns the bytes freed, or `None` if nothing is left. The collection is
+    /// unusable afterwards.
     pub(crate) fn free_step(&mut self) -> Option<usize> {
         const BLOCKS: usize = 256;
         match &mut self.0 {
@@ -233,8 +240,8 @@ impl Large {
         }
     }
 
-    /// Where a walk goes on that was at a place, and the operations that make what is between: about `bytes` of them. 0 at the
-    /// end.
+    /// Emits about `bytes` of operations that recreate the elements from cursor `place` onwards. Returns the next
+    /// cursor, or 0 at the end.
     pub(crate) fn walk(&self, place: u64, bytes: usize, visit: &mut dyn FnMut(Op<'_>)) -> u64 {
         const SHIFT: u32 = 64 - PLACE_BITS;
         let mut count = 0;
@@ -299,17 +306,18 @@ impl ListItems {
         }
     }
 
-    /// Places of a list are numbers in steps, cut to so many bits; 0 is the beginning, so that a step is never 0.
+    /// Emits a list's items from cursor `place`. A cursor is the item number divided by `ITEMS_A_PLACE`, truncated to
+    /// fit, plus one, because 0 means the start.
     fn walk(&self, place: u64, bytes: usize, visit: &mut dyn FnMut(Op<'_>)) -> u64 {
         const MASK: i64 = (1 << (PLACE_BITS - 1)) - 1;
         let place_of = |number: i64| (number.div_euclid(ITEMS_A_PLACE) & MASK) as u64 + 1;
         let from = match place {
             0 => self.first,
             _ => {
-                // The next number from the first on that has this place.
+                // Find the first item number, from the list's front, that maps to this cursor.
                 let steps = self.first.div_euclid(ITEMS_A_PLACE);
                 let ahead = (place as i64 - 1 - (steps & MASK)) & MASK;
-                // What is far ahead of a short list was at its front, and is gone.
+                // A cursor that appears far ahead has wrapped: it points to items that were removed from the front.
                 let is_gone = ahead > MASK >> 1;
                 if is_gone { self.first } else { ((steps + ahead) * ITEMS_A_PLACE).max(self.first) }
             }
@@ -330,7 +338,7 @@ impl ListItems {
 }
 
 impl ValueRef<'_> {
-    /// Shows the operations that make a collection out of none; nothing of a string.
+    /// Calls `visit` with the operations that build this collection from empty. Does nothing for a string.
     pub fn each_op(self, visit: &mut dyn FnMut(Op<'_>)) {
         match self {
             ValueRef::String(_) => {}
@@ -370,7 +378,7 @@ impl ValueRef<'_> {
         }
     }
 
-    /// The operations that make a collection out of none, as bytes.
+    /// Returns the encoded operations that build this collection from empty.
     pub fn ops(self) -> Vec<u8> {
         let mut ops = Vec::new();
         self.each_op(&mut |op| op.encode(&mut ops));

@@ -1,31 +1,36 @@
-//! Up to which size a collection is one block, and a stream's node takes entries: Redis's settings and its defaults, which
-//! `OBJECT ENCODING` tells clients of. A change is for what is written from then on.
+//! Size limits for packed collections and stream nodes.
+//!
+//! These mirror Redis's settings and defaults, which clients can observe through `OBJECT ENCODING`. A changed limit
+//! applies only to later writes.
 
 use super::{Kind, stream::node};
 use std::sync::atomic::{AtomicI32, Ordering::Relaxed};
 
-/// One of the limits.
+/// A configurable limit of the packed encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Limit {
-    /// Fields of a hash.
+    /// Maximum number of fields in a packed hash.
     HashElements,
-    /// Bytes of a field, or of a value.
+    /// Maximum size of a field or value in a packed hash, in bytes.
     HashBytes,
+    /// Maximum number of members in a packed set.
     SetElements,
-    /// Bytes of a member.
+    /// Maximum size of a member of a packed set, in bytes.
     SetBytes,
-    /// Whole numbers in a set of nothing else.
+    /// Maximum number of members in a packed set that holds only integers.
     SetIntegers,
+    /// Maximum number of members in a packed sorted set.
     SortedSetElements,
-    /// Bytes of a member.
+    /// Maximum size of a member of a packed sorted set, in bytes.
     SortedSetBytes,
-    /// Items of a list; below 0 bytes of all, as Redis has it: -1 are 4 KiB, and each further one doubles that, down to -5.
+    /// Maximum number of items in a packed list. As in Redis, a negative value limits the total size instead: -1 is 4
+    /// KiB, and each step down to -5 doubles that.
     List,
-    /// Entries of a stream's node.
+    /// Maximum number of entries in a stream node.
     NodeEntries,
 }
 
-/// What each is without being told otherwise, and the values it takes.
+/// Default, minimum and maximum of each limit.
 const LIMITS: [(i32, i32, i32); 9] = [
     (128, 0, ELEMENTS_MAX),
     (64, 0, ELEMENT_BYTES_MAX),
@@ -38,14 +43,14 @@ const LIMITS: [(i32, i32, i32); 9] = [
     (node::ENTRIES_MAX as i32, 1, node::ENTRIES_MAX as i32),
 ];
 
-/// A block counts its elements in two bytes.
+/// A block stores its element count in two bytes.
 const ELEMENTS_MAX: i32 = u16::MAX as i32;
 const ELEMENT_BYTES_MAX: i32 = 1 << 16;
 
-/// A block is copied when it is changed, so whatever the limits, it becomes no larger than this.
+/// Hard limit on a block's size, whatever the settings, because every change copies the block.
 const BLOCK_BYTES_MAX: usize = 64 << 10;
 
-/// All limits of an engine.
+/// An engine's current packing limits.
 #[derive(Debug)]
 pub(crate) struct PackingLimits([AtomicI32; LIMITS.len()]);
 
@@ -60,10 +65,10 @@ impl PackingLimits {
         self.0[limit as usize].load(Relaxed)
     }
 
-    /// Takes the nearest value that there can be.
+    /// Sets a limit, clamped to its valid range.
     pub fn set(&self, limit: Limit, value: i64) {
         let (_, least, most) = LIMITS[limit as usize];
-        // Redis takes 0 for a node without bounds.
+        // In Redis, 0 means that nodes are unbounded.
         let value = if limit == Limit::NodeEntries && value == 0 { most.into() } else { value };
         let value = value.clamp(least.into(), most.into());
         self.0[limit as usize].store(value as i32, Relaxed);
@@ -79,7 +84,7 @@ impl PackingLimits {
                 bytes @ ..0 => {
                     return Fits { elements: usize::from(u16::MAX), block_bytes: 2048 << -bytes, ..Fits::NONE };
                 }
-                // Redis takes 0 for 1.
+                // Redis treats 0 as 1.
                 items => return Fits { elements: items.max(1) as usize, block_bytes: 8 << 10, ..Fits::NONE },
             },
             Kind::Stream => (get(Limit::NodeEntries), 0, 0),
@@ -89,7 +94,7 @@ impl PackingLimits {
     }
 }
 
-/// What fits into the block of a collection of one kind.
+/// The packing limits for one collection type.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Fits {
     pub elements: usize,

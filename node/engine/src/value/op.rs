@@ -1,59 +1,171 @@
-//! What was done to the elements of one collection, as bytes: what the journal is told of a large one, and what walks tell.
+//! Element operations on a collection, and their encoding. Used to journal changes to large collections and to copy
+//! them.
 //!
 //! ```text
-//!   put    1 │ field │ value │ expires at ms u64, 0 never       hash
+//!   put    1 │ field │ value │ expiry in ms u64, 0: never       hash
 //!   drop   2 │ field or member                                  hash, set, sorted set
 //!   add    3 │ member                                           set
 //!   score  4 │ member │ f64                                     sorted set
 //!   at     5 │ number i64 │ item                                list
-//!   from   6 │ number i64                                       list: nothing is before
-//!   until  7 │ number i64                                       list: nothing is there and behind
+//!   from   6 │ number i64                                       list: removes the items before the number
+//!   until  7 │ number i64                                       list: removes the items from the number on
 //!
-//!   of a stream; an ID is two u64, a number that is not known is u64::MAX:
-//!   entry     8 │ ID │ 1 if it begins a node │ entries added so far u64, of a new entry; 0 │ item of items: names and values
+//!   streams; an ID is two u64, and an unknown number is u64::MAX:
+//!   entry     8 │ ID │ 1 if it starts a node │ entries added u64, 0 unless new │ one item holding the names and values
 //!   gone      9 │ ID
-//!   before   10 │ ID                                            nothing is before
+//!   before   10 │ ID                                            removes the entries before the ID
 //!   state    11 │ last ID │ highest deleted ID │ entries added u64
 //!   group    12 │ name │ last delivered ID │ entries read u64
 //!   ungroup  13 │ name
 //!   consumer 14 │ group │ name │ seen at ms u64 │ active at ms u64
-//!   leave    15 │ group │ name                                  with all that is pending for it
-//!   pending  16 │ group │ consumer │ ID │ delivered at ms u64 │ times u64
+//!   leave    15 │ group │ name                                  also removes the consumer's pending entries
+//!   pending  16 │ group │ consumer │ ID │ delivered at ms u64 │ delivery count u64
 //!   acked    17 │ group │ ID
 //! ```
 //!
-//! Each is absolute: done twice, or after what it already contains, it changes nothing more. For that the items of a list have
-//! numbers that stay when others come and go at its ends; an item that is taken out of the middle has those on the shorter side
-//! told anew. Texts are `packed` items, integers little-endian.
+//! Every operation is idempotent: applying it twice, or to a state that already includes it, has no further effect. To
+//! allow this, list items have numbers that stay fixed when items are added or removed at either end. A removal from
+//! the middle renumbers and resends the items on the shorter side. Byte strings are encoded as `packed` items, and
+//! integers are little-endian.
 
 use super::StreamId;
 use super::packed::{put_item, take_item};
 
-/// A number that is not known.
+/// Encoding of an unknown number.
 const UNKNOWN: u64 = u64::MAX;
 
+/// An idempotent operation on the elements of a collection.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Op<'a> {
-    Put { field: &'a [u8], value: &'a [u8], expires_at_ms: Option<u64> },
-    Drop { key: &'a [u8] },
-    Add { member: &'a [u8] },
-    Score { member: &'a [u8], score: f64 },
-    At { number: i64, item: &'a [u8] },
-    From { number: i64 },
-    Until { number: i64 },
-    Entry { id: StreamId, begins: bool, added: Option<u64>, fields: &'a [u8] },
-    Gone { id: StreamId },
-    Before { id: StreamId },
-    State { last_id: StreamId, max_deleted_id: StreamId, entries_added: u64 },
-    Group { name: &'a [u8], last_delivered: StreamId, entries_read: Option<u64> },
-    Ungroup { name: &'a [u8] },
-    Consumer { group: &'a [u8], name: &'a [u8], seen_ms: u64, active_ms: Option<u64> },
-    Leave { group: &'a [u8], name: &'a [u8] },
-    Pending { group: &'a [u8], consumer: &'a [u8], id: StreamId, delivered_ms: u64, count: u64 },
-    Acked { group: &'a [u8], id: StreamId },
+    /// Sets a hash field.
+    Put {
+        /// The field's name.
+        field: &'a [u8],
+        /// The field's value.
+        value: &'a [u8],
+        /// The field's expiry time in Unix milliseconds, if any.
+        expires_at_ms: Option<u64>,
+    },
+    /// Removes a hash field, or a member of a set or sorted set.
+    Drop {
+        /// The field or member.
+        key: &'a [u8],
+    },
+    /// Adds a member to a set.
+    Add {
+        /// The member.
+        member: &'a [u8],
+    },
+    /// Adds a member to a sorted set, or updates its score.
+    Score {
+        /// The member.
+        member: &'a [u8],
+        /// The new score.
+        score: f64,
+    },
+    /// Replaces a list item, or adds one at either end.
+    At {
+        /// The item's number, which is stable when other items are added or removed at the ends.
+        number: i64,
+        /// The item.
+        item: &'a [u8],
+    },
+    /// Trims the front of a list.
+    From {
+        /// The number of the first item to keep.
+        number: i64,
+    },
+    /// Trims the back of a list.
+    Until {
+        /// The number of the first item to remove.
+        number: i64,
+    },
+    /// Adds an entry to a stream.
+    Entry {
+        /// The entry's ID.
+        id: StreamId,
+        /// Whether the entry starts a new node.
+        begins: bool,
+        /// For a newly appended entry, the total number of entries ever added. `None` for a copied or restored entry.
+        added: Option<u64>,
+        /// The field names and values, as alternating packed items.
+        fields: &'a [u8],
+    },
+    /// Removes a stream entry.
+    Gone {
+        /// The entry's ID.
+        id: StreamId,
+    },
+    /// Trims the front of a stream.
+    Before {
+        /// The lowest ID to keep.
+        id: StreamId,
+    },
+    /// Sets a stream's metadata.
+    State {
+        /// The highest ID ever added.
+        last_id: StreamId,
+        /// The highest ID that was explicitly deleted.
+        max_deleted_id: StreamId,
+        /// The total number of entries ever added.
+        entries_added: u64,
+    },
+    /// Creates a consumer group, or updates its position.
+    Group {
+        /// The group's name.
+        name: &'a [u8],
+        /// The highest ID delivered to the group.
+        last_delivered: StreamId,
+        /// The number of entries that the group has read, if known.
+        entries_read: Option<u64>,
+    },
+    /// Removes a consumer group.
+    Ungroup {
+        /// The group's name.
+        name: &'a [u8],
+    },
+    /// Creates a consumer, or updates its timestamps.
+    Consumer {
+        /// The group's name.
+        group: &'a [u8],
+        /// The consumer's name.
+        name: &'a [u8],
+        /// Time of the consumer's last request, in Unix milliseconds.
+        seen_ms: u64,
+        /// Time of the last delivery to the consumer, in Unix milliseconds, if any.
+        active_ms: Option<u64>,
+    },
+    /// Removes a consumer and its pending entries.
+    Leave {
+        /// The group's name.
+        group: &'a [u8],
+        /// The consumer's name.
+        name: &'a [u8],
+    },
+    /// Makes an entry pending for a consumer.
+    Pending {
+        /// The group's name.
+        group: &'a [u8],
+        /// The consumer that owns the entry.
+        consumer: &'a [u8],
+        /// The entry's ID.
+        id: StreamId,
+        /// Time of the last delivery, in Unix milliseconds.
+        delivered_ms: u64,
+        /// Number of deliveries.
+        count: u64,
+    },
+    /// Removes an entry from a group's pending entries.
+    Acked {
+        /// The group's name.
+        group: &'a [u8],
+        /// The entry's ID.
+        id: StreamId,
+    },
 }
 
 impl<'a> Op<'a> {
+    /// Appends the encoded operation to `out`.
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
             Op::Put { field, value, expires_at_ms } => {
@@ -147,7 +259,7 @@ impl<'a> Op<'a> {
         }
     }
 
-    /// Takes one of what may be anything; none if it is not whole.
+    /// Decodes one operation from untrusted bytes and advances `rest`. Returns `None` if it is truncated or invalid.
     pub fn take(rest: &mut &'a [u8]) -> Option<Op<'a>> {
         let (kind, after) = rest.split_first()?;
         *rest = after;
@@ -161,7 +273,7 @@ impl<'a> Op<'a> {
             4 => {
                 let member = take_item(rest)?;
                 let score = f64::from_bits(take_word(rest)?);
-                // No order has a place for it.
+                // Reject NaN, which cannot be ordered.
                 Op::Score { member, score: if score.is_nan() { return None } else { score } }
             }
             5 => Op::At { number: take_word(rest)? as i64, item: take_item(rest)? },
@@ -218,7 +330,7 @@ fn take_known(rest: &mut &[u8]) -> Option<Option<u64>> {
     Some(Some(take_word(rest)?).filter(|number| *number != UNKNOWN))
 }
 
-/// Whether these are whole items, and an even number of them, but not none.
+/// Returns whether `items` holds a non-zero, even number of complete items.
 fn are_pairs(mut items: &[u8]) -> bool {
     let mut count = 0usize;
     while take_item(&mut items).is_some() {
@@ -233,7 +345,7 @@ fn take_word(rest: &mut &[u8]) -> Option<u64> {
     Some(u64::from_le_bytes(*word))
 }
 
-/// The operations that bytes hold, as far as they are whole.
+/// Decodes operations from `bytes`, stopping at the first one that is truncated or invalid.
 pub fn ops_in(mut bytes: &[u8]) -> impl Iterator<Item = Op<'_>> {
     std::iter::from_fn(move || Op::take(&mut bytes))
 }

@@ -1,20 +1,20 @@
-//! A small collection as one block of bytes, an entry's value in the pages: items one behind another.
+//! The packed encoding: a small collection as one block of consecutive items, stored inline as an entry's value.
 //!
 //! ```text
 //!   block    │ tag │ count u16 │ element │ element │ …
 //!   item     │ length: 1 byte below 0xfe, else 0xfe and u16, else 0xff and u32 │ bytes │
-//!   element  hash: an item, the field; an item, its value; with tag 2: the field's expiry, u64, Unix ms, 0 never
-//!            list, set: an item
+//!   element  hash: field item, value item; with tag 2 also the field's expiry, u64, Unix ms, 0: never
+//!            list, set: one item
 //!            sorted set: a score, then an item;  score │ code │ i8, i16, i32 or f64 │
-//!   whole numbers of a set alone: │ tag │ width 2, 4 or 8 │ the numbers, ascending │
+//!   set of integers only:  │ tag │ width 2, 4 or 8 │ the integers, ascending │
 //! ```
 //!
-//! Finding an element looks at those before it, which are some hundred at most; a change rewrites what is behind it. Integers are
-//! little-endian. When a collection is too large for a block is in `limits.rs`. Left out: the large ones.
+//! A lookup scans the preceding elements, typically a few hundred at most, and a change shifts the following ones.
+//! Integers are little-endian. `limits.rs` sets the size at which a collection is converted to the form in `large.rs`.
 
 use std::ops::Range;
 
-/// The first byte of each.
+/// Tag bytes. The first byte of a block identifies its encoding.
 pub const HASH: u8 = 1;
 pub const HASH_WITH_EXPIRIES: u8 = 2;
 pub const LIST: u8 = 3;
@@ -22,13 +22,13 @@ pub const SET: u8 = 4;
 pub const INTEGERS: u8 = 5;
 pub const SORTED_SET: u8 = 6;
 
-/// Where elements begin.
+/// Offset of the first element.
 pub const HEAD: usize = 3;
 
 const MIDDLE: u8 = 0xfe;
 const LONG: u8 = 0xff;
 
-/// An empty block.
+/// Returns an empty block.
 pub fn empty(tag: u8) -> Vec<u8> {
     match tag {
         INTEGERS => vec![INTEGERS, 2],
@@ -36,7 +36,7 @@ pub fn empty(tag: u8) -> Vec<u8> {
     }
 }
 
-/// Elements of a block that is not of whole numbers.
+/// Returns the number of elements in a block that is not an integer set.
 #[inline]
 pub fn count(block: &[u8]) -> usize {
     usize::from(u16::from_le_bytes([block[1], block[2]]))
@@ -46,7 +46,7 @@ pub fn set_count(block: &mut [u8], count: usize) {
     block[1..HEAD].copy_from_slice(&(count as u16).to_le_bytes());
 }
 
-/// Bytes that a length takes.
+/// Returns the encoded size of a length.
 #[inline]
 pub fn length_bytes(length: usize) -> usize {
     match length {
@@ -77,7 +77,7 @@ pub fn put_item(item: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(item);
 }
 
-/// The length at a place, and where what it is of begins.
+/// Decodes the length at offset `at`. Returns it and the offset that follows it.
 #[inline]
 pub fn length_at(bytes: &[u8], at: usize) -> (usize, usize) {
     match bytes[at] {
@@ -90,14 +90,14 @@ pub fn length_at(bytes: &[u8], at: usize) -> (usize, usize) {
     }
 }
 
-/// The item at a place.
+/// Returns the byte range of the contents of the item at offset `at`.
 #[inline]
 pub fn item_at(bytes: &[u8], at: usize) -> Range<usize> {
     let (length, start) = length_at(bytes, at);
     start..start + length
 }
 
-/// Reads an item of what may be anything: none if it is not whole.
+/// Decodes one item from untrusted bytes and advances `rest`. Returns `None` if the item is truncated.
 pub fn take_item<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     let needed = match *rest.first()? {
         MIDDLE => 3,
@@ -113,7 +113,7 @@ pub fn take_item<'a>(rest: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(taken)
 }
 
-/// Puts `new` in the place of a range.
+/// Replaces a range of the block with `new`.
 pub fn splice(block: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
     let (old, tail) = (range.len(), block.len() - range.end);
     if new.len() > old {
@@ -126,7 +126,7 @@ pub fn splice(block: &mut Vec<u8>, range: Range<usize>, new: &[u8]) {
     block[range.start..range.start + new.len()].copy_from_slice(new);
 }
 
-/// Puts an item before what is at a place.
+/// Inserts an item at offset `at`.
 pub fn insert_item(block: &mut Vec<u8>, at: usize, item: &[u8]) {
     let end = block.len();
     put_item(item, block);
@@ -134,7 +134,7 @@ pub fn insert_item(block: &mut Vec<u8>, at: usize, item: &[u8]) {
     block[at..].rotate_right(length);
 }
 
-/// The element of a member of a sorted set's block.
+/// Returns the byte range of a member's element in a sorted set block.
 pub fn find_scored(block: &[u8], member: &[u8]) -> Option<Range<usize>> {
     let mut at = HEAD;
     while at < block.len() {
@@ -147,7 +147,7 @@ pub fn find_scored(block: &[u8], member: &[u8]) -> Option<Range<usize>> {
     None
 }
 
-/// Bytes that a score takes.
+/// Returns the encoded size of the score at offset `at`.
 #[inline]
 pub fn score_bytes(bytes: &[u8], at: usize) -> usize {
     match bytes[at] {
@@ -158,7 +158,7 @@ pub fn score_bytes(bytes: &[u8], at: usize) -> usize {
     }
 }
 
-/// The score at a place, and what is behind it.
+/// Decodes the score at offset `at`. Returns it and the offset that follows it.
 #[inline]
 pub fn score_at(bytes: &[u8], at: usize) -> (f64, usize) {
     let part = &bytes[at + 1..];
@@ -172,7 +172,7 @@ pub fn score_at(bytes: &[u8], at: usize) -> (f64, usize) {
 
 pub fn put_score(score: f64, out: &mut Vec<u8>) {
     let whole = score as i32;
-    // A negative zero becomes one that is not, as it does in Redis.
+    // Negative zero is stored as zero, as in Redis.
     if f64::from(whole) != score {
         out.push(8);
         out.extend_from_slice(&score.to_bits().to_le_bytes());
@@ -187,7 +187,7 @@ pub fn put_score(score: f64, out: &mut Vec<u8>) {
     }
 }
 
-/// The first 8 bytes as a number.
+/// Reads the first 8 bytes as a little-endian `u64`.
 #[inline]
 pub fn word(bytes: &[u8]) -> u64 {
     let mut word = [0; 8];
@@ -195,7 +195,7 @@ pub fn word(bytes: &[u8]) -> u64 {
     u64::from_le_bytes(word)
 }
 
-/// Places of the elements of a block, each from its first byte to behind its last.
+/// Returns the byte range of each element in a block.
 pub fn elements(block: &[u8]) -> impl Iterator<Item = Range<usize>> + Clone + '_ {
     let mut at = HEAD;
     std::iter::from_fn(move || {
@@ -213,7 +213,7 @@ pub fn elements(block: &[u8]) -> impl Iterator<Item = Range<usize>> + Clone + '_
     })
 }
 
-/// Whether bytes from elsewhere are a block, whole and in its order.
+/// Returns whether untrusted bytes are a well-formed packed block. Checks the order of elements only for integer sets.
 pub fn is_block(bytes: &[u8]) -> bool {
     checked(bytes).is_some()
 }
@@ -249,12 +249,12 @@ fn checked(bytes: &[u8]) -> Option<()> {
     rest.is_empty().then_some(())
 }
 
-/// Numbers in a block of them.
+/// Returns the number of integers in an integer set.
 pub fn integer_count(block: &[u8]) -> usize {
     (block.len() - 2) / usize::from(block[1])
 }
 
-/// The number at an index.
+/// Returns the integer at `index`.
 pub fn integer_at(block: &[u8], index: usize) -> i64 {
     let width = usize::from(block[1]);
     let part = &block[2 + index * width..][..width];
@@ -265,7 +265,7 @@ pub fn integer_at(block: &[u8], index: usize) -> i64 {
     }
 }
 
-/// Where a number is, else where it belongs.
+/// Binary-searches an integer set. Returns the integer's index, or else the index at which to insert it.
 pub fn find_integer(block: &[u8], number: i64) -> Result<usize, usize> {
     let (mut low, mut high) = (0, integer_count(block));
     while low < high {
@@ -287,7 +287,7 @@ fn width_of(number: i64) -> usize {
     }
 }
 
-/// Adds a number that is not there.
+/// Inserts an integer at `index`, widening the block if necessary. The integer must not be present.
 pub fn add_integer(block: &mut Vec<u8>, index: usize, number: i64) {
     let wanted = width_of(number);
     if wanted > usize::from(block[1]) {
@@ -309,7 +309,7 @@ pub fn remove_integer(block: &mut Vec<u8>, index: usize) {
     splice(block, at..at + width, &[]);
 }
 
-/// A member that is exactly how a number is printed.
+/// Parses a member as an integer, but only if it is in canonical decimal form.
 pub fn integer_of(member: &[u8]) -> Option<i64> {
     let (digits, negative) = match member {
         [b'-', rest @ ..] => (rest, true),
@@ -331,7 +331,7 @@ pub fn integer_of(member: &[u8]) -> Option<i64> {
     Some(value)
 }
 
-/// A number as its member is written.
+/// An integer in decimal form, stored on the stack.
 #[derive(Clone, Copy, Debug)]
 pub struct Digits {
     bytes: [u8; 20],

@@ -1,7 +1,9 @@
-//! Collections as readers see them, packed or large alike. Elements are shown where they lie, so they are gone when the lock is.
+//! Read-only views of collections that work for both the packed and the large form.
 //!
-//! A walk over a hash, set or sorted set with a cursor meets whatever is there all the time at least once, whatever happens to
-//! the rest meanwhile: of a large one it goes by positions (`buckets`), a packed one is shown whole. Left out: changes (`edit`).
+//! Elements are borrowed in place, so they are only valid while the stripe lock is held. A cursor scan of a hash, set
+//! or sorted set returns every element that is present throughout at least once, despite concurrent changes. A large
+//! collection is scanned by position (see `buckets`), and a packed one is returned in a single step. Changes are in
+//! `edit`.
 
 use super::buckets::Buckets;
 use super::large::{Collection, field_parts, scored_parts};
@@ -9,23 +11,26 @@ use super::packed::{self, Digits, item_at, score_at, word};
 use super::{Large, ValueRef};
 use std::ops::Range;
 
-/// An element as a walk shows it: a field and its value, a member and its score, or a member alone.
+/// An element returned by a cursor scan.
 #[derive(Clone, Copy, Debug)]
 pub enum ScannedElement<'a> {
+    /// A hash field and its value.
     Field(&'a [u8], &'a [u8]),
+    /// A sorted set member and its score.
     Scored(&'a [u8], f64),
+    /// A set member.
     Member(&'a [u8]),
 }
 
-/// Bits of a cursor: few enough for what clients keep numbers in.
+/// Number of bits in a cursor. Small enough for clients that store it as a double.
 const CURSOR_BITS: u32 = 48;
 
-/// Goes on with a walk by positions, over about `count` elements.
+/// Scans about `count` elements from `cursor`. Returns the next cursor, or 0 at the end.
 fn walk_table(table: &Buckets, cursor: u64, count: usize, mut visit: impl FnMut(&[u8], &[u8])) -> u64 {
     const SHIFT: u32 = 64 - CURSOR_BITS;
     let mut position = cursor << SHIFT;
     let mut seen = 0;
-    // A table that was much larger has few elements in many buckets.
+    // Bound the buckets visited: a table that has shrunk may have many empty ones.
     for _ in 0..count.saturating_mul(10) {
         position = table.walk(position, |key, value| {
             seen += 1;
@@ -38,7 +43,7 @@ fn walk_table(table: &Buckets, cursor: u64, count: usize, mut visit: impl FnMut(
     position >> SHIFT
 }
 
-/// Fields of a block, their values and expiries.
+/// Returns the fields of a packed hash, with their values and expiries.
 pub(super) fn fields(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8], Option<u64>)> {
     let has_expiries = block[0] == packed::HASH_WITH_EXPIRIES;
     packed::elements(block).map(move |place| {
@@ -49,7 +54,7 @@ pub(super) fn fields(block: &[u8]) -> impl Iterator<Item = (&[u8], &[u8], Option
     })
 }
 
-/// Scores and members of a block.
+/// Returns the scores and members of a packed sorted set.
 pub(super) fn scored(block: &[u8]) -> impl Iterator<Item = (f64, &[u8])> + Clone {
     packed::elements(block).map(move |place| {
         let (score, at) = score_at(block, place.start);
@@ -72,7 +77,7 @@ impl<'a> StoredValue<'a> {
     }
 }
 
-/// Fields and values.
+/// A read-only view of a hash that omits expired fields.
 #[derive(Clone, Copy, Debug)]
 pub struct HashRef<'a> {
     of: StoredValue<'a>,
@@ -88,7 +93,7 @@ impl<'a> HashRef<'a> {
         expires_at_ms.is_none_or(|at| at > self.now_ms)
     }
 
-    /// When the first of its fields expires, or expired.
+    /// Returns the earliest expiry of any field, which may be in the past. For a large hash, this is a lower bound.
     pub fn soonest_ms(&self) -> Option<u64> {
         match self.of {
             StoredValue::Packed(block) if block[0] == packed::HASH_WITH_EXPIRIES => {
@@ -102,6 +107,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
+    /// Returns the number of unexpired fields.
     pub fn len(&self) -> usize {
         let all = match self.of {
             StoredValue::Packed(block) => packed::count(block),
@@ -115,11 +121,12 @@ impl<'a> HashRef<'a> {
         living
     }
 
+    /// Returns whether the hash has no unexpired fields.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// A field's value and when it expires.
+    /// Returns a field's value and expiry time.
     pub fn find(&self, field: &[u8]) -> Option<(&'a [u8], Option<u64>)> {
         let found = match self.of {
             StoredValue::Packed(block) => fields(block).find(|found| found.0 == field).map(|found| (found.1, found.2)),
@@ -129,15 +136,17 @@ impl<'a> HashRef<'a> {
         found.filter(|found| self.lives(found.1))
     }
 
+    /// Returns a field's value.
     pub fn get(&self, field: &[u8]) -> Option<&'a [u8]> {
         self.find(field).map(|found| found.0)
     }
 
+    /// Calls `visit` with every field and value.
     pub fn each(&self, mut visit: impl FnMut(&'a [u8], &'a [u8])) {
         self.each_whole(|field, value, _| visit(field, value));
     }
 
-    /// Fields, values and expiries.
+    /// Calls `visit` with every field, value and expiry time.
     pub fn each_whole(&self, mut visit: impl FnMut(&'a [u8], &'a [u8], Option<u64>)) {
         match self.of {
             StoredValue::Packed(block) => {
@@ -155,7 +164,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// Goes on with a walk over about `count` fields; the next cursor, 0 at the end.
+    /// Scans about `count` fields from `cursor`. Returns the next cursor, or 0 at the end.
     pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(ScannedElement<'_>)) -> u64 {
         match self.of {
             StoredValue::Large(Large(Collection::Hash(fields), _)) => {
@@ -173,7 +182,7 @@ impl<'a> HashRef<'a> {
         }
     }
 
-    /// A field drawn by dice, and its value.
+    /// Returns a random field and its value.
     pub fn draw(&self, rng: &mut dyn FnMut() -> u64) -> Option<(&'a [u8], &'a [u8])> {
         match self.of {
             StoredValue::Packed(block) => {
@@ -182,7 +191,7 @@ impl<'a> HashRef<'a> {
                 fields(block).filter(|found| self.lives(found.2)).nth(place).map(|found| (found.0, found.1))
             }
             StoredValue::Large(Large(Collection::Hash(fields), _)) => {
-                // Some of what is drawn may have expired.
+                // Retry a few times, because the chosen field may have expired.
                 for _ in 0..16 {
                     let (field, stored) = fields.table.draw(rng)?;
                     let (value, expires_at_ms) = field_parts(stored);
@@ -199,7 +208,7 @@ impl<'a> HashRef<'a> {
     }
 }
 
-/// Items in their order.
+/// A read-only view of a list.
 #[derive(Clone, Copy, Debug)]
 pub struct ListRef<'a>(StoredValue<'a>);
 
@@ -208,6 +217,7 @@ impl<'a> ListRef<'a> {
         ListRef(StoredValue::new(value))
     }
 
+    /// Returns the number of items.
     pub fn len(&self) -> usize {
         match self.0 {
             StoredValue::Packed(block) => packed::count(block),
@@ -215,10 +225,12 @@ impl<'a> ListRef<'a> {
         }
     }
 
+    /// Returns whether the list has no items.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
+    /// Returns the item at `index`, or `None` if it is out of range.
     pub fn get(&self, index: usize) -> Option<&'a [u8]> {
         if index >= self.len() {
             return None;
@@ -233,7 +245,7 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// Shows the items of a range until one is answered with false.
+    /// Calls `visit` for each item in `range`, until it returns `false`.
     pub fn each(&self, range: Range<usize>, mut visit: impl FnMut(&[u8]) -> bool) {
         match self.0 {
             StoredValue::Packed(block) => {
@@ -249,7 +261,7 @@ impl<'a> ListRef<'a> {
         }
     }
 
-    /// The same from the last one on.
+    /// Calls `visit` for each item in `range` in reverse order, until it returns `false`.
     pub fn each_back(&self, range: Range<usize>, mut visit: impl FnMut(&[u8]) -> bool) {
         match self.0 {
             StoredValue::Packed(block) => {
@@ -262,7 +274,7 @@ impl<'a> ListRef<'a> {
     }
 }
 
-/// Members.
+/// A read-only view of a set.
 #[derive(Clone, Copy, Debug)]
 pub struct SetRef<'a>(StoredValue<'a>);
 
@@ -271,6 +283,7 @@ impl<'a> SetRef<'a> {
         SetRef(StoredValue::new(value))
     }
 
+    /// Returns the number of members.
     pub fn len(&self) -> usize {
         match self.0 {
             StoredValue::Packed(block) if block[0] == packed::INTEGERS => packed::integer_count(block),
@@ -279,10 +292,12 @@ impl<'a> SetRef<'a> {
         }
     }
 
+    /// Returns whether the set has no members.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
+    /// Returns whether `member` is in the set.
     pub fn contains(&self, member: &[u8]) -> bool {
         match self.0 {
             StoredValue::Packed(block) if block[0] == packed::INTEGERS => {
@@ -296,6 +311,7 @@ impl<'a> SetRef<'a> {
         }
     }
 
+    /// Calls `visit` for every member.
     pub fn each(&self, mut visit: impl FnMut(&[u8])) {
         match self.0 {
             StoredValue::Packed(block) if block[0] == packed::INTEGERS => {
@@ -310,7 +326,7 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    /// Goes on with a walk over about `count` members; the next cursor, 0 at the end.
+    /// Scans about `count` members from `cursor`. Returns the next cursor, or 0 at the end.
     pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(ScannedElement<'_>)) -> u64 {
         match self.0 {
             StoredValue::Large(Large(Collection::Set(members), _)) => {
@@ -323,7 +339,7 @@ impl<'a> SetRef<'a> {
         }
     }
 
-    /// A member drawn by dice.
+    /// Returns a random member.
     pub fn draw(&self, rng: &mut dyn FnMut() -> u64) -> Option<Vec<u8>> {
         let place = |count: usize, rng: &mut dyn FnMut() -> u64| (rng() % count.max(1) as u64) as usize;
         match self.0 {
@@ -342,7 +358,7 @@ impl<'a> SetRef<'a> {
     }
 }
 
-/// Members by their scores.
+/// A read-only view of a sorted set.
 #[derive(Clone, Copy, Debug)]
 pub struct SortedSetRef<'a>(StoredValue<'a>);
 
@@ -351,6 +367,7 @@ impl<'a> SortedSetRef<'a> {
         SortedSetRef(StoredValue::new(value))
     }
 
+    /// Returns the number of members.
     pub fn len(&self) -> usize {
         match self.0 {
             StoredValue::Packed(block) => packed::count(block),
@@ -358,10 +375,12 @@ impl<'a> SortedSetRef<'a> {
         }
     }
 
+    /// Returns whether the sorted set has no members.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
+    /// Returns a member's score.
     pub fn score(&self, member: &[u8]) -> Option<f64> {
         match self.0 {
             StoredValue::Packed(block) => {
@@ -372,7 +391,7 @@ impl<'a> SortedSetRef<'a> {
         }
     }
 
-    /// A member's rank from the lowest score on, and its score.
+    /// Returns a member's rank, counted from the lowest score, and its score.
     pub fn rank(&self, member: &[u8]) -> Option<(usize, f64)> {
         match self.0 {
             StoredValue::Packed(block) => {
@@ -386,7 +405,8 @@ impl<'a> SortedSetRef<'a> {
         }
     }
 
-    /// Elements from the first on of which `is_before` holds, which must hold of none behind one of which it does not.
+    /// Returns the number of leading elements for which `is_before` is true. As for `slice::partition_point`, it must
+    /// be false for all later elements.
     pub fn partition_point(&self, mut is_before: impl FnMut(f64, &[u8]) -> bool) -> usize {
         match self.0 {
             StoredValue::Packed(block) => {
@@ -400,7 +420,7 @@ impl<'a> SortedSetRef<'a> {
         }
     }
 
-    /// Shows the elements of a range of ranks until one is answered with false.
+    /// Calls `visit` for each element in a range of ranks, until it returns `false`.
     pub fn each(&self, range: Range<usize>, mut visit: impl FnMut(&[u8], f64) -> bool) {
         match self.0 {
             StoredValue::Packed(block) => {
@@ -414,7 +434,7 @@ impl<'a> SortedSetRef<'a> {
         }
     }
 
-    /// The same from the last one on.
+    /// Calls `visit` for each element in a range of ranks in reverse order, until it returns `false`.
     pub fn each_back(&self, range: Range<usize>, mut visit: impl FnMut(&[u8], f64) -> bool) {
         match self.0 {
             StoredValue::Packed(block) => {
@@ -429,7 +449,7 @@ impl<'a> SortedSetRef<'a> {
         }
     }
 
-    /// Goes on with a walk over about `count` members; the next cursor, 0 at the end.
+    /// Scans about `count` members from `cursor`. Returns the next cursor, or 0 at the end.
     pub fn walk(&self, cursor: u64, count: usize, mut visit: impl FnMut(ScannedElement<'_>)) -> u64 {
         match self.0 {
             StoredValue::Large(Large(Collection::SortedSet(scored), _)) => {
@@ -448,7 +468,7 @@ impl<'a> SortedSetRef<'a> {
     }
 }
 
-/// The place of an element in the order of a block.
+/// Returns the offset at which an element must be inserted into a packed sorted set.
 pub(super) fn scored_before(block: &[u8], score: f64, member: &[u8]) -> usize {
     let mut at = packed::HEAD;
     while at < block.len() {

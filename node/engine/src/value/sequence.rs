@@ -1,14 +1,15 @@
-//! Elements in an order, found by their index: a tree whose leaves are packed blocks and whose nodes count what is below them.
-//! The elements of a large list, and of a large sorted set in the order of their scores.
+//! An indexed sequence: a B-tree whose leaves are packed blocks and whose nodes count the items below them.
+//!
+//! It stores the items of a large list, and the elements of a large sorted set in score order.
 //!
 //! ```text
 //!   node │ count │ children …           at most CHILDREN_MAX
-//!   leaf │ count │ item │ item │ …      at most LEAF_BYTES, and one item more
+//!   leaf │ count │ item │ item │ …      at most LEAF_BYTES, plus one item
 //! ```
 //!
-//! All leaves are equally deep. What is appended at either end fills leaves; in the middle a full leaf is cut in two. A node that
-//! has become small is joined with the one beside it. Every change costs the height, two or three, and one leaf. Left out: what
-//! the order is; a search is told by a predicate.
+//! All leaves are at the same depth. Inserting at either end leaves full leaves behind, and inserting in the middle
+//! splits a full leaf in two. An underfull node is merged with its neighbour. A change costs the tree's height, usually
+//! two or three, plus one leaf. The sequence does not define an ordering; searches take a predicate.
 
 use super::allocated;
 use super::packed::{item_at, length_bytes, put_item, splice};
@@ -27,7 +28,7 @@ enum TreeNode {
 #[derive(Clone, Debug)]
 pub struct Sequence {
     root: TreeNode,
-    /// As the allocator gives them.
+    /// Heap bytes used, including allocator overhead.
     heap: usize,
 }
 
@@ -37,7 +38,7 @@ impl Default for Sequence {
     }
 }
 
-/// Where the item at an index of a leaf begins; the end for the index behind the last.
+/// Returns the byte offset of item `index` in a leaf, or the leaf's end if `index` equals its count.
 fn offset_of(bytes: &[u8], index: usize) -> usize {
     (0..index).fold(0, |at, _| item_at(bytes, at).end)
 }
@@ -49,7 +50,7 @@ impl TreeNode {
         }
     }
 
-    /// Of this node alone.
+    /// Returns the heap bytes of this node, excluding its descendants.
     fn own_heap(&self) -> usize {
         match self {
             TreeNode::Leaf { bytes, .. } => allocated(bytes.capacity()),
@@ -74,7 +75,7 @@ impl TreeNode {
         }
     }
 
-    /// Items from the first on of which `is_before` holds.
+    /// Returns the number of leading items for which `is_before` is true.
     fn partition_point(&self, is_before: &mut dyn FnMut(&[u8]) -> bool) -> usize {
         match self {
             TreeNode::Leaf { bytes, count } => {
@@ -118,12 +119,12 @@ impl TreeNode {
         self.count() == 0
     }
 
-    /// Whether this is a leaf with room for one item more.
+    /// Returns whether this is a leaf with space for one more item of `length` bytes.
     fn has_capacity(&self, length: usize) -> bool {
         matches!(self, TreeNode::Leaf { bytes, count } if bytes.len() + length <= LEAF_BYTES && *count < LEAF_ITEMS)
     }
 
-    /// Inserts an item; answers the right half of a node that was cut.
+    /// Inserts an item. Returns the new right sibling if this node was split.
     fn insert(&mut self, index: usize, item: &[u8], heap: &mut usize) -> Option<TreeNode> {
         match self {
             TreeNode::Leaf { bytes, count } => {
@@ -133,7 +134,7 @@ impl TreeNode {
                 }
                 let before = allocated(bytes.capacity());
                 let at = if index == *count { bytes.len() } else { offset_of(bytes, index) };
-                // Not doubled at every turn: leaves are many.
+                // Grow by half instead of doubling, to limit the unused capacity across many leaves.
                 if bytes.capacity() < bytes.len() + length {
                     bytes.reserve_exact(length.max(bytes.len() / 2).max(16));
                 }
@@ -145,7 +146,8 @@ impl TreeNode {
             TreeNode::Inner { children, count } => {
                 *count += 1;
                 let (mut child, mut index) = place_to_insert(children, index);
-                // Between two leaves it goes to the one with room, or each insert there would cut one.
+                // At a boundary between leaves, prefer the one with space. Otherwise every insert there would cause a
+                // split.
                 let length = length_bytes(item.len()) + item.len();
                 if index == children[child].count()
                     && !children[child].has_capacity(length)
@@ -157,7 +159,7 @@ impl TreeNode {
                 let before = allocated(children.capacity() * size_of::<TreeNode>());
                 children.insert(child + 1, right);
                 let cut = (children.len() > CHILDREN_MAX).then(|| {
-                    // What grows at its end keeps full nodes behind it.
+                    // When appending, split near the end so that the nodes left behind stay full.
                     let at = if child + 2 == children.len() { children.len() - 2 } else { children.len() / 2 };
                     let right = children.split_off(at);
                     children.shrink_to_fit();
@@ -172,7 +174,7 @@ impl TreeNode {
         }
     }
 
-    /// Inserts into a full leaf; answers what is to its right from now on.
+    /// Inserts into a full leaf by splitting it. Returns the new right sibling.
     fn insert_cutting(&mut self, index: usize, item: &[u8], heap: &mut usize) -> TreeNode {
         let TreeNode::Leaf { bytes, count } = self else { unreachable!("only leaves have items") };
         let before = allocated(bytes.capacity());
@@ -184,7 +186,8 @@ impl TreeNode {
         let mut goes_right = index > cut || (index == cut && cut > 0);
         let mut at = offset_of(bytes, cut);
         if LEAF_BYTES < if goes_right { bytes.len() - at } else { at } {
-            // A long item is there already: cut where the new one goes, which joins what is shorter.
+            // The target half already holds a long item. Split at the insertion point instead, and add the new item to
+            // the shorter side.
             (cut, at) = (index, offset_of(bytes, index));
             goes_right = bytes.len() - at < at;
         }
@@ -204,7 +207,8 @@ impl TreeNode {
         right
     }
 
-    /// Takes out a range, showing each item; nodes below may be left empty or small only as far as their parent allows.
+    /// Removes a range and calls `removed` for each item. Drops empty children and merges small ones; the parent must
+    /// do the same for this node.
     fn remove(&mut self, range: Range<usize>, removed: &mut dyn FnMut(&[u8]), heap: &mut usize) {
         match self {
             TreeNode::Leaf { bytes, count } => {
@@ -309,7 +313,7 @@ impl TreeNode {
         }
     }
 
-    /// Takes out the last leaf; none: this was one.
+    /// Removes and returns the last leaf, or returns `None` if this node is itself a leaf.
     fn pop_leaf(&mut self) -> Option<TreeNode> {
         let TreeNode::Inner { children, .. } = self else { return None };
         let last = children.last_mut()?;
@@ -364,7 +368,7 @@ fn insert_at(bytes: &mut Vec<u8>, at: usize, item: &[u8]) {
     bytes[at + length..at + length + item.len()].copy_from_slice(item);
 }
 
-/// Joins the node at a place with the one behind it where one of them is small.
+/// Merges child `at` with the next one, if either is underfull and they fit together.
 fn join_at(children: &mut Vec<TreeNode>, at: usize, heap: &mut usize) {
     if at + 1 >= children.len() {
         return;
@@ -389,7 +393,7 @@ fn join_at(children: &mut Vec<TreeNode>, at: usize, heap: &mut usize) {
     *heap += children[at].own_heap();
 }
 
-/// The child with an index, and the index in it.
+/// Returns the child that contains item `index`, and the item's index within it.
 fn place(children: &[TreeNode], mut index: usize) -> (usize, usize) {
     for (number, child) in children.iter().enumerate() {
         let count = child.count();
@@ -401,7 +405,7 @@ fn place(children: &[TreeNode], mut index: usize) -> (usize, usize) {
     unreachable!("an index is below the count")
 }
 
-/// The same for an item that goes before an index; at the end of a child rather than at the beginning of the next.
+/// Returns the child and index at which to insert. At a boundary, prefers the end of a child to the start of the next.
 fn place_to_insert(children: &[TreeNode], mut index: usize) -> (usize, usize) {
     for (number, child) in children.iter().enumerate() {
         let count = child.count();
@@ -418,12 +422,12 @@ impl Sequence {
         self.root.count()
     }
 
-    /// Bytes of memory, as the allocator gives them.
+    /// Returns the heap bytes used, including allocator overhead.
     pub fn heap_bytes(&self) -> usize {
         self.heap
     }
 
-    /// The item at an index that there is.
+    /// Returns the item at `index`, which must be in range.
     pub fn get(&self, index: usize) -> &[u8] {
         self.root.get(index)
     }
@@ -437,7 +441,7 @@ impl Sequence {
         }
     }
 
-    /// Puts another item in the place of one.
+    /// Replaces the item at `index`.
     pub fn set(&mut self, index: usize, item: &[u8]) {
         if !self.root.overwrite(index, item) {
             self.remove(index..index + 1, &mut |_| {});
@@ -445,7 +449,7 @@ impl Sequence {
         }
     }
 
-    /// Takes out a range, showing each item.
+    /// Removes a range and calls `removed` for each item.
     pub fn remove(&mut self, range: Range<usize>, removed: &mut dyn FnMut(&[u8])) {
         self.root.remove(range, removed, &mut self.heap);
         loop {
@@ -464,22 +468,23 @@ impl Sequence {
         }
     }
 
-    /// Items from the first on of which `is_before` holds, which must hold of none behind one of which it does not.
+    /// Returns the number of leading items for which `is_before` is true. It must be false for all later items.
     pub fn partition_point(&self, mut is_before: impl FnMut(&[u8]) -> bool) -> usize {
         self.root.partition_point(&mut is_before)
     }
 
-    /// Shows the items of a range until one is answered with false.
+    /// Calls `visit` for each item in `range`, until it returns `false`.
     pub fn each(&self, range: Range<usize>, mut visit: impl FnMut(&[u8]) -> bool) {
         self.root.each(range, &mut visit);
     }
 
-    /// The same from the last one on.
+    /// Calls `visit` for each item in `range` in reverse order, until it returns `false`.
     pub fn each_back(&self, range: Range<usize>, mut visit: impl FnMut(&[u8]) -> bool) {
         self.root.each_back(range, &mut visit);
     }
 
-    /// Frees about `max` leaves: the bytes they had; none when nothing is left. It holds nothing that makes sense from then on.
+    /// Frees up to `max` leaves. Returns the bytes freed, or `None` if nothing is left. The sequence is unusable
+    /// afterwards.
     pub fn free_step(&mut self, max: usize) -> Option<usize> {
         let mut freed = None;
         for _ in 0..max {
@@ -491,7 +496,7 @@ impl Sequence {
 }
 
 impl TreeNode {
-    /// Writes an item of the same length over another; false if it has another length.
+    /// Overwrites an item in place. Returns `false` if the new item has a different length.
     fn overwrite(&mut self, index: usize, item: &[u8]) -> bool {
         match self {
             TreeNode::Leaf { bytes, .. } => {

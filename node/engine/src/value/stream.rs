@@ -1,13 +1,14 @@
-//! The entries of a stream: in nodes of neighbours, found by ID.
+//! Streams: entries grouped into nodes of consecutive IDs.
 //!
 //! ```text
-//!   nodes   │ first ID … last ID │ │ … │ │ … │      ascending, each of some hundred entries at most (`node`)
+//!   nodes   │ first ID … last ID │ │ … │ │ … │      ascending, each with about 100 entries at most (`node`)
 //! ```
 //!
-//! Entries come at the end and mostly go at the front, so nodes are in a ring: either costs a node, finding one by ID the logarithm
-//! of their number. Nodes have numbers, so that a walk knows where it is: whichever of them come and go meanwhile, none that is
-//! behind the walk's place gets a number before it. Consumer groups are beside the nodes (`groups`), changes that are told in `edit`,
-//! walks in `walk`. Left out: an entry's value that leads here.
+//! Entries are appended at the back and mostly removed from the front, so the nodes are kept in a ring buffer. Both
+//! operations touch one node, and a lookup by ID is a binary search. Nodes are numbered so that a copy cursor survives
+//! changes: a node after the cursor never gets a number before it.
+//!
+//! Consumer groups are in `groups`, journaled changes in `edit`, and incremental copying in `walk`.
 
 mod edit;
 mod groups;
@@ -28,31 +29,34 @@ pub(super) use node::Node;
 use std::collections::VecDeque;
 use std::ops::RangeInclusive;
 
-/// Which entries trimming leaves.
+/// The entries that trimming keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Keep {
-    /// The last so many.
+    /// The newest entries, up to this many.
     Length(u64),
-    /// Those from an ID on.
+    /// The entries with this ID or a higher one.
     From(StreamId),
 }
 
-/// How exactly it is trimmed.
+/// The precision of trimming.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Precision {
+    /// Removes exactly the entries that are not kept.
     Exact,
-    /// Whole nodes only, and no more entries than this.
+    /// Removes whole nodes only.
     Nodes {
+        /// Maximum number of entries to remove.
         limit: Option<u64>,
     },
 }
 
+/// A stream: entries ordered by ID, and their consumer groups.
 #[derive(Debug, Default)]
 pub struct Stream {
     nodes: VecDeque<Node>,
-    /// Of all blocks of nodes, as the allocator gives them.
+    /// Heap bytes of all nodes' blocks, including allocator overhead.
     blocks: usize,
-    /// The number of the first node.
+    /// The number of the first node, for copy cursors.
     first_number: u64,
     length: u64,
     last_id: StreamId,
@@ -62,7 +66,7 @@ pub struct Stream {
 }
 
 impl Clone for Stream {
-    /// A copy has its blocks as long as what is in them.
+    /// Recomputes the heap size, because cloned blocks have no spare capacity.
     fn clone(&self) -> Stream {
         let nodes = self.nodes.clone();
         let blocks = nodes.iter().map(|node| allocated(node.capacity())).sum();
@@ -84,63 +88,66 @@ impl Stream {
         }
     }
 
-    /// Its groups, by name.
+    /// Returns the consumer groups, ordered by name.
     pub fn groups(&self) -> impl Iterator<Item = (&[u8], &Group)> {
         self.groups.iter().flat_map(|groups| groups.iter())
     }
 
+    /// Returns the consumer group with this name.
     pub fn group(&self, name: &[u8]) -> Option<&Group> {
         self.groups.as_ref()?.get(name)
     }
 
-    /// Entries.
+    /// Returns the number of entries.
     pub fn len(&self) -> u64 {
         self.length
     }
 
+    /// Returns whether the stream has no entries.
     pub fn is_empty(&self) -> bool {
         self.length == 0
     }
 
-    /// The highest ID there ever was.
+    /// Returns the highest ID ever added.
     pub fn last_id(&self) -> StreamId {
         self.last_id
     }
 
-    /// The highest ID that was deleted by name.
+    /// Returns the highest ID that was explicitly deleted. Trimming does not count.
     pub fn max_deleted_id(&self) -> StreamId {
         self.max_deleted_id
     }
 
-    /// Entries there ever were.
+    /// Returns the total number of entries ever added.
     pub fn entries_added(&self) -> u64 {
         self.entries_added
     }
 
-    /// Nodes, which `XINFO STREAM` tells as keys of a radix tree.
+    /// Returns the number of nodes, which `XINFO STREAM` reports as radix tree keys.
     pub fn nodes(&self) -> usize {
         self.nodes.len()
     }
 
-    /// Its entries, node by node.
+    /// Returns the entries, grouped by node.
     pub fn by_node(&self) -> impl Iterator<Item = impl Iterator<Item = StreamEntry<'_>>> {
-        // Of one that was trimmed nothing may be left but what it knows of what was deleted.
+        // Trimming may leave a node with no live entries.
         self.nodes.iter().filter(|node| node.live > 0).map(Node::entries)
     }
 
-    /// Says what it can no longer know by itself (`XSETID`).
+    /// Overrides the stream's metadata, as `XSETID` does.
     pub fn set(&mut self, last_id: StreamId, entries_added: Option<u64>, max_deleted_id: Option<StreamId>) {
         self.last_id = last_id;
         self.entries_added = entries_added.unwrap_or(self.entries_added);
         self.max_deleted_id = max_deleted_id.unwrap_or(self.max_deleted_id);
     }
 
-    /// The ID that an entry of this moment gets; none when all are used up.
+    /// Returns the ID for an entry added at `now_ms`, or `None` if the IDs are exhausted.
     pub fn next_id(&self, now_ms: u64) -> Option<StreamId> {
         if now_ms > self.last_id.ms { Some(StreamId::new(now_ms, 0)) } else { self.last_id.next() }
     }
 
-    /// The ID that an entry of a given millisecond gets; none when that one is over or used up.
+    /// Returns the next ID in millisecond `ms`, or `None` if the last ID is past it or its sequence numbers are
+    /// exhausted.
     pub fn next_id_in(&self, ms: u64) -> Option<StreamId> {
         match ms.cmp(&self.last_id.ms) {
             std::cmp::Ordering::Less => None,
@@ -149,18 +156,19 @@ impl Stream {
         }
     }
 
-    /// Adds an entry; false: its ID is not above the last one.
+    /// Appends an entry. Returns `false` if `id` is not greater than the last ID.
     pub fn append(&mut self, id: StreamId, fields: &[(&[u8], &[u8])]) -> bool {
         self.append_at_node(id, fields, false).is_some()
     }
 
-    /// The same, as the first of a node if that is said; whether it began one.
+    /// Appends an entry, in a new node if `begins` is set. Returns whether it started a node, or `None` if `id` is not
+    /// greater than the last ID.
     fn append_at_node(&mut self, id: StreamId, fields: &[(&[u8], &[u8])], begins: bool) -> Option<bool> {
         if id <= self.last_id {
             return None;
         }
         if let Some(node) = self.nodes.back_mut().filter(|node| id <= node.last) {
-            // What was there is deleted, and the last ID was set back.
+            // The node's last entries were deleted, and the stream's last ID was then lowered.
             node.forget_deleted();
             if id <= node.last {
                 return None;
@@ -173,12 +181,12 @@ impl Stream {
         Some(begins)
     }
 
-    /// Entries that the last node took, those that are deleted included.
+    /// Returns the number of entries ever added to the last node, including deleted ones.
     fn last_node_entries(&self) -> usize {
         self.nodes.back().map_or(0, |node| node.taken())
     }
 
-    /// Adds an entry at the end of the node before an index, or as a node of its own there.
+    /// Appends an entry to the node before `index`, or inserts a new node at `index` if `begins` is set.
     fn put_at(&mut self, index: usize, id: StreamId, fields: &[(&[u8], &[u8])], begins: bool) {
         match index.checked_sub(1).filter(|_| !begins).and_then(|index| self.nodes.get_mut(index)) {
             Some(node) => {
@@ -199,7 +207,7 @@ impl Stream {
         self.nodes.insert(index, node);
     }
 
-    /// Puts an entry where its ID belongs; false: it is there.
+    /// Inserts an entry at the position of its ID. Returns `false` if it already exists.
     fn put(&mut self, id: StreamId, fields: &[(&[u8], &[u8])], begins: bool) -> bool {
         let at = self.nodes.partition_point(|node| node.last < id);
         let Some(node) = self.nodes.get(at).filter(|node| node.first <= id) else {
@@ -210,7 +218,7 @@ impl Stream {
         if node.entries().any(|entry| entry.id == id) {
             return false;
         }
-        // What is behind it gets a node of its own, so that what comes next is at the end of one.
+        // Move the later entries to their own node, so that this entry and its successors can be appended.
         let (before, behind) = (node.part(|other| other < id), node.part(|other| other > id));
         self.blocks -= allocated(node.capacity());
         self.nodes.remove(at);
@@ -229,7 +237,7 @@ impl Stream {
         true
     }
 
-    /// Entries with IDs of a range, ascending.
+    /// Returns the entries in a range of IDs, in ascending order.
     pub fn range(&self, ids: RangeInclusive<StreamId>) -> impl Iterator<Item = StreamEntry<'_>> {
         let (start, end) = ids.into_inner();
         let node = self.nodes.partition_point(|node| node.last < start);
@@ -237,7 +245,7 @@ impl Stream {
         entries.skip_while(move |entry| entry.id < start).take_while(move |entry| entry.id <= end)
     }
 
-    /// The same, descending.
+    /// Returns the entries in a range of IDs, in descending order.
     pub fn range_back(&self, ids: RangeInclusive<StreamId>) -> impl Iterator<Item = StreamEntry<'_>> {
         let (start, end) = ids.into_inner();
         let nodes = self.nodes.partition_point(|node| node.first <= end);
@@ -246,7 +254,7 @@ impl Stream {
         entries.skip_while(move |entry| entry.id > end).take_while(move |entry| entry.id >= start)
     }
 
-    /// Deletes an entry by name; false: it is not there.
+    /// Deletes an entry by ID. Returns `false` if it does not exist.
     pub fn delete(&mut self, id: StreamId) -> bool {
         let is_gone = self.take_out(id);
         if is_gone {
@@ -267,24 +275,24 @@ impl Stream {
             self.blocks += allocated(node.capacity());
         } else {
             self.nodes.remove(at);
-            // Those before it have higher numbers now: a walk meets one of them twice, and none not at all.
+            // Renumber the earlier nodes upwards, so that a copy in progress may repeat a node but never skips one.
             self.first_number = self.first_number.wrapping_add(1);
         }
         self.length -= 1;
         true
     }
 
-    /// The entry of an ID.
+    /// Returns the entry with this ID.
     pub fn get(&self, id: StreamId) -> Option<StreamEntry<'_>> {
         self.range(id..=id).next()
     }
 
-    /// Deletes entries from the front; how many.
+    /// Removes entries from the front and returns their number.
     pub fn trim(&mut self, keep: Keep, precision: Precision) -> u64 {
         self.trim_keeping(keep, precision, None)
     }
 
-    /// The same, keeping each node that goes or of which some goes, as it was.
+    /// Like `trim`, but saves the original of every removed or modified node in `gone_from`, for rollback.
     fn trim_keeping(&mut self, keep: Keep, precision: Precision, mut gone_from: Option<&mut Vec<Node>>) -> u64 {
         let limit = match precision {
             Precision::Nodes { limit: Some(limit) } => limit,
@@ -332,9 +340,9 @@ impl Stream {
         gone
     }
 
-    /// Brings back what [`Stream::trim_keeping`] kept.
+    /// Restores the nodes that [`Stream::trim_keeping`] saved.
     pub(super) fn put_back(&mut self, nodes: Vec<Node>) {
-        // What was left of the last one is in it too.
+        // The last saved node also contains the entries that survived in it, so remove those first.
         let Some(last) = nodes.last().map(|node| node.last) else { return };
         self.trim(last.next().map_or(Keep::Length(0), Keep::From), Precision::Exact);
         for node in nodes.into_iter().rev() {
@@ -344,7 +352,7 @@ impl Stream {
         }
     }
 
-    /// How many entries there ever were up to an ID, where that can be told.
+    /// Returns the number of entries ever added up to and including `id`, or `None` if that cannot be determined.
     pub fn entries_up_to(&self, id: StreamId) -> Option<u64> {
         if self.entries_added == 0 || (self.is_empty() && id <= self.last_id) {
             return Some(self.entries_added);
@@ -356,13 +364,13 @@ impl Stream {
             return Some(self.entries_added);
         }
         let first = self.first_id();
-        // Both are what a client may have set (`XSETID`).
+        // A client may have set `entries_added` below the length with `XSETID`, so the subtraction may wrap.
         let before = self.entries_added.wrapping_sub(self.length);
         (!self.may_have_holes() && id <= first).then(|| before.wrapping_add(u64::from(id == first)))
     }
 
-    /// Entries that a group has yet to be given, where that can be told: of one that was given those up to an ID, and knows of how
-    /// many it was given.
+    /// Returns the number of entries not yet delivered to a consumer group at this position, or `None` if that cannot
+    /// be determined.
     pub fn lag(&self, last_delivered: StreamId, entries_read: Option<u64>) -> Option<u64> {
         if self.entries_added == 0 || self.is_empty() {
             return Some(0);
@@ -376,28 +384,28 @@ impl Stream {
         Some(self.entries_added.wrapping_sub(read))
     }
 
-    /// Whether an entry may have been deleted from between those that are there.
+    /// Returns whether an entry after the first one may have been deleted.
     fn may_have_holes(&self) -> bool {
         !self.is_empty() && self.max_deleted_id != StreamId::MIN && self.max_deleted_id >= self.first_id()
     }
 
-    /// Whether an entry may have been deleted from behind this ID, or there.
+    /// Returns whether an entry at or after `id` may have been deleted.
     pub fn has_holes_from(&self, id: StreamId) -> bool {
         self.may_have_holes() && id <= self.max_deleted_id
     }
 
-    /// Of the first entry; 0-0 of none.
+    /// Returns the ID of the first entry, or 0-0 if the stream is empty.
     pub fn first_id(&self) -> StreamId {
         self.nodes.front().and_then(|node| node.entries().next()).map_or(StreamId::MIN, |entry| entry.id)
     }
 
-    /// Bytes of memory, as the allocator gives them.
+    /// Returns the heap bytes used, including allocator overhead.
     pub fn heap_bytes(&self) -> usize {
         let groups = self.groups.as_ref().map_or(0, |groups| allocated(size_of::<Groups>()) + groups.heap_bytes());
         allocated(self.nodes.capacity() * size_of::<Node>()) + self.blocks + groups
     }
 
-    /// Frees some tens of blocks: the bytes they had; none when nothing is left.
+    /// Frees up to `count` nodes, or else part of the groups. Returns the bytes freed, or `None` if nothing is left.
     pub(super) fn free_step(&mut self, count: usize) -> Option<usize> {
         if self.nodes.is_empty() {
             return self.groups.as_mut()?.free_step(count);

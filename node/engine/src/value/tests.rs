@@ -1,5 +1,7 @@
-//! Collections against those of the standard library: whatever is done to one, it is what the model is, packed and large; what
-//! is told of it makes a copy that is equal; and what is taken back was never there.
+//! Model tests of collections against the standard library's.
+//!
+//! They check that packed and large collections match the model, that replaying the journal produces an equal replica,
+//! and that a rollback leaves no trace.
 
 use super::edit::{EditedCollection, JournalNote};
 use super::*;
@@ -13,7 +15,7 @@ fn hasher() -> Hasher {
     Hasher(SeedableRandomState::with_seed(7, SharedSeed::global_fixed()))
 }
 
-/// A collection, its copy that hears what the journal hears, and what is done to it in one go.
+/// A collection, and a replica that receives its journaled changes.
 struct Pair {
     kind: Kind,
     body: Option<EditedCollection>,
@@ -29,7 +31,7 @@ impl Pair {
         self.body.as_ref().expect("no step is under way").value()
     }
 
-    /// Has `change` change it; now and then it is taken back, and done once more.
+    /// Applies `change` and replicates it. If `rolls_back` is set, first applies it and rolls it back.
     fn step<R: PartialEq + std::fmt::Debug>(&mut self, rolls_back: bool, change: impl Fn(&mut Edit) -> R) -> R {
         let hasher = hasher();
         let begin = |body| Edit::new(body, &hasher, PackingLimits::default().of(self.kind), 0, true);
@@ -45,7 +47,7 @@ impl Pair {
         let replica = match edit.journal_note() {
             JournalNote::Ops(ops) => {
                 let mut replica = begin(self.replica.take().expect("what is large was told before"));
-                // Done twice, an operation changes nothing more.
+                // Replay the journaled operations on the replica.
                 ops_in(ops).for_each(|op| replica.repeat(&op));
                 replica.into_body()
             }
@@ -62,7 +64,7 @@ impl Pair {
         result
     }
 
-    /// In parts as walks tell it, it is the same.
+    /// Rebuilds a large collection from parts of about `bytes` each, as a full sync would.
     fn rebuilt_from_parts(&self, bytes: usize) -> Option<EditedCollection> {
         let Some(EditedCollection::Large(large)) = &self.body else { return None };
         let mut replica = Large::empty(self.kind, &hasher());
@@ -261,7 +263,7 @@ proptest! {
                         prop_assert_eq!(seen, removed);
                     }
                     if model.is_empty() {
-                        // The key goes, and begins anew.
+                        // An empty list is deleted, so start from scratch.
                         pair = Pair::new(Kind::List);
                     }
                 }
@@ -284,7 +286,7 @@ proptest! {
     }
 }
 
-/// A walk with a cursor meets what stays, whatever comes and goes meanwhile.
+/// A cursor scan returns every member that is present throughout, despite concurrent additions and removals.
 #[test]
 fn a_walk_meets_what_stays() {
     for (grows, shrinks) in [(true, false), (false, true), (true, true)] {
@@ -318,7 +320,7 @@ fn a_walk_meets_what_stays() {
     }
 }
 
-/// What is said of the heap is what blocks have, and freeing gives all of it back.
+/// Freeing takes many steps and releases nearly all of the reported heap size.
 #[test]
 fn freeing_takes_steps() {
     let mut large = Large::empty(Kind::SortedSet, &hasher());

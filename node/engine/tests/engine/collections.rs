@@ -1,5 +1,7 @@
-//! What the engine promises of collections: they are what was done to them or gone as a whole, whatever is evicted, expired and
-//! cleared meanwhile; what they take of the heap stands in the limit; and freeing a large one is done in steps.
+//! Tests of collections in the engine.
+//!
+//! A collection is either intact or removed entirely, despite eviction, expiry and clearing. Its heap memory counts
+//! against the limit, and a large one is freed in steps.
 
 use dcache_engine::*;
 use std::collections::BTreeMap;
@@ -27,7 +29,7 @@ impl Random {
     }
 }
 
-/// Adds members to a set; how many there are then.
+/// Adds members to a set and returns its new size.
 fn add(engine: &Engine, key: &[u8], members: impl Iterator<Item = Vec<u8>>, now_ms: u64) -> Result<usize, Unedited> {
     let members: Vec<Vec<u8>> = members.collect();
     let reserve: usize = members.iter().map(|member| member.len() + 64).sum();
@@ -40,7 +42,7 @@ fn add(engine: &Engine, key: &[u8], members: impl Iterator<Item = Vec<u8>>, now_
     })
 }
 
-/// Adds so many members of 50 bytes to a set of a namespace.
+/// Adds `count` members of 50 bytes each to a set in `namespace`.
 fn add_to(engine: &Engine, namespace: NamespaceId, key: &[u8], count: u32, now_ms: u64) -> Result<(), Unedited> {
     let reserve = count as usize * (50 + 64);
     let needed = charge(key.len(), 4096);
@@ -52,7 +54,7 @@ fn add_to(engine: &Engine, namespace: NamespaceId, key: &[u8], count: u32, now_m
     })
 }
 
-/// How many steps it took.
+/// Frees all deleted collections and returns the number of steps taken.
 fn free_all(engine: &Engine) -> usize {
     let of_stripe =
         |stripe: usize| std::iter::repeat_with(|| engine.free_step(stripe)).take_while(|is_done| !is_done).count();
@@ -89,7 +91,7 @@ fn under_pressure_a_collection_is_whole_or_gone_and_the_limit_holds() {
                     expected.sort();
                     expected.dedup();
                     let now = members_of(&engine, &key, step);
-                    // Making room may have evicted the very one, before the new ones came or in the place of all.
+                    // Reserving space may have evicted this set, either before or after the members were added.
                     assert!(result.is_err() || now.as_ref().is_some_and(|now| now.len() <= expected.len()));
                     model.insert(key, now.unwrap_or_default());
                 }
@@ -211,11 +213,11 @@ fn a_collection_moves_to_another_namespace_with_what_it_takes() {
     assert!(engine.used_bytes() < 256 << 10);
 }
 
-/// Items, and when they expire.
+/// A list's items and expiry time.
 type Listed = (Vec<Vec<u8>>, Option<u64>);
 
-/// Lists that change in length all the time, where they lie or not, some with an expiry, while sweeps are under way and
-/// dead space is given up: each is what a model of it is.
+/// Lists keep changing size, in place or by relocation, and some have an expiry. Each must match its model while sweeps
+/// and compaction run.
 #[test]
 fn what_grows_and_shrinks_is_what_was_done_to_it() {
     for seed in 0..6 {
@@ -295,7 +297,7 @@ fn what_grows_and_shrinks_is_what_was_done_to_it() {
         };
         model.retain(|_, (_, at)| at.is_none_or(|at| at > now_ms));
         assert_eq!(held(&engine), model.iter().map(|(key, (items, _))| (key.clone(), items.clone())).collect());
-        // A sweep that is under way ends first, and its segment's next one is a second later.
+        // Sweep twice: the sweep in progress finishes first, and its segment's next sweep is a second later.
         for later_ms in [2000, 4000] {
             (0..engine.stripes()).for_each(|stripe| while !engine.expire_step(stripe, now_ms + later_ms, 1000).1 {});
         }
@@ -314,7 +316,7 @@ fn an_expiry_that_comes_behind_a_sweep_under_way_is_seen_by_the_next_one() {
         let mut guard = engine.reserve_and_lock(slot_of(key), NS, 1000, 0).unwrap();
         guard.set(0, key, ValueRef::String(b"value"), Some(1_000_000), NS, 0).unwrap();
     }
-    // The first expires, which starts a sweep, and then others before and behind where that is.
+    // Expiring the first key starts a sweep. Then expire keys on both sides of the sweep's position.
     engine.lock(slot_of(&keys[0])).set_expiry(0, &keys[0], Some(10), 0).unwrap();
     let stripes = 0..engine.stripes();
     stripes.clone().for_each(|stripe| _ = engine.expire_step(stripe, 20, 30));
@@ -327,7 +329,7 @@ fn an_expiry_that_comes_behind_a_sweep_under_way_is_seen_by_the_next_one() {
     assert_eq!(engine.count(0), 0);
 }
 
-/// Memory may be taken by others than entries at once, as by what the heap keeps.
+/// Memory used outside the engine, such as memory that the allocator retains, can increase suddenly.
 #[test]
 fn a_collection_grows_when_much_less_is_left_for_entries_than_they_have() {
     let engine = engine(32 << 20, Policy::Lru);
@@ -351,7 +353,7 @@ fn a_collection_grows_when_much_less_is_left_for_entries_than_they_have() {
     assert!(engine.used_bytes() <= 16 << 20);
 }
 
-/// Some of them are alone in a segment with dead space, which is to be given back and not moved as it is.
+/// Some collections are alone in a segment with dead space, which must be compacted rather than requeued whole.
 #[test]
 fn many_collections_give_way_to_each_other_when_less_is_left_for_them() {
     let config = EngineConfig { memory_bytes: 96 << 20, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) };
@@ -370,7 +372,7 @@ fn many_collections_give_way_to_each_other_when_less_is_left_for_them() {
     assert!(engine.used_bytes() <= 48 << 20);
 }
 
-/// Room below a namespace's own maximum can only come from itself.
+/// Only a namespace's own entries can make space under its own maximum.
 #[test]
 fn a_namespace_below_its_maximum_takes_nothing_from_others_for_a_write_above_it() {
     for policy in [Policy::Lru, Policy::None] {
@@ -387,7 +389,7 @@ fn a_namespace_below_its_maximum_takes_nothing_from_others_for_a_write_above_it(
         (0..6u8).for_each(|number| write(small, &[number, 1, 1], 100_000).unwrap());
         let has_capacity = write(small, b"large", 450_000).is_ok();
         assert_eq!(has_capacity, policy == Policy::Lru);
-        // And for a collection that grows.
+        // A growing collection must not evict from other namespaces either.
         add_to(&engine, small, b"set", 3000, 0).unwrap_or_default();
         add_to(&engine, small, b"set", 9000, 0).unwrap_or_default();
         let others = (0..4000u32).filter(|number| {

@@ -1,4 +1,4 @@
-//! What is said of other amounts of memory is what they bring.
+//! Tests that the miss ratio curve predicts the real misses at other memory sizes.
 
 use dcache_engine::*;
 
@@ -10,7 +10,7 @@ fn slot_of(key: &[u8]) -> u16 {
     u16::from(key[0]) % 64
 }
 
-/// Clients of a cache: they ask for some keys more often than for others, and write what they miss.
+/// Simulated cache-aside clients, which read keys with skewed popularity and write each key that they miss.
 struct Clients {
     engine: Engine,
     rng: u64,
@@ -35,12 +35,12 @@ impl Clients {
         START_MS + self.requests / 20
     }
 
-    /// The part of so many reads that missed.
+    /// Performs `reads` reads and returns their miss ratio.
     fn misses(&mut self, reads: u32) -> f64 {
         let mut misses = 0;
         for _ in 0..reads {
             self.requests += 1;
-            // Few are asked for often: half of the reads are for a fiftieth of the keys.
+            // Skewed popularity: half of the reads go to 2% of the keys.
             let number = (KEYS as f64 * self.random().powf(5.6)) as u64;
             let (key, now_ms) = (number.wrapping_mul(0x9e37_79b9_7f4a_7c15).to_be_bytes(), self.now_ms());
             let slot = slot_of(&key);
@@ -56,7 +56,7 @@ impl Clients {
         f64::from(misses) / f64::from(reads)
     }
 
-    /// The misses at a size in parts of the present ones, as the engine estimates.
+    /// Returns the engine's estimate of the misses at a size, relative to the current misses.
     fn estimate(&self, quarters: u64) -> Option<f64> {
         let curve = self.engine.curve(NS)?;
         let point = curve.points.iter().find(|point| point.quarters == quarters)?;
@@ -64,7 +64,7 @@ impl Clients {
     }
 }
 
-/// What a namespace misses with so many bytes once it is full, and its clients.
+/// Warms up a cache of `memory_bytes`. Returns its steady-state miss ratio and its clients.
 fn settled(memory_bytes: u64, policy: Policy, life_ms: Option<u64>) -> (f64, Clients) {
     let mut clients = Clients::new(memory_bytes, policy, life_ms);
     clients.misses(4_000_000);
@@ -75,7 +75,7 @@ fn settled(memory_bytes: u64, policy: Policy, life_ms: Option<u64>) -> (f64, Cli
 fn misses_with_other_amounts_of_memory_are_foreseen() {
     let (half, twice) = ((2, 16 << 20), (8, 64 << 20));
     let mut cases = vec![(Policy::Auto, None, vec![half])];
-    // Each size takes 4.3 million reads. CI sets the variable.
+    // Each size takes 4.3 million reads, so the extra cases need this variable, which CI sets.
     if std::env::var_os("DCACHE_SWEEPS").is_some() {
         cases.extend([(Policy::Lru, None, vec![half, twice]), (Policy::Lru, Some(20_000), vec![half])]);
     }
@@ -84,7 +84,8 @@ fn misses_with_other_amounts_of_memory_are_foreseen() {
         for (quarters, memory_bytes) in others {
             let (truth, reported) =
                 (settled(memory_bytes, policy, life_ms).0, now * clients.estimate(quarters).unwrap());
-            // One seed, and two thousand entries that stand for a hundred times as many.
+            // The tolerance allows for a single seed, and for a sample of 2,000 entries that represents 100 times as
+            // many.
             let why = format!("{policy} {quarters}: {now} now, {reported} said, {truth} true");
             assert!((truth - reported).abs() < 0.025 && (truth - now).abs() > 0.04, "{why}");
         }

@@ -1,4 +1,5 @@
-//! Entries that stay past their time, in virtual time: who gets the old value, who is to make a new one, and when it goes.
+//! Tests of stale-while-revalidate in virtual time: which readers get the stale value, which one refreshes it, and when
+//! it is removed.
 
 use dcache_engine::{
     Cause, Engine, EngineConfig, EntryChange, Freshness, Journal, Kind, NamespaceConfig, NamespaceId, Policy, Refresh,
@@ -9,7 +10,7 @@ use std::sync::{Arc, Mutex};
 const NS0: NamespaceId = NamespaceId::DEFAULT;
 const REFRESH: Refresh = Refresh { grace_ms: 60_000, lease_ms: 5_000, ahead_ms: 0 };
 
-/// Notes what copies would be told, and what clients would.
+/// A journal that records both the changes for replicas and the notifications for clients.
 #[derive(Debug, Default)]
 struct Recorder(Mutex<Vec<String>>);
 
@@ -64,7 +65,7 @@ fn is_there(engine: &Engine, key: &[u8], now_ms: u64) -> bool {
     engine.lock(0).peek(0, key, now_ms).is_some()
 }
 
-/// When readers miss a key of which there is a value or was one, with ten readers every 100 ms.
+/// Runs ten reads of key `k` every 100 ms and returns the times of the misses.
 fn misses(engine: &Engine, until_ms: u64, mut missed: impl FnMut(u64)) -> Vec<u64> {
     let mut misses = Vec::new();
     for now_ms in (0..until_ms).step_by(100) {
@@ -124,7 +125,7 @@ fn only_readers_see_an_old_value() {
     assert_eq!(seen, 0);
     assert!(engine.keys_in_slot(0, 0, 100, 1_000).is_empty());
     assert_eq!(get(&engine, b"k", 1_001), Some(b"old".to_vec()), "looking changed nothing");
-    // A change of another kind begins anew.
+    // A write, even of another type, starts from scratch.
     let reserve = charge(1, 100);
     let added = engine.reserve_and_lock(0, NS0, reserve, 1_002).unwrap().edit(
         (0, b"k"),
@@ -193,7 +194,7 @@ fn a_copy_that_answers_reads_has_leases_of_its_own() {
     engine.set_role(0, SlotRole::Kept);
     set(&engine, b"k", b"old", 1_000, 0);
     assert_eq!((get(&engine, b"k", 1_000), get(&engine, b"k", 1_000)), (None, Some(b"old".to_vec())));
-    // What the primary was told to write comes here, and ends the lease.
+    // The refresher's write is replicated from the primary, which cancels the lease.
     set(&engine, b"k", b"new", 3_000, 2_000);
     assert_eq!((get(&engine, b"k", 3_000), get(&engine, b"k", 3_000)), (None, Some(b"new".to_vec())));
     assert!((0..3).all(|_| get(&engine, b"k", 63_000).is_none()));
@@ -206,7 +207,7 @@ fn a_soft_invalidation_makes_an_entry_stale() {
     set(&engine, b"k", b"old", 100_000, 0);
     assert_eq!(engine.lock(0).expire_now(0, b"k", 1_000), Ok(true));
     assert_eq!((get(&engine, b"k", 1_000), get(&engine, b"k", 1_000)), (None, Some(b"old".to_vec())));
-    // The refresher has read what is old again: there is another one.
+    // A second invalidation makes the refresher's data out of date, so a new lease is granted.
     assert_eq!(engine.lock(0).expire_now(0, b"k", 2_000), Ok(false));
     assert_eq!((get(&engine, b"k", 2_000), get(&engine, b"k", 2_000)), (None, Some(b"old".to_vec())));
     assert_eq!(engine.lock(0).expire_now(0, b"x", 2_000), Ok(false));
@@ -227,7 +228,7 @@ fn a_value_is_made_anew_ahead_of_its_end() {
     set(&engine, b"k", b"new", 18_500, 8_500);
     assert!(get(&engine, b"k", 16_499).is_some());
     assert!(get(&engine, b"k", 16_500).is_none());
-    // One that lives no longer than that is not missed right behind its write.
+    // An entry whose TTL is within the refresh-ahead window does not miss right after its write.
     set(&engine, b"short", b"v", 2_000, 0);
     assert!((0..20).all(|tenth| get(&engine, b"short", tenth * 100).is_some()));
     assert!(get(&engine, b"short", 2_000).is_none());

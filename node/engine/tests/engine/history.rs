@@ -1,14 +1,15 @@
-//! Histories of operations, done to the engine and to a naive model: a map and a clock. What the engine holds must be what was
-//! last written, byte for byte; what it does not hold must have been evicted, expired or removed, and be counted as that; and
-//! every count and account must agree with the entries. Where histories come from is the user's: `model.rs` draws them, the
-//! fuzz target `engine` reads them from bytes.
+//! Runs a sequence of operations against both the engine and a naive model, which is a map and a clock.
+//!
+//! Every stored value must equal the last write. Every missing entry must have been evicted, expired or removed, and be
+//! counted as such. All counters and memory accounts must agree with the entries. The caller supplies the operations:
+//! `model.rs` generates them, and the `engine` fuzz target decodes them from bytes.
 
 use dcache_engine::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub const SLOTS: u16 = 8;
 
-/// Database and key.
+/// A database and a key.
 pub type Id = (u16, Vec<u8>);
 
 #[derive(Clone, Debug)]
@@ -18,7 +19,7 @@ pub enum Op {
         bytes: usize,
         ttl_ms: Option<u64>,
     },
-    /// Bytes written into a string, from so many thousandths of its length on.
+    /// Writes `bytes` bytes into a string, starting at `at` thousandths of its length.
     Splice {
         id: Id,
         at: usize,
@@ -72,11 +73,11 @@ struct Item {
 struct Model {
     items: BTreeMap<Id, Item>,
     configs: Vec<Option<NamespaceConfig>>,
-    /// A key's namespace is its last byte modulo this.
+    /// A key's namespace is its last byte modulo this value.
     modulus: u8,
     now_ms: u64,
     written: u64,
-    /// Entries taken out of the model for what the engine said of them.
+    /// Number of entries removed from the model because they expired or the engine no longer had them.
     gone: u64,
 }
 
@@ -98,12 +99,12 @@ impl Model {
     }
 }
 
-/// What evictions, expirations and nothing else can explain.
+/// Returns the engine's count of evictions and expirations, which must account for all missing entries.
 fn unexplained(engine: &Engine) -> u64 {
     engine.stats().iter().map(|stats| stats.evictions + stats.expirations).sum()
 }
 
-/// Does the same to both and compares what they answer.
+/// Applies an operation to the engine and the model, and compares the results.
 fn apply(engine: &Engine, model: &mut Model, op: &Op, is_roomy: bool) {
     let now_ms = model.now_ms;
     match op.clone() {
@@ -115,7 +116,7 @@ fn apply(engine: &Engine, model: &mut Model, op: &Op, is_roomy: bool) {
             let needed = charge(id.1.len(), bytes as u64);
             let guard = engine.reserve_and_lock(slot_of(&id.1), namespace, needed, now_ms);
             let set = guard.map_err(Refused::from).and_then(|mut guard| {
-                // Making room may have cost the very key.
+                // Reserving space may have evicted this key.
                 if guard.peek(id.0, &id.1, now_ms).is_none() {
                     model.forget(&id);
                 }
@@ -244,17 +245,18 @@ fn apply(engine: &Engine, model: &mut Model, op: &Op, is_roomy: bool) {
     }
 }
 
-/// Takes cleared entries out of the model; those the engine had lost before were gone for another reason.
+/// Removes cleared entries from the model. Those beyond the engine's `cleared` count had already been evicted or
+/// expired.
 fn catch_up(_: &Engine, model: &mut Model, cleared: u64, is_cleared: impl Fn(&Id) -> bool) {
     let before = model.items.len() as u64;
     model.items.retain(|id, _| !is_cleared(id));
     model.gone += before - model.items.len() as u64 - cleared;
 }
 
-/// Everything held is what was written; whatever is missing is counted; every sum agrees.
+/// Checks that stored values match the model, that every missing entry is counted, and that all totals agree.
 fn compare(engine: &Engine, model: &mut Model) {
     let mut held = BTreeMap::new();
-    // At time 0 nothing has expired, so this shows what is there and not what may be seen.
+    // Nothing has expired at time 0, so this scan shows every stored entry.
     let cursor = engine.scan(0, usize::MAX, 0, &mut |visit| {
         assert_eq!(visit.slot, slot_of(visit.key));
         let item = Item { value: visit.value.as_string().unwrap().to_vec(), expires_at_ms: visit.expires_at_ms };
@@ -281,7 +283,7 @@ fn compare(engine: &Engine, model: &mut Model) {
         if let Some(max) = max
             && model.configs.get(usize::from(id)).copied().flatten().is_some_and(|config| config.policy != Policy::None)
         {
-            // Only a lowered maximum leaves it above, until trimmed.
+            // A lowered maximum can be exceeded until the namespace is trimmed.
             engine.trim_step(usize::MAX, model.now_ms);
             let bytes = engine.stats()[usize::from(id)].bytes;
             assert!(bytes <= max.max(64 << 10), "{bytes} of {max}");
@@ -310,12 +312,12 @@ fn compare(engine: &Engine, model: &mut Model) {
     assert_eq!(of_slots, engine.count(0) + engine.count(1));
 }
 
-/// Does a history of operations. `is_roomy`: nothing need be evicted, so nothing may be missing.
+/// Runs a sequence of operations. `is_roomy` means that memory is ample, so no entry may be evicted.
 pub fn run(memory_bytes: u64, policy: Policy, ops: &[Op], is_roomy: bool) {
     run_with_pages(4 << 10, memory_bytes, policy, ops, is_roomy);
 }
 
-/// The same as on a kernel with pages of so many bytes.
+/// Like `run`, but emulates a kernel with a page size of `page_bytes`.
 pub fn run_with_pages(page_bytes: usize, memory_bytes: u64, policy: Policy, ops: &[Op], is_roomy: bool) {
     let config = EngineConfig { memory_bytes, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) };
     let engine = Engine::with_pages(config, page_bytes);

@@ -1,4 +1,4 @@
-//! The largest entries and some at random, against all that there are.
+//! Tests of the largest-entries search and random sampling, checked against the full set of entries.
 
 use dcache_engine::*;
 use proptest::prelude::*;
@@ -33,7 +33,7 @@ proptest! {
         is_late: bool,
     ) {
         let engine = filled(&sizes);
-        // By then a fourth of them has expired, and nobody has looked.
+        // At time 5000, a quarter of the entries have expired but are still stored.
         let now_ms = if is_late { 5000 } else { 0 };
         let wanted = |slot: u16| slot != 3;
         let mut expected: Vec<u64> = (0..sizes.len())

@@ -1,5 +1,7 @@
-//! What the engine promises to whoever keeps a copy of it: that all it does to journaled slots is told before, in order, and not
-//! done when it is not taken; that kept slots stay; that a walk for a copy meets every entry.
+//! Tests of the engine's guarantees for replication.
+//!
+//! Every change to a journaled slot is reported first and in order, and is not applied if the journal rejects it.
+//! Entries in replica slots are retained. A slot copy visits every entry.
 
 use dcache_engine::*;
 use proptest::prelude::*;
@@ -10,7 +12,7 @@ use std::sync::{Arc, Mutex};
 const SLOTS: u16 = 8;
 const NS0: NamespaceId = NamespaceId(0);
 
-/// Database and key; value and expiry.
+/// A database and a key. `Item` is a value and its expiry.
 type Id = (u16, Vec<u8>);
 type Item = (Vec<u8>, Option<u64>);
 
@@ -18,7 +20,7 @@ fn slot_of(key: &[u8]) -> u16 {
     u16::from(*key.last().unwrap_or(&0)) % SLOTS
 }
 
-/// A copy made of nothing but what was told.
+/// A replica built only from the journaled changes.
 #[derive(Debug, Default)]
 struct Replica {
     items: Mutex<BTreeMap<Id, Item>>,
@@ -60,7 +62,7 @@ impl Journal for Replica {
     }
 }
 
-/// Two of three slots are journaled, one is kept, and the last is the engine's own.
+/// Returns a slot's role. Five of the eight slots are journaled, two are replica slots, and one is unreplicated.
 fn role_of(slot: u16) -> SlotRole {
     match slot {
         7 => SlotRole::Own,
@@ -85,7 +87,7 @@ fn set(engine: &Engine, id: &Id, value: &[u8], expires_at_ms: Option<u64>, now_m
     guard.set(id.0, &id.1, ValueRef::String(value), expires_at_ms, NS0, now_ms)
 }
 
-/// What is there, expired or not.
+/// Returns the stored entries in slots with role `of`, including expired ones.
 fn held(engine: &Engine, of: SlotRole) -> BTreeMap<Id, Item> {
     let mut held = BTreeMap::new();
     engine.scan(0, usize::MAX, 0, &mut |visit| {
@@ -104,7 +106,7 @@ enum Op {
         bytes: usize,
         ttl_ms: Option<u64>,
     },
-    /// Behind its end, or in its middle.
+    /// Appends to a string, or writes into its middle.
     Splice {
         id: Id,
         bytes: usize,
@@ -151,7 +153,7 @@ fn op() -> impl Strategy<Value = Op> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Writes, expiry and eviction alike, refused or not.
+    /// Covers writes, expiry and eviction, whether the journal accepts or rejects them.
     #[test]
     fn what_was_told_is_what_is_there(
         policy in prop::sample::select(Policy::ALL.to_vec()),
@@ -186,7 +188,7 @@ proptest! {
                     let mut guard = engine.lock(slot_of(&id.1));
                     let was_there = guard.peek(id.0, &id.1, now_ms).is_some();
                     match guard.remove(id.0, &id.1, now_ms) {
-                        // What has expired in a kept slot is still there to be removed.
+                        // An expired entry in a replica slot is still stored, so it can be removed.
                         Ok(removed) => prop_assert!(removed == was_there || role_of(slot_of(&id.1)) == SlotRole::Kept),
                         Err(error) => prop_assert!(refuses && error == Refused::Journal),
                     }
@@ -224,7 +226,7 @@ fn kept_entries_neither_expire_nor_give_way_while_anything_else_can() {
         for id in &kept {
             set(&engine, id, &[1; 1000], Some(10), 0).unwrap();
         }
-        // Several times the memory passes by, long after the kept ones were to expire.
+        // Write several times the memory limit, long after the replica entries' expiry.
         for id in numbered(1000..12_000, |slot| role_of(slot) != SlotRole::Kept) {
             set(&engine, &id, &[2; 1000], None, 1_000_000).unwrap();
         }
@@ -233,7 +235,7 @@ fn kept_entries_neither_expire_nor_give_way_while_anything_else_can() {
         }
         assert_eq!(held(&engine, SlotRole::Kept).len(), kept.len(), "{policy:?}");
         assert_eq!(replica.evicted_kept.load(Relaxed), 0, "{policy:?}");
-        // What has expired is not shown, kept or not.
+        // An expired entry is hidden even in a replica slot.
         assert!(engine.lock(slot_of(&kept[0].1)).peek(0, &kept[0].1, 11).is_none());
     }
 }
@@ -269,7 +271,7 @@ fn a_walk_for_a_copy_meets_what_stays_once_and_no_more_at_a_time_than_asked() {
             *seen.entry(visit.key.to_vec()).or_default() += 1;
         });
         assert!(bytes < 256 << 10, "{bytes} bytes in one step");
-        // Tables grow and shrink meanwhile.
+        // Make the tables grow during the copy.
         for id in comes_and_goes.iter().skip(turn * 1000).take(1000) {
             set(&engine, id, &[2; 50], None, 0).unwrap();
         }

@@ -1,4 +1,4 @@
-//! Why reads miss: the causes that are told of are those that were.
+//! Tests that the reported causes of misses match the real ones.
 
 use dcache_engine::*;
 
@@ -27,7 +27,7 @@ fn get(engine: &Engine, key: &[u8], now_ms: u64) -> bool {
     engine.lock(slot_of(key)).get(0, key, NS, now_ms).is_some()
 }
 
-/// Misses by cause: new, expired, evicted, deleted.
+/// Returns the recent misses as `[new, expired, evicted, deleted]`, and the full counts.
 fn causes(engine: &Engine, now_ms: u64) -> ([u64; 4], MissCauseCounts) {
     let stats = engine.miss_stats(now_ms)[0];
     let mut recent = MissCauseCounts::default();
@@ -113,7 +113,7 @@ fn evicted_keys_that_are_asked_for_soon_are_told() {
     let (shares, counts) = causes(&engine, now_ms);
     assert_near(shares, [u64::from(KEYS), 0, missed, 0]);
     let soon = counts.evicted_soon as f64 / counts.evictions as f64;
-    // All of them were evicted within that minute; the sample became smaller meanwhile, so both are estimates.
+    // All keys were evicted within the last minute. The sample shrank meanwhile, so both counts are estimates.
     assert!((0.95..1.05).contains(&soon), "{soon}");
 }
 

@@ -1,5 +1,5 @@
-//! The engine against the model of `history`, for drawn histories: for every policy, through changes of policy, with and
-//! without pressure.
+//! Property tests of the engine against the model in `history`: for every policy, across policy changes, and with and
+//! without memory pressure.
 
 use crate::history::{Id, Op, SLOTS, run, run_with_pages};
 use dcache_engine::*;
@@ -49,7 +49,7 @@ fn op() -> impl Strategy<Value = Op> {
     ]
 }
 
-/// The rare ones, which would otherwise empty every history.
+/// Generates an operation, and only rarely a clear, which would otherwise keep the engine empty.
 fn op_or_clear() -> impl Strategy<Value = Op> {
     prop_oneof![200 => op(), 1 => (0u16..2).prop_map(|database| Op::ClearDatabase { database }), 1 => Just(Op::Clear)]
 }

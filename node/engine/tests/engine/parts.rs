@@ -1,6 +1,7 @@
-//! Values that come and go in parts: what is staged stands in the accounts to the byte and beside the locks, becomes an entry
-//! like any other, and gives its memory back when it does not; a walk for a copy tells long values part by part, whatever
-//! becomes of them and their neighbours meanwhile.
+//! Tests of values that are transferred in parts.
+//!
+//! A staged value is charged exactly, is filled without a lock, and either becomes an ordinary entry or releases its
+//! memory. A slot copy emits long values part by part, despite concurrent changes to them and their neighbours.
 
 use dcache_engine::*;
 use std::collections::BTreeMap;
@@ -11,7 +12,7 @@ const NS1: NamespaceId = NamespaceId(1);
 const MIB: u64 = 1 << 20;
 const PAGE: u64 = 4096;
 
-/// The last byte chooses the slot.
+/// Returns a key's slot, which its last byte determines.
 fn slot_of(key: &[u8]) -> u16 {
     u16::from(*key.last().unwrap_or(&0)) % SLOTS
 }
@@ -31,12 +32,12 @@ fn get(engine: &Engine, database: u16, key: &[u8]) -> Option<(Vec<u8>, Option<u6
     Some((found.value().as_string().unwrap().to_vec(), found.expires_at_ms()))
 }
 
-/// Bytes that tell where they are from.
+/// Returns a value whose bytes depend on their offset and on `seed`.
 fn value(length: usize, seed: u8) -> Vec<u8> {
     (0..length).map(|at| (at / 251) as u8 ^ (at as u8).wrapping_mul(31) ^ seed).collect()
 }
 
-/// All of a value in parts, not entered yet.
+/// Stages a whole value in parts of `part` bytes, without storing it.
 fn staged(engine: &Engine, database: u16, key: &[u8], value: &[u8], part: usize) -> Staged {
     let mut staged = engine.stage((slot_of(key), database, key), NS0, value.len() as u64, 0).unwrap();
     for part in value.chunks(part) {
@@ -65,7 +66,7 @@ fn a_staged_value_becomes_an_entry_like_any_other() {
     let stats = engine.stats()[0];
     assert_eq!((stats.items, stats.sets), (u64::from(number), u64::from(number)));
     assert_eq!((engine.count(7), engine.count_expiring(7)), (21, 14));
-    // Over another value, of any length, and the other way round.
+    // A staged value replaces an existing value of any length.
     for (old, new) in [(10, 300_000), (300_000, 300_000), (300_000, 10)] {
         set(&engine, b"over", &value(old, 1), Some(5));
         let bytes = value(new, 2);
@@ -94,7 +95,7 @@ fn what_is_staged_is_counted_as_it_comes_and_given_back_when_it_is_dropped() {
     assert_eq!(get(&engine, 0, b"a"), Some((b"small".to_vec(), None)), "the old value stays until then");
     drop(staged);
     assert_eq!(engine.used_bytes(), before);
-    // Entered and removed, nothing is left either; beyond its length nothing is taken.
+    // Storing and removing the value also releases everything. Bytes beyond the declared length take no memory.
     let bytes = vec![7; (10 * MIB) as usize];
     let mut staged = self::staged(&engine, 0, b"ba", &bytes, 256 << 10);
     engine.fill(&mut staged, &part, 0).unwrap();
@@ -111,7 +112,7 @@ fn what_is_staged_is_counted_as_it_comes_and_given_back_when_it_is_dropped() {
 #[test]
 fn no_lock_is_held_while_a_value_is_filled() {
     let engine = new(64 * MIB);
-    // Every stripe's lock is held here while the other thread fills.
+    // Hold every stripe's lock while the other thread fills the value.
     let guards: Vec<Guard<'_>> = (0..engine.stripes() as u16).map(|slot| engine.lock(slot)).collect();
     let bytes = value(5 << 20, 3);
     std::thread::scope(|threads| {
@@ -154,7 +155,7 @@ fn where_nothing_may_go_a_value_that_does_not_fit_any_more_is_refused_and_its_me
     let mut staged = engine.stage((1, 0, b"a"), NS0, 6 * MIB, 0).unwrap();
     let part = vec![7; 256 << 10];
     engine.fill(&mut staged, &part, 0).unwrap();
-    // Others take the room meanwhile.
+    // Other writes take the free memory meanwhile.
     let mut number = 0u32;
     while let Ok(mut guard) = engine.reserve_and_lock(slot_of(&number.to_be_bytes()), NS0, charge(4, 50_000), 0) {
         guard.set(0, &number.to_be_bytes(), ValueRef::String(&[1; 50_000]), None, NS0, 0).unwrap();
@@ -186,7 +187,7 @@ fn a_value_may_change_its_namespace_before_it_is_whole() {
     assert_eq!(engine.stats().iter().map(|stats| stats.bytes).sum::<u64>(), 0);
 }
 
-/// Walked segments move such a value as it lies, whatever its head left free.
+/// Reclamation requeues a staged value's segment without copying it, despite the filler before its header.
 #[test]
 fn a_staged_value_survives_that_its_neighbours_are_evicted() {
     let engine = new(16 * MIB);
@@ -208,10 +209,10 @@ fn a_staged_value_survives_that_its_neighbours_are_evicted() {
 
 const PART: usize = 1000;
 
-/// What a walk told: of each key its parts, as offset and bytes.
+/// The parts that a copy emitted for each key, as offset and bytes.
 type WalkedParts = BTreeMap<Vec<u8>, Vec<(usize, Vec<u8>)>>;
 
-/// Walks everything in steps, with something done after each.
+/// Copies all slots, and calls `between` after each step.
 fn walk(engine: &Engine, bytes_max: usize, mut between: impl FnMut(usize)) -> WalkedParts {
     let (mut parts, mut cursor) = (WalkedParts::new(), Some(Engine::cursor_of(0)));
     let mut steps = 0;
@@ -231,7 +232,7 @@ fn walk(engine: &Engine, bytes_max: usize, mut between: impl FnMut(usize)) -> Wa
     parts
 }
 
-/// The parts put together, if each goes on where the one before ended.
+/// Concatenates the parts. Returns `None` if they are not contiguous.
 fn whole(parts: &[(usize, Vec<u8>)]) -> Option<Vec<u8>> {
     let mut value = Vec::new();
     for (offset, bytes) in parts {
@@ -247,7 +248,8 @@ fn numbered(number: u32) -> Vec<u8> {
     number.to_be_bytes().to_vec()
 }
 
-/// Lengths around those of one and two parts, and among them long ones. In a slot of thousands many hashes agree.
+/// Returns a value length: mostly short, some around one or two parts, and some long. With thousands of keys per slot,
+/// many table tags collide.
 fn length_of(number: u32) -> usize {
     let lengths = [0, 1, PART - 1, PART, PART + 1, 2 * PART, 2 * PART + 1, 9 * PART + 17];
     if number.is_multiple_of(5) { lengths[number as usize / 5 % lengths.len()] } else { 10 }
@@ -256,7 +258,7 @@ fn length_of(number: u32) -> usize {
 #[test]
 fn a_walk_tells_short_values_at_once_and_long_ones_part_by_part_in_order() {
     let engine = new(256 * MIB);
-    // So many that slots are split, and tags agree.
+    // Enough keys that slots are split and table tags collide.
     let count = 12_000;
     for number in 0..count {
         set(&engine, &numbered(number), &value(length_of(number), number as u8), None);

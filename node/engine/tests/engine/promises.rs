@@ -1,5 +1,7 @@
-//! What the engine promises, in small scenes: who is evicted, what is refused, whose memory is safe, what expires, what a scan
-//! shows, and that no schedule of threads passes a bound or mixes up values. Random histories are in `model.rs`.
+//! Scenario tests of the engine's guarantees: eviction, rejected writes, namespace isolation, expiry, scans and
+//! concurrent access.
+//!
+//! Randomized model tests are in `model.rs`.
 
 use dcache_engine::*;
 use proptest::prelude::*;
@@ -23,7 +25,7 @@ fn config(policy: Policy) -> NamespaceConfig {
     NamespaceConfig { policy, ..NamespaceConfig::default() }
 }
 
-/// A number as a key; a thousand bytes that tell which key they are of.
+/// Returns a 1,000-byte value that identifies the key `number`.
 fn value_of(number: u32) -> Vec<u8> {
     number.to_be_bytes().repeat(250)
 }
@@ -47,7 +49,7 @@ fn get(engine: &Engine, namespace: NamespaceId, numbers: impl IntoIterator<Item 
     }
 }
 
-/// How many of the numbers are held.
+/// Returns how many of the keys in `numbers` are stored, and checks their values.
 fn held(engine: &Engine, numbers: impl IntoIterator<Item = u32>) -> usize {
     let is_held = |number: &u32| {
         let key = number.to_be_bytes();
@@ -61,7 +63,7 @@ fn held(engine: &Engine, numbers: impl IntoIterator<Item = u32>) -> usize {
     numbers.into_iter().filter(is_held).count()
 }
 
-/// A quarter of what is written first is in use all along; the rest is written once. Returns how many of these 400 stay.
+/// Keeps reading 400 of 1,600 initial keys while writing new ones. Returns how many of the 400 survive.
 fn kept_of_a_quarter_in_use(policy: Policy, reads: u64) -> usize {
     let engine = engine(2 * MIB);
     engine.configure(&[Some(config(policy))]);
@@ -75,7 +77,7 @@ fn kept_of_a_quarter_in_use(policy: Policy, reads: u64) -> usize {
     held(&engine, in_use())
 }
 
-/// They do not look at use.
+/// Policies that ignore accesses.
 const BLIND: [Policy; 3] = [Policy::Fifo, Policy::Random, Policy::None];
 
 #[test]
@@ -100,7 +102,7 @@ fn without_eviction_a_write_that_does_not_fit_is_refused_and_counted() {
     assert_eq!((stats.items, stats.evictions, stats.refused), (u64::from(written), 0, 1));
     assert!(u64::from(written) * 1000 > MIB, "{written}");
     assert_eq!(held(&engine, 0..written), written as usize);
-    // What is taken away is room again.
+    // Deleting entries frees space for new writes.
     for number in (0..written).step_by(2) {
         let key = number.to_be_bytes();
         assert_eq!(engine.lock(slot_of(&key)).remove(0, &key, 0), Ok(true));
@@ -133,7 +135,7 @@ fn a_namespace_under_its_minimum_gives_to_no_other() {
     set(&engine, NS2, 20_000..30_000, 2000);
     assert_eq!(held(&engine, 0..700), 700);
     assert_eq!(engine.stats()[1].evictions, 0);
-    // Above it, it gives like any other, and down to it only.
+    // Above its minimum, the namespace is evicted like any other, but only down to the minimum.
     set(&engine, NS1, 700..3_500, 3000);
     set(&engine, NS0, 30_000..40_000, 4000);
     let after = engine.stats()[1];
@@ -160,7 +162,7 @@ fn at_the_limit_the_largest_namespace_gives_and_none_is_emptied() {
     set(&engine, NS1, 10_000..11_000, 0);
     set(&engine, NS0, 20_000..60_000, 1000);
     assert_eq!((held(&engine, 0..500), held(&engine, 10_000..11_000)), (500, 1000));
-    // The newcomer gets as much as the largest has, and no more.
+    // The growing namespace gets about as much memory as the largest one, and no more.
     set(&engine, NS1, 100_000..140_000, 2000);
     let stats = engine.stats();
     let (large, new) = (stats[0].bytes, stats[1].bytes);
@@ -204,7 +206,7 @@ fn no_write_is_refused_because_others_than_entries_need_memory() {
     for key in 0..600_000_u32 {
         set_sized(&engine, NS0, &key.to_be_bytes(), &[0; 100], 0).expect("it evicts");
     }
-    // As much at a time as a node asks for.
+    // Grow in steps of the size that a node uses.
     for step in 1..=16_u32 {
         engine.set_outside_bytes(u64::from(step) * MIB);
         set_sized(&engine, NS0, &step.to_be_bytes(), &[0; 5000], 0).expect("it evicts");
@@ -234,7 +236,7 @@ fn a_change_of_policy_keeps_every_entry() {
         get(&engine, NS0, 0..3000, 10);
         assert_eq!(held(&engine, 0..3000), 3000, "{policy:?}");
     }
-    // And each goes on with what another left.
+    // Each policy can also evict from the queues that the previous one left.
     for (round, policy) in (1u32..).zip(Policy::ALL.into_iter().filter(|policy| *policy != Policy::None)) {
         engine.configure(&[Some(config(policy))]);
         set(&engine, NS0, round * 10_000..round * 10_000 + 5000, u64::from(round) * 100);
@@ -313,7 +315,7 @@ fn values_of_any_length_come_back_and_give_their_memory_back() {
             );
         }
     }
-    // The same key, growing and shrinking.
+    // Grow and shrink the value of one key.
     for length in lengths.into_iter().chain(lengths.into_iter().rev()) {
         set_sized(&engine, NS0, b"changing", &value(length), 9).unwrap();
         let mut guard = engine.lock(slot_of(b"changing"));
@@ -341,7 +343,7 @@ fn threads_never_pass_a_bound_and_never_see_another_value() {
         let mut state = thread + 1;
         let mut refused = 0u32;
         for step in 0..20_000u64 {
-            // xorshift64: a different, repeatable stream for each thread.
+            // Use xorshift64 for a distinct, reproducible sequence on each thread.
             state ^= state << 13;
             state ^= state >> 7;
             state ^= state << 17;
@@ -362,7 +364,7 @@ fn threads_never_pass_a_bound_and_never_see_another_value() {
                 5 if state >> 24 & 0xff == 0 => _ = engine.scan(state >> 30, 20, step, &mut |_| {}),
                 _ => {
                     let value = [&key[..], &vec![key[3]; bytes - 4]].concat();
-                    // Asks for more than it uses, so that room goes back all the time.
+                    // Reserve more than needed, so that unused space is released constantly.
                     match engine.reserve_and_lock(slot, namespace, charge(4, bytes as u64) + 50, step) {
                         Ok(mut guard) => {
                             let expires_at_ms = state.is_multiple_of(5).then_some(step + 50);
@@ -432,7 +434,7 @@ proptest! {
 
 #[test]
 fn a_slot_is_dropped_in_steps_of_bounded_length_whatever_of_it_stays() {
-    // Few enough for one table, and so many that the slot has one for each piece of the order.
+    // The counts range from a single table to a slot that is split into many tables.
     for count in [10, 700, 30_000] {
         let engine = engine(64 * MIB);
         engine.configure(&[Some(config(Policy::Lru)), Some(config(Policy::Lru))]);
@@ -440,7 +442,7 @@ fn a_slot_is_dropped_in_steps_of_bounded_length_whatever_of_it_stays() {
         for number in 0..count {
             let namespace = if number % 3 == 0 { NS1 } else { NS0 };
             *(if number % 3 == 0 { &mut goes } else { &mut stays }) += 1;
-            // The last byte says the slot.
+            // The last byte selects the slot.
             let key = [&u32::to_be_bytes(number)[..], &[0]].concat();
             set_sized(&engine, namespace, &key, b"value", 0).unwrap();
         }
@@ -461,7 +463,7 @@ fn a_slot_is_dropped_in_steps_of_bounded_length_whatever_of_it_stays() {
     }
 }
 
-/// The slot of a key may depend on its database; then reclaiming has to look for it there.
+/// A key's slot may depend on its database, so reclamation must use both to find its table.
 #[test]
 fn entries_of_all_databases_are_found_when_room_is_made() {
     let slot_in = |database: u16, key: &[u8]| (slot_of(key) + database) % SLOTS;

@@ -1,5 +1,5 @@
-//! Tags and marks: what an invalidation ends and what it leaves, whatever is done to entries, and that marks go without anything old coming
-//! back.
+//! Tests of tag and prefix invalidation: which entries it affects, how it interacts with other changes, and that
+//! discarding old records never revives an entry.
 
 use dcache_engine::*;
 use proptest::prelude::*;
@@ -33,7 +33,7 @@ fn has(engine: &Engine, key: &str) -> bool {
     engine.lock(slot_of(key.as_bytes())).peek(0, key.as_bytes(), 0).is_some()
 }
 
-/// As a single node does it.
+/// Invalidates `subjects` as a standalone node does.
 fn invalidate(engine: &Engine, subjects: &[InvalidationTarget], now_ms: u64) {
     let invalidations = engine.invalidations();
     let logical_time = invalidations.clock() + 1;
@@ -143,7 +143,7 @@ fn a_beginning_of_keys_ends_all_below_it_and_nothing_written_after() {
     assert!(has(&engine, "page:new"));
 }
 
-/// Whoever reads first makes it anew; others get the old value until the grace is over.
+/// The first reader refreshes the value, and the others get the stale one until the stale-while-revalidate window ends.
 #[test]
 fn a_soft_invalidation_ends_the_time_of_values() {
     let engine = engine();
@@ -197,7 +197,7 @@ fn what_was_invalidated_gives_its_memory_back() {
     assert!(after.bytes < before.bytes / 10, "{} of {}", after.bytes, before.bytes);
 }
 
-/// So many that old marks must be forgotten, several times.
+/// Invalidates enough tags that old records must be discarded several times.
 #[test]
 fn marks_are_forgotten_and_nothing_old_comes_back() {
     let engine = engine();
@@ -215,7 +215,7 @@ fn marks_are_forgotten_and_nothing_old_comes_back() {
     }
 }
 
-/// What one node has is taken over by another whose eras are others.
+/// Merges one node's records into another node whose invalidation clock differs.
 #[test]
 fn marks_of_another_node_end_what_is_here_already() {
     let (one, other) = (engine(), engine());
@@ -268,7 +268,7 @@ fn numbered(tag: u8) -> TagHash {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Beside a model that knows of each key its tags, and deletes keys.
+    /// Compares against a model that tracks each key's tags and deletes matching keys.
     #[test]
     fn it_is_as_if_keys_with_that_tag_were_deleted(steps in prop::collection::vec(step(), 1..120)) {
         let engine = engine();
@@ -329,7 +329,7 @@ proptest! {
     }
 }
 
-/// Also of keys that were there before anybody said so.
+/// Tags derived from key names also apply to keys that were written before the rule was set.
 #[test]
 fn keys_have_tags_by_their_names_where_rules_say_so() {
     let engine = engine();

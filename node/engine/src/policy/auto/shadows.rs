@@ -1,9 +1,11 @@
-//! Candidates on trial: each runs a store of metadata alone over the sampled requests, with the sample's share of the room.
+//! Shadow simulations that choose the policy for `auto`.
 //!
-//! Of each pair of candidates it is counted how often one hit where the other missed; requests on which both did the same
-//! say nothing. One takes over when it is ahead by so many standard deviations of that count. Hit density is the favourite:
-//! it is taken as soon as LRU is not better; the others have to be clearly ahead of it. LRU is the guard: what falls behind
-//! it goes at once.
+//! Each candidate runs a metadata-only store on the sampled requests, with a proportional share of the memory. For each
+//! pair of candidates, the requests that one hit and the other missed are counted; requests with the same outcome carry
+//! no information. A candidate takes over when it leads by enough standard deviations of that count.
+//!
+//! Hit density is preferred: it is chosen as soon as LRU is not better, and the others must clearly beat it. LRU is the
+//! baseline: a policy that falls behind LRU is replaced immediately.
 
 use super::Choice;
 use crate::pages::Arena;
@@ -21,32 +23,34 @@ const LRU: usize = 0;
 const LHD: usize = 1;
 const CANDIDATES: usize = POLICIES.len();
 
-/// Sampled entries a shadow holds at most, about.
+/// Approximate maximum number of sampled entries in a shadow.
 const HELD_MAX: u64 = 2048;
 
-/// Sampled requests between two looks at the figures.
+/// Number of sampled requests between evaluations.
 const EVALUATION_INTERVAL: u32 = 128;
 
-/// The figures are halved when as many requests were sampled as this times the entries a shadow holds.
+/// The counts are halved after this many sampled requests per entry in a shadow.
 const MEMORY: u64 = 16;
 
-/// Standard deviations and part of the misses one must be ahead of who is in force, and the requests it takes, in entries
-/// a shadow holds: what one shadow of a sample gains for a while is often gone before it pays.
+/// Requirements for replacing the current policy: a lead of `SIGMAS` standard deviations and `MARGIN` of the misses.
+/// Replacing hit density also takes `EVIDENCE` requests per shadow entry, because a short-lived lead on a sample often
+/// disappears before it pays off.
 const SIGMAS: f32 = 7.0;
 const MARGIN: f32 = 0.03;
 const EVIDENCE: f32 = 16.0;
 
-/// Standard deviations LRU must be ahead to come back.
+/// Lead in standard deviations at which LRU replaces the current policy.
 const GUARD_SIGMAS: f32 = 4.0;
 
-/// Hit density comes back when LRU is not so far ahead of it, another not so far.
+/// Hit density takes over unless the current policy leads it by this many standard deviations: `LRU_SIGMAS` for LRU,
+/// `FAVOUR_SIGMAS` for the others.
 const LRU_SIGMAS: f32 = 1.0;
 const FAVOUR_SIGMAS: f32 = 2.0;
 
-/// Segments a shadow's bytes are spread over.
+/// Number of segments in a shadow's store.
 const SEGMENTS: u64 = 64;
 
-/// A policy that can be chosen.
+/// A policy that `auto` can choose.
 #[derive(Debug, Clone)]
 pub enum CandidatePolicy {
     Lru(Lru),
@@ -77,7 +81,7 @@ impl CandidatePolicy {
         }
     }
 
-    /// A copy that goes on with a store another policy filled.
+    /// Returns a copy that can take over a store filled by another policy.
     fn resumed(&self, now: u32) -> CandidatePolicy {
         match self {
             CandidatePolicy::Lhd(lhd) => CandidatePolicy::Lhd(Box::new(lhd.resumed(now))),
@@ -104,8 +108,9 @@ impl Replacement for CandidatePolicy {
         self.policy().insert(meta, now)
     }
 
-    /// What entries are used like is kept in one way whoever is in force, so that the next finds what it needs: the low
-    /// bits are what `cost` and `s3-fifo` count, the high ones hit density's interval. LRU does not care.
+    /// Updates `uses` in a format that all candidates share, so that the next policy finds the data that it needs. The
+    /// low bits are the count for `cost` and `s3-fifo`, and the high bits are the reuse interval for hit density. LRU
+    /// ignores both.
     #[inline]
     fn hit(&mut self, meta: &Meta, now: u32) -> u8 {
         let uses = step(meta.uses, meta.age(now));
@@ -135,34 +140,35 @@ impl Replacement for CandidatePolicy {
 struct Shadow {
     candidate: CandidatePolicy,
     store: Mini,
-    /// Of the sampled requests, decayed.
+    /// Decayed number of misses on the sampled requests.
     misses: f32,
 }
 
-/// The trial of one namespace.
+/// The shadow simulations of one namespace.
 #[derive(Debug)]
 pub struct Shadows {
-    /// LRU alone as long as nothing had to go, for until then all would hold the same.
+    /// One shadow per candidate. Only LRU exists until the first eviction, because until then all would hold the same
+    /// entries.
     shadows: Vec<Shadow>,
     chosen: usize,
-    /// Tick of the last change.
+    /// Tick of the last policy change.
     since: u32,
     changes: u32,
-    /// One key of 2^halvings is tried.
+    /// One key in 2^`halvings` is simulated.
     halvings: u32,
-    /// Bytes a shadow may hold; 0: not known yet.
+    /// Capacity of each shadow in bytes, or 0 if not known yet.
     capacity: u64,
-    /// Decayed: requests, and how often the first hit where the second missed.
+    /// Decayed number of requests. `ahead[a][b]` is the decayed number that candidate `a` hit and `b` missed.
     requests: f32,
     ahead: [[f32; CANDIDATES]; CANDIDATES],
-    /// Requests since the last look and since the last halving of the figures.
+    /// Requests since the last evaluation. `undecayed` counts those since the counts were last halved.
     unseen: u32,
     undecayed: u64,
     densities: Option<Arc<Densities>>,
 }
 
 impl Shadows {
-    /// Bytes it takes at most, about.
+    /// Approximate upper bound on the memory used, in bytes.
     pub const MEMORY_MAX: usize = 416 << 10;
 
     pub fn new() -> Shadows {
@@ -182,7 +188,7 @@ impl Shadows {
         }
     }
 
-    /// Counts the changes.
+    /// Returns the number of policy changes so far.
     pub fn generation(&self) -> u32 {
         self.changes
     }
@@ -192,7 +198,8 @@ impl Shadows {
         self.shadows.iter_mut().for_each(|shadow| shadow.candidate.learn(densities));
     }
 
-    /// Follows the entries there are and the sample that is seen, of which this is a part.
+    /// Adapts the sampling rate to `items`. The shadows' keys must be a subset of the namespace's sample, which has
+    /// `seen` halvings.
     fn resample(&mut self, seen: u32, items: u64) {
         let halvings = adapted(self.halvings, items, HELD_MAX).max(seen);
         if halvings == self.halvings {
@@ -204,10 +211,11 @@ impl Shadows {
         }
     }
 
-    /// A request of a key of the sample that is seen. `whole`: items and bytes of all that is held, once something had to go.
+    /// Simulates a request for a key in the namespace's sample, which has `seen` halvings. `whole` is the namespace's
+    /// entries and bytes, known after the first eviction.
     pub fn request(&mut self, meta: &Meta, now: u32, seen: u32, whole: Option<(u64, u64)>) {
         let Meta { hash, bytes, .. } = *meta;
-        // Candidates may hold more than there is, if they prefer the small.
+        // Candidates that favour small entries may hold more entries than the real cache.
         let held = self.shadows.iter().map(|shadow| shadow.store.len() as u64).sum::<u64>() << self.halvings;
         let mean = held / self.shadows.len() as u64;
         self.resample(seen, whole.map_or(mean, |whole| whole.0.max(mean)));
@@ -278,7 +286,7 @@ impl Shadows {
         self.shadows.iter().map(|shadow| shadow.store.len()).max().unwrap_or(0)
     }
 
-    /// How far the first is ahead of the second, in standard deviations.
+    /// Returns the lead of `first` over `second` in standard deviations.
     fn lead(&self, first: usize, second: usize) -> f32 {
         let (won, lost) = (self.ahead[first][second], self.ahead[second][first]);
         (won - lost) / (won + lost).max(1.0).sqrt()
@@ -292,7 +300,7 @@ impl Shadows {
         }
     }
 
-    /// Who should be in force by the figures.
+    /// Returns the candidate that should be in use, according to the counts.
     fn wanted(&self) -> usize {
         if self.held() < HELD_MIN || self.densities.is_none() {
             return LRU;
@@ -315,12 +323,12 @@ impl Shadows {
         chosen
     }
 
-    /// What was chosen, to go on with in a store as it stands.
+    /// Returns a copy of the chosen policy, ready to take over an existing store.
     pub fn chosen(&self, now: u32) -> CandidatePolicy {
         self.shadows.get(self.chosen).map_or_else(CandidatePolicy::default, |shadow| shadow.candidate.resumed(now))
     }
 
-    /// `since_ms` is left out: there are only ticks here.
+    /// Returns the current choice. `since_ms` is left at 0, because only ticks are known here.
     pub fn choice(&self) -> Choice {
         let policy = POLICIES[self.chosen];
         let ratio = |shadow: &Shadow| f64::from(shadow.misses / self.requests.max(1.0));
@@ -339,7 +347,7 @@ impl Shadows {
         }
     }
 
-    /// Tick of the last change, if there was one.
+    /// Returns the tick of the last policy change, if any.
     pub fn since(&self) -> Option<u32> {
         (self.changes > 0).then_some(self.since)
     }
@@ -355,7 +363,8 @@ impl Shadows {
         let other = candidates.iter().enumerate().filter(|(index, _)| *index != self.chosen).map(|(_, other)| other);
         let best = other.min_by(|a, b| a.1.total_cmp(&b.1)).copied().unwrap_or((Policy::Lru, 1.0));
         let (policy, ratio) = candidates[self.chosen];
-        // The sample counts writes too and knows no expiry: its ratios are not the clients', but they compare.
+        // The sample includes writes and ignores expiry, so its miss ratios differ from what clients see. They are only
+        // comparable with each other.
         let percent = 100.0 * ((ratio - best.1) / best.1.max(f64::MIN_POSITIVE)).min(9.99);
         let word = if percent > 0.0 { "more" } else { "less" };
         format!(
@@ -366,7 +375,7 @@ impl Shadows {
         )
     }
 
-    /// Memory this takes.
+    /// Returns the memory used, in bytes.
     #[cfg(test)]
     pub fn memory_bytes(&self) -> usize {
         let of = |candidate: &CandidatePolicy| match candidate {

@@ -1,17 +1,17 @@
-//! What hit density tells entries apart by: uses so far, the last interval between two, and the age.
+//! Classification of entries for LHD, by access count, last reuse interval and age.
 //!
-//! `uses`, the byte a policy may keep with an entry, holds the first two: low four bits the uses since it was first seen, up
-//! to 15; high four bits the last interval in ticks, a step for each factor of 4.
+//! The policy's per-entry byte, `uses`, stores the first two. The low four bits count the accesses since the key was
+//! first seen, up to 15. The high four bits hold the last reuse interval in ticks, as a base-4 logarithm.
 
-/// Buckets of age: two for each doubling, up to 2^29 ticks (six days); beyond it all ages are one.
+/// Number of age buckets: two per doubling, up to 2^29 ticks (six days). Greater ages share the last bucket.
 pub const AGES: usize = 58;
 
 const FREQUENCIES: usize = 6;
-/// Steps of interval: up to 4^14 ticks (three days) are told apart.
+/// Number of reuse interval classes, which cover up to 4^14 ticks (three days).
 const INTERVALS: usize = 14;
 pub const CLASSES: usize = 1 + FREQUENCIES * INTERVALS;
 
-/// The bucket of an age in ticks.
+/// Returns the bucket for an age in ticks.
 #[inline]
 pub fn age_bucket(age: u32) -> usize {
     let from_one = age.saturating_add(1);
@@ -20,18 +20,18 @@ pub fn age_bucket(age: u32) -> usize {
     ((octave * 2 + half) as usize).min(AGES - 1)
 }
 
-/// The first age of a bucket, plus one.
+/// Returns the smallest age in a bucket, plus one.
 pub fn bucket_start(bucket: usize) -> f32 {
     (1u64 << (bucket / 2)) as f32 * if bucket % 2 == 1 { 1.5 } else { 1.0 }
 }
 
-/// `uses` after a use at an age.
+/// Returns the new `uses` after an access at `age`.
 pub fn step(uses: u8, age: u32) -> u8 {
     let interval = (age.saturating_add(1).ilog2() / 2).min(15) as u8;
     ((uses & 15) + 1).min(15) | interval << 4
 }
 
-/// Entries taken to behave alike.
+/// A group of entries that are assumed to have the same reuse behaviour.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Class(u8);
 

@@ -1,33 +1,35 @@
-//! What hit density learns from: how long requests of sampled keys are apart.
+//! Learns LHD's hit densities from the intervals between requests for sampled keys.
 //!
-//! A track remembers of one sampled key when it was last asked for and how it was used before. A request that finds its
-//! key's track is a hit at that age of its class; a track that gives way to a newer is an end. Tracks reach back about four
-//! times as far as the cache does, so the worth of what has long gone is known too. What was not asked for again yet counts
-//! as an end so far. From hits and ends by age follow the rates, from these the [`Densities`].
+//! A *track* stores a sampled key's last request time and access history. A request that finds its key's track counts
+//! as a *hit* for that class and age. A track that is replaced by a newer one counts as an *end*, and so,
+//! provisionally, does a track that has not been requested again yet. Tracks reach back about four times as far as the
+//! cache, so the value of entries evicted long ago is known too. The hits and ends per age give the hit rates, and
+//! those give the [`Densities`].
 //!
-//! It depends on the requests alone, not on what is held; so all stripes of a namespace and `auto`'s shadows share one.
-//! About 280 KiB.
+//! Learning depends only on the requests, not on the cache's contents. All stripes of a namespace and `auto`'s shadows
+//! therefore share one learner, which takes about 280 KiB.
 
 use super::class::{AGES, CLASSES, Class, age_bucket, bucket_start, step};
 use crate::policy::sample::{HELD_MAX, is_sampled};
 
-/// Tracks of sampled keys, in sets.
+/// Number of tracks, organized in sets of `WAYS`.
 const TRACKS: usize = 4 * HELD_MAX as usize;
 const WAYS: usize = 8;
 
-/// Hits and ends after which the densities are computed again, at first and when much is known.
+/// Number of hits and ends between recomputations of the densities: `LESSON` at first, `LATER_LESSON` once there is
+/// enough data.
 const LESSON: u32 = TRACKS as u32 / 32;
 const LATER_LESSON: u32 = TRACKS as u32 / 8;
 
-/// Hits and ends after which what was seen before counts half.
+/// Number of hits and ends after which all counts are halved.
 const MEMORY: u32 = TRACKS as u32;
 
-/// Observations of all classes together that a class starts from, spread by age as theirs are.
+/// Weight of each class's prior, in observations. The prior is the age distribution of all classes combined.
 const PRIOR: f32 = 60.0;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Track {
-    /// Of the mixed hash; those of a set have different ones.
+    /// The key's mixed hash, which is unique within a set.
     tag: u32,
     used: u32,
     uses: u8,
@@ -36,7 +38,7 @@ struct Track {
 
 type AgeCounts = [[f32; AGES]; CLASSES];
 
-/// Expected hits by tick, of an entry of a class at an age, up to the moment at which it is best given up.
+/// Expected hits per tick, by class and age, assuming that the entry is evicted at the best later time.
 pub type Densities = [[f32; AGES]; CLASSES];
 
 #[derive(Debug)]
@@ -44,7 +46,8 @@ pub struct Learner {
     tracks: Box<[Track; TRACKS]>,
     hits: Box<AgeCounts>,
     ends: Box<AgeCounts>,
-    /// Hits and ends since the last lesson and since the last halving of the counts.
+    /// Hits and ends since the densities were last computed. `undecayed` counts those since the counts were last
+    /// halved.
     unlearnt: u32,
     undecayed: u32,
     knows_much: bool,
@@ -52,7 +55,7 @@ pub struct Learner {
 }
 
 impl Learner {
-    /// With the densities of two lessons.
+    /// Memory used in bytes, including two versions of the densities.
     pub const MEMORY_BYTES: usize = TRACKS * size_of::<Track>() + 4 * size_of::<AgeCounts>();
 
     pub fn new() -> Learner {
@@ -68,14 +71,14 @@ impl Learner {
         }
     }
 
-    /// Keys tracked.
+    /// Returns the number of tracked keys.
     pub fn tracked(&self) -> u64 {
         self.tracked
     }
 
-    /// A request of a sampled key; true when it is time for a lesson.
+    /// Records a request for a sampled key. Returns `true` if the densities are due to be recomputed.
     pub fn observe(&mut self, mixed: u32, now: u32) -> bool {
-        // The low bits say whether a key is sampled.
+        // The low bits select the sample, so mix in other bits to select the set.
         let set = (mixed.rotate_left(12).wrapping_mul(0x9e37_79b1) >> 16) as usize % (TRACKS / WAYS) * WAYS;
         let set = &mut self.tracks[set..set + WAYS];
         let age = |track: &Track| now.wrapping_sub(track.used);
@@ -98,7 +101,7 @@ impl Learner {
         self.unlearnt >= if self.knows_much { LATER_LESSON } else { LESSON }
     }
 
-    /// The sample is smaller now.
+    /// Drops the tracks of keys that are not in the reduced sample.
     pub fn retain(&mut self, halvings: u32) {
         for track in self.tracks.iter_mut().filter(|track| track.is_set && !is_sampled(track.tag, halvings)) {
             track.is_set = false;
@@ -106,7 +109,7 @@ impl Learner {
         }
     }
 
-    /// The densities by what was seen up to now.
+    /// Computes the densities from all observations so far.
     pub fn lesson(&mut self, now: u32) -> Densities {
         self.undecayed += std::mem::take(&mut self.unlearnt);
         let mut waiting = (*self.ends).to_vec();
@@ -141,10 +144,11 @@ impl Learner {
     }
 }
 
-/// Densities of one class by its hits and ends by age.
+/// Computes one class's densities from its hits and ends per age.
 ///
-/// At each age a hit comes at the rate hits / time at risk. From there, waiting until some later age brings so many hits
-/// for so much time; the density is that of the best such age (an entry is given up when its worth has fallen).
+/// The hit rate at each age is hits / time at risk. From a given age, keeping the entry until some later age yields an
+/// expected number of hits over an expected time. The density is the best such ratio, because an entry is evicted once
+/// its value has dropped.
 fn by_age(hits: &[f32; AGES], ends: &[f32; AGES]) -> [f32; AGES] {
     let (mut chance, mut stay) = ([0.0; AGES], [0.0; AGES]);
     let mut older = 0.0;
@@ -168,7 +172,7 @@ fn by_age(hits: &[f32; AGES], ends: &[f32; AGES]) -> [f32; AGES] {
                 break;
             }
         }
-        // Where nothing is known to come, the younger stays.
+        // If no hits are expected, break the tie in favour of the younger entry.
         best + 1e-12 / bucket_start(from)
     })
 }
@@ -182,7 +186,7 @@ mod tests {
         let mut learner = Learner::new();
         let mut key = 1_000_000u32;
         for now in 0..60_000u32 {
-            // Ten keys every 20 ticks, a hundred every 2000, and ones that never return.
+            // Ten keys recur every 20 ticks, a hundred recur every 2000 ticks, and the rest never recur.
             learner.observe(
                 match now % 4 {
                     0 | 1 => now / 2 % 10 + 1,

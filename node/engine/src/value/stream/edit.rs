@@ -1,6 +1,6 @@
-//! Changes of a stream: as operations that are done, and by a command that tells them and can take them back.
+//! Changes to a stream: applies operations, and provides the [`Edit`] methods that journal them and can roll them back.
 //!
-//! Left out: what commands make of them.
+//! Command semantics are outside this crate.
 
 use super::{Group, Keep, Op, Precision, Stream, StreamId};
 use crate::value::edit::{Edit, Undo};
@@ -70,7 +70,7 @@ impl Stream {
 }
 
 impl Edit {
-    /// The stream as it is now.
+    /// Returns the stream in its current state.
     pub fn stream(&self) -> &Stream {
         self.value().as_stream().unwrap_or(&NOTHING)
     }
@@ -79,7 +79,7 @@ impl Edit {
         if let Collection::Stream(stream) = &mut self.grow().0 { Some(stream) } else { None }
     }
 
-    /// Does an operation, and notes what brings back what was there.
+    /// Applies an operation, and records it and its inverse if the edit is journaled.
     fn perform(&mut self, op: &Op<'_>, undo: impl FnOnce(&Stream, &mut Vec<u8>)) {
         self.is_changed = true;
         if self.notes {
@@ -93,12 +93,12 @@ impl Edit {
         }
     }
 
-    /// Adds an entry; false: its ID is not above the last one.
+    /// Appends a stream entry. Returns `false` if `id` is not greater than the last ID.
     pub fn append_entry(&mut self, id: StreamId, fields: &[(&[u8], &[u8])]) -> bool {
         self.append_beginning(id, fields, false)
     }
 
-    /// The same; it begins a node, whether or not the one before is full.
+    /// Like [`Edit::append_entry`], but always starts a new node.
     pub fn begin_node(&mut self, id: StreamId, fields: &[(&[u8], &[u8])]) -> bool {
         self.append_beginning(id, fields, true)
     }
@@ -121,7 +121,7 @@ impl Edit {
         true
     }
 
-    /// Deletes an entry; false: it is not there.
+    /// Deletes a stream entry. Returns `false` if it does not exist.
     pub fn delete_entry(&mut self, id: StreamId) -> bool {
         let Some(entry) = self.stream().get(id) else { return false };
         let (mut undo, before) = (Vec::new(), self.stream().state());
@@ -143,7 +143,7 @@ impl Edit {
         true
     }
 
-    /// Deletes entries from the front; how many.
+    /// Removes entries from the front of the stream and returns their number.
     pub fn trim_entries(&mut self, keep: Keep, precision: Precision) -> u64 {
         let (notes, mut nodes) = (self.notes, Vec::new());
         let Some(stream) = self.stream_mut() else { return 0 };
@@ -164,12 +164,13 @@ impl Edit {
         gone
     }
 
+    /// Overrides the stream's metadata, as `XSETID` does.
     pub fn set_stream(&mut self, last_id: StreamId, entries_added: u64, max_deleted_id: StreamId) {
         let op = Op::State { last_id, max_deleted_id, entries_added };
         self.perform(&op, |stream, undo| stream.state().encode(undo));
     }
 
-    /// Makes a group, or says how far it is.
+    /// Creates a consumer group, or updates its position.
     pub fn put_group(&mut self, name: &[u8], last_delivered: StreamId, entries_read: Option<u64>) {
         self.perform(&Op::Group { name, last_delivered, entries_read }, |stream, undo| match stream.group(name) {
             Some(group) => group_op(name, group).encode(undo),
@@ -177,7 +178,7 @@ impl Edit {
         });
     }
 
-    /// False: there is none.
+    /// Removes a consumer group. Returns `false` if it does not exist.
     pub fn remove_group(&mut self, name: &[u8]) -> bool {
         if self.stream().group(name).is_none() {
             return false;
@@ -193,7 +194,7 @@ impl Edit {
         true
     }
 
-    /// Makes a consumer of a group that is there, or says when it was there.
+    /// Creates a consumer in an existing group, or updates its timestamps.
     pub fn put_consumer(&mut self, group: &[u8], name: &[u8], seen_ms: u64, active_ms: Option<u64>) {
         self.perform(&Op::Consumer { group, name, seen_ms, active_ms }, |stream, undo| match stream.group(group) {
             Some(of) if of.consumer(name).is_some() => consumer_op(group, of, name).encode(undo),
@@ -201,13 +202,13 @@ impl Edit {
         });
     }
 
-    /// Notes that a consumer that is there asked for something, which is told to nobody.
+    /// Updates the last-seen time of an existing consumer. This change is not journaled.
     pub fn note_consumer(&mut self, group: &[u8], name: &[u8], seen_ms: u64) {
         let Some(stream) = self.stream_mut() else { return };
         stream.change_group(group, |group| group.note_seen(name, seen_ms));
     }
 
-    /// What was pending for it; none: there is no such consumer.
+    /// Removes a consumer and returns the number of entries that were pending for it, or `None` if it does not exist.
     pub fn remove_consumer(&mut self, group: &[u8], name: &[u8]) -> Option<usize> {
         let pending = self.stream().group(group)?.consumer(name)?.pending_len();
         self.perform(&Op::Leave { group, name }, |stream, undo| {
@@ -218,7 +219,7 @@ impl Edit {
         Some(pending)
     }
 
-    /// Has an entry be pending for a consumer of a group that is there, and for no other one.
+    /// Makes an entry pending for `consumer` in an existing group, taking it from any other consumer.
     pub fn put_pending(&mut self, group: &[u8], id: StreamId, consumer: &[u8], delivered_ms: u64, count: u64) {
         let op = Op::Pending { group, consumer, id, delivered_ms, count };
         self.perform(&op, |stream, undo| {
@@ -229,7 +230,7 @@ impl Edit {
         });
     }
 
-    /// False: it is not pending.
+    /// Removes an entry from a group's pending entries. Returns `false` if it is not pending.
     pub fn remove_pending(&mut self, group: &[u8], id: StreamId) -> bool {
         if self.stream().group(group).and_then(|group| group.pending_at(id)).is_none() {
             return false;
@@ -248,7 +249,7 @@ fn consumer_op<'a>(group: &'a [u8], of: &Group, name: &'a [u8]) -> Op<'a> {
     Op::Consumer { group, name, seen_ms, active_ms }
 }
 
-/// What brings back that an entry is pending, or is not.
+/// Encodes the operation that restores an entry's current pending state.
 fn pending_op(stream: &Stream, group: &[u8], id: StreamId, undo: &mut Vec<u8>) {
     match stream.group(group).and_then(|of| of.pending_at(id)) {
         Some(pending) => {

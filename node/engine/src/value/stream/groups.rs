@@ -1,9 +1,12 @@
-//! Consumer groups of a stream: how far each is, its consumers, and what they were given and have not acknowledged.
+//! A stream's consumer groups: their positions, consumers, and pending (delivered but unacknowledged) entries.
 //!
-//! What is pending is kept by ID and names its consumer, which has the IDs of its own: so telling what is one consumer's costs what
-//! is told, whatever is pending for others. Both are in blocks (`ordered`), of which those of all groups have numbers, so that a walk
-//! knows where it is: no block gets a lower one, whichever come and go. Bytes of trees are counted as of half full ones. Left out:
-//! which commands change them (`edit`).
+//! A group's pending entries are indexed by ID and name their consumer. Each consumer also keeps its own IDs, so the
+//! cost of listing them does not depend on other consumers' pending entries. Both indexes are stored in blocks
+//! (`ordered`). The pending blocks of all groups are numbered so that a copy cursor survives changes: a block's number
+//! never decreases.
+//!
+//! The memory of each `BTreeMap` is estimated as if its nodes were half full. The operations that change groups are in
+//! `edit`.
 
 use super::StreamId;
 use super::ordered::Ordered;
@@ -15,14 +18,14 @@ use std::sync::Arc;
 #[derive(Debug, Default)]
 pub(super) struct Groups {
     by_name: BTreeMap<Box<[u8]>, Group>,
-    /// Of all groups' trees and names.
+    /// Heap bytes of all groups' contents and names.
     bytes: usize,
-    /// The number of the first block of what is pending; the others' are behind it, group by group.
+    /// The number of the first pending block. The other blocks follow consecutively, group by group.
     first_number: u64,
 }
 
 impl Clone for Groups {
-    /// A copy's blocks are as long as what is in them.
+    /// Recomputes the heap size, because cloned blocks have no spare capacity.
     fn clone(&self) -> Groups {
         let by_name = self.by_name.clone();
         let bytes = by_name.iter().map(|(name, group)| name_bytes(name) + group.bytes()).sum();
@@ -30,14 +33,14 @@ impl Clone for Groups {
     }
 }
 
-/// One group.
+/// A consumer group.
 #[derive(Debug, Default)]
 pub struct Group {
     last_delivered: StreamId,
     entries_read: Option<u64>,
     consumers: BTreeMap<Arc<[u8]>, Consumer>,
     pending: Ordered<PendingEntry>,
-    /// Of the consumers' names and IDs.
+    /// Heap bytes of the consumers' names and pending IDs.
     consumers_bytes: usize,
 }
 
@@ -49,26 +52,29 @@ impl Clone for Group {
     }
 }
 
+/// A consumer in a consumer group.
 #[derive(Clone, Debug, Default)]
 pub struct Consumer {
-    /// When it last asked for anything, Unix ms.
+    /// Time of the consumer's last request, in Unix milliseconds.
     pub seen_ms: u64,
-    /// When it last was given anything.
+    /// Time of the last delivery to the consumer, in Unix milliseconds, if any.
     pub active_ms: Option<u64>,
-    /// Of what is pending for it.
+    /// IDs of the consumer's pending entries.
     ids: Ordered<()>,
 }
 
-/// An entry that was given to a consumer.
+/// An entry that was delivered to a consumer but not acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PendingEntry {
+    /// The consumer that owns the entry.
     pub consumer: Arc<[u8]>,
+    /// Time of the last delivery, in Unix milliseconds.
     pub delivered_ms: u64,
-    /// How often it was given to anybody.
+    /// Number of deliveries, to any consumer.
     pub count: u64,
 }
 
-/// What a tree of so many pairs takes at most.
+/// Returns an upper bound on the heap size of a `BTreeMap` with `count` pairs of `pair` bytes each.
 fn tree_bytes(count: usize, pair: usize) -> usize {
     match count {
         0 => 0,
@@ -81,36 +87,39 @@ fn name_bytes(name: &[u8]) -> usize {
 }
 
 impl Consumer {
-    /// Entries that are pending for it.
+    /// Returns the number of entries pending for this consumer.
     pub fn pending_len(&self) -> usize {
         self.ids.len()
     }
 }
 
 impl Group {
-    /// The highest ID that was given to any consumer.
+    /// Returns the highest ID delivered to any consumer.
     pub fn last_delivered(&self) -> StreamId {
         self.last_delivered
     }
 
-    /// How many entries were given, where that is known.
+    /// Returns the number of entries that the group has read, if known.
     pub fn entries_read(&self) -> Option<u64> {
         self.entries_read
     }
 
-    /// By name.
+    /// Returns the consumers, ordered by name.
     pub fn consumers(&self) -> impl ExactSizeIterator<Item = (&[u8], &Consumer)> {
         self.consumers.iter().map(|(name, consumer)| (&name[..], consumer))
     }
 
+    /// Returns the consumer with this name.
     pub fn consumer(&self, name: &[u8]) -> Option<&Consumer> {
         self.consumers.get(name)
     }
 
+    /// Returns the number of pending entries.
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
+    /// Returns the pending entries in a range of IDs.
     pub fn pending(
         &self,
         range: impl RangeBounds<StreamId>,
@@ -118,7 +127,7 @@ impl Group {
         self.pending.range(range)
     }
 
-    /// The same of what is pending for one consumer.
+    /// Returns one consumer's pending entries in a range of IDs.
     pub fn pending_of(
         &self,
         consumer: &[u8],
@@ -128,11 +137,12 @@ impl Group {
         ids.into_iter().flatten().filter_map(|(id, ())| Some((id, self.pending.get(id)?)))
     }
 
-    /// One of the blocks of what is pending.
+    /// Returns the pending entries in block `index`.
     pub(super) fn pending_block(&self, index: usize) -> impl Iterator<Item = (StreamId, &PendingEntry)> {
         self.pending.block(index)
     }
 
+    /// Returns the pending entry with this ID.
     pub fn pending_at(&self, id: StreamId) -> Option<&PendingEntry> {
         self.pending.get(id)
     }
@@ -199,7 +209,7 @@ impl Groups {
         self.by_name.get(name)
     }
 
-    /// By name.
+    /// Returns the groups, ordered by name.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = (&[u8], &Group)> {
         self.by_name.iter().map(|(name, group)| (&name[..], group))
     }
@@ -208,7 +218,7 @@ impl Groups {
         self.by_name.is_empty()
     }
 
-    /// Makes a group if there is none of this name.
+    /// Sets a group's position, creating the group if necessary.
     pub fn set(&mut self, name: &[u8], last_delivered: StreamId, entries_read: Option<u64>) {
         let group = match self.by_name.get_mut(name) {
             Some(group) => group,
@@ -227,13 +237,13 @@ impl Groups {
         }
     }
 
-    /// Changes a group, if there is one of this name.
+    /// Applies `change` to a group, if it exists, and updates the accounting.
     pub fn change(&mut self, name: &[u8], change: impl FnOnce(&mut Group)) {
         let Some(group) = self.by_name.get_mut(name) else { return };
         let (before, gone_before) = (group.bytes(), group.pending.blocks_gone());
         change(group);
         self.bytes = self.bytes - before + group.bytes();
-        // The blocks before those that went have higher numbers now: a walk meets some of them twice, and none not at all.
+        // Renumber the earlier blocks upwards, so that a copy in progress may repeat blocks but never skips one.
         self.first_number = self.first_number.wrapping_add(group.pending.blocks_gone() - gone_before);
     }
 
@@ -241,8 +251,8 @@ impl Groups {
         self.first_number
     }
 
-    /// Blocks of what is pending from the one on that is at an index among those of all groups: the group of each, and which of its
-    /// blocks it is.
+    /// Returns the pending blocks of all groups, starting at overall position `index`. Yields each block's group name,
+    /// group, and index within the group.
     pub fn blocks_from(&self, index: usize) -> impl Iterator<Item = (&[u8], &Group, usize)> {
         let mut before = 0;
         self.iter().flat_map(move |(name, group)| {
@@ -256,7 +266,8 @@ impl Groups {
         tree_bytes(self.by_name.len(), size_of::<(Box<[u8]>, Group)>()) + self.bytes
     }
 
-    /// Frees some of what is pending, then some consumers, then their group; none when nothing is left.
+    /// Frees part of one group: its pending entries first, then its consumers, then the group itself. Returns the bytes
+    /// freed, or `None` if nothing is left.
     pub fn free_step(&mut self, count: usize) -> Option<usize> {
         let before = self.heap_bytes();
         let name = self.by_name.keys().next()?.clone();
@@ -273,14 +284,14 @@ impl Groups {
         if is_done {
             self.remove(&name);
         }
-        // Something, so that whoever frees comes again.
+        // Report at least one byte, so that the caller sees progress and continues.
         Some((before - self.heap_bytes()).max(1))
     }
 }
 
 #[cfg(test)]
 impl Groups {
-    /// What is counted as it changes is what is there.
+    /// Asserts that the incrementally maintained byte counts match a recount.
     pub fn check_bytes(&self) {
         let of_consumer = |(name, of): (&Arc<[u8]>, &Consumer)| name_bytes(name) + of.ids.heap_bytes();
         for group in self.by_name.values() {

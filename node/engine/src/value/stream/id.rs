@@ -1,27 +1,32 @@
-//! IDs of a stream's entries: what they are, their order, and how clients write them. Left out: which one comes next in a stream.
+//! Stream entry IDs: their ordering, parsing and formatting. `stream.rs` generates new IDs.
 
 use crate::value::packed::integer_of;
 use std::fmt;
 
-/// Redis reads no longer ones, and none of them beyond a zero byte.
+/// Maximum length of an ID's text, as in Redis, which also ignores everything after a NUL byte.
 const TEXT_BYTES_MAX: usize = 127;
 
-/// The ID of an entry: a time in Unix ms, and a number among those of that time.
+/// The ID of a stream entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct StreamId {
+    /// A time in Unix milliseconds.
     pub ms: u64,
+    /// The sequence number among the entries of the same millisecond.
     pub sequence: u64,
 }
 
 impl StreamId {
+    /// The lowest ID, `0-0`.
     pub const MIN: StreamId = StreamId { ms: 0, sequence: 0 };
+    /// The highest ID.
     pub const MAX: StreamId = StreamId { ms: u64::MAX, sequence: u64::MAX };
 
+    /// Creates an ID from its two parts.
     pub fn new(ms: u64, sequence: u64) -> StreamId {
         StreamId { ms, sequence }
     }
 
-    /// `ms-sequence`, or `ms` alone, of which the sequence is then `missing`.
+    /// Parses `ms-sequence`, or `ms` alone with `missing` as the sequence number.
     pub fn parse(text: &[u8], missing: u64) -> Option<StreamId> {
         if text.len() > TEXT_BYTES_MAX {
             return None;
@@ -33,7 +38,7 @@ impl StreamId {
         }
     }
 
-    /// The one behind it; none behind the last.
+    /// Returns the next higher ID, or `None` for [`StreamId::MAX`].
     pub fn next(self) -> Option<StreamId> {
         match self.sequence.checked_add(1) {
             Some(sequence) => Some(StreamId { sequence, ..self }),
@@ -41,7 +46,7 @@ impl StreamId {
         }
     }
 
-    /// The one before it; none before the first.
+    /// Returns the next lower ID, or `None` for [`StreamId::MIN`].
     pub fn previous(self) -> Option<StreamId> {
         match self.sequence.checked_sub(1) {
             Some(sequence) => Some(StreamId { sequence, ..self }),
@@ -50,8 +55,8 @@ impl StreamId {
     }
 }
 
-/// A number as Redis reads it here, which is as C's `strtoull` does: behind blanks, with a sign, with zeros before it. A negative
-/// one wraps, unless it is written plainly.
+/// Parses a number as Redis does in IDs, following C's `strtoull`: leading whitespace, a sign and leading zeros are
+/// allowed. A negative number wraps, unless it is in canonical form, which is rejected.
 fn decimal(text: &[u8]) -> Option<u64> {
     let blanks = text.iter().take_while(|byte| matches!(byte, b' ' | b'\t'..=b'\r')).count();
     let (digits, is_negative) = match &text[blanks..] {

@@ -1,15 +1,17 @@
-//! Some neighbouring entries of a stream as one block. Entries with the names of fields of the first one do not repeat them.
+//! A stream node: consecutive entries in one block. Entries with the same field names as the first entry omit them.
 //!
 //! ```text
 //!   block   │ length of the names │ name │ name │ … │ entry │ entry │ …
-//!   entry   │ ms since the first's │ sequence │ 0: names of the first │ value │ value │ …
-//!                                             │ else so many fields   │ name │ value │ …
+//!   entry   │ ms since the first entry │ sequence │ 0: same names │ value │ value │ …
+//!                                                 │ field count   │ name │ value │ …
 //! ```
 //!
-//! Numbers of an ID are seven bits a byte, low ones first; names and values `packed` items. A sequence of the first's millisecond
-//! counts from the first's. When a node is full is Redis's rule, as trimming to about a length takes whole nodes and clients see
-//! how many entries stay: so a node knows the bytes its entries would take in a listpack, and what was deleted from it still
-//! counts. Left out: which node an entry is in.
+//! The parts of an ID are LEB128 varints, and names and values are `packed` items. Within the first entry's
+//! millisecond, the sequence number is relative to that entry's.
+//!
+//! A node becomes full by the same rule as in Redis, because approximate trimming removes whole nodes and clients can
+//! see how many entries remain. A node therefore tracks the size that it would have as a listpack, including deleted
+//! entries. `stream.rs` assigns entries to nodes.
 
 use super::StreamId;
 use crate::value::packed::{integer_of, length_at, put_item, put_length, take_item};
@@ -19,14 +21,15 @@ use std::ops::Range;
 const LISTPACK_BYTES_MAX: usize = 4096;
 pub const ENTRIES_MAX: u32 = 100;
 
-/// The head of a listpack, its last byte, and the four numbers of a master entry: live, deleted, fields, terminator.
+/// Size of an empty listpack node: the header, the end byte, and the master entry's four numbers (live, deleted,
+/// fields, terminator).
 const LISTPACK_EMPTY_BYTES: usize = 6 + 1 + 4 * 2;
 
 #[derive(Clone, Debug)]
 pub(in crate::value) struct Node {
-    /// Of the entry it began with, which may be gone.
+    /// ID of the first entry added, which may have been deleted since.
     pub first: StreamId,
-    /// Of the entry that came last, which may be gone.
+    /// ID of the last entry added, which may have been deleted since.
     pub last: StreamId,
     pub live: u32,
     deleted: u32,
@@ -34,17 +37,18 @@ pub(in crate::value) struct Node {
     bytes: Vec<u8>,
 }
 
-/// An entry where it lies.
+/// A borrowed stream entry.
 #[derive(Clone, Copy, Debug)]
 pub struct StreamEntry<'a> {
+    /// The entry's ID.
     pub id: StreamId,
-    /// The names, when they are the node's.
+    /// The node's field names, if this entry shares them.
     names: Option<&'a [u8]>,
     rest: &'a [u8],
 }
 
 impl<'a> StreamEntry<'a> {
-    /// Names and values of its fields, as they were given.
+    /// Returns the entry's field names and values in their original order.
     pub fn fields(self) -> impl Iterator<Item = (&'a [u8], &'a [u8])> {
         let (mut names, mut rest) = (self.names, self.rest);
         std::iter::from_fn(move || {
@@ -57,7 +61,7 @@ impl<'a> StreamEntry<'a> {
     }
 }
 
-/// Bytes of an element of a listpack whose own encoding takes so many.
+/// Returns the size of a listpack element of `encoded` bytes, including its back-length field.
 fn with_back_length(encoded: usize) -> usize {
     encoded
         + match encoded {
@@ -112,14 +116,14 @@ fn number_at(bytes: &[u8], mut at: usize) -> (u64, usize) {
 }
 
 impl Node {
-    /// A node of one entry.
+    /// Creates a node with one entry.
     pub fn new(id: StreamId, fields: &[(&[u8], &[u8])]) -> Node {
         let mut names = Vec::new();
         fields.iter().for_each(|(name, _)| put_item(name, &mut names));
         let mut bytes = Vec::new();
         put_length(names.len(), &mut bytes);
         bytes.extend_from_slice(&names);
-        // The number of fields may take more than one byte.
+        // The field count may need more than one byte.
         let listpack_bytes = LISTPACK_EMPTY_BYTES - 2
             + listpack_integer(fields.len() as i64)
             + fields.iter().map(|(name, _)| listpack_text(name)).sum::<usize>();
@@ -128,12 +132,12 @@ impl Node {
         node
     }
 
-    /// Entries it has had.
+    /// Returns the number of entries ever added, including deleted ones.
     pub fn taken(&self) -> usize {
         (self.live + self.deleted) as usize
     }
 
-    /// Whether one more entry belongs in the next node.
+    /// Returns whether an entry with these fields must start a new node.
     pub fn is_full_for(&self, fields: &[(&[u8], &[u8])]) -> bool {
         let texts: usize = fields.iter().map(|(name, value)| name.len() + value.len()).sum();
         self.listpack_bytes + texts >= LISTPACK_BYTES_MAX || self.live + self.deleted >= ENTRIES_MAX
@@ -144,7 +148,7 @@ impl Node {
         start..start + length
     }
 
-    /// Adds an entry behind all others.
+    /// Appends an entry.
     pub fn push(&mut self, id: StreamId, fields: &[(&[u8], &[u8])]) {
         let mut names = &self.bytes[self.names()];
         let has_names = fields.iter().all(|(name, _)| take_item(&mut names) == Some(*name)) && names.is_empty();
@@ -169,7 +173,7 @@ impl Node {
         self.last = id;
     }
 
-    /// The entry at a place, and where the next one is.
+    /// Decodes the entry at offset `place`. Returns it and the offset of the next one.
     fn at<'a>(&'a self, names: &'a [u8], place: usize) -> (StreamEntry<'a>, usize) {
         let (ms, at) = number_at(&self.bytes, place);
         let (sequence, at) = number_at(&self.bytes, at);
@@ -209,7 +213,7 @@ impl Node {
         self.places().map(|(entry, _)| entry)
     }
 
-    /// Deletes an entry; false: it is not there.
+    /// Deletes an entry. Returns `false` if it is not in this node.
     pub fn delete(&mut self, id: StreamId) -> bool {
         let Some(place) = self.places().find(|(entry, _)| entry.id == id).map(|(_, place)| place) else { return false };
         self.bytes.drain(place);
@@ -217,7 +221,7 @@ impl Node {
         true
     }
 
-    /// Deletes entries from the front for as long as it is said; how many.
+    /// Deletes entries from the front while `is_gone` returns `true`, and returns their number.
     pub fn delete_front(&mut self, mut is_gone: impl FnMut(StreamId) -> bool) -> u32 {
         let start = self.names().end;
         let (mut end, mut count) = (start, 0);
@@ -240,12 +244,12 @@ impl Node {
         }
     }
 
-    /// Ends at the last entry that is there.
+    /// Resets `last` to the ID of the last live entry.
     pub fn forget_deleted(&mut self) {
         self.last = self.entries().last().map_or(self.first, |entry| entry.id);
     }
 
-    /// A node of some of its entries; none of none.
+    /// Returns a new node with the entries that `is_in` selects, or `None` if it selects none.
     pub fn part(&self, is_in: impl Fn(StreamId) -> bool) -> Option<Node> {
         let mut part: Option<Node> = None;
         for entry in self.entries().filter(|entry| is_in(entry.id)) {
@@ -258,13 +262,13 @@ impl Node {
         part
     }
 
-    /// Bytes that were asked of the allocator.
+    /// Returns the block's allocated capacity in bytes.
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()
     }
 }
 
-/// Bytes that an entry takes in a listpack that began with `first`.
+/// Returns the size of an entry in a listpack whose master entry has the ID `first`.
 fn listpack_entry(first: StreamId, id: StreamId, fields: &[(&[u8], &[u8])], has_names: bool) -> usize {
     let texts = |(name, value): &(&[u8], &[u8])| listpack_text(value) + if has_names { 0 } else { listpack_text(name) };
     let count = fields.len() as i64;
@@ -272,7 +276,7 @@ fn listpack_entry(first: StreamId, id: StreamId, fields: &[(&[u8], &[u8])], has_
         true => (0, count + 3),
         false => (listpack_integer(count), 2 * count + 4),
     };
-    // Flags are one byte; the last number is how many elements there are, to go back by.
+    // The first number is the flags. The last is the element count, used for iterating backwards.
     listpack_integer(2)
         + listpack_integer(id.ms.wrapping_sub(first.ms) as i64)
         + listpack_integer(id.sequence.wrapping_sub(first.sequence) as i64)

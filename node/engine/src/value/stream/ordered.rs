@@ -1,11 +1,12 @@
-//! What is kept by ID, in the order of IDs: in blocks of neighbours, as the entries of a stream are.
+//! An ordered map keyed by stream ID, stored in blocks of consecutive IDs like the entries of a stream.
 //!
 //! ```text
-//!   blocks   │ ID, value │ ID, value │ … │ │ … │ │ … │      ascending, each of some tens at most, and of one at least
+//!   blocks   │ ID, value │ ID, value │ … │ │ … │ │ … │      ascending, each with 1 to `BLOCK_MAX` pairs
 //! ```
 //!
-//! Most comes at the end and goes at the front, where either costs a block; finding an ID costs the logarithm of their number. How
-//! many blocks ever went is counted, so that whoever numbers them can see to it that none gets a lower number. Left out: what is kept.
+//! Most inserts are at the back and most removals at the front, where each touches one block. A lookup is a binary
+//! search. The map counts the blocks that it has removed, so that a caller that numbers blocks can keep the numbers
+//! from decreasing.
 
 use super::StreamId;
 use crate::value::allocated;
@@ -18,7 +19,7 @@ const BLOCK_MAX: usize = 64;
 pub(super) struct Ordered<T> {
     blocks: VecDeque<Vec<(StreamId, T)>>,
     len: usize,
-    /// Of all blocks, as the allocator gives them.
+    /// Heap bytes of all blocks, including allocator overhead.
     bytes: usize,
     blocks_gone: u64,
 }
@@ -30,7 +31,7 @@ impl<T> Default for Ordered<T> {
 }
 
 impl<T: Clone> Clone for Ordered<T> {
-    /// A copy has its blocks as long as what is in them.
+    /// Recomputes the heap size, because cloned blocks have no spare capacity.
     fn clone(&self) -> Ordered<T> {
         let blocks = self.blocks.clone();
         let bytes = blocks.iter().map(block_bytes).sum();
@@ -51,7 +52,7 @@ impl<T> Ordered<T> {
         self.len == 0
     }
 
-    /// Bytes of memory, as the allocator gives them.
+    /// Returns the heap bytes used, including allocator overhead.
     pub fn heap_bytes(&self) -> usize {
         allocated(self.blocks.capacity() * size_of::<Vec<(StreamId, T)>>()) + self.bytes
     }
@@ -60,7 +61,7 @@ impl<T> Ordered<T> {
         self.blocks.len()
     }
 
-    /// Blocks that ever went.
+    /// Returns the total number of blocks ever removed.
     pub fn blocks_gone(&self) -> u64 {
         self.blocks_gone
     }
@@ -90,7 +91,7 @@ impl<T> Ordered<T> {
         })
     }
 
-    /// The block where an ID is or would be, and where in it.
+    /// Returns the block that holds `id` or would hold it, and the binary search result within that block.
     fn place(&self, id: StreamId) -> (usize, Result<usize, usize>) {
         let at = self.blocks.partition_point(|block| block.last().is_some_and(|(last, _)| *last < id));
         let in_block = self.blocks.get(at).map_or(Err(0), |block| block.binary_search_by_key(&id, |(id, _)| *id));
@@ -107,7 +108,7 @@ impl<T> Ordered<T> {
         Some(&mut self.blocks.get_mut(at)?.get_mut(index.ok()?)?.1)
     }
 
-    /// Puts a value at an ID, in place of what was there.
+    /// Inserts a value, replacing any existing one for `id`.
     pub fn insert(&mut self, id: StreamId, value: T) {
         let (mut at, index) = self.place(id);
         let mut index = match index {
@@ -118,7 +119,7 @@ impl<T> Ordered<T> {
             Err(index) => index,
         };
         if at == self.blocks.len() {
-            // Behind all others: at the end of the last block, or of a new one.
+            // The ID is the highest, so append it to the last block or start a new one.
             match self.blocks.back().map(Vec::len).filter(|len| *len < BLOCK_MAX) {
                 Some(len) => (at, index) = (at - 1, len),
                 None => self.insert_block(at, Vec::new()),
@@ -186,7 +187,7 @@ mod tests {
         };
         let (mut ordered, mut tree) = (Ordered::default(), BTreeMap::new());
         for round in 0..40_000u64 {
-            // It grows, mostly at the end, and goes again.
+            // The map first grows, often at the back, and then shrinks.
             let id = StreamId::new(1, if below(3) == 0 { round } else { below(round + 1) });
             if below(40_000) > round {
                 ordered.insert(id, round);

@@ -1,4 +1,4 @@
-//! A stream beside a map of its entries, and beside what a Redis server did with the same commands.
+//! Tests that compare a stream with a map of its entries, and with results recorded from Redis.
 
 use super::*;
 use crate::Hasher;
@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 type Fields = Vec<(Vec<u8>, Vec<u8>)>;
 
-/// Numbers that are as random everywhere.
+/// A pseudo-random generator that gives the same sequence on every platform.
 struct Numbers(u64);
 
 impl Numbers {
@@ -104,7 +104,8 @@ impl Script {
         assert_eq!(self.stream.blocks, blocks);
     }
 
-    /// Length and nodes after so many commands, and a sum of the lengths, nodes and replies after each.
+    /// Runs random commands. Returns the final length and node count, and a checksum of the length, node count and
+    /// reply after each command.
     fn run(seed: u64, commands: u64) -> (u64, usize, u64) {
         let stream = Stream::default();
         let mut script = Script { numbers: Numbers(seed), stream, entries: BTreeMap::new(), ids: Vec::new() };
@@ -131,7 +132,7 @@ impl Script {
 
 #[test]
 fn trimming_leaves_what_redis_leaves() {
-    // What XLEN, XINFO STREAM and the replies of a Redis 7.0.15 said to the same commands.
+    // Recorded from `XLEN`, `XINFO STREAM` and the replies of Redis 7.0.15 for the same commands.
     let cases = [
         (1, 20_000, (1890, 49, 4933724169768620546)),
         (2, 20_000, (1635, 45, 3169966727410346195)),
@@ -144,8 +145,9 @@ fn trimming_leaves_what_redis_leaves() {
 
 #[test]
 fn a_groups_lag_is_what_redis_says() {
-    // What XINFO GROUPS of Redis 7.2.7 says of groups that stand at each of these, without ENTRIESREAD and with 2 of it: who stands before
-    // the first entry has all of them before it, however many were trimmed (redis/redis#13338, #13473).
+    // Recorded from `XINFO GROUPS` of Redis 7.2.7 for groups at each of these positions, without `ENTRIESREAD` and with
+    // `ENTRIESREAD 2`. A group that is before the first entry lags by the whole stream, however many entries were
+    // trimmed.
     const AT: [u64; 7] = [0, 1, 2, 3, 4, 5, 9];
     let describe =
         |stream: &Stream, read: Option<u64>| AT.map(|ms| stream.lag(StreamId::new(ms, u64::from(ms > 0)), read));
@@ -217,7 +219,7 @@ fn what_is_deleted_by_name_is_remembered_and_what_is_trimmed_is_not() {
     assert_eq!((stream.len(), stream.nodes(), stream.last_id()), (0, 0, StreamId::new(1, 300)));
 }
 
-/// What a stream is made of, whichever nodes it is in.
+/// Returns a stream's contents as sorted operations, independent of its node layout.
 fn content(stream: &Stream) -> Vec<Vec<u8>> {
     let mut ops = Vec::new();
     stream.walk(0, usize::MAX, &mut |op| {

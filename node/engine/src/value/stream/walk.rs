@@ -1,21 +1,21 @@
-//! A stream told as operations, in pieces: its state and its groups, its entries node by node, what is pending block by block, and
-//! the consumers.
+//! Incremental copying of a stream as operations: its metadata and groups, then its entries by node, its pending
+//! entries by block, and its consumers.
 //!
 //! ```text
-//!   place   0: state, groups;  then 1 and a node's number;  then 1 << 22, 1 and a block's number;  then 3 << 21 and bits of hashes
+//!   cursor   0: metadata and groups;  1 + node number;  (1 << 22) + 1 + block number;  (3 << 21) + consumer hash bits
 //! ```
 //!
-//! Numbers are cut to some bits. Consumers are told by their hashes, as they are few: each step looks at all of them and tells some. So a
-//! place means the same whatever comes and goes, and costs nothing to keep.
+//! Node and block numbers are truncated to fit. Consumers are few, so each step examines all of them and emits those in
+//! one range of name hashes. A cursor therefore keeps its meaning when the stream changes, and needs no stored state.
 
 use super::{Op, Stream};
 use crate::value::PLACE_BITS;
 use crate::value::packed::put_item;
 
-/// Places of nodes are below, those of what is pending from here on.
+/// The first cursor for pending entries. Lower cursors refer to nodes.
 const PENDING: u64 = 1 << (PLACE_BITS - 1);
 
-/// Places of consumers are from here on.
+/// The first cursor for consumers.
 const CONSUMERS: u64 = PENDING + (1 << CONSUMER_BITS);
 
 const CONSUMER_BITS: u32 = PLACE_BITS - 2;
@@ -23,10 +23,10 @@ const CONSUMER_BITS: u32 = PLACE_BITS - 2;
 const NODE_MASK: u64 = PENDING / 2 - 1;
 const BLOCK_MASK: u64 = NODE_MASK / 2;
 
-/// What an operation on something pending, or on a consumer, takes, about.
+/// Approximate encoded size of an operation on a pending entry or a consumer.
 const PENDING_BYTES: usize = 64;
 
-/// Upper bits of a hash.
+/// Returns the top `CONSUMER_BITS` bits of a consumer name's hash.
 fn place_of_name(name: &[u8]) -> u64 {
     let hash =
         name.iter().fold(name.len() as u64, |hash, byte| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3));
@@ -34,11 +34,11 @@ fn place_of_name(name: &[u8]) -> u64 {
     (mixed ^ mixed >> 32).wrapping_mul(0xd6e8_feb8_6659_fd93) >> (64 - CONSUMER_BITS)
 }
 
-/// Where one of numbered pieces is, of which the first has a number, by the place its number makes; the first for 0.
+/// Converts a cursor to the index of a node or block, given the number of the first one. Cursor 0 is index 0.
 fn index_of(place: u64, first_number: u64, mask: u64) -> usize {
     let Some(number) = place.checked_sub(1) else { return 0 };
     let ahead = number.wrapping_sub(first_number) & mask;
-    // What is far ahead was at the front, and is gone.
+    // A cursor that appears far ahead has wrapped: it points to something that was removed from the front.
     if ahead > mask / 8 * 7 { 0 } else { ahead as usize }
 }
 
@@ -47,7 +47,7 @@ fn place_of(index: usize, first_number: u64, mask: u64) -> u64 {
 }
 
 impl Stream {
-    /// As [`crate::value::Large::walk`].
+    /// Implements [`crate::value::Large::walk`] for a stream.
     pub(in crate::value) fn walk(&self, place: u64, bytes: usize, visit: &mut dyn FnMut(Op<'_>)) -> u64 {
         let mut count = 0;
         if place == 0 {
