@@ -445,7 +445,7 @@ mod tests {
 
     /// Checks the diagram in the module header, byte for byte.
     #[test]
-    fn an_entry_lies_as_drawn() {
+    fn encoding_matches_documented_layout() {
         let plain = Draft {
             database: 0,
             key: b"key",
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn entries_round_trip() {
         let tags = tags::encode(9, [7, 8, 9].map(TagHash));
         let tags = Tags::decode(&tags).expect("tags");
         for (database, tags) in [0, 1, HAS_TAGS - 1].into_iter().flat_map(|of| [(of, Tags::NONE), (of, tags)]) {
@@ -523,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn an_expiry_is_overwritten_where_its_width_allows() {
+    fn expiry_is_overwritten_in_place_if_it_fits() {
         let widths = [NEVER, 5, 1 << 50];
         for before in widths {
             for after in [NEVER, 6, 1 << 51] {
@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filler_of_any_length_is_walked_over() {
+    fn fillers_of_any_length_are_skipped() {
         for length in 1..40 {
             let mut bytes = vec![0xaa; length + 1];
             fill(&mut bytes[..length]);

@@ -628,7 +628,7 @@ mod tests {
     }
 
     #[test]
-    fn writes_leave_the_reserve_to_reclaiming_and_nobody_passes_the_limit() {
+    fn only_reclamation_uses_the_reserve() {
         let arena = Arena::new(MIB, 64 << 10, PAGE);
         assert!(arena.take(241, Need::Write).is_none());
         let run = arena.take(240, Need::Write).expect("room");
@@ -640,7 +640,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_behind_pages_never_passes_the_limit_whatever_lengths_come() {
+    fn resident_memory_stays_within_limit() {
         let arena = Arena::new(MIB, 0, PAGE);
         let mut state = 7u64;
         let mut runs: Vec<PageRun> = Vec::new();
@@ -689,13 +689,13 @@ mod tests {
     }
 
     #[test]
-    fn memory_goes_back_by_whole_pages_of_the_kernel_s_however_large_they_are() {
+    fn purging_respects_kernel_page_size() {
         [4 << 10, 16 << 10, 64 << 10].into_iter().for_each(neighbours_stay_when_memory_goes_back);
     }
 
     #[cfg(all(target_os = "linux", not(miri)))]
     #[test]
-    fn addresses_count_for_nothing_before_they_are_used_and_have_no_huge_pages() {
+    fn unused_addresses_are_uncommitted_and_huge_pages_disabled() {
         let arena = Arena::new(1 << 30, 0, PAGE);
         let run = arena.take(1, Need::Write).expect("room");
         let maps = std::fs::read_to_string("/proc/self/smaps").expect("the system tells");
@@ -721,7 +721,7 @@ mod tests {
     }
 
     #[test]
-    fn what_others_take_of_the_limit_is_not_there_for_runs() {
+    fn outside_memory_reduces_the_limit() {
         let arena = Arena::new(MIB, 0, PAGE);
         let run = arena.take(100, Need::Write).expect("room");
         drop(arena.take(100, Need::Write));
@@ -737,7 +737,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_charged_is_not_there_to_be_taken() {
+    fn heap_charges_count_against_the_limit() {
         let arena = Arena::new(10 * PAGE as u64, 0, PAGE);
         drop(arena.take(6, Need::Write));
         let charge = arena.charge(5 * PAGE - 100).expect("there is room");
@@ -752,7 +752,7 @@ mod tests {
     }
 
     #[test]
-    fn a_run_grows_within_its_addresses_and_the_limit_and_gives_all_back() {
+    fn run_grows_within_reservation_and_limit() {
         let arena = Arena::new(MIB, 64 << 10, PAGE);
         let mut run = arena.reserve(100).expect("addresses");
         assert_eq!((run.len(), arena.granted_bytes()), (0, 0));
@@ -775,7 +775,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncated_run_gives_its_end_back() {
+    fn truncating_a_run_releases_its_tail() {
         let arena = Arena::new(MIB, 0, PAGE);
         let mut run = arena.take(10, Need::Write).expect("room");
         run.truncate(3);

@@ -733,7 +733,7 @@ mod tests {
     }
 
     #[test]
-    fn a_word_lies_as_drawn() {
+    fn word_matches_documented_layout() {
         let word = Word::new(0xabcd_0000_0000_0000, 0x12, 0x3_4567, 0x8_9abc);
         assert_eq!(word.0, 0xabcd_1234_5678_9abc);
         assert_eq!((word.tag(), word.uses(), word.segment(), word.offset()), (0xabcd, 0x12, 0x3_4567, 0x8_9abc));
@@ -744,7 +744,7 @@ mod tests {
 
     /// Compares against a map while tables grow, shrink, split and move into each other's blocks.
     #[test]
-    fn tables_hold_what_a_map_holds() {
+    fn tables_match_map_model() {
         let slots = 6;
         let mut tables = tables(u32::from(slots as u8));
         let mut map: BTreeMap<(u32, u64), ()> = BTreeMap::new();
@@ -798,7 +798,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_are_well_filled_at_any_size() {
+    fn load_factor_is_high_at_every_size() {
         for per_slot in [3, 4, 20, 61, 122, 250, 610, 1100] {
             if cfg!(miri) && per_slot > 4 {
                 continue;
@@ -818,7 +818,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_of_few_entries_that_come_and_go_take_half_buckets() {
+    fn small_slots_with_churn_use_half_buckets() {
         let slots = if cfg!(miri) { 100 } else { 16_000 };
         let mut tables = tables(slots);
         let slot_of = |n: u64| (mix(n ^ 0xaa) % u64::from(slots)) as u32;
@@ -835,7 +835,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_that_may_not_grow_is_filled_to_the_last_word_and_then_refuses() {
+    fn table_without_memory_fills_completely_then_rejects() {
         let hints = (0..1).map(|_| AtomicU64::new(0)).collect();
         let mut tables = Tables::new(Arena::new(CHUNK_BYTES as u64, 0, crate::pages::PAGE), hints, 1, 0, 1);
         let held =

@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn tags_read_back_each_once() {
+    fn tags_round_trip_without_duplicates() {
         let hashes = [7, 9, 7, u32::MAX].map(TagHash);
         let bytes = encode(LOGICAL_TIME_END - 1, hashes);
         let tags = Tags::decode(&bytes).expect("tags");
@@ -177,7 +177,7 @@ mod tests {
 
     /// Other nodes and later releases must compute the same hashes.
     #[test]
-    fn a_name_has_the_hash_it_always_had() {
+    fn tag_hashes_are_stable() {
         let hashes = ["", "a", "b", "product:42"].map(|name| TagHash::of(name.as_bytes()).0);
         assert_eq!(hashes, [3522930530, 1081362642, 2334314278, 1792546409]);
     }

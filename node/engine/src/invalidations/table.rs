@@ -134,7 +134,7 @@ mod tests {
     }
 
     #[test]
-    fn marks_are_found_and_their_eras_grow() {
+    fn records_are_found_and_times_only_advance() {
         let table = InvalidationTable::new(10_000);
         for number in 0..10_000 {
             assert_eq!(table.put(hash_of(number), u64::from(number) + 1), Ok(()));

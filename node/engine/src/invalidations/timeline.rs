@@ -38,7 +38,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_late_mark_with_a_low_era_counts_and_old_ones_are_forgotten() {
+    fn late_records_count_and_old_ones_are_dropped() {
         let mut timeline = Timeline::default();
         for (logical_time, at_ms) in [(5, 1_000), (6, 1_001), (9, 2_000), (7, 3_000), (12, 4_000)] {
             timeline.note(logical_time, at_ms, 60_000);

@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn where_sizes_matter_it_leaves_lru() {
+    fn switches_from_lru_when_sizes_differ() {
         let [auto, lru] = [Policy::Auto, Policy::Lru].map(|policy| Trial::two_sizes(policy, 20_000, 2_000_000));
         assert!(auto.misses as f32 <= lru.misses as f32 * 0.75, "{} {}", auto.misses, lru.misses);
         let choice = auto.shared.choice();
@@ -193,7 +193,7 @@ mod tests {
     }
 
     #[test]
-    fn of_few_entries_it_makes_nothing_but_lru() {
+    fn stays_on_lru_with_few_entries() {
         let [auto, lru] = [Policy::Auto, Policy::Lru].map(|policy| Trial::two_sizes(policy, 300, 30_000));
         let choice = auto.shared.choice();
         assert_eq!((choice.policy, choice.changes, choice.since_ms), (Policy::Lru, 0, 0));
@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn where_the_recent_is_what_comes_it_is_no_worse_than_lru() {
+    fn matches_lru_on_recency_biased_workload() {
         // A window of 1,500 keys that advances by one every three requests. The cache holds 1,000 keys.
         let run = |policy| {
             let mut trial = Trial::new(policy, 100_000);
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn what_it_remembers_is_bounded_and_goes_with_the_last_stripe() {
+    fn memory_is_bounded_and_freed_with_last_stripe() {
         let mut trial = Trial::new(Policy::Auto, 20_000_000);
         let mut most = 0;
         for (number, key) in drawn(400_000, 1_000_000).enumerate() {
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn without_room_for_its_memory_it_is_lru() {
+    fn falls_back_to_lru_without_memory() {
         let arena = Arena::new(200 << 10, 0, crate::pages::PAGE);
         let shared = Arc::new(NamespacePolicy::in_arena(&arena));
         let mut trial =

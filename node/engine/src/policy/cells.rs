@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stood_in_a_cell_stands_in_both_it_becomes() {
+    fn doubling_duplicates_each_cell() {
         let mut cells = filled(None);
         for size in [16, 1024, 2048, 4096, 1 << 16] {
             cells.grow_to(size);
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn every_made_cell_is_changed_once_in_bounded_steps() {
+    fn change_visits_each_cell_once_in_bounded_steps() {
         let mut cells = filled(None);
         cells.grow_to(1 << 14);
         (0..1u64 << 14).step_by(512).for_each(|n| cells.set(n + 7, n.to_le_bytes()));
@@ -214,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn its_memory_stands_against_the_limit_and_without_any_it_goes_on() {
+    fn chunks_count_against_limit_and_alias_when_full() {
         let arena = Arena::new(40 << 10, 0, crate::pages::PAGE);
         let mut cells = filled(Some(&arena));
         cells.grow_to(1 << 16);

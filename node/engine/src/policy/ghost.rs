@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn gives_back_once() {
+    fn entry_survives_growth_and_is_taken_once() {
         let mut ghost = Ghost::new();
         ghost.put(0xfeed_0000_0000_1200, 7);
         ghost.fit(1000);

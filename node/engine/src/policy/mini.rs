@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn holds_no_more_than_its_capacity() {
+    fn never_exceeds_capacity() {
         let (mut store, mut policy) = (Mini::new(1000, 10), Fifo);
         for number in 0..100 {
             assert!(!store.request(&mut policy, key(number), 50, number as u32));
@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn a_changed_size_is_counted() {
+    fn size_changes_are_counted() {
         let (mut store, mut policy) = (Mini::new(1000, 10), Fifo);
         store.request(&mut policy, key(1), 50, 0);
         for bytes in [70, 30] {
@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_over_goes_and_leaves_its_place() {
+    fn expired_entries_are_removed_and_compacted() {
         let (mut store, mut policy) = (Mini::new(u64::MAX, 10), Fifo);
         for now in 1..20_000 {
             store.write(&mut policy, key(now.into()), 50, now + 100, now);
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn retains_what_it_is_told_to() {
+    fn retain_keeps_only_matching_keys() {
         let (mut store, mut policy) = (Mini::new(10_000, 10), Fifo);
         (0..100).for_each(|number| _ = store.request(&mut policy, key(number), 50, 0));
         store.retain(|hash| hash % 2 == 0);
@@ -485,7 +485,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_can_be_kept_for_ever() {
+    fn policy_cannot_keep_every_entry() {
         let mut store = Mini::new(1000, 10);
         (0..500).for_each(|number| _ = store.request(&mut Miser, key(number), 50, 0));
         assert!(store.bytes() <= 1000);

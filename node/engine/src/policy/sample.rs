@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_whole_is_the_sum_of_its_parts() {
+    fn total_is_sum_of_stripe_reports() {
         let sample = SampledPart::default();
         let (mut first, mut second) = (sample.join(), sample.join());
         assert_eq!(sample.whole(), None);
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sample_follows_the_entries() {
+    fn sampling_rate_adapts_to_entry_count() {
         let mut halvings = 0;
         for (items, wanted) in [(1000, 0), (1001, 1), (100_000, 2), (1000, 2), (900, 1), (900, 1), (100, 0), (10, 0)] {
             halvings = adapted(halvings, items, 1000);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_sample_is_part_of_a_larger() {
+    fn smaller_sample_is_subset_of_larger() {
         let hashes = (0..10_000u64).map(|key| key.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let sizes: Vec<usize> =
             (0..4).map(|halvings| hashes.clone().filter(|hash| is_sampled(mixed(*hash), halvings)).count()).collect();

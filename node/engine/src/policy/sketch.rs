@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_and_forgets() {
+    fn counts_survive_growth_and_are_halved() {
         let mut sketch = Sketch::new();
         for _ in 0..5 {
             sketch.note(0x1234_5678_9abc_def0);

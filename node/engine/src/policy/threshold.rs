@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_quarter_falls() {
+    fn target_fraction_falls_below_threshold() {
         let mut threshold = Threshold::new(0.25);
         threshold.set_items(1000);
         let mut state = 1u32;
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn of_equal_scores_a_share_falls() {
+    fn target_fraction_falls_among_equal_scores() {
         let mut threshold = Threshold::new(0.25);
         threshold.set_items(1000);
         let fell = (0..20_000).filter(|_| threshold.falls(0.7, 100)).count();

@@ -52,13 +52,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_entry_waits_no_longer_than_it_has_left() {
+    fn delay_never_exceeds_remaining_time() {
         let queues = [1.2, 1.0, 0.8, 0.5, 0.3, 0.19, 0.1, 0.0, -1.0].map(|left| queue_for(left, 0.05));
         assert_eq!(queues, [Some(0), Some(0), Some(1), Some(1), Some(2), Some(3), Some(3), None, None]);
     }
 
     #[test]
-    fn the_most_overdue_queue_gives() {
+    fn most_overdue_queue_is_selected() {
         let mut queues = [QueueStats::default(); QUEUES];
         queues[0] = QueueStats { segments: 2, begun: 10, ..QueueStats::default() };
         queues[3] = QueueStats { segments: 1, begun: 90, ..QueueStats::default() };

@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn references_agree_with_hand_counts() {
+    fn references_match_worked_example() {
         let trace = trace(&[0, 1, 0, 2, 0, 1, 2, 0]);
         // LRU with two entries: 0m 1m 0h 2m(1) 0h 1m(2) 2m(0) 0m(1).
         assert_eq!(list(&trace, 20, true).misses, 6);
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn all_fit() {
+    fn only_cold_misses_when_everything_fits() {
         let trace = trace(&[0, 1, 2, 0, 1, 2]);
         for score in [list(&trace, 30, true), list(&trace, 30, false), optimum(&trace, 30)] {
             assert_eq!(score.misses, 3);

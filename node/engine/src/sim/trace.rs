@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_a_line() {
+    fn parses_valid_lines_and_rejects_malformed_ones() {
         let request = parse("3,17,20,717,s,0", false).expect("a line");
         assert_eq!((request.key, request.bytes, request.op), (17, 737, TraceOp::Set));
         assert_eq!(parse("3,17,20,717,s,0", true).expect("a line").op, TraceOp::Get);

@@ -186,7 +186,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deletion_that_was_forgotten_still_counts_as_possible() {
+    fn forgotten_deletion_still_counts_as_possible() {
         let mut log = FillLog::new(0);
         log.note_deletion(7, false, 1_000);
         assert!(log.was_deleted_since(7, Stamp::at(999)) && !log.may_be_deleted_since(0, 8, Stamp::at(999)));

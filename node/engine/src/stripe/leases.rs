@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_that_ran_out_makes_the_next_one_twice_as_long() {
+    fn expired_lease_doubles_the_next_one() {
         let mut leases = FillLeases::new(1 << 20);
         for (at_ms, ends_ms) in [(1_000, 6_000), (6_000, 16_000), (16_000, 36_000), (36_000, 76_000)] {
             assert_eq!(until(leases.acquire(7, &REFRESH, at_ms, false, 3)), Some(ends_ms));
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_holds_until_something_happens_to_the_key() {
+    fn token_is_valid_until_the_key_changes() {
         let mut leases = FillLeases::new(1 << 20);
         let LeaseRole::Refresher { token, .. } = leases.acquire(7, &REFRESH, 1_000, false, 3) else {
             panic!("nobody else asks")
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_gives_up_what_ends_first() {
+    fn full_table_evicts_the_earliest_expiring_lease() {
         let mut leases = FillLeases::new(0);
         for hash in 1..=10 * LEASES_MIN {
             let role = leases.acquire(hash << 20, &REFRESH, 1_000 + hash, false, 3);

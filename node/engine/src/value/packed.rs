@@ -369,7 +369,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn numbers_are_members_as_they_are_printed(number in any::<i64>()) {
+        fn integers_round_trip_through_text(number in any::<i64>()) {
             let text = number.to_string();
             prop_assert_eq!(integer_of(text.as_bytes()), Some(number));
             let digits = Digits::of(number);
@@ -377,7 +377,7 @@ mod tests {
         }
 
         #[test]
-        fn scores_read_back(score in any::<f64>(), whole in any::<i32>()) {
+        fn scores_round_trip(score in any::<f64>(), whole in any::<i32>()) {
             for score in [score, f64::from(whole), f64::from(whole as i16), f64::from(whole as i8)] {
                 let mut bytes = Vec::new();
                 put_score(score, &mut bytes);
@@ -387,7 +387,7 @@ mod tests {
         }
 
         #[test]
-        fn items_read_back(lengths in proptest::collection::vec(0usize..70_000, 1..5)) {
+        fn items_round_trip(lengths in proptest::collection::vec(0usize..70_000, 1..5)) {
             let items: Vec<Vec<u8>> = lengths.iter().map(|length| vec![*length as u8; *length]).collect();
             let mut bytes = Vec::new();
             items.iter().for_each(|item| put_item(item, &mut bytes));
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn other_texts_are_no_numbers() {
+    fn non_canonical_text_is_not_an_integer() {
         for text in ["", "-", "+1", "01", "-0", "1 ", "9223372036854775808", "-9223372036854775809", "1.0", "a"] {
             assert_eq!(integer_of(text.as_bytes()), None, "{text}");
         }

@@ -546,7 +546,7 @@ mod tests {
     proptest! {
         #![proptest_config(ProptestConfig { cases: 24, ..ProptestConfig::default() })]
         #[test]
-        fn it_is_a_vec(steps in proptest::collection::vec(step(), 1..1500)) {
+        fn sequence_matches_vec_model(steps in proptest::collection::vec(step(), 1..1500)) {
             let mut model: Vec<Vec<u8>> = Vec::new();
             let mut sequence = Sequence::default();
             for (number, step) in steps.into_iter().enumerate() {
@@ -606,7 +606,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_ordered_is_found_and_appending_fills_leaves() {
+    fn appending_fills_leaves_and_search_finds_items() {
         let mut sequence = Sequence::default();
         for number in 0u64..20_000 {
             sequence.insert(sequence.len(), &number.to_be_bytes());

@@ -127,7 +127,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_hash_is_a_map(
+    fn hash_matches_model(
         steps in proptest::collection::vec((0u16..400, 0u8..10, 0usize..90), 1..900),
         long in any::<bool>(),
     ) {
@@ -156,7 +156,7 @@ proptest! {
     }
 
     #[test]
-    fn a_set_is_a_set(steps in proptest::collection::vec((0u16..700, 0u8..10), 1..1500), kind in 0u8..3) {
+    fn set_matches_model(steps in proptest::collection::vec((0u16..700, 0u8..10), 1..1500), kind in 0u8..3) {
         let (mut pair, mut model) = (Pair::new(Kind::Set), BTreeSet::new());
         for (index, (number, action)) in steps.into_iter().enumerate() {
             let member = match kind {
@@ -187,7 +187,7 @@ proptest! {
     }
 
     #[test]
-    fn a_sorted_set_is_an_order(steps in proptest::collection::vec((0u16..400, 0u8..10, -9i16..9), 1..900), long in any::<bool>()) {
+    fn sorted_set_matches_model(steps in proptest::collection::vec((0u16..400, 0u8..10, -9i16..9), 1..900), long in any::<bool>()) {
         let (mut pair, mut model) = (Pair::new(Kind::SortedSet), BTreeMap::new());
         for (index, (number, action, score)) in steps.into_iter().enumerate() {
             let member = member(number, long);
@@ -223,7 +223,7 @@ proptest! {
     }
 
     #[test]
-    fn a_list_is_a_list(steps in proptest::collection::vec((any::<u16>(), 0u8..12, 0usize..120), 1..900)) {
+    fn list_matches_model(steps in proptest::collection::vec((any::<u16>(), 0u8..12, 0usize..120), 1..900)) {
         let (mut pair, mut model) = (Pair::new(Kind::List), Vec::new());
         for (index, (at, action, length)) in steps.into_iter().enumerate() {
             let item = vec![index as u8; length];
@@ -288,7 +288,7 @@ proptest! {
 
 /// A cursor scan returns every member that is present throughout, despite concurrent additions and removals.
 #[test]
-fn a_walk_meets_what_stays() {
+fn scan_returns_all_surviving_members() {
     for (grows, shrinks) in [(true, false), (false, true), (true, true)] {
         let mut pair = Pair::new(Kind::Set);
         let name = |number: usize| format!("m{number}").into_bytes();
@@ -322,7 +322,7 @@ fn a_walk_meets_what_stays() {
 
 /// Freeing takes many steps and releases nearly all of the reported heap size.
 #[test]
-fn freeing_takes_steps() {
+fn large_collection_is_freed_incrementally() {
     let mut large = Large::empty(Kind::SortedSet, &hasher());
     for number in 0..100_000u32 {
         let member = format!("member:{number:06}");

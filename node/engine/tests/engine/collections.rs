@@ -71,7 +71,7 @@ fn members_of(engine: &Engine, key: &[u8], now_ms: u64) -> Option<Vec<Vec<u8>>> 
 }
 
 #[test]
-fn under_pressure_a_collection_is_whole_or_gone_and_the_limit_holds() {
+fn eviction_removes_whole_collections_within_limit() {
     for policy in [Policy::Lru, Policy::S3Fifo, Policy::Cost, Policy::Auto] {
         let engine = engine(1 << 20, policy);
         let mut random = Random(policy as u64 + 1);
@@ -122,7 +122,7 @@ fn under_pressure_a_collection_is_whole_or_gone_and_the_limit_holds() {
 }
 
 #[test]
-fn what_a_large_collection_takes_is_counted_and_freed_in_steps() {
+fn large_collection_is_charged_and_freed_in_steps() {
     let engine = engine(256 << 20, Policy::Lru);
     let empty = engine.used_bytes();
     for batch in 0..200u64 {
@@ -141,7 +141,7 @@ fn what_a_large_collection_takes_is_counted_and_freed_in_steps() {
 }
 
 #[test]
-fn what_a_stream_and_its_groups_take_is_counted_and_freed_in_steps() {
+fn stream_and_groups_are_charged_and_freed_incrementally() {
     let engine = engine(256 << 20, Policy::Lru);
     let empty = engine.used_bytes();
     let change = |reserve: usize, change: &mut dyn FnMut(&mut Edit)| {
@@ -173,7 +173,7 @@ fn what_a_stream_and_its_groups_take_is_counted_and_freed_in_steps() {
 }
 
 #[test]
-fn fields_expire_unasked() {
+fn sweeper_removes_expired_hash_fields() {
     let engine = engine(16 << 20, Policy::Lru);
     for (key, count) in [(b"a1", 5), (b"b2", 500)] {
         let mut guard = engine.reserve_and_lock(slot_of(key), NS, 1000, 0).unwrap();
@@ -199,7 +199,7 @@ fn fields_expire_unasked() {
 }
 
 #[test]
-fn a_collection_moves_to_another_namespace_with_what_it_takes() {
+fn reclassifying_moves_collection_memory_to_new_namespace() {
     let engine = engine(64 << 20, Policy::Lru);
     add(&engine, b"key", (0..5000).map(|n: u32| format!("member{n}").into_bytes()), 0).unwrap();
     let before = members_of(&engine, b"key", 0);
@@ -219,7 +219,7 @@ type Listed = (Vec<Vec<u8>>, Option<u64>);
 /// Lists keep changing size, in place or by relocation, and some have an expiry. Each must match its model while sweeps
 /// and compaction run.
 #[test]
-fn what_grows_and_shrinks_is_what_was_done_to_it() {
+fn resized_lists_match_model() {
     for seed in 0..6 {
         let engine = engine(if seed % 2 == 0 { 64 << 20 } else { 2 << 20 }, Policy::Lru);
         let mut random = Random(seed);
@@ -309,7 +309,7 @@ fn what_grows_and_shrinks_is_what_was_done_to_it() {
 }
 
 #[test]
-fn an_expiry_that_comes_behind_a_sweep_under_way_is_seen_by_the_next_one() {
+fn expiry_set_during_sweep_is_not_missed() {
     let engine = engine(16 << 20, Policy::Lru);
     let keys: Vec<Vec<u8>> = (0..100u8).map(|n| vec![0, n]).collect();
     for key in &keys {
@@ -331,7 +331,7 @@ fn an_expiry_that_comes_behind_a_sweep_under_way_is_seen_by_the_next_one() {
 
 /// Memory used outside the engine, such as memory that the allocator retains, can increase suddenly.
 #[test]
-fn a_collection_grows_when_much_less_is_left_for_entries_than_they_have() {
+fn collection_grows_after_limit_drops_sharply() {
     let engine = engine(32 << 20, Policy::Lru);
     assert!(engine.stripes() > 1);
     let large = |number: u8| vec![number, b'h'];
@@ -355,7 +355,7 @@ fn a_collection_grows_when_much_less_is_left_for_entries_than_they_have() {
 
 /// Some collections are alone in a segment with dead space, which must be compacted rather than requeued whole.
 #[test]
-fn many_collections_give_way_to_each_other_when_less_is_left_for_them() {
+fn collections_evict_each_other_after_limit_drops() {
     let config = EngineConfig { memory_bytes: 96 << 20, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) };
     let engine = Engine::with_seed(config, 3);
     engine.configure(&[Some(NamespaceConfig { policy: Policy::Auto, ..NamespaceConfig::default() })]);
@@ -374,7 +374,7 @@ fn many_collections_give_way_to_each_other_when_less_is_left_for_them() {
 
 /// Only a namespace's own entries can make space under its own maximum.
 #[test]
-fn a_namespace_below_its_maximum_takes_nothing_from_others_for_a_write_above_it() {
+fn write_above_namespace_maximum_spares_other_namespaces() {
     for policy in [Policy::Lru, Policy::None] {
         let engine = engine(32 << 20, Policy::Lru);
         let small = NamespaceId(1);

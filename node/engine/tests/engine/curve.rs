@@ -72,7 +72,7 @@ fn settled(memory_bytes: u64, policy: Policy, life_ms: Option<u64>) -> (f64, Cli
 }
 
 #[test]
-fn misses_with_other_amounts_of_memory_are_foreseen() {
+fn curve_predicts_misses_at_other_sizes() {
     let (half, twice) = ((2, 16 << 20), (8, 64 << 20));
     let mut cases = vec![(Policy::Auto, None, vec![half])];
     // Each size takes 4.3 million reads, so the extra cases need this variable, which CI sets.
@@ -93,7 +93,7 @@ fn misses_with_other_amounts_of_memory_are_foreseen() {
 }
 
 #[test]
-fn without_evictions_there_is_no_curve() {
+fn no_curve_without_evictions() {
     let mut clients = Clients::new(256 << 20, Policy::Lru, None);
     clients.misses(100_000);
     assert_eq!(clients.engine.curve(NS), None);

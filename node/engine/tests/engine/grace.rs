@@ -81,7 +81,7 @@ fn misses(engine: &Engine, until_ms: u64, mut missed: impl FnMut(u64)) -> Vec<u6
 }
 
 #[test]
-fn one_reader_misses_at_a_time_and_ever_more_seldom() {
+fn one_reader_misses_per_lease_with_backoff() {
     let engine = new(REFRESH);
     set(&engine, b"k", b"old", 1_000, 0);
     assert_eq!(misses(&engine, 61_000, |_| ()), [1_000, 6_000, 16_000, 36_000]);
@@ -93,7 +93,7 @@ fn one_reader_misses_at_a_time_and_ever_more_seldom() {
 }
 
 #[test]
-fn who_misses_writes_and_all_get_the_new_value() {
+fn only_refresher_misses_in_each_cycle() {
     let engine = new(REFRESH);
     set(&engine, b"k", b"0", 1_000, 0);
     let mut write_at_ms = None;
@@ -113,7 +113,7 @@ fn who_misses_writes_and_all_get_the_new_value() {
 }
 
 #[test]
-fn only_readers_see_an_old_value() {
+fn only_reads_see_stale_value() {
     let engine = new(REFRESH);
     set(&engine, b"k", b"old", 1_000, 0);
     assert_eq!((get(&engine, b"k", 1_000), get(&engine, b"k", 1_000)), (None, Some(b"old".to_vec())));
@@ -141,7 +141,7 @@ fn only_readers_see_an_old_value() {
 }
 
 #[test]
-fn a_deleted_key_is_gone_for_readers_too() {
+fn deleted_key_is_not_served_stale() {
     let engine = new(REFRESH);
     set(&engine, b"k", b"old", 1_000, 0);
     assert_eq!(engine.lock(0).remove(0, b"k", 2_000), Ok(false), "it was gone already");
@@ -149,7 +149,7 @@ fn a_deleted_key_is_gone_for_readers_too() {
 }
 
 #[test]
-fn copies_and_clients_are_told_when_an_entry_really_goes() {
+fn journal_reports_staleness_and_removal() {
     let engine = new(REFRESH);
     let recorder = Arc::new(Recorder::default());
     engine.set_journal(Arc::clone(&recorder) as Arc<dyn Journal>);
@@ -177,7 +177,7 @@ fn copies_and_clients_are_told_when_an_entry_really_goes() {
 }
 
 #[test]
-fn a_copy_has_the_old_value_when_it_takes_over() {
+fn promoted_replica_serves_stale_value() {
     let engine = new(REFRESH);
     engine.set_role(0, SlotRole::Kept);
     set(&engine, b"k", b"old", 1_000, 0);
@@ -189,7 +189,7 @@ fn a_copy_has_the_old_value_when_it_takes_over() {
 }
 
 #[test]
-fn a_copy_that_answers_reads_has_leases_of_its_own() {
+fn replica_grants_its_own_leases() {
     let engine = new(REFRESH);
     engine.set_role(0, SlotRole::Kept);
     set(&engine, b"k", b"old", 1_000, 0);
@@ -202,7 +202,7 @@ fn a_copy_that_answers_reads_has_leases_of_its_own() {
 }
 
 #[test]
-fn a_soft_invalidation_makes_an_entry_stale() {
+fn soft_invalidation_makes_entry_stale() {
     let engine = new(REFRESH);
     set(&engine, b"k", b"old", 100_000, 0);
     assert_eq!(engine.lock(0).expire_now(0, b"k", 1_000), Ok(true));
@@ -219,7 +219,7 @@ fn a_soft_invalidation_makes_an_entry_stale() {
 }
 
 #[test]
-fn a_value_is_made_anew_ahead_of_its_end() {
+fn refresh_ahead_triggers_before_expiry() {
     let engine = new(Refresh { ahead_ms: 2_000, ..REFRESH });
     set(&engine, b"k", b"old", 10_000, 0);
     assert!(get(&engine, b"k", 7_999).is_some());
@@ -235,7 +235,7 @@ fn a_value_is_made_anew_ahead_of_its_end() {
 }
 
 #[test]
-fn a_lease_says_how_old_a_value_is_and_whose_turn_it_is() {
+fn lease_reports_freshness_and_grants_one_token() {
     let engine = new(REFRESH);
     let request = |now_ms| {
         let mut guard = engine.lock(0);
@@ -260,7 +260,7 @@ fn a_lease_says_how_old_a_value_is_and_whose_turn_it_is() {
 }
 
 #[test]
-fn what_is_stale_goes_before_what_is_used_as_often() {
+fn stale_entries_are_evicted_before_fresh_ones() {
     let engine = new(REFRESH);
     let config = NamespaceConfig { policy: Policy::Lfu, refresh: REFRESH, ..NamespaceConfig::default() };
     engine.configure(&[Some(config)]);

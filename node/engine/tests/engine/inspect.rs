@@ -27,7 +27,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 40, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_largest_are_found_in_order(
+    fn largest_entries_are_found_in_order(
         sizes in proptest::collection::vec(prop_oneof![9 => 0..200usize, 1 => 0..40_000usize], 1..400),
         count in 1..30usize,
         is_late: bool,
@@ -50,7 +50,7 @@ proptest! {
     }
 
     #[test]
-    fn sample_are_different_ones_that_are_there(
+    fn sample_returns_distinct_existing_entries(
         sizes in proptest::collection::vec(0..50usize, 1..600),
         count in 1..200usize,
         seed: u64,
@@ -71,7 +71,7 @@ proptest! {
 }
 
 #[test]
-fn a_large_collection_counts_with_all_it_takes() {
+fn large_collection_size_includes_heap_memory() {
     let engine = filled(&[100; 500]);
     let slot = slot_of(b"hash");
     let fill = |hash: &mut Edit| {

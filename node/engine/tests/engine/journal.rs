@@ -155,7 +155,7 @@ proptest! {
 
     /// Covers writes, expiry and eviction, whether the journal accepts or rejects them.
     #[test]
-    fn what_was_told_is_what_is_there(
+    fn journal_replay_matches_engine(
         policy in prop::sample::select(Policy::ALL.to_vec()),
         ops in prop::collection::vec(op(), 1..800),
     ) {
@@ -219,7 +219,7 @@ fn numbered(numbers: std::ops::Range<u32>, slots: impl Fn(u16) -> bool) -> Vec<I
 }
 
 #[test]
-fn kept_entries_neither_expire_nor_give_way_while_anything_else_can() {
+fn replica_entries_survive_expiry_and_eviction() {
     for policy in Policy::ALL.into_iter().filter(|policy| *policy != Policy::None) {
         let (engine, replica) = new(2 << 20, policy);
         let kept = numbered(0..800, |slot| role_of(slot) == SlotRole::Kept);
@@ -241,7 +241,7 @@ fn kept_entries_neither_expire_nor_give_way_while_anything_else_can() {
 }
 
 #[test]
-fn kept_entries_give_way_when_nothing_else_is_there_and_that_is_told() {
+fn last_resort_eviction_of_replica_entries_is_journaled() {
     let (engine, replica) = new(2 << 20, Policy::Lru);
     let ids = numbered(0..16_000, |slot| role_of(slot) == SlotRole::Kept);
     for id in &ids {
@@ -253,7 +253,7 @@ fn kept_entries_give_way_when_nothing_else_is_there_and_that_is_told() {
 }
 
 #[test]
-fn a_walk_for_a_copy_meets_what_stays_once_and_no_more_at_a_time_than_asked() {
+fn copy_visits_all_entries_in_bounded_steps() {
     let (engine, _) = new(64 << 20, Policy::Lru);
     let stays = numbered(0..20_000, |_| true);
     let comes_and_goes = numbered(20_000..40_000, |_| true);

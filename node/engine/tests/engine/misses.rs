@@ -45,7 +45,7 @@ fn assert_near(shares: [u64; 4], expected: [u64; 4]) {
 }
 
 #[test]
-fn few_keys_are_all_told_apart() {
+fn causes_are_exact_for_few_keys() {
     let engine = engine(16 << 20);
     for number in 0..100 {
         set(&engine, &key("expires", number), Some(5_000), START_MS);
@@ -65,7 +65,7 @@ fn few_keys_are_all_told_apart() {
 }
 
 #[test]
-fn flushed_keys_were_deleted() {
+fn flushed_keys_count_as_deleted() {
     let engine = engine(16 << 20);
     (0..100).for_each(|number| set(&engine, &key("k", number), None, START_MS));
     engine.clear_database(0);
@@ -74,7 +74,7 @@ fn flushed_keys_were_deleted() {
 }
 
 #[test]
-fn causes_of_many_keys_are_estimated_from_some() {
+fn causes_are_estimated_from_sample_for_many_keys() {
     const KEYS: u32 = 100_000;
     let engine = engine(64 << 20);
     let mut now_ms = START_MS;
@@ -99,7 +99,7 @@ fn causes_of_many_keys_are_estimated_from_some() {
 }
 
 #[test]
-fn evicted_keys_that_are_asked_for_soon_are_told() {
+fn misses_soon_after_eviction_are_counted() {
     const KEYS: u32 = 60_000;
     let engine = engine(4 << 20);
     (0..KEYS).for_each(|number| set(&engine, &key("k", number), None, START_MS + u64::from(number)));
@@ -118,7 +118,7 @@ fn evicted_keys_that_are_asked_for_soon_are_told() {
 }
 
 #[test]
-fn keys_that_went_long_ago_make_room_for_others() {
+fn old_records_are_replaced_by_new_ones() {
     let engine = engine(64 << 20);
     for hour in 0..40u64 {
         let now_ms = START_MS + hour * 3_600_000;

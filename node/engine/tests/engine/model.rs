@@ -62,12 +62,12 @@ proptest! {
     })]
 
     #[test]
-    fn with_room_nothing_is_lost(policy in prop::sample::select(Policy::ALL.to_vec()), ops in prop::collection::vec(op_or_clear(), 1..400)) {
+    fn nothing_is_lost_with_ample_memory(policy in prop::sample::select(Policy::ALL.to_vec()), ops in prop::collection::vec(op_or_clear(), 1..400)) {
         run(64 << 20, policy, &ops, true);
     }
 
     #[test]
-    fn under_pressure_nothing_is_wrong_and_all_is_counted(
+    fn values_and_counts_stay_correct_under_pressure(
         policy in prop::sample::select(Policy::ALL.to_vec()),
         ops in prop::collection::vec(op_or_clear(), 1..800),
     ) {
@@ -75,7 +75,7 @@ proptest! {
     }
 
     #[test]
-    fn larger_pages_of_the_kernel_change_no_entry(
+    fn larger_kernel_pages_preserve_entries(
         page_bytes in prop::sample::select(vec![16 << 10, 64 << 10]),
         policy in prop::sample::select(Policy::ALL.to_vec()),
         ops in prop::collection::vec(op_or_clear(), 1..800),

@@ -48,7 +48,7 @@ fn staged(engine: &Engine, database: u16, key: &[u8], value: &[u8], part: usize)
 }
 
 #[test]
-fn a_staged_value_becomes_an_entry_like_any_other() {
+fn staged_value_becomes_ordinary_entry() {
     let engine = new(64 * MIB);
     let mut number = 0u16;
     for length in [0, 1, 300, 5000, 70_000, 300_000, 1_500_000] {
@@ -80,7 +80,7 @@ fn a_staged_value_becomes_an_entry_like_any_other() {
 }
 
 #[test]
-fn what_is_staged_is_counted_as_it_comes_and_given_back_when_it_is_dropped() {
+fn staged_memory_is_charged_incrementally_and_released() {
     let engine = new(64 * MIB);
     set(&engine, b"a", b"small", None);
     let before = engine.used_bytes();
@@ -110,7 +110,7 @@ fn what_is_staged_is_counted_as_it_comes_and_given_back_when_it_is_dropped() {
 }
 
 #[test]
-fn no_lock_is_held_while_a_value_is_filled() {
+fn filling_takes_no_stripe_lock() {
     let engine = new(64 * MIB);
     // Hold every stripe's lock while the other thread fills the value.
     let guards: Vec<Guard<'_>> = (0..engine.stripes() as u16).map(|slot| engine.lock(slot)).collect();
@@ -126,7 +126,7 @@ fn no_lock_is_held_while_a_value_is_filled() {
 }
 
 #[test]
-fn room_is_made_a_piece_at_a_time_and_what_cannot_fit_evicts_nothing() {
+fn staging_evicts_incrementally_and_never_for_oversized_values() {
     let engine = new(16 * MIB);
     for number in 0..20_000u32 {
         set(&engine, &number.to_be_bytes(), &[1; 1000], None);
@@ -149,7 +149,7 @@ fn room_is_made_a_piece_at_a_time_and_what_cannot_fit_evicts_nothing() {
 }
 
 #[test]
-fn where_nothing_may_go_a_value_that_does_not_fit_any_more_is_refused_and_its_memory_free() {
+fn staging_fails_and_frees_memory_without_eviction() {
     let engine = new(8 * MIB);
     engine.configure(&[Some(NamespaceConfig { policy: Policy::None, ..NamespaceConfig::default() })]);
     let mut staged = engine.stage((1, 0, b"a"), NS0, 6 * MIB, 0).unwrap();
@@ -171,7 +171,7 @@ fn where_nothing_may_go_a_value_that_does_not_fit_any_more_is_refused_and_its_me
 }
 
 #[test]
-fn a_value_may_change_its_namespace_before_it_is_whole() {
+fn staged_value_can_change_namespace() {
     let engine = new(16 * MIB);
     let bounded = NamespaceConfig { memory_max_bytes: Some(MIB), ..NamespaceConfig::default() };
     engine.configure(&[Some(NamespaceConfig::default()), Some(bounded)]);
@@ -189,7 +189,7 @@ fn a_value_may_change_its_namespace_before_it_is_whole() {
 
 /// Reclamation requeues a staged value's segment without copying it, despite the filler before its header.
 #[test]
-fn a_staged_value_survives_that_its_neighbours_are_evicted() {
+fn staged_value_survives_eviction_of_neighbours() {
     let engine = new(16 * MIB);
     engine.configure(&[Some(NamespaceConfig { policy: Policy::Lru, ..NamespaceConfig::default() })]);
     let bytes = value(3 << 20, 5);
@@ -256,7 +256,7 @@ fn length_of(number: u32) -> usize {
 }
 
 #[test]
-fn a_walk_tells_short_values_at_once_and_long_ones_part_by_part_in_order() {
+fn copy_emits_long_values_in_ordered_parts() {
     let engine = new(256 * MIB);
     // Enough keys that slots are split and table tags collide.
     let count = 12_000;
@@ -274,7 +274,7 @@ fn a_walk_tells_short_values_at_once_and_long_ones_part_by_part_in_order() {
 }
 
 #[test]
-fn a_walk_goes_on_behind_what_has_changed_and_misses_nothing_else() {
+fn concurrent_changes_do_not_affect_other_copied_keys() {
     for round in 0..6u8 {
         let engine = new(64 * MIB);
         let count = 600;
@@ -304,7 +304,7 @@ fn a_walk_goes_on_behind_what_has_changed_and_misses_nothing_else() {
 }
 
 #[test]
-fn what_is_not_wanted_is_passed_over_however_long_it_is() {
+fn copy_skips_unwanted_entries_of_any_size() {
     let engine = new(64 * MIB);
     set(&engine, b"1", &value(10 << 20, 1), None);
     set(&engine, b"2", b"small", None);

@@ -81,7 +81,7 @@ fn kept_of_a_quarter_in_use(policy: Policy, reads: u64) -> usize {
 const BLIND: [Policy; 3] = [Policy::Fifo, Policy::Random, Policy::None];
 
 #[test]
-fn what_is_used_stays_where_the_policy_looks_at_use() {
+fn access_aware_policies_keep_hot_entries() {
     for policy in Policy::ALL.into_iter().filter(|policy| !BLIND.contains(policy)) {
         let kept = kept_of_a_quarter_in_use(policy, 2);
         assert!(kept > 360, "{policy:?} keeps {kept} of 400");
@@ -91,7 +91,7 @@ fn what_is_used_stays_where_the_policy_looks_at_use() {
 }
 
 #[test]
-fn without_eviction_a_write_that_does_not_fit_is_refused_and_counted() {
+fn policy_none_rejects_and_counts_writes_when_full() {
     let engine = engine(2 * MIB);
     engine.configure(&[Some(config(Policy::None))]);
     let mut written = 0;
@@ -111,7 +111,7 @@ fn without_eviction_a_write_that_does_not_fit_is_refused_and_counted() {
 }
 
 #[test]
-fn what_is_larger_than_the_limit_evicts_nothing() {
+fn write_larger_than_limit_evicts_nothing() {
     let engine = engine(2 * MIB);
     engine.configure(&[
         Some(config(Policy::Lru)),
@@ -124,7 +124,7 @@ fn what_is_larger_than_the_limit_evicts_nothing() {
 }
 
 #[test]
-fn a_namespace_under_its_minimum_gives_to_no_other() {
+fn namespace_under_its_minimum_is_not_evicted() {
     let engine = engine(4 * MIB);
     let safe = NamespaceConfig { memory_min_bytes: MIB, ..config(Policy::Lru) };
     engine.configure(&[Some(config(Policy::Lru)), Some(safe), Some(config(Policy::Lru))]);
@@ -143,7 +143,7 @@ fn a_namespace_under_its_minimum_gives_to_no_other() {
 }
 
 #[test]
-fn a_namespace_at_its_maximum_gives_itself() {
+fn namespace_at_its_maximum_evicts_own_entries() {
     let engine = engine(8 * MIB);
     let bounded = NamespaceConfig { memory_max_bytes: Some(MIB), ..config(Policy::Lru) };
     engine.configure(&[Some(config(Policy::Lru)), Some(bounded)]);
@@ -155,7 +155,7 @@ fn a_namespace_at_its_maximum_gives_itself() {
 }
 
 #[test]
-fn at_the_limit_the_largest_namespace_gives_and_none_is_emptied() {
+fn largest_namespace_is_evicted_first() {
     let engine = engine(8 * MIB);
     engine.configure(&[Some(config(Policy::Lru)), Some(config(Policy::Lru)), Some(config(Policy::None))]);
     set(&engine, NS2, 0..500, 0);
@@ -170,7 +170,7 @@ fn at_the_limit_the_largest_namespace_gives_and_none_is_emptied() {
 }
 
 #[test]
-fn a_lowered_maximum_is_reached_by_trimming() {
+fn trimming_enforces_lowered_maximum() {
     let engine = engine(8 * MIB);
     set(&engine, NS0, 0..4000, 0);
     engine.configure(&[Some(NamespaceConfig { memory_max_bytes: Some(MIB), ..config(Policy::Lru) })]);
@@ -186,7 +186,7 @@ fn a_lowered_maximum_is_reached_by_trimming() {
 }
 
 #[test]
-fn what_others_than_entries_need_is_given_up_without_any_write() {
+fn trimming_frees_memory_for_outside_use() {
     let engine = engine(8 * MIB);
     engine.configure(&[Some(config(Policy::Lru)), Some(config(Policy::None))]);
     set(&engine, NS1, 0..500, 0);
@@ -201,7 +201,7 @@ fn what_others_than_entries_need_is_given_up_without_any_write() {
 }
 
 #[test]
-fn no_write_is_refused_because_others_than_entries_need_memory() {
+fn outside_memory_use_does_not_reject_writes() {
     let engine = engine(64 * MIB);
     for key in 0..600_000_u32 {
         set_sized(&engine, NS0, &key.to_be_bytes(), &[0; 100], 0).expect("it evicts");
@@ -216,7 +216,7 @@ fn no_write_is_refused_because_others_than_entries_need_memory() {
 }
 
 #[test]
-fn unused_ids_have_the_policy_of_the_default() {
+fn unconfigured_namespaces_use_default_policy() {
     let engine = engine(2 * MIB);
     engine.configure(&[Some(config(Policy::None)), Some(config(Policy::Lru))]);
     let fill = |from: u32| {
@@ -228,7 +228,7 @@ fn unused_ids_have_the_policy_of_the_default() {
 }
 
 #[test]
-fn a_change_of_policy_keeps_every_entry() {
+fn policy_change_keeps_every_entry() {
     let engine = engine(4 * MIB);
     set(&engine, NS0, 0..3000, 0);
     for policy in Policy::ALL {
@@ -284,7 +284,7 @@ fn entries_expire_on_lookup_and_in_steps() {
 }
 
 #[test]
-fn an_entry_knows_its_use() {
+fn entry_tracks_idle_time_and_frequency() {
     let engine = engine(MIB);
     engine.configure(&[Some(config(Policy::Lfu))]);
     let mut guard = engine.reserve_and_lock(1, NS0, 1000, 0).unwrap();
@@ -301,7 +301,7 @@ fn an_entry_knows_its_use() {
 }
 
 #[test]
-fn values_of_any_length_come_back_and_give_their_memory_back() {
+fn values_round_trip_and_release_their_memory() {
     let engine = engine(64 * MIB);
     let value = |length: usize| (0..length).map(|at| (at * 31 + length) as u8).collect::<Vec<u8>>();
     let lengths = [0, 1, 63, 64, 4095, 4096, 8191, 65_535, 65_536, 1 << 20, (8 << 20) + 1];
@@ -330,7 +330,7 @@ fn values_of_any_length_come_back_and_give_their_memory_back() {
 }
 
 #[test]
-fn threads_never_pass_a_bound_and_never_see_another_value() {
+fn concurrent_access_respects_limits_and_values() {
     const LIMIT: u64 = 4 * MIB;
     const MAX: u64 = MIB;
     let engine = engine(LIMIT);
@@ -400,7 +400,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 60, failure_persistence: None, ..ProptestConfig::default() })]
 
     #[test]
-    fn a_scan_shows_what_is_there_all_along(
+    fn scan_returns_each_surviving_key_once(
         staying in prop::collection::btree_set(0u32..2000, 0..200),
         steps in prop::collection::vec((1usize..30, prop::collection::vec((0u32..2000, any::<bool>()), 0..60)), 1..40),
     ) {
@@ -433,7 +433,7 @@ proptest! {
 }
 
 #[test]
-fn a_slot_is_dropped_in_steps_of_bounded_length_whatever_of_it_stays() {
+fn slot_is_cleared_in_bounded_steps() {
     // The counts range from a single table to a slot that is split into many tables.
     for count in [10, 700, 30_000] {
         let engine = engine(64 * MIB);
@@ -465,7 +465,7 @@ fn a_slot_is_dropped_in_steps_of_bounded_length_whatever_of_it_stays() {
 
 /// A key's slot may depend on its database, so reclamation must use both to find its table.
 #[test]
-fn entries_of_all_databases_are_found_when_room_is_made() {
+fn eviction_finds_entries_in_all_databases() {
     let slot_in = |database: u16, key: &[u8]| (slot_of(key) + database) % SLOTS;
     let config = EngineConfig { memory_bytes: MIB, slots: SLOTS, threads: 1, slot_of: slot_in };
     let engine = Engine::new(config);

@@ -59,7 +59,7 @@ fn sweep(engine: &Engine, now_ms: u64) -> usize {
 }
 
 #[test]
-fn an_invalidation_ends_what_was_written_before_with_that_tag() {
+fn tag_invalidation_affects_only_earlier_writes() {
     let engine = engine();
     let text = ValueRef::String(b"value");
     set(&engine, "both", text, Some(&["a", "b"]));
@@ -75,7 +75,7 @@ fn an_invalidation_ends_what_was_written_before_with_that_tag() {
 }
 
 #[test]
-fn a_change_in_place_keeps_tags_and_era_and_another_value_does_not() {
+fn updates_keep_tags_unless_untagged() {
     let engine = engine();
     let text = ValueRef::String(b"value");
     for key in ["changed", "replaced", "expiring", "spliced", "long"] {
@@ -98,7 +98,7 @@ fn a_change_in_place_keeps_tags_and_era_and_another_value_does_not() {
 }
 
 #[test]
-fn tags_are_added_to_values_of_any_type_and_count_from_then_on() {
+fn tagging_existing_values_ignores_earlier_invalidations() {
     let engine = engine();
     for (key, members) in [("small", 3), ("large", 5000)] {
         let slot = slot_of(key.as_bytes());
@@ -123,7 +123,7 @@ fn tags_are_added_to_values_of_any_type_and_count_from_then_on() {
 }
 
 #[test]
-fn a_beginning_of_keys_ends_all_below_it_and_nothing_written_after() {
+fn prefix_invalidation_affects_only_earlier_matching_keys() {
     let engine = engine();
     let text = ValueRef::String(b"value");
     for key in ["page:1", "page:2", "pages", "other"] {
@@ -145,7 +145,7 @@ fn a_beginning_of_keys_ends_all_below_it_and_nothing_written_after() {
 
 /// The first reader refreshes the value, and the others get the stale one until the stale-while-revalidate window ends.
 #[test]
-fn a_soft_invalidation_ends_the_time_of_values() {
+fn soft_invalidation_expires_entries() {
     let engine = engine();
     let refresh = Refresh { grace_ms: 1000, lease_ms: 100, ahead_ms: 0 };
     let kept = NamespaceConfig { refresh, ..NamespaceConfig::default() };
@@ -169,7 +169,7 @@ fn a_soft_invalidation_ends_the_time_of_values() {
 }
 
 #[test]
-fn nothing_tagged_is_shown_while_marks_may_be_missing() {
+fn tagged_entries_hide_while_invalidations_may_be_missing() {
     let engine = engine();
     let text = ValueRef::String(b"value");
     set(&engine, "tagged", text, Some(&["t"]));
@@ -183,7 +183,7 @@ fn nothing_tagged_is_shown_while_marks_may_be_missing() {
 }
 
 #[test]
-fn what_was_invalidated_gives_its_memory_back() {
+fn sweep_frees_memory_of_invalidated_entries() {
     let engine = engine();
     let value = [7; 500];
     for number in 0..5000 {
@@ -199,7 +199,7 @@ fn what_was_invalidated_gives_its_memory_back() {
 
 /// Invalidates enough tags that old records must be discarded several times.
 #[test]
-fn marks_are_forgotten_and_nothing_old_comes_back() {
+fn discarding_records_does_not_revive_entries() {
     let engine = engine();
     let text = ValueRef::String(b"value");
     set(&engine, "lives", text, Some(&["never"]));
@@ -217,7 +217,7 @@ fn marks_are_forgotten_and_nothing_old_comes_back() {
 
 /// Merges one node's records into another node whose invalidation clock differs.
 #[test]
-fn marks_of_another_node_end_what_is_here_already() {
+fn merged_records_invalidate_existing_entries() {
     let (one, other) = (engine(), engine());
     let text = ValueRef::String(b"value");
     (0..50).for_each(|_| invalidate(&other, &[tag("x")], 0));
@@ -270,7 +270,7 @@ proptest! {
 
     /// Compares against a model that tracks each key's tags and deletes matching keys.
     #[test]
-    fn it_is_as_if_keys_with_that_tag_were_deleted(steps in prop::collection::vec(step(), 1..120)) {
+    fn invalidation_is_equivalent_to_deleting_tagged_keys(steps in prop::collection::vec(step(), 1..120)) {
         let engine = engine();
         let mut model: BTreeMap<u8, BTreeSet<u8>> = BTreeMap::new();
         let value = [1; 40];
@@ -331,7 +331,7 @@ proptest! {
 
 /// Tags derived from key names also apply to keys that were written before the rule was set.
 #[test]
-fn keys_have_tags_by_their_names_where_rules_say_so() {
+fn tags_are_derived_from_key_names() {
     let engine = engine();
     let text = ValueRef::String(b"value");
     set(&engine, "page:1:a", text, None);
@@ -354,7 +354,7 @@ fn keys_have_tags_by_their_names_where_rules_say_so() {
 }
 
 #[test]
-fn a_copy_that_takes_over_sweeps_what_its_primary_left() {
+fn promoted_replica_sweeps_invalidated_entries() {
     let engine = engine();
     set(&engine, "k", ValueRef::String(b"v"), Some(&["t"]));
     engine.set_role(slot_of(b"k"), SlotRole::Kept);

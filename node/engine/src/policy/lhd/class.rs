@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ages_are_told_apart_by_half_octaves() {
+    fn age_buckets_are_half_octaves() {
         let buckets = [0, 1, 2, 3, 4, 5, 7, 11, u32::MAX].map(age_bucket);
         assert_eq!(buckets, [0, 2, 3, 4, 4, 5, 6, 7, AGES - 1]);
         for age in (0..1 << 20).step_by(997) {
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn every_use_has_a_class() {
+    fn every_uses_value_has_a_class() {
         assert!((0..=u8::MAX).all(|uses| Class::of(uses).index() < CLASSES));
         assert_eq!((step(0, 0), step(1, 63), step(15, u32::MAX)), (1, 0x32, 0xff));
     }

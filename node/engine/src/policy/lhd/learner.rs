@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_back_soon_is_denser_than_what_comes_late() {
+    fn short_reuse_intervals_have_higher_density() {
         let mut learner = Learner::new();
         let mut key = 1_000_000u32;
         for now in 0..60_000u32 {
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_sample_forgets_the_other_keys() {
+    fn shrinking_the_sample_drops_other_keys() {
         let mut learner = Learner::new();
         (0..1000).for_each(|key| _ = learner.observe(key, key));
         let before = learner.tracked();

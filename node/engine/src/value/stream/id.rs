@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_are_read_as_written() {
+    fn parses_valid_ids_and_rejects_invalid_ones() {
         assert_eq!(StreamId::parse(b"5", 7), Some(StreamId::new(5, 7)));
         assert_eq!(StreamId::parse(b"5-3", 7), Some(StreamId::new(5, 3)));
         assert_eq!(StreamId::parse(b"18446744073709551615-18446744073709551615", 0), Some(StreamId::MAX));
@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_read_as_loosely_as_redis_reads_them() {
+    fn parsing_is_as_lenient_as_redis() {
         for text in ["05-3", "+5-3", " 5-3", "5-03", "5-+3", "5- 3", "5-3\0-9"] {
             assert_eq!(StreamId::parse(text.as_bytes(), 0), Some(StreamId::new(5, 3)), "{text}");
         }
@@ -101,7 +101,7 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_cross_the_millisecond() {
+    fn next_and_previous_cross_millisecond_boundaries() {
         assert_eq!(StreamId::new(5, u64::MAX).next(), Some(StreamId::new(6, 0)));
         assert_eq!(StreamId::new(6, 0).previous(), Some(StreamId::new(5, u64::MAX)));
         assert_eq!(StreamId::new(6, 1).previous(), Some(StreamId::new(6, 0)));

@@ -179,7 +179,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn it_is_what_a_tree_is() {
+    fn matches_btree_map_model() {
         let mut random = 7u64;
         let mut below = |end: u64| {
             random = random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_at_the_end_fills_its_blocks() {
+    fn appending_fills_blocks() {
         let mut ordered = Ordered::default();
         (0..6400).for_each(|ms| ordered.insert(StreamId::new(ms, 0), ()));
         assert_eq!((ordered.blocks(), ordered.blocks_gone()), (100, 0));

@@ -131,7 +131,7 @@ impl Script {
 }
 
 #[test]
-fn trimming_leaves_what_redis_leaves() {
+fn trimming_matches_redis() {
     // Recorded from `XLEN`, `XINFO STREAM` and the replies of Redis 7.0.15 for the same commands.
     let cases = [
         (1, 20_000, (1890, 49, 4933724169768620546)),
@@ -144,7 +144,7 @@ fn trimming_leaves_what_redis_leaves() {
 }
 
 #[test]
-fn a_groups_lag_is_what_redis_says() {
+fn group_lag_matches_redis() {
     // Recorded from `XINFO GROUPS` of Redis 7.2.7 for groups at each of these positions, without `ENTRIESREAD` and with
     // `ENTRIESREAD 2`. A group that is before the first entry lags by the whole stream, however many entries were
     // trimmed.
@@ -175,7 +175,7 @@ fn a_groups_lag_is_what_redis_says() {
 }
 
 #[test]
-fn ids_go_up_when_the_clock_does_not() {
+fn ids_increase_when_the_clock_does_not() {
     let mut stream = Stream::default();
     assert_eq!(stream.next_id(5), Some(StreamId::new(5, 0)));
     assert!(!stream.append(StreamId::MIN, &[(b"f", b"v")]));
@@ -201,7 +201,7 @@ fn ids_go_up_when_the_clock_does_not() {
 }
 
 #[test]
-fn what_is_deleted_by_name_is_remembered_and_what_is_trimmed_is_not() {
+fn max_deleted_id_tracks_deletes_but_not_trims() {
     let mut stream = Stream::default();
     for sequence in 1..=300 {
         assert!(stream.append(StreamId::new(1, sequence), &[(b"name", b"value")]));
@@ -281,7 +281,7 @@ fn large_of(edit: Edit) -> Large {
 }
 
 #[test]
-fn a_walk_and_what_is_done_meanwhile_make_the_same_stream() {
+fn copy_with_concurrent_changes_reproduces_stream() {
     let mut all_steps = 0;
     for seed in 0..40 {
         let mut numbers = Numbers(seed * 77 + 1);
@@ -317,7 +317,7 @@ fn a_walk_and_what_is_done_meanwhile_make_the_same_stream() {
 }
 
 #[test]
-fn a_step_of_a_walk_tells_some_of_what_is_pending_and_all_of_them_all() {
+fn pending_entries_are_copied_in_bounded_steps() {
     let summary_of = |stream: &Stream| {
         let mut describe = Vec::new();
         for (name, group) in stream.groups() {
@@ -375,7 +375,7 @@ fn a_step_of_a_walk_tells_some_of_what_is_pending_and_all_of_them_all() {
 }
 
 #[test]
-fn what_was_refused_is_taken_back() {
+fn rollback_restores_the_stream() {
     for seed in 0..40 {
         let mut numbers = Numbers(seed * 31 + 5);
         let mut edit = edit_of(&Large::of_nothing());
@@ -394,7 +394,7 @@ fn what_was_refused_is_taken_back() {
 }
 
 #[test]
-fn a_consumer_knows_what_is_pending_for_it() {
+fn consumer_index_matches_pending_entries() {
     for seed in 0..20 {
         let mut numbers = Numbers(seed * 13 + 3);
         let mut edit = edit_of(&Large::of_nothing());
@@ -416,7 +416,7 @@ fn a_consumer_knows_what_is_pending_for_it() {
 }
 
 #[test]
-fn counts_end_at_the_highest_number() {
+fn counters_saturate_at_maximum() {
     let mut stream = Stream::default();
     stream.set(StreamId::new(1, 1), Some(u64::MAX), None);
     assert!(stream.append(StreamId::MAX, &[(b"f", b"v")]));
@@ -429,7 +429,7 @@ fn counts_end_at_the_highest_number() {
 }
 
 #[test]
-fn it_is_freed_in_steps_until_nothing_is_left() {
+fn stream_is_freed_incrementally() {
     let mut edit = edit_of(&Large::of_nothing());
     let mut numbers = Numbers(9);
     (0..3000).for_each(|_| any_change(&mut edit, &mut numbers));
