@@ -1,5 +1,7 @@
-//! Who a client is ([`Access`]), what each user may do ([`permissions`]), and what is kept of refusals (`acl_log`).
-//! A request is checked in `session/access.rs`.
+//! Authentication and access control.
+//!
+//! [`Access`] holds a client's identity, [`permissions`] defines what each user may do, and `acl_log` records denials.
+//! Requests are checked in `session/access.rs`.
 
 pub(crate) mod acl_log;
 pub mod permissions;
@@ -10,33 +12,36 @@ use std::sync::{Arc, LazyLock};
 
 static WHILE_UNKNOWN: LazyLock<Arc<Permissions>> = LazyLock::new(|| Arc::new(Permissions::while_unknown()));
 
-/// Who a client is. Without a value it is another node, whose gateway has checked.
+/// A client's authentication state. The default value is unrestricted and stands for a peer node, which has already
+/// checked the request.
 #[derive(Debug, Default)]
 pub(crate) struct Access {
-    /// Those it was looked up in.
+    /// The version of the user table in which the client was last looked up.
     users: Option<Arc<UserPermissions>>,
-    /// It logged in as this one, or came when `default` needed no password.
+    /// The user that the client authenticated as, or `default` if that user needed no password when the client
+    /// connected.
     user: Option<Arc<Permissions>>,
     pub limits: AccessChecks,
-    /// Whose namespaces requests about a whole database are limited to; none: they have all. Also for requests of another node.
+    /// Permissions whose namespaces restrict database-wide requests, or `None` if those requests cover all namespaces.
+    /// Also set for requests forwarded by a peer.
     pub database_limits: Option<Arc<Permissions>>,
-    /// The password was wrong: the answer waits a little.
+    /// Set after a wrong password, to delay the reply briefly.
     pub was_wrong: bool,
 }
 
-/// What is to be checked before a request runs.
+/// The check to perform before a request runs.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum AccessChecks {
-    /// Nothing.
+    /// No check is needed.
     #[default]
     None,
-    /// It has to log in.
+    /// The client must authenticate first.
     Login,
     Permissions(Arc<Permissions>),
 }
 
 impl Access {
-    /// Of a client that has just connected, or begins anew.
+    /// Returns the state for a client that has just connected or been reset.
     pub fn begin(users: &Arc<UserPermissions>) -> Access {
         let who = users.without_login().filter(|_| users.are_known()).cloned();
         let mut access = Access { users: Some(Arc::clone(users)), user: who, ..Access::default() };
@@ -44,7 +49,7 @@ impl Access {
         access
     }
 
-    /// Of a request that runs with these rights, and was checked.
+    /// Returns the state for a request that has already been authorized and runs with `permissions`.
     pub fn checked(permissions: Option<&Arc<Permissions>>) -> Access {
         Access {
             database_limits: permissions.filter(|permissions| permissions.have_namespaces).cloned(),
@@ -52,26 +57,27 @@ impl Access {
         }
     }
 
-    /// The client gave the right password of this user.
+    /// Records that the client has authenticated as `user`.
     pub fn log_in(&mut self, user: &Arc<Permissions>) {
         self.user = Some(Arc::clone(user));
         self.find_limits();
     }
 
-    /// Whether it was looked up in these users.
+    /// Returns `true` if the client was last looked up in this version of the user table.
     #[inline]
     pub fn is_of(&self, users: &Arc<UserPermissions>) -> bool {
         self.users.as_ref().is_some_and(|known| Arc::ptr_eq(known, users))
     }
 
-    /// Looks the client up in users that have changed. False: its own user is gone.
+    /// Looks the client up again after the user table has changed. Returns `false` if the client's user was deleted.
     pub fn follow(&mut self, users: &Arc<UserPermissions>) -> bool {
         let were_known = self.users.replace(Arc::clone(users)).is_some_and(|before| before.are_known());
         if users.are_known()
             && let Some(who) = self.user.take()
         {
             match users.numbered(who.account.number) {
-                // In another cluster the same name is somebody else.
+                // If the client connected before the cluster's users were known, the account must be identical: in
+                // another cluster, the same name is a different user.
                 Some(now) if were_known || now.account == who.account => self.user = Some(Arc::clone(now)),
                 None if were_known => return false,
                 _ => {}
@@ -95,12 +101,12 @@ impl Access {
         self.database_limits = self.user().filter(|permissions| permissions.have_namespaces).cloned();
     }
 
-    /// Whose rights it has.
+    /// Returns the user whose permissions apply to the client, or `None` if the client must authenticate.
     pub fn user(&self) -> Option<&Arc<Permissions>> {
         self.user.as_ref().or_else(|| self.users.as_ref()?.without_login())
     }
 
-    /// What scripts that run for it are to check.
+    /// Returns the permissions that the client's scripts must be checked against, if there are any to check.
     pub fn permissions(&self) -> Option<Arc<Permissions>> {
         match &self.limits {
             AccessChecks::Permissions(permissions) => Some(Arc::clone(permissions)),
@@ -108,7 +114,7 @@ impl Access {
         }
     }
 
-    /// The number of its user, for the nodes where its scripts run; 0: it may do everything.
+    /// Returns the user number to send to nodes that run the client's scripts. 0 means unrestricted.
     pub fn number(&self) -> u64 {
         match &self.limits {
             AccessChecks::Permissions(permissions) => permissions.account.number,
@@ -117,7 +123,7 @@ impl Access {
     }
 }
 
-/// What a client is told, behind `NOPERM `: which key it was only `ACL LOG` says.
+/// Returns the error text that follows `NOPERM `. The text omits the key or channel, which only `ACL LOG` reveals.
 pub(crate) fn denied_text(denied: Denied, user: &Permissions, command: &Command) -> String {
     match denied {
         Denied::Command => format!("User {} has no permissions to run the '{}' command", user.name, command.name),

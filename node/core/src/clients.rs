@@ -1,8 +1,9 @@
-//! Who is connected: what `CLIENT LIST` shows of each client, and how one client ends another.
+//! The registry of connected clients, which backs `CLIENT LIST` and `CLIENT KILL`.
 //!
-//! A [`Client`] is shared between its session, which writes it, and whoever lists or kills clients. What changes with every
-//! batch is a relaxed store to the client's own memory; names sit behind a lock because they change once in a connection's
-//! life. The registry is locked only when a client comes, goes, is listed or is killed.
+//! A [`Client`] is shared between its session, which updates it, and the code that lists or kills clients. Fields that
+//! change with every batch use relaxed stores to the client's own memory. Names are behind a lock because they
+//! typically change once per connection. The registry is locked only when a client connects, disconnects, is listed or
+//! is killed.
 
 pub(crate) mod listener_kind;
 pub(crate) mod order;
@@ -26,10 +27,10 @@ use std::time::Duration;
 use tls::ByTls;
 use traced::TracedRequest;
 
-/// Called when another client kills this one or there is news for it, so that a connection waiting for bytes notices.
+/// A callback that wakes a connection waiting for input, when its client is killed or has a push to deliver.
 pub type Wake = Arc<dyn Fn() + Send + Sync>;
 
-/// All open clients of a node.
+/// All clients connected to a node.
 #[derive(Debug)]
 pub struct Clients {
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
@@ -39,26 +40,29 @@ pub struct Clients {
     rejected: AtomicU64,
 }
 
-/// One open client. Aligned so that clients of two workers never share a cache line.
+/// A connected client. Aligned so that clients on different workers never share a cache line.
 #[repr(align(64))]
 pub struct Client {
+    /// The client id, unique within this process.
     pub id: u64,
-    /// Its `host:port`.
+    /// The client's `host:port`.
     pub remote: Arc<str>,
-    /// The `host:port` it reached us at.
+    /// The local `host:port` that the client connected to.
     pub local: String,
+    /// The listener that accepted the client.
     pub listener_kind: ListenerKind,
+    /// Monotonic time at which the client connected.
     pub since: Duration,
     wake: Wake,
     killed: AtomicBool,
     is_ending: AtomicBool,
-    /// Who it is; none: it has to log in.
+    /// The client's user, or `None` if the client must authenticate.
     pub(crate) user: Mutex<Option<Arc<Permissions>>>,
     pub(crate) active_ms: AtomicU64,
     pub(crate) database: AtomicU16,
     pub(crate) resp: AtomicU8,
     pub(crate) waiting_bytes: AtomicU32,
-    /// Number of the last command plus one; 0: none yet.
+    /// Id of the last command plus one, or 0 before the first command.
     pub(crate) command: AtomicU32,
     pub(crate) no_evict: AtomicBool,
     pub(crate) no_touch: AtomicBool,
@@ -66,33 +70,36 @@ pub struct Client {
     pub(crate) names: Mutex<ClientNames>,
     pub(crate) pushes: PushQueue,
     pub(crate) subscribed: Mutex<Subscribed>,
-    /// How many channels, patterns and shard channels it is subscribed to.
+    /// Number of channel, pattern and shard channel subscriptions, indexed by [`SubscriptionKind`].
     pub(crate) subscriptions: [AtomicU32; 3],
     pub(crate) tracks: AtomicBool,
     pub(crate) broadcasts: AtomicBool,
-    /// Who is told in its place what it tracks; 0: nobody.
+    /// Id of the client that receives this client's tracking invalidations, or 0 if they are not redirected.
     pub(crate) redirect: AtomicU64,
     pub(crate) redirect_broken: AtomicBool,
     pub(crate) is_monitor: AtomicBool,
-    /// It waits for keys.
+    /// Set while the client is blocked on keys.
     pub(crate) is_blocked: AtomicBool,
-    /// Its request waits since clients are paused.
+    /// Set while the client's request is delayed by `CLIENT PAUSE`.
     pub(crate) is_paused: AtomicBool,
-    /// Requests queued for a transaction plus one; 0: none is open.
+    /// Number of requests queued in the transaction plus one, or 0 outside a transaction.
     pub(crate) queued: AtomicU32,
-    /// Keys it watches.
+    /// Number of watched keys.
     pub(crate) watched: AtomicU32,
-    /// Its request that waits for keys, if that has a parent.
+    /// The client's blocked request, if that request has a trace parent.
     pub(crate) traced: Mutex<Option<Box<TracedRequest>>>,
-    /// Set when it came by TLS.
+    /// Set if the client connected over TLS.
     pub(crate) tls: OnceLock<ByTls>,
 }
 
-/// What a client calls itself; printable ASCII without spaces, checked where it comes in.
+/// The names that a client reports for itself. They are validated on input as printable ASCII without spaces.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ClientNames {
+    /// The connection name, from `CLIENT SETNAME`.
     pub name: String,
+    /// The client library's name, from `CLIENT SETINFO LIB-NAME`.
     pub library: String,
+    /// The client library's version, from `CLIENT SETINFO LIB-VER`.
     pub library_version: String,
 }
 
@@ -103,25 +110,26 @@ impl fmt::Debug for Client {
 }
 
 impl Client {
-    /// Asks the client's session to end; it does so before its next request.
+    /// Signals the client's session to close before its next request.
     pub fn kill(&self) {
         self.killed.store(true, Relaxed);
         (self.wake)();
     }
 
-    /// As [`Client::kill`], but it is answered what it has asked for.
+    /// Like [`Client::kill`], but pending replies are delivered first.
     pub(crate) fn end(&self) {
         self.is_ending.store(true, Relaxed);
         (self.wake)();
     }
 
-    /// Runs nothing more.
+    /// Returns `true` after [`Client::end`]. The session must not run further requests.
     #[inline]
     pub(crate) fn is_ending(&self) -> bool {
         self.is_ending.load(Relaxed)
     }
 
-    /// What it calls itself, or its host: connections of one name are one program's.
+    /// Returns the client's name, or its host if it has no name. Connections with the same label count as one
+    /// application.
     pub(crate) fn label(&self) -> Box<str> {
         let names = self.names.lock();
         match self.remote.rsplit_once(':') {
@@ -131,17 +139,18 @@ impl Client {
         }
     }
 
-    /// What it calls itself, or its address.
+    /// Returns the client's name, or its address if it has no name.
     pub(crate) fn shown_name(&self) -> String {
         let names = self.names.lock();
         if names.name.is_empty() { self.remote.to_string() } else { names.name.clone() }
     }
 
-    /// As `CLIENT LIST` names it: as in Redis, `default` before it has logged in.
+    /// Returns the user name for `CLIENT LIST`. As in Redis, this is `default` before authentication.
     pub(crate) fn user_name(&self) -> Arc<str> {
         self.user.lock().as_ref().map_or_else(|| DEFAULT_USER.into(), |user| Arc::clone(&user.name))
     }
 
+    /// Returns `true` if [`Client::kill`] has been called.
     #[inline]
     pub fn is_killed(&self) -> bool {
         self.killed.load(Relaxed)
@@ -151,7 +160,7 @@ impl Client {
         self.wants_topology_pushes.load(Relaxed)
     }
 
-    /// Has the client's connection look.
+    /// Wakes the client's connection task.
     pub(crate) fn wake(&self) {
         (self.wake)();
     }
@@ -160,18 +169,18 @@ impl Client {
         self.subscriptions[kind as usize].load(Relaxed) as usize
     }
 
-    /// Whether it is subscribed to anything.
+    /// Returns `true` if the client has any subscription.
     pub(crate) fn is_subscriber(&self) -> bool {
         self.subscriptions.iter().any(|count| count.load(Relaxed) > 0)
     }
 
-    /// Whether its request waits for keys, or until clients are paused no more.
+    /// Returns `true` if the client is blocked on keys or delayed by `CLIENT PAUSE`.
     pub(crate) fn is_waiting(&self) -> bool {
         self.is_blocked.load(Relaxed) || self.is_paused.load(Relaxed)
     }
 
-    /// Redis's one-letter flags: `N` for none, `O` looks on, `P` subscribed, `x` in a transaction, `b` waits, `t` tracks, `R` whose
-    /// redirection is broken, `B` broadcasts, `e` no-evict, `T` no-touch.
+    /// Returns the Redis client flags: `N` none, `O` monitor, `P` subscriber, `x` in a transaction, `b` blocked, `t`
+    /// tracking, `R` broken tracking redirect, `B` broadcast tracking, `e` no-evict, `T` no-touch.
     fn flags(&self) -> String {
         let flags = [
             (self.is_monitor.load(Relaxed), 'O'),
@@ -188,7 +197,7 @@ impl Client {
         if letters.is_empty() { "N".into() } else { letters }
     }
 
-    /// As Redis tells it: -1 for a client that does not track, 0 without a redirection.
+    /// Returns the tracking redirect target as Redis reports it: -1 if tracking is off, and 0 if there is no redirect.
     pub(crate) fn redirection(&self) -> i64 {
         match self.tracks.load(Relaxed) {
             true => i64::try_from(self.redirect.load(Relaxed)).unwrap_or(i64::MAX),
@@ -196,17 +205,18 @@ impl Client {
         }
     }
 
-    /// What Redis does not tell of a client, behind the fields it does.
+    /// Returns the TLS fields that dcache appends to the standard `CLIENT LIST` fields.
     fn by_tls(&self) -> String {
         match (self.is_encrypted(), self.certified_name()) {
             (false, _) => String::new(),
             (true, None) => " tls=yes".into(),
-            // A blank would begin another field.
+            // A space would start a new field.
             (true, Some(name)) => format!(" tls=yes cert-name={}", name.replace(char::is_whitespace, "_")),
         }
     }
 
-    /// The line of `CLIENT LIST`, in Redis's field order. The descriptor is not known here: -1, as Redis prints without one.
+    /// Returns the client's `CLIENT LIST` line, in Redis's field order. This crate does not know the file descriptor,
+    /// so `fd` is -1, as in Redis for a client without one.
     pub(crate) fn line(&self, now: Duration, command_name: impl Fn(usize) -> String) -> String {
         let names = self.names.lock().clone();
         let idle = now.saturating_sub(Duration::from_millis(self.active_ms.load(Relaxed))).as_secs();
@@ -306,7 +316,7 @@ impl Clients {
         self.open.lock().remove(&id);
     }
 
-    /// Whether one more client fits under `maxclients`; a refusal is counted.
+    /// Returns `true` if another client fits within `maxclients`. Otherwise counts a rejected connection.
     pub fn admits(&self) -> bool {
         let fits = self.count() < self.clients_max;
         if !fits {
@@ -315,26 +325,27 @@ impl Clients {
         fits
     }
 
-    /// Counts a client that was not let in.
+    /// Counts a rejected connection.
     pub fn refuse(&self) {
         self.rejected.fetch_add(1, Relaxed);
     }
 
-    /// Open now.
+    /// Returns the number of connected clients.
     pub fn count(&self) -> usize {
         self.open.lock().len()
     }
 
-    /// Accepted since the node's start.
+    /// Returns the number of connections accepted since the node started.
     pub fn total(&self) -> u64 {
         self.total.load(Relaxed)
     }
 
-    /// Refused since the node's start for lack of room.
+    /// Returns the number of connections rejected for lack of capacity since the node started.
     pub fn rejected(&self) -> u64 {
         self.rejected.load(Relaxed)
     }
 
+    /// Returns the maximum number of clients (`maxclients`).
     pub fn limit(&self) -> usize {
         self.clients_max
     }
@@ -343,13 +354,13 @@ impl Clients {
         self.open.lock().get(&id).cloned()
     }
 
-    /// All open clients, oldest first.
+    /// Returns all connected clients, oldest first.
     pub fn list(&self) -> Vec<Arc<Client>> {
         self.open.lock().values().cloned().collect()
     }
 }
 
-/// Milliseconds of a monotonic time, as kept in [`Client::active_ms`].
+/// Converts a monotonic time to milliseconds, as stored in [`Client::active_ms`].
 pub(crate) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }

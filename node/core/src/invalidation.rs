@@ -1,21 +1,27 @@
-//! Invalidations by tag and by beginning of keys, between nodes: each has all marks before whoever asked is answered.
+//! Cluster-wide invalidation by tag and by key prefix. Every node stores the invalidation record before the client gets
+//! its reply.
 //!
 //! ```text
-//! INVALIDATE at n1 ─► dcache.mark, era 9 ─► every node that is up ─► its own era, 10 at most one of them ─► dcache.mark, era 10
+//! INVALIDATE on n1 ─► dcache.mark, time 9 ─► every live node ─► replies with its clock; highest is 10 ─► dcache.mark, time 10
 //! ```
 //!
-//! What an era is and how a mark ends entries is in `dcache_engine::Invalidations`. Who asks whom again is in `gateway/invalidate.rs`. Why it holds:
+//! `dcache_engine::Invalidations` defines the invalidation clock and how a record invalidates entries.
+//! `gateway/invalidate.rs` runs the rounds and retries. The protocol is correct because:
 //!
-//! - An entry that was written before has an era below the one that its node answers with, and the mark gets the highest of these.
-//! - Copies are told their primary's era before they confirm an entry, so it is in their answers when that node is lost.
-//! - A node that does not answer is waited for until the cluster has it as down: by then its lease has run out, and without one a node
-//!   shows nothing that has tags.
-//! - One that only the node asked cannot reach is told by way of another (`relay.rs`).
-//! - Nodes say which processes they take for up. When that changes meanwhile, all are asked anew.
-//! - A node whose lease had a gap has none until it has the marks of the others: of one that had no gap, or of all there are. What
-//!   nobody knows of costs it the tagged entries it holds; but all nodes of the cluster know everything if their disks have the marks
-//!   (`persisted.rs`).
-//! - A new process builds no copies before it has the marks for the first time, so that getting them costs it no living entries.
+//! - An entry written earlier has an invalidation time below the clock that its node replies with, and the record gets
+//!   the highest of those clocks.
+//! - Replicas receive their primary's clock before they acknowledge an entry, so their replies cover that entry if the
+//!   primary fails.
+//! - An unresponsive node is waited for until the cluster marks it down. By then its lease has expired, and a node
+//!   without a lease hides all tagged entries.
+//! - If only the coordinating node cannot reach a node, the request is relayed through a third node (`relay.rs`).
+//! - Each node reports which processes it considers up. If that set changes during an invalidation, all nodes are asked
+//!   again.
+//! - After a gap in its lease, a node does not use the lease until it has fetched the records from a node without a
+//!   gap, or from all nodes. If no node knows the records for the gap, it invalidates all its tagged entries. However,
+//!   the nodes together know all records if every node has persisted them (`persisted.rs`).
+//! - A new process does not build replicas until it has fetched the records once, so that merging them does not
+//!   invalidate valid entries.
 
 mod persisted;
 mod relay;
@@ -41,35 +47,37 @@ use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
-/// How long an event's id is remembered, and how many are at most.
+/// Retention time and maximum count for the ids of processed invalidation events.
 const DONE_FOR: Duration = Duration::from_secs(600);
 const DONE_MAX: usize = 100_000;
 
-/// Ids of events that were done, by when that was, and the same by id.
+/// The ids of processed `INVALIDATE ID` events, in order of time and as a set.
 #[derive(Debug, Default)]
 struct DoneEvents {
     queue: VecDeque<(Duration, Box<[u8]>)>,
     ids: BTreeSet<Box<[u8]>>,
 }
 
-/// What a node knows of others for the sake of marks.
+/// The state that a node needs to keep its invalidation records consistent with the cluster.
 #[derive(Debug, Default)]
 pub(crate) struct InvalidationState {
-    /// Tells apart which processes are up.
+    /// A hash of the set of processes that are up.
     members: AtomicU64,
-    /// Others may have marks that this node lacks, and it has no lease until it has them.
+    /// Set while other nodes may have records that this node lacks. The lease is not used until it has caught up.
     is_behind: AtomicBool,
-    /// Other nodes may invalidate what this one holds.
+    /// Set if the cluster has other nodes, which may invalidate entries that this node holds.
     has_others: AtomicBool,
-    /// This process has had the marks of the others, or has served keys: it may hold entries that are from nobody else.
+    /// Set once this process has fetched the other nodes' records or has been a primary. From then on it may hold
+    /// entries that it did not get from another node.
     has_begun: AtomicBool,
-    /// The highest era of what its disk had at the start.
+    /// The highest invalidation time found on disk at startup.
     persisted_clock: AtomicU64,
-    /// The disk is told of marks, and this process began with those that it had.
+    /// `are_persisted` is set while new records are written to disk. `were_persisted` is set if this process loaded its
+    /// records from disk at startup.
     are_persisted: AtomicBool,
     were_persisted: AtomicBool,
     catching_up: Mutex<CatchingUp>,
-    /// LOCK: a leaf. Held by whoever hides tagged entries or shows them again.
+    /// LOCK: a leaf lock. Held while hiding or showing tagged entries.
     hiding: Mutex<()>,
     relays: Relays,
     done: Mutex<DoneEvents>,
@@ -78,13 +86,13 @@ pub(crate) struct InvalidationState {
 #[derive(Debug, Default)]
 struct CatchingUp {
     since: Duration,
-    /// All marks are known that were put since the cluster was at this epoch; none: nobody knows since when.
+    /// The epoch since which this node knows all records, or `None` if there is no such epoch yet.
     knows_from: Option<u64>,
-    /// The epoch at which the last lease was renewed.
+    /// The epoch at which the lease was last renewed.
     leased_at: u64,
-    /// Nodes whose marks are here, and whether one of them knows those of the gap.
+    /// The nodes whose records have been merged. `is_gap_known` is set if they cover the gap in the lease.
     merged: BTreeSet<NodeId>,
-    /// Those of them whose disks had marks.
+    /// The merged nodes that had loaded their records from disk.
     persisted: BTreeSet<NodeId>,
     is_gap_known: bool,
 }
@@ -97,7 +105,7 @@ impl DoneEvents {
     }
 }
 
-/// Which processes are up, as a number.
+/// Hashes the set of processes that are up.
 fn members_of(view: &View) -> u64 {
     let up = view.metadata.nodes.values().filter(|node| node.state == NodeState::Up);
     up.fold(0, |sum: u64, node| {
@@ -110,7 +118,7 @@ impl Node {
     pub(crate) fn follow_members(&self, view: &View) {
         let has_others = view.cluster_id().is_some() && view.nodes().len() > 1;
         if !has_others && self.may_lack_invalidations(self.now()) {
-            // Nobody is left who could tell what was invalidated meanwhile.
+            // No node is left that could report the invalidations that this node missed.
             self.engine().invalidations().invalidate_all_tagged();
         }
         self.invalidations.has_others.store(has_others, Release);
@@ -125,18 +133,20 @@ impl Node {
         }
     }
 
-    /// Whether entries that came now might be ended by the first marks that this process gets.
+    /// Returns `true` if this process has not fetched its first invalidation records, which could invalidate entries
+    /// received now.
     pub(crate) fn awaits_first_invalidations(&self) -> bool {
         !self.invalidations.has_begun.load(Acquire) && self.engine().invalidations().are_used()
     }
 
-    /// Whether marks may be missing here.
+    /// Returns `true` if this node may be missing invalidation records.
     #[inline]
     pub(crate) fn is_missing_invalidations(&self) -> bool {
         self.invalidations.is_behind.load(Acquire)
     }
 
-    /// Before requests are run. Tagged entries are shown while this node has a lease, since it is not waited for without one.
+    /// Hides tagged entries if this node has no lease, and shows them otherwise. Called before running requests,
+    /// because invalidations do not wait for a node without a lease.
     #[inline]
     pub(crate) fn check_lease(&self, now: Duration) {
         if self.engine().invalidations().hides() != self.may_lack_invalidations(now) {
@@ -149,14 +159,16 @@ impl Node {
         self.invalidations.has_others.load(Acquire) && !self.has_lease(now)
     }
 
-    /// The clock is read again under the lock: a worker that is late must not undo what another one decided by a later time.
+    /// Hides or shows tagged entries. Reads the clock again under the lock, so that a delayed worker cannot undo a
+    /// decision based on a later time.
     #[cold]
     fn hide_or_show(&self) {
         let _in_turn = self.invalidations.hiding.lock();
         self.engine().invalidations().hide(self.may_lack_invalidations(self.now()));
     }
 
-    /// A lease was granted; `is_after_gap`: there was none for a moment, in which others may have gone on without this node.
+    /// Handles a lease grant. `is_after_gap` means that the previous lease had lapsed, so invalidations may have
+    /// completed without this node.
     pub(crate) fn note_lease(&self, is_after_gap: bool, now: Duration) {
         let view = self.view();
         let mut catching_up = self.invalidations.catching_up.lock();
@@ -176,7 +188,7 @@ impl Node {
         }
     }
 
-    /// Goes on without the others' marks where nobody can tell them.
+    /// Stops waiting for the other nodes' records if no other node is up or the catch-up has timed out.
     pub(crate) fn abandon_catch_up(&self, now: Duration) {
         if !self.is_missing_invalidations() {
             return;
@@ -189,7 +201,8 @@ impl Node {
         }
     }
 
-    /// What to ask another node for the marks it has; none: nothing is missing, or it has been asked.
+    /// Returns the request for the invalidation records of node `of`, or `None` if no records are missing or that
+    /// node's records have been merged.
     pub(crate) fn invalidations_request(&self, of: NodeId) -> Option<Vec<u8>> {
         if !self.is_missing_invalidations() {
             return None;
@@ -200,7 +213,7 @@ impl Node {
         (!catching_up.merged.contains(&of)).then_some(request)
     }
 
-    /// Another node's marks have come. False: it is to be asked again.
+    /// Merges the invalidation records in another node's reply. Returns `false` if the request must be retried.
     pub(crate) fn merge_invalidations(&self, of: NodeId, reply: &Result<Vec<u8>, ForwardError>) -> bool {
         let Some(theirs) = reply.as_ref().ok().and_then(|reply| InvalidationsReply::decode(reply)) else {
             return false;
@@ -211,18 +224,18 @@ impl Node {
             return true;
         }
         if theirs.epoch < view.epoch().0 {
-            // It may not wait for this node yet when something is invalidated.
+            // The other node has an older view, so its invalidations may not wait for this node yet.
             return false;
         }
         let is_kept =
             |id: NodeId| id == view.me || id == of && theirs.were_persisted || catching_up.persisted.contains(&id);
-        // Whatever was answered, the disks of those that were up then have it.
+        // Every completed invalidation is on the disks of the nodes that were up at the time.
         let is_on_disks = self.has_persisted_invalidations() && view.nodes().iter().all(|node| is_kept(node.id));
         let is_gap_known = catching_up.is_gap_known
             || is_on_disks
             || theirs.knows_from.is_some_and(|from| from <= catching_up.leased_at);
         let own_time = |target: &InvalidationTarget| match target {
-            // All that has tags ends in a moment.
+            // Tag records need no adjustment, because all tagged entries are about to be invalidated.
             InvalidationTarget::Tag(_) | InvalidationTarget::SoftTag(_) if !theirs.is_behind && !is_gap_known => 0,
             _ if self.invalidations.has_begun.load(Acquire) => u64::MAX,
             _ => self.invalidations.persisted_clock.load(Relaxed),
@@ -241,7 +254,7 @@ impl Node {
         };
         let others = view.nodes().iter().filter(|node| node.is_up && node.id != view.me);
         let has_all = others.map(|node| node.id).all(|id| catching_up.merged.contains(&id));
-        // Where only all disks together know the marks, those of nodes that are about to start are waited for a moment.
+        // If only the disks of all nodes together cover the gap, wait briefly for nodes that may still be starting.
         let may_be_known = self.has_persisted_invalidations() && !catching_up.is_gap_known;
         if !theirs.is_behind || has_all && !may_be_known {
             self.caught_up(&mut catching_up);
@@ -252,7 +265,7 @@ impl Node {
     fn caught_up(&self, catching_up: &mut CatchingUp) {
         let invalidations = self.engine().invalidations();
         if !catching_up.is_gap_known {
-            // While nothing was ever marked there is nothing to lack.
+            // If invalidations have never been used, none can be missing.
             if invalidations.are_used() {
                 invalidations.invalidate_all_tagged();
             }
@@ -263,13 +276,13 @@ impl Node {
         self.invalidations.is_behind.store(false, Release);
     }
 
-    /// What this node says to one that lacks marks.
+    /// Writes this node's invalidation records as the reply to a node that is catching up.
     pub(crate) fn write_invalidations(&self, version: Version, out: &mut Vec<u8>) {
         let catching_up = self.invalidations.catching_up.lock();
         let response = InvalidationsReply {
             epoch: self.epoch_in_force().0,
             knows_from: catching_up.knows_from,
-            // A process that has begun and had no lease yet knows nothing either.
+            // A process that has not had a lease since it started also counts as behind.
             is_behind: self.is_missing_invalidations() || catching_up.knows_from.is_none(),
             were_persisted: self.has_persisted_invalidations(),
             known: self.engine().invalidations().all(),
@@ -278,7 +291,8 @@ impl Node {
         Reply::new(out, version).bulk(response.encode());
     }
 
-    /// Another node's request that is a [`PeerCommand::Invalidate`]: the era, whether it is the last round, and the subjects.
+    /// Handles a [`PeerCommand::Invalidate`] request. Its arguments are the invalidation time, a last-round flag, and
+    /// the targets.
     pub(crate) fn handle_invalidate(
         &self,
         version: Version,
@@ -294,12 +308,13 @@ impl Node {
         }
         let targets = args.iter().skip(3).map(subjects_of).collect::<Option<Vec<_>>>().ok_or(WireError::Syntax)?;
         let own = self.apply_invalidations(&targets.concat(), logical_time, is_last)?;
-        // Looked at after the mark is there: whoever is up by then has it of this node.
+        // Read the membership after storing the record, so that any node that comes up later fetches the record from
+        // this node.
         Reply::new(out, version).simple(&format!("{own} {}", self.members()));
         Ok(())
     }
 
-    /// Whether an event of this id was done in the last minutes.
+    /// Returns `true` if the invalidation event `id` was processed within the last ten minutes.
     pub fn has_done(&self, id: &[u8]) -> bool {
         let (now, mut done) = (self.now(), self.invalidations.done.lock());
         while done.queue.front().is_some_and(|(at, _)| now.saturating_sub(*at) >= DONE_FOR) {
@@ -323,7 +338,7 @@ impl Node {
         self.invalidations.is_behind.store(false, Release);
     }
 
-    /// Another node's request that is a [`PeerCommand::InvalidateVia`].
+    /// Handles a [`PeerCommand::InvalidateVia`] request, which asks this node to relay an invalidation.
     pub(crate) fn handle_invalidate_via(
         &self,
         version: Version,
@@ -341,7 +356,7 @@ impl Node {
         Ok(())
     }
 
-    /// Marks that this node is to bring to another one.
+    /// Returns the next invalidation request to relay to node `to`.
     pub(crate) fn next_relay(&self, to: NodeId) -> Option<Box<[u8]>> {
         self.invalidations.relays.next(to)
     }
@@ -356,7 +371,7 @@ impl Node {
 }
 
 impl Node {
-    /// Puts marks on this node alone; its era.
+    /// Stores invalidation records on this node only, and returns its invalidation clock.
     pub(crate) fn apply_invalidations(
         &self,
         targets: &[InvalidationTarget],
@@ -370,7 +385,8 @@ impl Node {
     }
 }
 
-/// Subjects as words of a request: all tags together, and each beginning of keys. Capital letters are soft.
+/// Encodes targets as request arguments: one for all tags of each kind, and one per prefix. An uppercase type byte
+/// marks a soft invalidation.
 pub(crate) fn to_args(targets: &[InvalidationTarget]) -> Vec<Vec<u8>> {
     let (mut tags, mut soft) = (vec![b't'], vec![b'T']);
     let mut args = Vec::new();
@@ -406,7 +422,8 @@ fn subjects_of(arg: &[u8]) -> Option<Vec<InvalidationTarget>> {
     }
 }
 
-/// Marks one behind another: era u64, length u32, its word.
+/// Appends each record as its invalidation time (`u64`), the length of its target (`u32`), and the target as encoded by
+/// [`to_args`].
 fn append_invalidations(invalidations: &[(InvalidationTarget, u64)], bytes: &mut Vec<u8>) {
     for (target, logical_time) in invalidations {
         let arg = to_args(std::slice::from_ref(target)).concat();
@@ -428,18 +445,18 @@ fn decode_invalidations(mut bytes: &[u8]) -> Option<Vec<(InvalidationTarget, u64
     Some(invalidations)
 }
 
-/// All marks of a node, as it tells them:
+/// All of a node's invalidation records, as sent to a node that is catching up:
 ///
 /// ```text
-/// epoch u64 │ knows from u64, 0 nobody knows │ u8: 1 it is behind, 2 its disk had them │ era u64 │ floor u64 │ each mark: era u64, length u32,
-/// its word
+/// header   epoch u64 │ knows from u64, 0 unknown │ flags u8: 1 behind, 2 persisted │ invalidation clock u64 │ floor u64
+/// record   invalidation time u64 │ length u32 │ target
 /// ```
 #[derive(Debug, PartialEq, Eq)]
 struct InvalidationsReply {
     epoch: u64,
     knows_from: Option<u64>,
     is_behind: bool,
-    /// It began with the marks that its disk had.
+    /// `true` if the sender loaded its records from disk at startup.
     were_persisted: bool,
     known: KnownInvalidations,
 }
@@ -456,7 +473,7 @@ impl InvalidationsReply {
         bytes
     }
 
-    /// Of a reply.
+    /// Decodes a RESP bulk string reply. Returns `None` if it is malformed.
     fn decode(reply: &[u8]) -> Option<InvalidationsReply> {
         let Ok(Some((Value::Bulk(bytes), _))) = parse_value(reply, &Default::default()) else { return None };
         let number = |bytes: &mut &[u8]| {

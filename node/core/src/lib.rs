@@ -1,17 +1,22 @@
-//! A whole node without I/O: sessions, commands, routing, and what a node knows of itself.
+//! The logic of a cache node, without I/O: sessions, commands, routing and node state.
 //!
-//! The world drives it by function calls. [`Node`] is shared by all workers; a worker gives a client's bytes to its
-//! [`Session`] and writes what comes out; the control loop publishes each new state of the metadata; a timer has bounded
-//! background work done. Time comes from the [`Clock`] it is given, randomness from its seed, and nothing here waits.
+//! The caller drives this crate through function calls. All workers share one [`Node`]. A worker passes a client's
+//! bytes to that client's [`Session`] and writes the output to the socket. The control loop publishes each new version
+//! of the metadata, and a timer runs bounded steps of background work. Time comes from the supplied [`Clock`] and
+//! randomness from the supplied seed. Nothing in this crate waits for I/O.
 //!
 //! ```text
-//! connection ─ bytes ─► Session::advance ─► bytes | Fanout ─ parts ─► links ─► Node::serve_peer on their owners
-//! control    ─ Arc<Metadata> ─► Node::publish ─► one View, swapped; workers load it once a batch
-//! timers     ─► Node::maintain (10 ms, every worker its share) · Node::sample (1 s)
+//! connection ─ bytes ─► Session::advance ─► bytes | Fanout ─ sub-requests ─► Node::serve_peer on the owning nodes
+//! control    ─ Arc<Metadata> ─► Node::publish ─► swaps in a new View; workers load it once per batch
+//! timers     ─► Node::maintain (every 10 ms, on each worker) · Node::sample (every second)
 //! ```
 //!
-//! Who owns what: the engine's stripes, each under its lock, held for one command; the view, replaced as a whole; counters,
-//! each written by one worker; clients' names and the background work's lists, under small locks of their own.
+//! Shared state is synchronized as follows:
+//!
+//! - Each engine stripe has a lock, which is held for one command.
+//! - The view is immutable and is replaced as a whole.
+//! - Each counter is written by a single worker.
+//! - Client names and background work lists have their own small locks.
 
 pub mod access;
 pub mod blocking;

@@ -1,7 +1,11 @@
-//! What a node finds out about its requests, for operators. Nothing here changes what a client is answered.
+//! Request monitoring for operators. Nothing in this module affects the replies that clients receive.
 //!
-//! Counted: [`stats`], their recent past in [`history`], and `memcached`. Timed: `stages`, `held`, `slow`. Followed one by one: `tracer`,
-//! `spans`, `audited`. Sampled: [`usage`]. Nothing here knows the node; it calls these in `node/observe.rs`.
+//! - Counters: [`stats`], their recent [`history`], and `memcached`.
+//! - Timing: `stages`, `held` and `slow`.
+//! - Individual requests: `tracer`, `spans` and `audited`.
+//! - Sampling: [`usage`].
+//!
+//! These modules do not depend on the node, which calls them from `node/observe.rs`.
 
 pub(crate) mod audited;
 pub(crate) mod held;

@@ -1,4 +1,4 @@
-//! One node: what it holds, the state of the metadata it acts on, its lease, and its work in the background.
+//! The [`Node`] type: its shared state, current view, lease and background work.
 
 mod clocks;
 mod delayed_flush;
@@ -59,35 +59,37 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use upkeep::Upkeep;
 
-/// What a node is made with and keeps for its life.
+/// Node settings that are fixed for the lifetime of the process.
 #[derive(Clone, Debug)]
 pub struct Config {
+    /// The node's id.
     pub id: NodeId,
-    /// Of this process's life.
+    /// Identifies this run of the node's process.
     pub incarnation: Incarnation,
-    /// Threads that will drive sessions; their numbers are 0 to `workers - 1`.
+    /// Number of threads that drive sessions. Workers are numbered from 0 to `workers - 1`.
     pub workers: usize,
-    /// Limit of the cache's memory, keys and overhead included.
+    /// The cache's memory limit, including keys and overhead.
     pub memory_bytes: u64,
+    /// The source of time.
     pub clock: Clock,
-    /// Most clients connected at once.
+    /// Maximum number of connected clients.
     pub clients_max: usize,
-    /// Where random choices start from; any number.
+    /// Seed for non-cryptographic randomness. Any value is valid.
     pub seed: u64,
-    /// Fills bytes by chance that nobody can foresee, for what is secret.
+    /// Fills a buffer with cryptographically secure random bytes.
     pub fill_secret: fn(&mut [u8]),
-    /// Of the operating system, for `INFO`.
+    /// The operating system's process id, for `INFO`.
     pub process_id: u32,
 }
 
 impl Config {
-    /// This process, as the cluster names it.
+    /// Returns this process's identity in the cluster.
     pub fn member(&self) -> Member {
         Member { node: self.id, incarnation: self.incarnation }
     }
 }
 
-/// One node: memory, view, clients and counters. Shared by all workers.
+/// A cache node: its keyspace, view, clients and counters. Shared by all workers.
 #[derive(Debug)]
 pub struct Node {
     pub(crate) config: Config,
@@ -96,7 +98,7 @@ pub struct Node {
     pub(crate) keyspace: Keyspace,
     pub(crate) replication: Arc<Replication>,
     view: Published,
-    /// Of the newest view that nothing is left to be done for: what was agreed on up to there is in force.
+    /// The epoch of the latest view that has been fully applied. All metadata changes up to this epoch are in effect.
     in_force: AtomicU64,
     namespace_ids: Mutex<NamespaceIds>,
     pub(crate) clients: Clients,
@@ -112,14 +114,14 @@ pub struct Node {
     pub(crate) spans: SpanListener,
     pub(crate) acl_log: AclLog,
     pub(crate) audit: AuditListener,
-    /// A client that is idle so long is ended; 0: none is.
+    /// Clients that are idle for longer than this are disconnected. 0 disables the timeout.
     pub(crate) idle_seconds_max: AtomicU64,
-    /// DEBUG is allowed.
+    /// `true` if the `DEBUG` command is allowed.
     pub(crate) has_debug: AtomicBool,
-    /// Entries whose time has come go by themselves, and not only when they are looked for.
+    /// `true` if active expiry is on. Otherwise expired entries are removed only when they are accessed.
     pub(crate) expires: AtomicBool,
     peak_bytes: AtomicU64,
-    /// Microseconds of the processors, in the kernel and outside.
+    /// System and user CPU time, in microseconds.
     cpu_us: [AtomicU64; 2],
     stats: Stats,
     pub(crate) sampler: Sampler,
@@ -129,28 +131,29 @@ pub struct Node {
     idleness: Idleness,
     /// The cluster's failure timeout in milliseconds.
     failure_timeout_ms: AtomicU64,
-    /// Nanoseconds of the monotonic clock.
+    /// End of the lease, in nanoseconds on the monotonic clock.
     lease_until: AtomicU64,
-    /// Leases that end before this do not count; the same clock.
+    /// Lease grants that end at or before this time are ignored. In nanoseconds on the monotonic clock.
     lease_beyond: AtomicU64,
-    /// When the lease began that has not run out since; the same clock. 0: it is the first.
+    /// Start of the current uninterrupted lease, in nanoseconds on the monotonic clock. 0 if the first lease has never
+    /// lapsed.
     leased_since: AtomicU64,
     pub(crate) invalidations: InvalidationState,
     resident_bytes: AtomicU64,
-    /// Memory that the machine, or a limit on the process, has; 0: not known.
+    /// The machine's memory or the process's memory limit, or 0 if unknown.
     pub(crate) system_bytes: AtomicU64,
     buffer_bytes: AtomicU64,
-    /// One a worker, for requests of other nodes, so that a warm one allocates nothing.
+    /// One parser per worker for requests from peers, reused to avoid allocation.
     parsers: Box<[Mutex<Parser>]>,
-    /// Shown to clients by TLS; none: no door takes it.
+    /// The certificate presented to TLS clients, or `None` if no listener uses TLS.
     pub(crate) certificate: Mutex<Option<Certificate>>,
-    /// What `CONFIG RESETSTAT` subtracts from what `INFO` shows.
+    /// The baseline set by `CONFIG RESETSTAT`, which `INFO` subtracts.
     pub(crate) info_base: Mutex<InfoBase>,
-    /// Made when it is needed.
+    /// Created on first use.
     pub(crate) scratch: OnceLock<ScratchNode>,
 }
 
-/// Where requests run on values that were brought. One at a time.
+/// A private node that runs requests, one at a time, on values fetched from other nodes.
 pub(crate) struct ScratchNode(pub Mutex<Box<Node>>);
 
 impl std::fmt::Debug for ScratchNode {
@@ -160,7 +163,7 @@ impl std::fmt::Debug for ScratchNode {
 }
 
 impl Node {
-    /// A node that acts on `metadata` at once.
+    /// Creates a node with `metadata` as its initial view.
     pub fn new(config: Config, metadata: Arc<Metadata>) -> Node {
         let engine = Engine::new(dcache_engine::EngineConfig {
             memory_bytes: config.memory_bytes,
@@ -242,10 +245,10 @@ impl Node {
         node
     }
 
-    /// Acts on a new state of the metadata. Called by one thread at a time, with states in the order they were agreed.
+    /// Applies a new version of the metadata. Must be called by one thread at a time, in commit order.
     ///
-    /// Entries of slots this node lost are dropped in the background. A slot it gains begins empty: what may be left in it
-    /// from an earlier ownership is stale.
+    /// Entries in slots that this node has lost are dropped in the background. A slot that it gains starts empty,
+    /// because anything left from an earlier ownership is stale.
     pub fn publish(&self, metadata: Arc<Metadata>, leader: Option<NodeId>) {
         if metadata.is_formed() {
             self.set_failure_timeout(metadata.failure_timeout());
@@ -289,35 +292,37 @@ impl Node {
         }
     }
 
-    /// The process is about to end: what it holds stays for its files, whoever serves it by then.
+    /// Stops dropping the entries of lost slots. Called at shutdown, so that they can be saved to disk even if another
+    /// node serves them by then.
     pub fn keep_lost(&self) {
         self.upkeep.keep_lost();
     }
 
-    /// What was agreed on up to there is in force on this node.
+    /// Returns the latest epoch that is fully applied on this node.
     pub(crate) fn epoch_in_force(&self) -> Epoch {
         Epoch(self.in_force.load(Acquire))
     }
 
-    /// The view of this moment. Load it once for a batch of work.
+    /// Returns the current view. Load it once per batch of work.
     pub fn view(&self) -> Arc<View> {
         self.view.newest()
     }
 
-    /// The same for a worker, without a write to memory that workers share. Hold it for one batch of work, and do not ask
-    /// again meanwhile.
+    /// Returns the current view without writing to memory that workers share. Hold the guard for one batch, and do not
+    /// call this again while holding it.
     pub(crate) fn view_of_worker(&self, worker: usize) -> MappedMutexGuard<'_, Arc<View>> {
         self.view.of_worker(worker)
     }
 
-    /// As long as this is held nothing but the worker's own batch runs on this node. None: another worker asked before.
+    /// Returns a guard that keeps all other workers from running requests, or `None` if another worker has already
+    /// claimed it.
     pub(crate) fn alone(&self, worker: usize) -> Option<Alone<'_>> {
         self.view.alone(worker)
     }
 
-    /// One bounded step of background work, of about a millisecond at most: expiry of this worker's share of the memory,
-    /// dropping lost slots, sorting entries into changed namespaces. Every worker calls it every 10 ms, and seldom while the node
-    /// rests.
+    /// Runs one step of background work, bounded to about a millisecond: expiring entries in this worker's stripes,
+    /// dropping lost slots, and reclassifying entries after namespace changes. Each worker calls this every 10 ms, and
+    /// less often while the node is idle.
     pub fn maintain(&self, worker: usize, workers: usize) {
         self.engine().watch_removals(self.keyspace.events.has_subscribers());
         let has_more = self.upkeep.step(self, worker, workers);
@@ -343,7 +348,7 @@ impl Node {
         }
     }
 
-    /// Whether somebody waits for what upkeep does in time.
+    /// Returns `true` if something depends on timely background work, so the node must not become idle.
     fn is_waited_for(&self) -> bool {
         self.blocking.has_waiters()
             || self.scripts.needs_upkeep()
@@ -351,7 +356,7 @@ impl Node {
             || self.keyspace.events.has_subscribers()
     }
 
-    /// Takes the samples behind recent rates and latencies. Called once a second by one thread.
+    /// Samples the counters for recent rates and latencies. Called once per second by a single thread.
     pub fn sample(&self) {
         let totals = self.totals();
         self.history.lock().push(self.now(), totals, &self.stats);
@@ -363,27 +368,29 @@ impl Node {
         self.keyspace.changes.on_idle(&self.keyspace);
     }
 
-    /// Memory that entries and tables take, with what could go back at once, and the limit for them, in bytes.
+    /// Returns the memory used by entries and tables, including memory that could be released immediately, and the
+    /// memory limit. Both are in bytes.
     pub fn memory(&self) -> (u64, u64) {
         (self.engine().resident_bytes(), self.engine().limit_bytes())
     }
 
-    /// Others than entries take so many bytes of the limit: clients' writes make room for that from now on.
+    /// Sets the number of bytes of the memory limit that are used outside the engine. Later writes evict entries to
+    /// make up for them.
     pub fn set_outside_bytes(&self, bytes: u64) {
         self.engine().set_outside_bytes(bytes);
     }
 
-    /// Clients may use DEBUG from now on.
+    /// Allows clients to use the `DEBUG` command.
     pub fn allow_debug(&self) {
         self.has_debug.store(true, Relaxed);
     }
 
-    /// The most memory that entries and tables are known to have taken; `used` is what they take now.
+    /// Updates the peak memory usage of entries and tables with the current usage `used`, and returns the peak.
     pub(crate) fn note_peak(&self, used: u64) -> u64 {
         self.peak_bytes.fetch_max(used, Relaxed).max(used)
     }
 
-    /// Subscribers, and clients that wait for keys, are not idle when they are silent.
+    /// Disconnects clients that have exceeded the idle timeout. Subscribers, monitors and blocked clients are exempt.
     fn end_idle_clients(&self) {
         let most = self.idle_seconds_max.load(Relaxed);
         if most == 0 {
@@ -398,7 +405,7 @@ impl Node {
         self.clients.list().iter().filter(|client| is_idle(client)).for_each(|client| client.kill());
     }
 
-    /// Whether any slot is served by a node that is up, so that requests have somewhere to go.
+    /// Returns `true` if at least one slot is served by a reachable node.
     pub fn is_serving(&self) -> bool {
         self.view().slots_served() > 0
     }
@@ -414,14 +421,14 @@ impl Node {
         self.failure_timeout_ms.store(timeout.into(), Relaxed);
     }
 
-    /// The metadata leader granted this process a lease; it runs until that moment of the monotonic clock.
+    /// Extends the lease to the monotonic time `until`, as granted by the metadata leader.
     pub fn renew_lease(&self, until: Duration) {
         let now = self.now();
         if nanos(until) <= self.lease_beyond.load(Relaxed) {
             return;
         }
         let is_after_gap = !self.was_granted(now);
-        // Before the first one nothing was served, so it has no gap before it.
+        // Nothing was served before the first lease, so the time before it does not count as a gap.
         let is_first = self.lease_until.load(Relaxed) == 0 && self.lease_beyond.load(Relaxed) == 0;
         if is_after_gap {
             self.mark_active();
@@ -431,65 +438,72 @@ impl Node {
         self.lease_until.fetch_max(nanos(until), Relaxed);
     }
 
-    /// Ends the lease, and with it all that were asked for until now: only one that is asked for later counts.
+    /// Revokes the lease. Only a grant that is requested after this call can renew it.
     pub(crate) fn drop_lease(&self) {
         self.lease_beyond.store(nanos(lease_end(self.now(), self.failure_timeout())), Relaxed);
         self.lease_until.store(0, Relaxed);
     }
 
-    /// Whether, at that moment, no other node may have taken over what this one serves.
+    /// Returns `true` if this node may serve at `now`: its lease guarantees that no replica has been promoted in its
+    /// place, and it is not missing any invalidations.
     pub fn has_lease(&self, now: Duration) -> bool {
         self.was_granted(now) && !self.is_missing_invalidations()
     }
 
-    /// The same, whatever this node still lacks.
+    /// Returns `true` if the lease covers `now`, even if the node is still missing invalidations.
     fn was_granted(&self, now: Duration) -> bool {
         now.as_nanos() < u128::from(self.lease_until.load(Relaxed))
     }
 
-    /// Whether it has had a lease for so long without a gap: then what it loses now it handed over itself.
+    /// Returns `true` if the lease has been held without a gap for `time`. In that case, a partition that the node
+    /// loses now was switched over rather than failed over.
     fn has_had_lease(&self, time: Duration, now: Duration) -> bool {
         let since = self.leased_since.load(Relaxed);
         self.has_lease(now) && (since == 0 || nanos(now).saturating_sub(since) >= nanos(time))
     }
 
-    /// Whether this node answers for a copied partition at this moment. No other one does.
+    /// Returns `true` if this node is serving the replicated partition `number`, which guarantees that no other node
+    /// is.
     pub fn serves(&self, number: PartitionId) -> bool {
         self.has_lease(self.now()) && self.replication.serving(number) != 0
     }
 
+    /// Returns the settings that the node was created with.
     pub fn config(&self) -> &Config {
         &self.config
     }
 
+    /// Returns the registry of connected clients.
     pub fn clients(&self) -> &Clients {
         &self.clients
     }
 
+    /// Returns the per-worker counters.
     pub fn stats(&self) -> &Stats {
         &self.stats
     }
 
-    /// Since the node was made.
+    /// Returns the time since the node was created.
     pub fn uptime(&self) -> Duration {
         self.now().saturating_sub(self.started)
     }
 
-    /// Scripts: what waits, what runs, and how long it may.
+    /// Returns the scripting state: queued and running scripts, and their time limits.
     pub fn scripts(&self) -> &script::Scripts {
         &self.scripts
     }
 
-    /// Copies of partitions, and what goes to other nodes for them.
+    /// Returns the replication state, including the outgoing message queues.
     pub fn replication(&self) -> &Replication {
         &self.replication
     }
 
+    /// Returns the storage engine.
     pub fn engine(&self) -> &Engine {
         &self.keyspace.engine
     }
 
-    /// Whether a request may take memory where the namespace of its first key has none left and evicts nothing.
+    /// Returns `true` if the command may allocate and the namespace of its first key is full and does not evict.
     pub(crate) fn is_out_of_memory_for(&self, view: &View, command: &Command, args: Args<'_>, database: u16) -> bool {
         let namespace = || view.namespace_of(database, command.first_key(args).unwrap_or_default());
         command.may_allocate() && self.engine().is_full(namespace())
@@ -503,12 +517,12 @@ impl Node {
         (self.config.clock.monotonic)()
     }
 
-    /// The node's clock, by which a client's time to wait is over.
+    /// Returns the node's monotonic time, against which client timeouts are measured.
     pub fn monotonic(&self) -> Duration {
         self.now()
     }
 
-    /// A number that follows from the seed and how often this was called.
+    /// Returns the next number in the pseudorandom sequence determined by the seed.
     pub(crate) fn random(&self) -> u64 {
         self.keyspace.random.draw()
     }
@@ -525,7 +539,7 @@ impl Node {
         &self.parsers[worker.min(self.parsers.len() - 1)]
     }
 
-    /// No entry carries the id of a namespace that is gone.
+    /// Frees the ids of deleted namespaces. No entry may still carry one.
     pub(crate) fn settle_namespaces(&self) {
         self.namespace_ids.lock().settle();
     }

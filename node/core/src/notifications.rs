@@ -1,5 +1,8 @@
-//! Who is told what without having asked: subscribers ([`pubsub`]), clients that keep copies of keys ([`tracking`]), `MONITOR`
-//! ([`monitor`]) and cluster-aware clients ([`topology`]). [`interests`] carries it between nodes, and [`crate::clients::push`] to a client.
+//! Server-initiated messages to clients.
+//!
+//! The recipients are subscribers ([`pubsub`]), clients that use client-side caching ([`tracking`]), `MONITOR` clients
+//! ([`monitor`]) and cluster-aware clients ([`topology`]). [`interests`] carries notifications between nodes, and
+//! [`crate::clients::push`] queues them for a client.
 
 pub mod interests;
 pub mod monitor;

@@ -1,25 +1,25 @@
-//! Copies of partitions on this node: each partition's replication machine, between the engine and the other nodes.
+//! Partition replication: connects each partition's replication state machine to the engine and to the other nodes.
 //!
 //! ```text
 //!  command ─► engine ─ before each change ─► record ─► the partition's log
 //!                                                         │ flush, after a batch
-//!  other node ◄─ its Queue ◄─────────────────────────── Append
-//!  other node ─► receive ─► Ack ─► committed ─► held replies go out
+//!  other node ◄─ its ReplicationQueue ◄──────────────── Append
+//!  other node ─► receive ─► Ack ─► committed ─► held replies are released
 //!                       └─► Append ─► log ─► applied to the engine once committed
 //! ```
 //!
-//! The engine tells what it is about to change, under its stripe's lock; so a partition's log has its changes in the order they
-//! were made, expiry and eviction included. What the log is for and how it is kept is in [`dcache_cluster::replication`];
-//! here its outputs are carried out.
+//! The engine reports each change before making it, while holding the stripe lock. A partition's log therefore contains
+//! the changes in the order in which they were made, including expiry and eviction. The log and its protocol are
+//! defined in [`dcache_cluster::replication`]; this module carries out the state machine's outputs.
 //!
 //! | lock | held while | taken before |
 //! |---|---|---|
-//! | `order`, of a partition | a message or a new configuration is worked off | `stagings` |
-//! | `stagings`, of a partition | what other copies did is done | the stripes' |
-//! | the stripes', in the engine | a change is made | `state` |
-//! | `state`, of a partition | its machine is stepped | the queues' |
+//! | a partition's `order` | processing a message or a new configuration | `stagings` |
+//! | a partition's `stagings` | applying replicated effects | the stripe locks |
+//! | the engine's stripe locks | making a change | `state` |
+//! | a partition's `state` | stepping the state machine | the queue locks |
 //!
-//! Left out: sockets, and when it is decided who serves what (`failover` in `cluster`).
+//! This module does not handle sockets, and does not decide which node is primary (see [`dcache_cluster::failover`]).
 
 mod apply;
 pub mod commit_wait;
@@ -77,19 +77,19 @@ use std::time::Duration;
 use throttle::Throttle;
 use warm_restart::AwaitedFromDisk;
 
-/// How much memory the partitions' logs may take.
+/// Memory limits for the partitions' logs.
 #[derive(Clone, Copy, Debug)]
 struct LogBounds {
-    /// What all partitions together keep for copies that come back, about.
+    /// Approximate total size of the backlog that all partitions keep for reconnecting replicas.
     backlog_bytes: u64,
-    /// At which a copy that does not keep up is not waited for any more: of all partitions together, and of one alone while all
-    /// together have less.
+    /// The log size at which the primary stops waiting for a lagging replica. `bytes_max` is the total for all
+    /// partitions. While the total is lower, a single partition may use up to `bytes_max_each`.
     bytes_max: u64,
     bytes_max_each: u64,
 }
 
 impl LogBounds {
-    /// Parts of the node's memory, up to what is of use on large ones.
+    /// Derives the limits as fractions of the node's memory, capped because large nodes gain nothing from more.
     fn new(memory_bytes: u64) -> LogBounds {
         LogBounds {
             backlog_bytes: (memory_bytes / 32).min(64 << 20),
@@ -99,80 +99,81 @@ impl LogBounds {
     }
 }
 
-/// Small effects of a partition lie in pieces of memory of so many bytes, which go when the last of them is forgotten.
+/// Size of the buffers that a partition's small effects share. A buffer is freed when its last effect is trimmed from
+/// the log.
 const EFFECT_BUFFER_BYTES: usize = 4096;
 
-/// How long eventual reads wait after a primary stops serving for a switchover. Its successor may accept writes before
-/// this node learns of the promotion, which takes a few hundred milliseconds under load. Without a quorum the switchover
-/// never completes, so reads resume after this time.
+/// Time for which eventual reads wait after a primary stops serving for a switchover. Its successor may accept writes
+/// before this node learns of the promotion, which takes a few hundred milliseconds under load. Without a quorum the
+/// switchover never completes, so reads resume after this time.
 const PROMOTION_WINDOW: Duration = Duration::from_secs(1);
 
-/// Bits of a namespace's kind.
+/// Flags that describe a namespace's replication and persistence settings.
 const REPLICATED: u8 = 1;
 const STRONG: u8 = 2;
-/// Strong, and reads are confirmed by all copies in sync.
+/// The namespace is strong, and all in-sync replicas confirm each read.
 const CONFIRM: u8 = 4;
-/// Eventual, and any copy that is new enough answers reads.
+/// The namespace is eventual, and any sufficiently fresh replica may serve reads.
 const ANY_REPLICA: u8 = 8;
-/// Eventual, and written to without a lease.
+/// The namespace is eventual, and accepts writes without a lease.
 const MINORITY: u8 = 16;
-/// Its keys go to disk when the node stops, and also while it runs.
+/// The namespace's keys are saved to disk at shutdown (`SAVED`), and also periodically (`SAVED_WHILE_RUNNING`).
 const SAVED: u8 = 32;
 const SAVED_WHILE_RUNNING: u8 = 64;
 
-/// What this node is to a partition.
+/// This node's role for a partition.
 const NOTHING: u8 = 0;
 const BACKUP: u8 = 1;
 const PRIMARY: u8 = 2;
 
-/// All partitions' copies on this node.
+/// The replication state of all partitions on this node.
 #[derive(Debug)]
 pub struct Replication {
     clock: Clock,
-    /// Of this node's engine.
+    /// The invalidation records of this node's engine.
     invalidations: Arc<Invalidations>,
-    /// For what the engine lets go.
+    /// Receives keyspace events for entries that the engine removes.
     events: Arc<Events>,
-    /// Made when the cluster is known: the number of partitions never changes.
+    /// Initialized once the cluster is formed. The number of partitions never changes after that.
     partitions: OnceLock<Partitions>,
-    /// Before it is: those of a node that stands alone, which nobody has a copy of.
+    /// The partitions of a standalone node, which have no replicas. Used until the cluster is formed.
     standalone: OnceLock<Partitions>,
-    /// What the partitions' machines know of. LOCK: before all others here.
+    /// The metadata that was last applied to the state machines. LOCK: taken before all other locks in this module.
     configured: Mutex<Option<Arc<Metadata>>>,
-    /// The cluster's.
+    /// The cluster's protocol level.
     level: AtomicU16,
-    /// By namespace id.
+    /// The flags of each namespace, indexed by namespace id.
     kinds: [AtomicU8; 256],
     allows_replica_reads: AtomicBool,
-    /// Partitions with something to send.
+    /// Partitions that have unsent log entries.
     changed: Mutex<Vec<PartitionId>>,
     has_changed: AtomicBool,
     proposals: Proposals,
-    /// Of files that partitions are written to.
+    /// Notified when the data in partition files becomes invalid.
     persistence_hook: PersistenceHookSlot,
-    /// Generations of the files that there were at the start.
+    /// The generation of each partition file found at startup.
     files: Mutex<BTreeMap<PartitionId, u64>>,
     chunks: Mutex<VecDeque<WantedChunk>>,
     unreplicated: Mutex<VecDeque<UnreplicatedChunk>>,
-    /// Of what goes along with partitions that move.
+    /// Limits the transfer rate of moving partitions.
     throttle: Throttle,
-    /// What is to go to other nodes.
+    /// The outgoing message queue for each other node.
     pub queues: Queues,
     freshness: ReplicaFreshness,
     taken_over: AtomicU64,
     discarded: AtomicU64,
     syncs: stats::Syncs,
     log_bounds: LogBounds,
-    /// Bytes of all partitions' logs, as of the last step of each.
+    /// Total size of all partitions' logs, as of each partition's last step.
     log_bytes: AtomicU64,
 }
 
-/// Changes of copies to be brought to the metadata leader.
+/// Replica set changes waiting to be proposed to the metadata leader.
 #[derive(Default)]
 struct Proposals {
-    /// Of each partition.
+    /// The latest proposal for each partition, with the configuration version that it is based on.
     newest: Mutex<BTreeMap<PartitionId, (u64, Proposal)>>,
-    /// Tells whoever takes them of the first.
+    /// Wakes the consumer when the first proposal is added.
     waker: OnceLock<Wake>,
 }
 
@@ -188,7 +189,7 @@ struct Partitions {
     list: Box<[Partition]>,
 }
 
-/// A piece of a full sync that somebody waits for.
+/// A pending request to read a full-sync chunk.
 #[derive(Clone, Copy, Debug)]
 struct WantedChunk {
     partition: PartitionId,
@@ -197,7 +198,7 @@ struct WantedChunk {
     cursor: Option<u64>,
 }
 
-/// A piece of what is not copied and goes along with a partition that moves.
+/// A pending request to read a chunk of the unreplicated keys of a moving partition.
 #[derive(Clone, Copy, Debug)]
 struct UnreplicatedChunk {
     partition: PartitionId,
@@ -205,56 +206,60 @@ struct UnreplicatedChunk {
     cursor: Option<u64>,
 }
 
-/// One partition's copy here, if there is one.
+/// This node's replication state for one partition, whether or not it holds the partition.
 #[derive(Debug)]
 struct Partition {
     slots: SlotRange,
-    /// The term in which this node serves it; 0: it does not, or not now.
+    /// The term in which this node is serving the partition, or 0 if it is not serving it now.
     serving: AtomicU64,
-    /// When it ceased to be served here though this is still the primary, as before another copy takes over; nanoseconds of the monotonic
-    /// clock.
+    /// Time at which this node last stopped serving the partition, such as for a switchover, in nanoseconds on the
+    /// monotonic clock.
     ceased_at: AtomicU64,
     role: AtomicU8,
-    /// The generation in which this node serves it with no other copies, so without a log; 0: it does not.
+    /// The generation in which this node serves the partition without replicas, and therefore without a log. Otherwise
+    /// 0.
     alone: AtomicU64,
-    /// It is on its way to other nodes, and how far, in percent of what is to be read.
+    /// Set while the partition is moving to other nodes. `progress` is the percentage of its data that has been read.
     is_moving: AtomicBool,
     progress: AtomicU8,
-    /// It is on its way here, with what is in no other copy.
+    /// Set while this node is the destination of a move, and so also receives the partition's unreplicated keys.
     is_goal: AtomicBool,
-    /// For whom what is done in namespaces without copies is recorded too, since the partition goes there; 0: for nobody.
+    /// The id of the move's destination node, for which changes in unreplicated namespaces are logged too. 0 if there
+    /// is none.
     addressee: AtomicU64,
-    /// Members in sync, this one included.
+    /// Number of in-sync nodes, including the primary.
     in_sync: AtomicU8,
-    /// How far the log is committed, in the term in which this node serves it.
+    /// The last committed sequence number. Valid for the term in `serving`.
     committed: AtomicU64,
-    /// Whose answer committed the last of it; 0: nobody's yet.
+    /// The id of the node whose acknowledgement last advanced the commit position, or 0 if there is none yet.
     committed_by: AtomicU64,
-    /// An entry of the log may be uncommitted.
+    /// Set if the log may contain uncommitted entries.
     is_unsettled: AtomicBool,
-    /// As a backup it has all that its primary had when it was asked then ([`freshness`]); 0: of no known age.
+    /// On a replica, the time of the latest [`freshness`] query for which it has applied everything that the primary
+    /// had. 0 if its staleness is unknown.
     fresh_at: AtomicU64,
-    /// Steps whose changes are on their way into the store.
+    /// Set while a step's changes are being applied to the engine.
     is_applying: AtomicBool,
-    /// It is in the list of those with something to send.
+    /// Set while the partition is in [`Replication::changed`].
     is_changed: AtomicBool,
-    /// A tick may have something to do.
+    /// Set if the state machine may have work to do on the next tick.
     is_busy: AtomicBool,
-    /// Its part of [`Replication::log_bytes`].
+    /// This partition's contribution to [`Replication::log_bytes`].
     log_bytes: AtomicU64,
-    /// What is being dropped; none: nothing. LOCK: taken before the stripes'.
+    /// The sweep of stale entries in progress, if any. LOCK: taken before the stripe locks.
     stale: Mutex<Option<StaleSweep>>,
     has_stale: AtomicBool,
-    /// Changes are kept for the file that is being written.
+    /// Set while changes are being captured for a file that is being written.
     is_tapped: AtomicBool,
-    /// It was read from this node's disk, and is not served yet.
+    /// Set if the partition has been recovered from this node's disk but is not being served yet.
     is_recovered: AtomicBool,
-    /// Its machine begins once this was read from disk. LOCK: taken last.
+    /// Set while the state machine's start is deferred until the partition's file is loaded. LOCK: taken last.
     awaited: Mutex<Option<AwaitedFromDisk>>,
     order: Mutex<()>,
-    /// Who is told of changes to its slots. LOCK: taken after `order`, and before the stripes' and `state`.
+    /// Serializes changes to the engine's role for the partition's slots. LOCK: taken after `order`, and before the
+    /// stripe locks and `state`.
     roles: Mutex<()>,
-    /// What comes in parts and is not whole yet. LOCK: taken under `order`, and before the stripes'.
+    /// Large values of which only some parts have arrived. LOCK: taken under `order`, and before the stripe locks.
     stagings: Mutex<Stagings>,
     state: Mutex<PartitionState>,
 }
@@ -262,15 +267,17 @@ struct Partition {
 #[derive(Default)]
 struct PartitionState {
     replica: Option<Replica>,
-    /// Whom to wake when a seq is committed.
+    /// Callbacks to run when the given sequence numbers are committed.
     waiters: Vec<(u64, Wake)>,
-    /// The term that ended last here, and how far it was committed.
+    /// The last finished term in which this node was primary, and its final commit position.
     ended: (u64, u64),
-    /// While other copies lack something: moments, and the last seq recorded about then, in order.
+    /// Timestamps paired with the last sequence number recorded at about that time, oldest first. Kept while replicas
+    /// lag, to measure the lag.
     checkpoints: VecDeque<(Duration, u64)>,
-    /// Once it has this seq in its store, it is as new as its primary was when it was asked.
+    /// The time of a freshness query and the primary's last sequence number then. After applying that entry, the
+    /// replica is fresh as of that time.
     awaited_level: Option<(u64, u64)>,
-    /// Where the next effects are written.
+    /// The buffer into which the next small effects are encoded.
     buffer: BytesMut,
     outputs: Vec<ReplicaOutput>,
     tap: Option<Tap>,
@@ -284,11 +291,11 @@ impl std::fmt::Debug for PartitionState {
 }
 
 thread_local! {
-    /// What the command that runs on this thread had recorded in strong namespaces.
+    /// The log entries that the current command on this thread has recorded in strong namespaces.
     static RECORDED: RefCell<Vec<(PartitionId, LogPosition)>> = const { RefCell::new(Vec::new()) };
 }
 
-/// How far a partition's log is, and how many copies have that.
+/// A position in a partition's log, and the number of replicas that have acknowledged it.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Reached {
     pub term: u64,
@@ -296,7 +303,7 @@ pub(crate) struct Reached {
     pub replicas: u64,
 }
 
-/// An entry of a partition's log: its seq, in the term in which it was appended.
+/// Identifies a log entry by its sequence number and the term in which it was appended.
 #[derive(Clone, Copy, Debug)]
 struct LogPosition {
     term: u64,
@@ -311,7 +318,7 @@ impl Journal for Replication {
             Cause::Invalidated => (EventClass::GENERIC, "del"),
             Cause::Evicted => (EventClass::EVICTED, "evicted"),
         };
-        // What memcached's clients have beside a value goes with it, and is no key.
+        // Skip memcached's metadata entries, which are removed with their value and are not keys.
         let database = database & !PINNED;
         if database < DATABASES && self.events.is_of_use(class) {
             self.events.note(KeyEvent { class, name, database, key: key.into(), by: 0 });
@@ -334,7 +341,8 @@ impl Journal for Replication {
         }
     }
 
-    /// Called by the engine before it changes an entry of a slot of which this node holds a copy.
+    /// Logs a change. The engine calls this before it changes an entry in a journaled slot, and skips the change if
+    /// this returns `false`.
     fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         let Some((number, partition)) = self.of_slot(slot) else { return true };
         let mut ops = Vec::new();
@@ -363,7 +371,8 @@ impl Journal for Replication {
         let effect = (tags_of_value, effect);
         let role = partition.role.load(Relaxed);
         if role == NOTHING {
-            // Its copies were given up a moment ago, or it has none and is being written to disk.
+            // Either this node has just dropped the partition, or the partition has no replicas and is being saved to
+            // disk.
             let serves = partition.alone.load(Acquire) != 0;
             if serves {
                 partition.tap_unlogged(effect);
@@ -371,7 +380,8 @@ impl Journal for Replication {
             return serves;
         }
         if role == BACKUP {
-            // There was no room for anything else.
+            // A replica reports only evictions, which it makes when it runs out of memory. It now lacks data that the
+            // primary has.
             partition.fresh_at.store(0, Relaxed);
             match &mut partition.state.lock().replica {
                 Some(replica) => replica.note_lossy(),
@@ -442,7 +452,8 @@ impl Replication {
         }
     }
 
-    /// Counts a partition's log, and has it forget what it may; none: it has none any more.
+    /// Trims a partition's log and updates the total log size. `replica` is `None` if the partition no longer has a
+    /// log.
     fn trim(&self, partition: &Partition, replica: Option<&mut Replica>) {
         let LogBounds { backlog_bytes, bytes_max, bytes_max_each } = self.log_bounds;
         let partitions = self.partitions.get().map_or(1, |all| all.list.len() as u64);
@@ -453,7 +464,7 @@ impl Replication {
             replica.log_bytes()
         });
         let before = partition.log_bytes.swap(now, Relaxed);
-        // Two's complement addition makes a decrease of an increase by the wrapped difference.
+        // If the log shrank, the wrapped difference makes this addition a subtraction.
         self.log_bytes.fetch_add(now.wrapping_sub(before), Relaxed);
     }
 
@@ -467,7 +478,8 @@ impl Replication {
         self.partitions.get().or_else(|| self.standalone.get())?.list.get(number.index())
     }
 
-    /// Appends to the log of a partition this node serves; none: it does not, and nothing may be changed.
+    /// Appends an effect to a partition's log. Returns `None` if this node is not serving the partition, in which case
+    /// the change must not be made.
     fn append(
         &self,
         number: PartitionId,
@@ -488,7 +500,7 @@ impl Replication {
         if partition.serving.load(Relaxed) == 0 {
             return None;
         }
-        // The lease is looked at once a batch, by the session.
+        // The lease is not checked here, because the session checks it once per batch.
         let PartitionState { replica, buffer, tap, .. } = &mut *state;
         let bytes = large.unwrap_or_else(|| {
             if buffer.capacity() < length {
@@ -518,12 +530,12 @@ impl Replication {
         }
     }
 
-    /// Whether anything was recorded that is not sent yet.
+    /// Returns `true` if there are log entries that have not been flushed.
     pub fn has_changed(&self) -> bool {
         self.has_changed.load(Acquire)
     }
 
-    /// Puts what was recorded into the queues of the nodes it is for.
+    /// Moves newly recorded log entries into the outgoing queues of the replicas' nodes.
     pub fn flush(&self) {
         if !self.has_changed() {
             return;
@@ -544,19 +556,20 @@ impl Replication {
             replica.flush(now, outputs);
             stats::add_checkpoint(checkpoints, now, replica);
             self.hand_out(number, outputs, |_| unreachable!("a flush only sends"));
-            // With no other copy in sync all of it is committed now.
+            // If there is no in-sync replica, the flush has committed everything.
             partition.committed.store(replica.commit(), Release);
             wake_committed(waiters, replica.commit());
             partition.is_unsettled.store(!is_settled(replica), Release);
         }
     }
 
-    /// Forgets what earlier commands of this thread recorded.
+    /// Clears the log positions recorded by earlier commands on this thread.
     pub(crate) fn begin_command() {
         RECORDED.with_borrow_mut(Vec::clear);
     }
 
-    /// What the command that ran on this thread recorded in strong namespaces, as holds for its reply.
+    /// Adds a [`CommitWait`] for each entry that the current command recorded in a strong namespace. `range` locates
+    /// the command's reply. Returns `true` if there were any entries.
     pub(crate) fn recorded(&self, range: std::ops::Range<usize>, commit_waits: &mut Vec<CommitWait>) -> bool {
         RECORDED.with_borrow_mut(|recorded| {
             let any = !recorded.is_empty();
@@ -574,7 +587,8 @@ impl Replication {
         })
     }
 
-    /// Sends to the queues, keeps proposals and wanted pieces, and hands everything else to `rest`, in order.
+    /// Dispatches the state machine's outputs in order. Queues messages, proposals and chunk requests, and passes all
+    /// other outputs to `rest`.
     fn hand_out(&self, number: PartitionId, outputs: &mut Vec<ReplicaOutput>, mut rest: impl FnMut(ReplicaOutput)) {
         for output in outputs.drain(..) {
             match output {
@@ -597,25 +611,26 @@ impl Replication {
                 ReplicaOutput::ReadUnreplicated { to, cursor } => {
                     self.unreplicated.lock().push_back(UnreplicatedChunk { partition: number, to, cursor });
                 }
-                // The metadata log brings it by itself.
+                // The new configuration arrives through the metadata log without being requested.
                 ReplicaOutput::FetchConfiguration => {}
                 other => rest(other),
             }
         }
     }
 
-    /// Changes of partitions' copies that this node asks the metadata leader for.
+    /// Takes the replica set changes that this node needs to propose to the metadata leader.
     pub fn take_proposals(&self) -> Vec<(PartitionId, u64, Proposal)> {
         let proposals = std::mem::take(&mut *self.proposals.newest.lock());
         proposals.into_iter().map(|(number, (version, change))| (number, version, change)).collect()
     }
 
-    /// Has `wake` called when there is something to take; once in the node's life.
+    /// Registers `wake` to be called when proposals become available. Only the first registration takes effect.
     pub fn on_proposal(&self, wake: Wake) {
-        // A second one would be a second taker, of which there is none.
+        // Proposals have a single consumer, so a second registration is not expected.
         let _ = self.proposals.waker.set(wake);
     }
 
+    /// Returns `true` if there are proposals waiting to be taken.
     pub fn has_proposals(&self) -> bool {
         !self.proposals.newest.lock().is_empty()
     }
@@ -624,7 +639,7 @@ impl Replication {
         self.kinds[usize::from(namespace.0)].load(Relaxed) & REPLICATED != 0
     }
 
-    /// Whether any namespace has no copies.
+    /// Returns `true` if any namespace is unreplicated.
     fn has_uncopied(&self) -> bool {
         !is_broken(Rule::UnreplicatedKeysMove) && self.kinds.iter().any(|kind| kind.load(Relaxed) & REPLICATED == 0)
     }
@@ -633,13 +648,14 @@ impl Replication {
         self.kind(namespace) & STRONG != 0
     }
 
-    /// Whether any namespace lets copies answer.
+    /// Returns `true` if any namespace allows reads from replicas.
     #[inline]
     pub(crate) fn allows_replica_reads(&self) -> bool {
         self.allows_replica_reads.load(Relaxed)
     }
 
-    /// Whether copies may answer reads of a namespace; `allowed`: whoever reads does not mind.
+    /// Returns `true` if a replica may serve reads in `namespace`. `allowed` means that the client has opted in to
+    /// replica reads.
     pub(crate) fn may_read_replicas(&self, namespace: NamespaceId, allowed: bool) -> bool {
         let kind = self.kind(namespace);
         kind & (REPLICATED | STRONG) == REPLICATED && (allowed || kind & ANY_REPLICA != 0)
@@ -649,13 +665,14 @@ impl Replication {
         self.kinds[usize::from(namespace.0)].load(Relaxed)
     }
 
-    /// The term in which this node serves a partition now; 0: it does not.
+    /// Returns the term in which this node is serving the partition, or 0 if it is not serving it.
     pub(crate) fn serving(&self, number: PartitionId) -> u64 {
         self.of(number).map_or(0, |partition| partition.serving.load(Acquire))
     }
 
-    /// Whether what this node has of a partition is what its primary has. Not for a moment after it ceased to serve it: another one may
-    /// have taken over, and this node not have heard of it yet.
+    /// Returns `true` if this node's data for the partition counts as the primary's. Returns `false` for
+    /// [`PROMOTION_WINDOW`] after the node stops serving, because a replica may have been promoted without this node
+    /// knowing yet.
     pub(crate) fn is_primary(&self, number: PartitionId) -> bool {
         let was_idle = |partition: &Partition| {
             let ceased_at = Duration::from_nanos(partition.ceased_at.load(Relaxed));
@@ -666,15 +683,16 @@ impl Replication {
         })
     }
 
-    /// Members in sync of a partition this node serves.
+    /// Returns the number of in-sync nodes, including the primary, for a partition that this node serves.
     pub(crate) fn in_sync(&self, number: PartitionId) -> u8 {
         self.of(number).map_or(0, |partition| partition.in_sync.load(Relaxed))
     }
 
-    /// What a key's present value waits for, told after it was read in that term.
+    /// Returns the commit state of a key's current value. Call it after reading the key in `term`.
     pub(crate) fn key_commit_state(&self, number: PartitionId, term: u64, key: u64) -> CommitState {
         let Some(partition) = self.of(number) else { return CommitState::Lost };
-        // Looked at after the read: whoever took over did so after this node had stopped serving.
+        // This check follows the read. A successor is promoted only after this node stops serving, so the read was
+        // still valid.
         if partition.serving.load(Acquire) == term && !partition.is_unsettled.load(Acquire) {
             return CommitState::Ready;
         }
@@ -689,7 +707,8 @@ impl Replication {
         }
     }
 
-    /// The seq that must be committed for what was read in a term to be the newest, whatever the clocks say; none: it was not.
+    /// Returns the sequence number whose commit proves, without relying on clocks, that a read in `term` saw the latest
+    /// value. Returns `None` if this node no longer serves in that term.
     pub(crate) fn confirm(&self, number: PartitionId, term: u64) -> Option<u64> {
         let partition = self.of(number)?;
         let mut state = partition.state.lock();
@@ -704,8 +723,8 @@ impl Replication {
         Some(seq)
     }
 
-    /// How many other copies have acknowledged an entry of a partition served here; in another term, or with term 0, the last
-    /// one there is now.
+    /// Counts the in-sync replicas that have acknowledged entry `seq`. If `term` is 0 or is not the current term, uses
+    /// the last entry of the log instead.
     pub(crate) fn reached(&self, number: PartitionId, term: u64, seq: u64) -> Reached {
         let Some(partition) = self.of(number) else { return Reached { term, seq, replicas: 0 } };
         let state = partition.state.lock();
@@ -719,13 +738,14 @@ impl Replication {
         Reached { term, seq, replicas: replica.lags().filter(has_it).count() as u64 }
     }
 
-    /// How it stands with what a reply waits for.
+    /// Returns the state of the log entry that `wait` refers to.
     pub fn commit_state(&self, wait: &CommitWait) -> CommitState {
         let Some(partition) = self.of(wait.partition) else { return CommitState::Lost };
         if is_broken(Rule::WritesAreHeld) {
             return CommitState::Ready;
         }
-        // What is read between two looks at the term is of that term: it is set to 0 before anything else of another one.
+        // Reading `committed` between two checks of `serving` guarantees that it belongs to this term, because
+        // `serving` is set to 0 before anything else changes for a new term.
         let serves = || partition.serving.load(Acquire) == wait.term;
         if serves() && partition.committed.load(Acquire) >= wait.seq && serves() {
             return CommitState::Ready;
@@ -736,11 +756,11 @@ impl Replication {
         if replica.configuration().term == wait.term && replica.is_primary() {
             return if wait.seq <= replica.commit() { CommitState::Ready } else { CommitState::Waiting(wait.seq) };
         }
-        // What every copy in sync had before the term ended is in the next one.
+        // Entries that were committed before the term ended survive into the next term.
         if had_all { CommitState::Ready } else { CommitState::Lost }
     }
 
-    /// Calls `wake` when it stands otherwise with a hold.
+    /// Calls `wake` when `wait` is committed or lost, or immediately if it already is.
     pub fn wait_for(&self, wait: &CommitWait, wake: Wake) {
         if let Some(partition) = self.of(wait.partition) {
             let mut state = partition.state.lock();
@@ -811,7 +831,8 @@ fn wake_committed(waiters: &mut Vec<(u64, Wake)>, commit: u64) {
     });
 }
 
-/// Whether all that the store says may be told.
+/// Returns `true` if this node is the primary and its whole log is committed, so that any stored value may be returned
+/// to clients.
 fn is_settled(replica: &Replica) -> bool {
     replica.is_primary() && replica.commit() == replica.last().seq
 }

@@ -1,11 +1,19 @@
-//! May this request run here? The one place that turns a request's keys into serve, pass on, or refuse.
+//! Request routing: decides from a request's keys whether to run it locally, forward it or reject it.
 //!
-//! Each door has its own rule. *Cluster*: as Redis Cluster, all keys in one slot and the slot ours, else `CROSSSLOT`,
-//! `MOVED` or `CLUSTERDOWN`; only what we handed over a moment ago is passed on, since its new owner may not have heard of it
-//! yet and would send the client back with `MOVED`, more often than clients follow. What another node took over while we stood
-//! still is not: whoever sent it has long given up, and may have written the key anew. *Gateway*: as the command's row says
-//! ([`Gateway`]); what is elsewhere goes there. *Peer*: what another node sent us is ours, or it is told so and nothing runs.
-//! What becomes of a request that goes elsewhere is in [`crate::gateway`].
+//! Each listener has its own rule:
+//!
+//! - *Cluster*: as in Redis Cluster, all keys must be in one slot that this node owns. Otherwise the reply is
+//!   `CROSSSLOT`, `MOVED` or `CLUSTERDOWN`.
+//! - *Gateway*: the command table ([`Gateway`]) determines the route, and requests for other nodes' keys are forwarded.
+//! - *Peer*: a request from another node is never forwarded again. If this node does not own its keys, the request does
+//!   not run and the sender is notified.
+//!
+//! The cluster port has one exception: a request for a slot that was just switched over is forwarded. The new primary
+//! may not know of the switchover yet, and would redirect the client back more often than clients tolerate. This does
+//! not apply to slots that were failed over while this node was stalled, because the sender gave up long ago and may
+//! have written the key again since.
+//!
+//! Forwarding is implemented in [`crate::gateway`].
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Flags, Gateway, Gather, InternalFlags, Merge, keys_of, sort, written_keys};
@@ -16,24 +24,25 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{SLOTS, Slot, slot_in, slot_of};
 use std::time::Duration;
 
-/// Where a request runs.
+/// The place where a request runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route<'a> {
-    /// On this node.
+    /// Runs on this node.
     Local,
-    /// As it is, on another node.
+    /// Is forwarded unchanged to another node.
     Remote(&'a ViewNode),
-    /// On several nodes, each for its own keys.
+    /// Is split across several nodes, each of which handles its own keys.
     Split(Merge),
-    /// On every node that owns slots.
+    /// Runs on every node that owns slots.
     Everywhere(Gather),
-    /// On the owner of one key after the other.
+    /// Runs on the owner of each key in turn.
     InTurn,
-    /// On the node asked, which has the keys' values brought.
+    /// Runs on this node, on values fetched from the keys' owners.
     Together,
 }
 
-/// Decides for a client's request at time `now` in a database, whose first key is in slot `first`, if it has keys. The error is the reply.
+/// Routes a client's request. `first` is the slot of its first key, if it has keys. An error is sent to the client as
+/// the reply.
 #[inline]
 pub fn route<'a>(
     view: &'a View,
@@ -50,8 +59,8 @@ pub fn route<'a>(
     }
 }
 
-/// The slot that a request in a pinned database is about whatever keys it names: that of a script, which may use any, or of a request
-/// for the database as a whole.
+/// Returns the slot that a request in a pinned database targets regardless of its keys. This applies to scripts, which
+/// may use any key, and to database-wide requests.
 #[inline]
 pub fn implied_slot(command: &Command, database: u16) -> Option<Slot> {
     if database & PINNED == 0 {
@@ -61,13 +70,13 @@ pub fn implied_slot(command: &Command, database: u16) -> Option<Slot> {
     (command.gateway == Gateway::Script || is_of_database()).then(|| slot_in(database, b""))
 }
 
-/// Whether all nodes that serve slots have a share of a request.
+/// Returns `true` if a request must be fanned out to every node that owns slots.
 pub fn is_everywhere(view: &View, command: &Command, database: u16) -> bool {
     let is_everywhere = matches!(command.gateway, Gateway::Everywhere(_)) && !view.owns_everything();
     is_everywhere && implied_slot(command, database).is_none()
 }
 
-/// The slots of a request's keys, as scripts and what meets them count them; a flush has all.
+/// Returns the slots that a request touches, for ordering it against scripts. A flush touches all slots.
 pub fn slots_of(command: &'static Command, args: Args<'_>, database: u16) -> Vec<u16> {
     if let Some(slot) = implied_slot(command, database) {
         return vec![slot.number()];
@@ -78,7 +87,7 @@ pub fn slots_of(command: &'static Command, args: Args<'_>, database: u16) -> Vec
     keys_of(command, args).map(|key| slot_in(database, key).number()).collect()
 }
 
-/// Whether this node owns every key of the request, so that it may run for a peer.
+/// Returns `true` if this node owns every key of the request, so that it may run the request for a peer.
 pub fn is_all_mine(view: &View, command: &'static Command, args: Args<'_>, database: u16) -> bool {
     let is_mine = implied_slot(command, database).is_none_or(|slot| view.is_mine(slot));
     is_mine && keys_of(command, args).all(|key| view.is_mine(slot_in(database, key)))
@@ -146,8 +155,8 @@ fn reads_other_slots(command: &Command, args: Args<'_>, database: u16) -> bool {
     command.internal_flags.has(InternalFlags::BY_PATTERN) && sort::reads_other_slots(args, |key| slot_in(database, key))
 }
 
-/// Whether a request can run on values that were brought from other nodes: it writes one key at most, or one as the other was, does not
-/// wait, and is about one database.
+/// Returns `true` if a request can run on values fetched from other nodes. It must not block, must use a single
+/// database, and must either write at most one key or be a rename.
 fn may_be_brought(command: &'static Command, args: Args<'_>) -> bool {
     let is_of_two = command.name == "copy" && args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"db"));
     let writes_few = || {
@@ -158,7 +167,7 @@ fn may_be_brought(command: &'static Command, args: Args<'_>) -> bool {
     !command.flags.has(Flags::BLOCKING) && !is_of_two && writes_few()
 }
 
-/// Where a slot is served.
+/// Returns the route to the owner of `slot`, or an error if no node serves it.
 #[inline]
 pub(crate) fn to_owner(view: &View, slot: Slot) -> Result<Route<'_>, WireError> {
     match view.owner(slot) {
@@ -169,7 +178,8 @@ pub(crate) fn to_owner(view: &View, slot: Slot) -> Result<Route<'_>, WireError> 
     }
 }
 
-/// Where all keys live, if that is one node. A key that nobody serves refuses the whole request before any of it ran.
+/// Returns the route to the node that owns all the keys, or `None` if they are on different nodes. If any key is not
+/// served, the whole request is rejected before any of it runs.
 fn to_common_owner<'a>(
     view: &'a View,
     command: &'static Command,
@@ -193,12 +203,12 @@ fn to_common_owner<'a>(
     Ok(if differ { None } else { Some(common.unwrap_or(Route::Local)) })
 }
 
-/// The reply for a slot whose owner the cluster took for down.
+/// Returns the error for a slot whose owner is marked down.
 pub fn down(node: &ViewNode) -> WireError {
     WireError::ClusterDown { reason: format!("Hash slot not served: node {} is down", node.name) }
 }
 
-/// The reply for a slot the metadata gives to no node.
+/// Returns the error for a slot that is not assigned to any node.
 pub fn unassigned_slot() -> WireError {
     WireError::ClusterDown { reason: "Hash slot not served: it has no owner yet".into() }
 }

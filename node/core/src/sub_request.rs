@@ -1,36 +1,41 @@
-//! What one node asks of others for a client, what becomes of their answers, and why there may be none.
+//! Requests that a node sends to other nodes on behalf of a client, how their replies are merged, and how forwarding
+//! can fail.
 
 use dcache_protocol::NodeId;
 use dcache_protocol::peer::DataHeader;
 use std::time::Duration;
 
-/// One request for one node.
+/// A request addressed to a single node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SubRequest {
+    /// The destination node.
     pub to: NodeId,
+    /// The database in which the request runs.
     pub database: u16,
-    /// RESP version of the client, 2 or 3, which the answer must be in.
+    /// The client's RESP version, 2 or 3. The reply must use the same version.
     pub resp: u8,
+    /// The encoded request.
     pub request: Vec<u8>,
-    /// The number of the user whose rights a script has that it runs; 0: it may do everything.
+    /// The number of the user whose permissions apply to the request, such as to a script that it runs. 0 means
+    /// unrestricted.
     pub user: u64,
-    /// The node is to act by this epoch or a later one; 0: by any.
+    /// The minimum metadata epoch that the receiver must have applied. 0 means any epoch.
     pub epoch: u64,
     /// See [`DataHeader::host`].
     pub host: u64,
     /// See [`DataHeader::writer`].
     pub writer: u64,
-    /// How much longer than others it may take.
+    /// Time allowed in addition to the normal forwarding timeout.
     pub extra_timeout: Duration,
 }
 
 impl SubRequest {
-    /// For any user, by any epoch, soon.
+    /// Creates a sub-request with no user restriction, no minimum epoch and the normal timeout.
     pub fn new(to: NodeId, database: u16, resp: u8, request: Vec<u8>) -> SubRequest {
         SubRequest { to, database, resp, request, user: 0, epoch: 0, host: 0, writer: 0, extra_timeout: Duration::ZERO }
     }
 
-    /// As it is said on a link.
+    /// Returns the header that precedes this request on a peer connection.
     pub fn header(&self, id: u64) -> DataHeader {
         DataHeader {
             id,
@@ -44,25 +49,25 @@ impl SubRequest {
     }
 }
 
-/// Why a part has no answer.
+/// The reason why a sub-request got no reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ForwardError {
-    /// The receiver does not own the slot under its view; nothing ran.
+    /// The receiver does not own the slot in its view. The request did not run.
     NotOwner,
-    /// It was never sent; certainly nothing ran.
+    /// The node could not be reached. The request was never sent, so it did not run.
     Unreachable,
-    /// The link broke after it was sent; whether it ran is unknown.
+    /// The peer connection broke after the request was sent. The request may or may not have run.
     LinkLost,
-    /// No answer within the deadline; whether it ran is unknown.
+    /// No reply arrived before the deadline. The request may or may not have run.
     TimedOut,
-    /// Too many requests wait for this node already; it was never sent.
+    /// Too many requests are already queued for the destination node. The request was never sent.
     Overloaded,
 }
 
-/// Requests for other nodes.
+/// Encoded requests, each paired with its destination node.
 pub(crate) type PeerRequests = Vec<(NodeId, Vec<u8>)>;
 
-/// What other nodes are told, and what becomes of their answers.
+/// Requests to send to other nodes, and the policy for merging their replies with the local reply.
 #[derive(Clone, Debug)]
 pub(crate) struct Broadcast {
     pub requests: PeerRequests,
@@ -71,25 +76,25 @@ pub(crate) struct Broadcast {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum ReplyPolicy {
-    /// Integers are added to the reply's.
+    /// Adds the peers' integer replies to the local reply.
     Added,
-    /// The reply is what it is; later requests of the client need not wait for it.
+    /// Returns the local reply unchanged. The client's later requests do not wait for the peers.
     Ignored,
-    /// The reply is what it is, whoever answers or not.
+    /// Waits for the peers, then returns the local reply unchanged even if some of them failed.
     Awaited,
-    /// All must answer, or the reply is an error.
+    /// Returns the local reply if every peer succeeds, and an error otherwise.
     Needed,
-    /// Arrays of names; each name is listed once.
+    /// Merges arrays of names, removing duplicates.
     Names,
-    /// The same, and the reply is how many there are.
+    /// Merges arrays of names and returns the number of distinct names.
     NamesCounted,
-    /// Texts of `INFO`, which become one.
+    /// Merges `INFO` texts into one.
     Stats,
-    /// Arrays of names, each with a number, in the same order everywhere; the numbers are added.
+    /// Sums the counts in arrays of name and count pairs. Every node lists the names in the same order.
     Counts,
 }
 
-/// What every node is asked for a flush; also by nodes of older releases.
+/// Returns the request sent to each node for a flush. Nodes that run older releases send the same request.
 pub(crate) fn flush_request() -> Vec<u8> {
     let mut request = Vec::new();
     dcache_protocol::resp::value::encode_request(&[b"FLUSHDB"], &mut request);

@@ -1,22 +1,22 @@
-//! Time: by which entries live, and what users call the time.
+//! Timekeeping: the time used for expiry, and the time shown to users.
 //!
 //! ```text
-//!   monotonic    goes on evenly, also in suspend; each node has its own      leases, timers, latencies
-//!   entry time   Unix milliseconds that never jump; all nodes of a cluster   expiry, idle times; what nodes send each other
-//!                have the same
-//!   Unix time    entry time + what it is ahead; jumps when clocks are set    TIME, EXPIREAT, EXPIRETIME, reports
+//!   monotonic    advances steadily, even in suspend; local to each node    leases, timers, latencies
+//!   entry time   Unix milliseconds that never jump; the same on all nodes  expiry, idle times, messages between nodes
+//!   Unix time    entry time plus an offset; jumps when clocks are set      TIME, EXPIREAT, EXPIRETIME, reports
 //! ```
 //!
-//! Entry time is read off the wall clock once, at the start, and goes on with the monotonic clock from then on. So a minute to live
-//! is a minute, whatever happens to the wall clock; what was to expire at a moment keeps the time that was left when it was given.
-//! While nobody sets a clock both times are the same number.
+//! Entry time is read from the wall clock once, at startup, and then advances with the monotonic clock. A one-minute
+//! TTL therefore lasts one minute regardless of wall clock changes, and a key with an absolute expiry keeps the TTL
+//! that it had when the expiry was set. Entry time and Unix time are equal until a wall clock is changed.
 //!
-//! **Between nodes** every heartbeat and its answer carry a [`ClockReading`]. A node follows the metadata leader's entry time: from
-//! afar in one step, near it by a thousandth at a time, as clocks drift. But who has kept the cluster's time for longer is right: a
-//! leader that was only just started follows the node that asks it for a lease, so the entries of all others live on as they
-//! should. Unix time is the median of all nodes' wall clocks, so one that is wrong changes nothing, and is told of.
+//! **Between nodes**, every heartbeat and heartbeat response carries a [`ClockReading`]. A node follows the metadata
+//! leader's entry time: it corrects a large difference in one step, and drift by one millisecond per heartbeat.
+//! However, a node that has kept the cluster's time for longer takes precedence. A newly started leader adopts the time
+//! of the node that requests a lease from it, so that the TTLs on the other nodes are unaffected. Unix time is the
+//! median of all nodes' wall clocks, so a single wrong clock has no effect and is reported.
 //!
-//! Left out: who reads the clocks when ([`Node::maintain`], heartbeats).
+//! [`Node::maintain`] and the heartbeat code decide when the clocks are read.
 
 use dcache_keyspace::UnixTime;
 use dcache_protocol::NodeId;
@@ -28,51 +28,53 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Differences between clocks that are left as they are: moments that users are told shall not shift all the time.
+/// Clock differences below this are ignored, so that the timestamps shown to users stay stable.
 const IGNORED_MS: i64 = 20;
 
-/// From here on a difference between two nodes is no drift, and is made up for at once.
+/// A difference between two nodes of at least this size is not treated as drift, and is corrected in one step.
 const STEP_MS: i64 = 1000;
 
-/// How much longer than another a node must have kept the cluster's time to be the one who is followed.
+/// A node takes precedence over another if it has kept the cluster's time for this much longer.
 const LONGER_MS: u64 = 2000;
 
-/// What another node said of its clock counts for so long.
+/// Time for which another node's clock reading stays valid.
 const READING_MAX_AGE: Duration = Duration::from_secs(3);
 
-/// Clocks are looked at one after the other; if more time than this went by in between, the look is worth nothing.
+/// The monotonic and wall clocks are read in sequence. The reading is discarded if that takes longer than this.
 const MAX_READING_GAP: Duration = Duration::from_millis(1);
 
-/// The only way core learns time.
+/// The clock functions that are this crate's only source of time.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
-    /// Time since an arbitrary moment; never goes back.
+    /// Returns the time since an arbitrary starting point. Never decreases.
     pub monotonic: fn() -> Duration,
-    /// Milliseconds since 1970; may jump. Only this file looks at it.
+    /// Returns milliseconds since the Unix epoch. May jump, so only the `time` module reads it.
     pub unix_ms: fn() -> u64,
 }
 
-/// The times of one node.
+/// One node's entry time and Unix time.
 #[derive(Debug)]
 pub(crate) struct Time {
-    /// Entry time less monotonic time.
+    /// Entry time minus monotonic time.
     offset_ms: AtomicI64,
     pub unix: Arc<UnixTime>,
-    /// The last moment that was told, so that no two are the same.
+    /// The last timestamp returned by [`Time::unix_us`], kept so that each timestamp is unique.
     last_issued_us: AtomicU64,
-    /// LOCK: a leaf. Held by whoever changes what is above.
+    /// LOCK: a leaf lock. Must be held to change `offset_ms` or `unix`.
     clocks: Mutex<Clocks>,
 }
 
 #[derive(Debug)]
 struct Clocks {
-    /// This node's wall clock less its monotonic one.
+    /// This node's wall clock minus its monotonic clock.
     wall_ms: i64,
-    /// Since when the cluster has kept this entry time, on this node's monotonic clock; may be before it began.
+    /// Time at which the cluster began keeping this entry time, on this node's monotonic clock. May predate this
+    /// process.
     kept_since_ms: i64,
-    /// How far each other node's wall clock is ahead of entry time, and when it said so.
+    /// For each other node, the offset of its wall clock from entry time in milliseconds, and when that reading
+    /// arrived.
     others: BTreeMap<NodeId, (i64, Duration)>,
-    /// When the leader last said what Unix time is.
+    /// Time at which the leader last reported Unix time.
     led_at: Option<Duration>,
 }
 
@@ -80,7 +82,7 @@ fn millis(time: Duration) -> i64 {
     i64::try_from(time.as_millis()).unwrap_or(i64::MAX)
 }
 
-/// A moment moved by a difference; never before 1970.
+/// Adds a signed offset to a timestamp, saturating at the Unix epoch.
 fn moved(at_ms: u64, by_ms: i64) -> u64 {
     at_ms.saturating_add_signed(by_ms)
 }
@@ -88,7 +90,7 @@ fn moved(at_ms: u64, by_ms: i64) -> u64 {
 impl Time {
     pub fn new(clock: &Clock) -> Time {
         let now = (clock.monotonic)();
-        // Rounded up, or a moment that a user names could be further off here than the user's own clock says.
+        // Round up. Otherwise an absolute expiry could appear further away here than it is by the client's clock.
         let is_between = !now.subsec_nanos().is_multiple_of(1_000_000);
         let wall_ms = (clock.unix_ms)() as i64 - millis(now) + i64::from(is_between);
         Time {
@@ -99,16 +101,17 @@ impl Time {
         }
     }
 
-    /// Entry time at a moment of the monotonic clock.
+    /// Converts the monotonic time `now` to entry time.
     #[inline]
     pub fn entry_ms(&self, now: Duration) -> u64 {
         moved(millis(now) as u64, self.offset_ms.load(Relaxed))
     }
 
-    /// Unix time in microseconds, later than whatever was told before while the clock is not set back.
+    /// Returns Unix time in microseconds. Results increase strictly unless the wall clock is set back.
     pub fn unix_us(&self, now: Duration) -> u64 {
         let now_us = self.unix.at(self.entry_ms(now)) * 1000 + now.as_micros() as u64 % 1000;
-        // A clock that was set back by more than requests can be ahead of it is believed.
+        // Bursts of requests can push the last timestamp slightly ahead of the clock. A gap of a second or more means
+        // that the clock was set back, so accept the clock's value.
         let next =
             |last_us: u64| Some(if last_us >= now_us && last_us - now_us < 1_000_000 { last_us + 1 } else { now_us });
         match self.last_issued_us.fetch_update(Relaxed, Relaxed, next) {
@@ -116,7 +119,7 @@ impl Time {
         }
     }
 
-    /// Looks at the wall clock. By how much it was set forwards, if it was.
+    /// Reads the wall clock. If it has jumped forward, returns the size of the jump.
     pub fn observe(&self, clock: &Clock) -> Option<Duration> {
         let before = (clock.monotonic)();
         let unix_ms = (clock.unix_ms)();
@@ -133,7 +136,7 @@ impl Time {
         (set_by >= IGNORED_MS).then(|| Duration::from_millis(set_by as u64))
     }
 
-    /// Unix time is what most nodes say, unless a leader has found that out.
+    /// Sets Unix time to the median of the known wall clocks, unless the leader has recently reported Unix time.
     fn reach_consensus(&self, clocks: &mut Clocks, now: Duration) {
         let is_recent = |at: Duration| now.saturating_sub(at) <= READING_MAX_AGE;
         if clocks.led_at.is_some_and(is_recent) {
@@ -144,7 +147,8 @@ impl Time {
         let mut all: Vec<i64> = clocks.others.values().map(|(ahead, _)| *ahead).chain([own]).collect();
         all.cold_sort();
         let now_ahead = self.unix.ahead_ms();
-        // Of an even number the one in the middle that changes less: two clocks do not tell which of them is wrong.
+        // With an even number of clocks, pick the middle value that causes the smaller change, because two clocks
+        // cannot show which of them is wrong.
         let middle = [all[(all.len() - 1) / 2], all[all.len() / 2]];
         let median = if middle[0].abs_diff(now_ahead) <= middle[1].abs_diff(now_ahead) { middle[0] } else { middle[1] };
         if (median - now_ahead).abs() >= IGNORED_MS {
@@ -152,20 +156,21 @@ impl Time {
         }
     }
 
-    /// The node is of another cluster from now on, whose time begins now as far as it knows.
+    /// Resets the synchronization state when the node joins a different cluster, as if that cluster's time began `now`.
     pub fn begin(&self, now: Duration) {
         let mut clocks = self.clocks.lock();
         (clocks.kept_since_ms, clocks.led_at) = (millis(now), None);
         clocks.others.clear();
     }
 
-    /// How far this node's own wall clock is ahead of Unix time.
+    /// Returns the offset of this node's wall clock from the cluster's Unix time, or 0 if the offset is negligible.
     pub fn wall_ahead_ms(&self) -> i64 {
         let ahead = self.clocks.lock().wall_ms - self.offset_ms.load(Relaxed) - self.unix.ahead_ms();
         if ahead.abs() < IGNORED_MS { 0 } else { ahead }
     }
 
-    /// For a heartbeat, with what this node's own clock says; or for the answer to one.
+    /// Builds the clock reading for a heartbeat, which carries this node's wall clock, or for a heartbeat response,
+    /// which carries the cluster's Unix time.
     pub fn reading(&self, now: Duration, is_response: bool) -> ClockReading {
         let clocks = self.clocks.lock();
         ClockReading {
@@ -178,7 +183,7 @@ impl Time {
         }
     }
 
-    /// Another node's heartbeat says this.
+    /// Processes the clock reading in a heartbeat from `node`.
     pub fn receive(&self, node: NodeId, reading: &ClockReading, now: Duration) {
         let mut clocks = self.clocks.lock();
         let kept_ms = (millis(now) - clocks.kept_since_ms).max(0) as u64;
@@ -193,7 +198,7 @@ impl Time {
         self.reach_consensus(&mut clocks, now);
     }
 
-    /// The leader answered a heartbeat that was sent at that moment.
+    /// Adjusts to the clock reading in the leader's response to a heartbeat that was sent at `sent`.
     pub fn follow(&self, reading: &ClockReading, sent: Duration, now: Duration) {
         let mut clocks = self.clocks.lock();
         let kept_ms = (millis(now) - clocks.kept_since_ms).max(0) as u64;
@@ -201,7 +206,7 @@ impl Time {
         let difference = reading.now_ms as i64 + way_ms - self.entry_ms(now) as i64;
         if difference.abs() >= STEP_MS {
             if kept_ms > reading.kept_ms.saturating_add(LONGER_MS) {
-                // It has yet to follow the others.
+                // The leader has not adopted the cluster's time yet.
                 return;
             }
             self.shift(difference);
@@ -215,7 +220,7 @@ impl Time {
         }
     }
 
-    /// Entry time is another; Unix time stays what it is.
+    /// Shifts entry time by `by_ms` without changing Unix time.
     fn shift(&self, by_ms: i64) {
         self.offset_ms.fetch_add(by_ms, Relaxed);
         self.unix.stay(by_ms);
@@ -232,7 +237,7 @@ mod tests {
     const HOUR_MS: i64 = 3_600_000;
     const SECOND: Duration = Duration::from_secs(1);
 
-    /// Sets the wall clock, and lets the node see it.
+    /// Sets the wall clock and runs maintenance so that each node notices.
     fn set(cluster: &Cluster, ahead_ms: i64) {
         set_clock_ahead(ahead_ms);
         cluster.nodes.iter().for_each(|node| node.maintain(0, 1));
@@ -323,7 +328,7 @@ mod tests {
         let started = node.monotonic();
         node.renew_lease(lease_end(started, node.failure_timeout()));
         assert!(node.has_lease(node.monotonic()));
-        // Paused for 10 s: only the wall clock, which the host sets again, knows of it.
+        // Simulate a 10 s VM pause. Only the wall clock, which the host corrects, reflects it.
         set(&cluster, 10_000);
         assert!(!node.has_lease(node.monotonic()));
         node.renew_lease(lease_end(started, node.failure_timeout()));
@@ -335,7 +340,7 @@ mod tests {
         assert!(node.has_lease(node.monotonic()), "nothing was missed");
     }
 
-    /// Nodes whose wall clocks are set differently, the first of them leads.
+    /// A set of nodes, each with its own wall clock offset in milliseconds.
     struct Clocks {
         nodes: Vec<(Time, i64)>,
     }
@@ -350,7 +355,7 @@ mod tests {
             (Time::new(&fixture::clock()), ahead_ms)
         }
 
-        /// So many rounds of heartbeats to a leader, each taking 2 ms on its way and back.
+        /// Runs `rounds` rounds of heartbeats to `leader`, each with a 2 ms round trip.
         fn beat(&self, leader: usize, rounds: usize) {
             for _ in 0..rounds {
                 pass(Duration::from_millis(200));
@@ -371,7 +376,8 @@ mod tests {
             set_clock_ahead(0);
         }
 
-        /// By how much entry time differs at most, and how far each node's Unix time is ahead of the true one.
+        /// Returns the largest entry time difference between nodes, and each node's Unix time offset from the true
+        /// time.
         fn seen(&self) -> (u64, Vec<i64>) {
             let now = (fixture::clock().monotonic)();
             let true_ms = (fixture::clock().unix_ms)() as i64;
@@ -403,7 +409,7 @@ mod tests {
         let mut clocks = Clocks::new(&[0, 0, 0]);
         clocks.beat(0, 50);
         let expires_at_ms = clocks.nodes[1].0.entry_ms((fixture::clock().monotonic)()) + 60_000;
-        // It comes back with a clock that is an hour ahead, and leads at once.
+        // Node 0 restarts with its clock an hour ahead and immediately becomes leader.
         clocks.nodes[0] = Clocks::start(HOUR_MS);
         clocks.beat(0, 5);
         let now = (fixture::clock().monotonic)();

@@ -1,16 +1,17 @@
-//! The immutable routing and namespaces of this moment: what a worker looks at, once a batch.
+//! An immutable snapshot of routing and namespaces, which a worker loads once per batch.
 //!
-//! A [`View`] is made from one state of the metadata and replaced as a whole. It answers three questions without
-//! allocating: who owns a slot, which namespace a key is in, and what the cluster looks like to a cluster-aware client
-//! (bytes made once an epoch, in [`crate::handlers::cluster`]). Two nodes with the same metadata differ only in who "me" is.
+//! A [`View`] is built from one version of the metadata and is replaced as a whole. It answers three questions without
+//! allocating: which node owns a slot, which namespace a key belongs to, and what topology a cluster-aware client sees
+//! (encoded once per epoch, in [`crate::handlers::cluster`]). The views of two nodes with the same metadata differ only
+//! in which node is `me`.
 //!
 //! ```text
 //! slot ──► partition (shift) ──► owners[partition] ──► nodes[index]: me | up | down
 //! key  ──► namespace id ([`dcache_keyspace::namespaces`])
 //! ```
 //!
-//! Namespace ids are a node's own business (`NamespaceIds`): they index the engine's counters and stay with a name while
-//! it exists.
+//! Namespace ids are local to each node (`NamespaceIds`). They index the engine's counters, and a namespace keeps its
+//! id for as long as it exists.
 
 pub(crate) mod topology;
 
@@ -32,79 +33,87 @@ use std::sync::atomic::{AtomicU64, Ordering::Acquire, Ordering::Release};
 use std::time::Duration;
 use topology::Topology;
 
-/// Highest tag a node has in a gateway's `SCAN` cursor: 12 bits.
+/// The highest node tag in a gateway's `SCAN` cursor. Tags have 12 bits.
 pub const TAG_MAX: u16 = 4095;
 
 const NO_OWNER: u16 = u16::MAX;
 
-/// Beside an index: that node is waited for, and serves nothing of the partition now.
+/// Flag on an owner index: the partition is waiting for that node, which is not serving it at present.
 const WAITED_FOR: u16 = 1 << 15;
 
-/// How long the new owner of a partition may take to hear of it after the old one.
+/// Time allowed for a partition's new primary to learn of a switchover after the old primary has.
 pub(crate) const HANDING_OVER: Duration = Duration::from_secs(1);
 
 fn is_late(since: Duration, now: Duration) -> bool {
     now.saturating_sub(since) < HANDING_OVER
 }
 
-/// What workers act on, from one epoch to the next.
+/// The routing state that workers use during one metadata epoch.
 #[derive(Debug)]
 pub struct View {
+    /// The metadata from which the view was built.
     pub metadata: Arc<Metadata>,
-    /// Who leads the metadata log, as far as this node knows.
+    /// The leader of the metadata log, as far as this node knows.
     pub leader: Option<NodeId>,
-    /// This node.
+    /// This node's id.
     pub me: NodeId,
-    /// This process.
+    /// This process: the node id and its incarnation.
     member: Member,
     nodes: Arc<[ViewNode]>,
     my_index: u16,
-    /// By partition: an index into `nodes`, perhaps [`WAITED_FOR`], or [`NO_OWNER`].
+    /// For each partition, an index into `nodes` (possibly with the [`WAITED_FOR`] flag) or [`NO_OWNER`].
     owners: Box<[u16]>,
-    /// By partition: whether another node could take over.
+    /// For each partition, whether it has a replica that could be promoted.
     replicated: Box<[bool]>,
-    /// By partition: whether this node holds one of several copies, holds the only one while it is taken for down, or reads it from its
-    /// disk.
+    /// For each partition, whether this node holds its data: as a member of the replica set, as an in-sync holder while
+    /// there is no primary, or while recovering it from disk.
     held: Box<[bool]>,
     has_replicas: bool,
-    /// Partitions this node has lately handed over, and when.
+    /// Partitions that this node recently switched over to another node, with the time of each switchover.
     handed_over: BTreeMap<PartitionId, Duration>,
     slot_shift: u32,
     owns_everything: bool,
     namespaces: Namespaces,
     pub(crate) users: Arc<UserPermissions>,
-    /// As in the metadata, beside what each request looks at.
+    /// A copy of the metadata's protocol level, stored next to the other fields that every request reads.
     level: u16,
     pub(crate) topology: Topology,
 }
 
-/// One node of the cluster, as routing sees it.
+/// The routing information for one node of the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ViewNode {
+    /// The node's id.
     pub id: NodeId,
+    /// The node's name.
     pub name: String,
+    /// `true` if the metadata marks the node as up.
     pub is_up: bool,
-    /// Host of its cluster door, without brackets.
+    /// The host of the node's cluster port, without IPv6 brackets.
     pub host: String,
-    /// Port of its cluster door.
+    /// The node's cluster port.
     pub port: u16,
-    /// Port of its peers door.
+    /// The node's peer port.
     pub peers_port: u16,
-    /// Names it in a gateway's `SCAN` cursor: 1 to [`TAG_MAX`], unique in the cluster; 0 only past that many nodes.
+    /// Identifies the node in a gateway's `SCAN` cursor. Unique in the cluster, from 1 to [`TAG_MAX`]; 0 only if the
+    /// cluster has more nodes than that.
     pub tag: u16,
-    /// Slots it owns, ascending, fewest ranges.
+    /// The slots that the node owns, as ascending, merged ranges.
     pub slots: Vec<SlotRange>,
-    /// It does not serve all of these yet, as when it has to read them from its disk first.
+    /// `true` if the node is not yet serving all of `slots`, for example because it is still loading them from disk.
     pub is_waited_for: bool,
 }
 
-/// Who answers for a slot.
+/// The node that serves a slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Owner<'a> {
+    /// This node serves the slot.
     Me,
+    /// Another node serves the slot.
     Other(&'a ViewNode),
-    /// The cluster took its owner for down: nobody serves it now.
+    /// The owner is marked down or is not ready, so no node serves the slot.
     Down(&'a ViewNode),
+    /// The slot is not assigned to any node.
     Unassigned,
 }
 
@@ -121,13 +130,15 @@ impl View {
             Some(before) => Arc::clone(&before.users),
             None => Arc::new(UserPermissions::new(&metadata, before.map(|before| &*before.users))),
         };
-        // What is the same of an earlier view is taken from there: while partitions move, few entries of many differ.
+        // Reuse the unchanged parts of the previous view. While partitions move, each update changes only a few of many
+        // entries.
         let before = before.filter(|before| before.is_of(&metadata, member));
         let mut nodes = nodes_of(&metadata);
         let index_of: BTreeMap<NodeId, u16> = nodes.iter().zip(0u16..).map(|(node, index)| (node.id, index)).collect();
         let owner = |partition: &Configuration| {
             let Some(index) = partition.holder().and_then(|id| index_of.get(&id)).copied() else { return NO_OWNER };
-            // What this node held in an earlier life is gone.
+            // If the primary is an earlier incarnation of this node, its data is lost and this process must not serve
+            // it.
             let serves = partition.primary.is_some_and(|primary| primary.node != me || primary == member);
             if serves { index } else { index | WAITED_FOR }
         };
@@ -174,13 +185,14 @@ impl View {
         }
     }
 
-    /// Whether what this view found out about a partition holds for as long as that partition is the same.
+    /// Returns `true` if this view's per-partition results can be reused for the partitions that are unchanged in
+    /// `metadata`.
     fn is_of(&self, metadata: &Metadata, member: Member) -> bool {
         let is_same = self.member == member && self.metadata.partitions == metadata.partitions;
         is_same && self.nodes.iter().map(|node| &node.id).eq(metadata.nodes.keys())
     }
 
-    /// Notes what this node served under the view `before` and has handed over since.
+    /// Records the partitions that this node served in `before` and no longer serves.
     pub(crate) fn follow(&mut self, before: &View, now: Duration) {
         if before.metadata.partitions != self.metadata.partitions {
             return;
@@ -193,31 +205,34 @@ impl View {
         self.handed_over.extend(lost.map(|index| (PartitionId(index as u16), now)));
     }
 
-    /// Whether this node served a slot until a moment ago and has handed it over.
+    /// Returns `true` if this node switched `slot` over to another node within the last second.
     pub fn has_handed_over(&self, slot: Slot, now: Duration) -> bool {
         self.handed_over.get(&self.partition_of(slot)).is_some_and(|&since| is_late(since, now))
     }
 
+    /// Returns the metadata epoch of this view.
     pub fn epoch(&self) -> Epoch {
         self.metadata.epoch
     }
 
+    /// Returns the partition that contains `slot`.
     pub fn partition_of(&self, slot: Slot) -> PartitionId {
         PartitionId(slot.number() >> self.slot_shift)
     }
 
-    /// Whether any partition has further copies.
+    /// Returns `true` if any partition has replicas.
     #[inline]
     pub fn has_replicas(&self) -> bool {
         self.has_replicas
     }
 
-    /// Whether another node could take over a partition.
+    /// Returns `true` if `partition` has a replica that could be promoted.
     #[inline]
     pub fn is_replicated(&self, partition: PartitionId) -> bool {
         self.replicated[partition.index()]
     }
 
+    /// Returns the owner of `slot`.
     #[inline]
     pub fn owner(&self, slot: Slot) -> Owner<'_> {
         match self.owners[slot.index() >> self.slot_shift] {
@@ -230,7 +245,7 @@ impl View {
         }
     }
 
-    /// The process that answers for a slot, or will when it is up.
+    /// Returns the node that owns `slot`, and its incarnation if the node is up.
     pub(crate) fn holder(&self, slot: Slot) -> Option<(NodeId, Option<Incarnation>)> {
         let id = match self.owner(slot) {
             Owner::Me => self.me,
@@ -240,40 +255,41 @@ impl View {
         Some((id, self.process_of(id)))
     }
 
-    /// Whether this node answers for a slot.
+    /// Returns `true` if this node serves `slot`.
     pub fn is_mine(&self, slot: Slot) -> bool {
         let owner = self.owners[slot.index() >> self.slot_shift];
         owner == self.my_index && owner != NO_OWNER
     }
 
-    /// Whether a slot has further copies.
+    /// Returns `true` if the partition that contains `slot` has replicas.
     pub fn is_replicated_slot(&self, slot: Slot) -> bool {
         self.is_replicated(self.partition_of(slot))
     }
 
-    /// Whether this node answers for a slot or holds a copy of it.
+    /// Returns `true` if this node serves `slot` or holds a replica of it.
     pub fn holds(&self, slot: Slot) -> bool {
         self.is_mine(slot) || self.held[slot.index() >> self.slot_shift]
     }
 
-    /// Slots for which something may be otherwise than under another view: `is_so` is asked of one slot of each of the smaller
-    /// partitions, and answers for all of it.
+    /// Returns the slots that satisfy `is_so`, for comparing this view with `other`. The predicate is called once per
+    /// partition of the view with the smaller partitions, and its result applies to all slots of that partition.
     pub(crate) fn slots_where(&self, other: &View, is_so: impl Fn(Slot) -> bool) -> impl Iterator<Item = Slot> {
         let width = usize::from(SLOTS / self.metadata.partitions.max(other.metadata.partitions));
         let parts = Slot::all().step_by(width).filter(move |slot| is_so(*slot));
         parts.flat_map(move |first| (first.number()..).take(width).filter_map(Slot::new))
     }
 
-    /// Every node of the cluster, by id.
+    /// Returns all nodes of the cluster, sorted by id.
     pub fn nodes(&self) -> &[ViewNode] {
         &self.nodes
     }
 
+    /// Looks up a node by id.
     pub fn node(&self, id: NodeId) -> Option<&ViewNode> {
         self.nodes.binary_search_by_key(&id, |node| node.id).ok().map(|index| &self.nodes[index])
     }
 
-    /// The process that is up as a node.
+    /// Returns the node's current incarnation, or `None` if the node is not up.
     pub fn process_of(&self, id: NodeId) -> Option<Incarnation> {
         let record = self.metadata.nodes.get(&id)?;
         (record.state == NodeState::Up).then_some(record.incarnation)
@@ -284,95 +300,95 @@ impl View {
         self.metadata.nodes.get(&id).is_some_and(|record| record.is_stopping && record.state == NodeState::Down)
     }
 
-    /// The cluster this node acts in; none: it stands alone.
+    /// Returns the id of this node's cluster, or `None` if the node is standalone.
     pub fn cluster_id(&self) -> Option<NodeId> {
         self.metadata.cluster_id
     }
 
-    /// Who may log in, and what each may do.
+    /// Returns the users and their permissions.
     pub fn users(&self) -> &UserPermissions {
         &self.users
     }
 
-    /// What all nodes of the cluster speak ([`dcache_protocol::level`]).
+    /// Returns the protocol level that all nodes of the cluster support ([`dcache_protocol::level`]).
     pub fn level(&self) -> u16 {
         self.level
     }
 
-    /// This node; none while the metadata does not know it.
+    /// Returns this node, or `None` if it is not in the metadata.
     pub fn my_node(&self) -> Option<&ViewNode> {
         self.nodes.get(usize::from(self.my_index))
     }
 
-    /// Nodes that own slots, in the order a gateway's `SCAN` visits them: by tag.
+    /// Returns the nodes that own slots, sorted by tag. A gateway's `SCAN` visits them in this order.
     pub fn owners_by_tag(&self) -> Vec<&ViewNode> {
         let mut owners: Vec<&ViewNode> = self.nodes.iter().filter(|node| !node.slots.is_empty()).collect();
         owners.sort_by_key(|node| node.tag);
         owners
     }
 
-    /// What a request names that is about all slots of a node: one that acts by an earlier epoch may not know yet what it took over. 0: not
-    /// all nodes understand that.
+    /// Returns the minimum epoch to attach to a request that covers all of a node's slots. A node at an earlier epoch
+    /// may not know about the partitions that it has gained. Returns 0 if the protocol level does not support this.
     pub fn epoch_named(&self) -> u64 {
         if self.level >= EPOCHS { self.epoch().0 } else { 0 }
     }
 
-    /// Whether a node can be asked, as far as this one knows.
+    /// Returns `true` if `node` is this node or is marked up.
     pub fn is_reachable(&self, node: &ViewNode) -> bool {
         node.is_up || node.id == self.me
     }
 
-    /// Whether every slot is this node's: then the whole cluster's answer is this node's own.
+    /// Returns `true` if this node owns every slot, so that its local reply is valid for the whole cluster.
     pub fn owns_everything(&self) -> bool {
         self.owns_everything
     }
 
-    /// Slots whose owner is up.
+    /// Returns the number of slots whose owner is reachable.
     pub fn slots_served(&self) -> u16 {
         let count = |node: &ViewNode| node.slots.iter().map(SlotRange::len).sum::<usize>();
         let served: usize = self.nodes.iter().filter(|node| self.is_reachable(node)).map(count).sum();
         u16::try_from(served).expect("at most SLOTS slots, each owned once")
     }
 
-    /// The namespaces, for commands on keys.
+    /// Returns the table that maps keys to namespaces.
     pub(crate) fn by_key(&self) -> &Namespaces {
         &self.namespaces
     }
 
-    /// The namespace of a key of a numbered database.
+    /// Returns the namespace of `key` in `database`.
     pub fn namespace_of(&self, database: u16, key: &[u8]) -> NamespaceId {
         self.namespaces.of(database, key)
     }
 
-    /// What a numbered database is called inside ([`Namespaces::database`]).
+    /// Returns the internal id of database `number` ([`Namespaces::database`]).
     #[inline]
     pub fn database(&self, number: u16) -> u16 {
         self.namespaces.database(number)
     }
 
-    /// The same of what a client calls it; none: there is no such database.
+    /// Returns the internal id for a database index supplied by a client, or `None` if the index is out of range.
     pub(crate) fn database_at(&self, index: i64) -> Option<u16> {
         let number = u16::try_from(index).ok().filter(|number| *number < DATABASES)?;
         Some(self.database(number))
     }
 
-    /// The slots of databases that are pinned.
+    /// Returns the slots of the pinned databases.
     pub(crate) fn pinned_slots(&self) -> impl Iterator<Item = Slot> {
         let inside = (1..DATABASES).map(|number| self.database(number));
         inside.filter(|database| database & PINNED != 0).map(|database| slot_in(database, b""))
     }
 
-    /// What the operator said about a namespace. An id that is not in use any more has the default's.
+    /// Returns a namespace's configuration. An id that is no longer in use maps to the default namespace.
     pub fn namespace(&self, id: NamespaceId) -> &NamespaceSpec {
         self.namespaces.spec(id)
     }
 
-    /// Every namespace with its id, the default first.
+    /// Iterates over the namespaces and their ids, starting with the default namespace.
     pub fn namespaces(&self) -> impl Iterator<Item = (NamespaceId, &NamespaceSpec)> {
         self.namespaces.iter()
     }
 
-    /// Whether every key is in the same namespace under `other`.
+    /// Returns `true` if `other` assigns every key to the same namespace as this view.
     pub(crate) fn classifies_as(&self, other: &View) -> bool {
         self.namespaces.classify_as(&other.namespaces)
     }
@@ -388,24 +404,27 @@ impl Slots for View {
     }
 }
 
-/// The newest view, and each worker's own hold of it: no two workers write a common cache line when they look.
+/// The latest view, plus a cached reference for each worker, so that loading the view never writes to a shared cache
+/// line.
 #[derive(Debug)]
 pub(crate) struct Published {
     newest: RwLock<Arc<View>>,
-    /// How many views came before; written after `newest`.
+    /// Number of times the view has been replaced. Written after `newest`.
     number: AtomicU64,
     workers: Box<[WorkerView]>,
-    /// LOCK: tried only, before other workers' views are locked; so two workers never wait for each other.
+    /// LOCK: only ever acquired with `try_lock`, before locking the other workers' views, so that two workers never
+    /// wait for each other.
     alone: Mutex<()>,
 }
 
-/// No other worker runs anything.
+/// A guard that keeps all other workers from running requests.
 pub(crate) struct Alone<'a> {
     _others: Vec<MutexGuard<'a, (u64, Arc<View>)>>,
     _alone: MutexGuard<'a, ()>,
 }
 
-/// One worker's. LOCK: by that worker alone, for one batch of requests, in which it must not be taken again.
+/// One worker's cached view. LOCK: the worker holds it for one batch of requests and must not lock it again during that
+/// batch.
 #[derive(Debug)]
 #[repr(align(128))]
 struct WorkerView(Mutex<(u64, Arc<View>)>);
@@ -427,8 +446,8 @@ impl Published {
         self.number.fetch_add(1, Release);
     }
 
-    /// Waits until the other workers' batches are over, and keeps them from beginning any. To be called by a worker that holds its own
-    /// view. None: another worker did the same before.
+    /// Waits for the other workers to finish their batches, and keeps them from starting new ones. The calling worker
+    /// must hold its own view. Returns `None` if another worker has already claimed exclusive access.
     pub fn alone(&self, worker: usize) -> Option<Alone<'_>> {
         let alone = self.alone.try_lock()?;
         let me = worker.min(self.workers.len() - 1);
@@ -441,7 +460,7 @@ impl Published {
         Arc::clone(&self.newest.read())
     }
 
-    /// The newest view as a worker holds it; a number beyond the last means the last.
+    /// Locks the worker's cached view, refreshing it if necessary. An out-of-range `worker` maps to the last worker.
     pub fn of_worker(&self, worker: usize) -> MappedMutexGuard<'_, Arc<View>> {
         let mut held = self.workers[worker.min(self.workers.len() - 1)].0.lock();
         let number = self.number.load(Acquire);
@@ -452,7 +471,7 @@ impl Published {
     }
 }
 
-/// Something about every partition, from an earlier view where the partition is the same.
+/// Computes a value for each partition, reusing the values in `before` for unchanged partitions.
 fn by_partition<T: Copy>(
     metadata: &Metadata,
     before: Option<&View>,
@@ -488,18 +507,19 @@ fn nodes_of(metadata: &Metadata) -> Vec<ViewNode> {
     metadata.nodes.values().map(node).collect()
 }
 
-/// Host and port of `host:port` or `[v6]:port`; port 0 when there is none.
+/// Splits `host:port` or `[v6]:port` into host and port. A missing port is returned as 0.
 fn split_address(address: &str) -> (&str, u16) {
     let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
     (host.trim_start_matches('[').trim_end_matches(']'), port.parse().unwrap_or(0))
 }
 
-/// A tag for every node, from its id alone where no other node's id says the same; the lower id keeps the tag they share.
+/// Assigns each node a tag derived from its id. On a collision, the lower id keeps the tag and the higher id takes the
+/// next free one.
 fn tags(ids: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, u16> {
     let mut taken = BTreeSet::new();
     let mut tags = BTreeMap::new();
     for id in ids {
-        // The multiplier of splitmix64 spreads ids that differ in few bits over the upper ones.
+        // The splitmix64 multiplier spreads similar ids across the upper bits.
         let wish = (id.0.wrapping_mul(0x9E37_79B9_7F4A_7C15) >> 52) as u16 % TAG_MAX;
         let free = (0..TAG_MAX).map(|step| (wish + step) % TAG_MAX + 1).find(|tag| !taken.contains(tag));
         if let Some(tag) = free {
@@ -510,12 +530,12 @@ fn tags(ids: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, u16> {
     tags
 }
 
-/// Which id each namespace has in this node's engine. Id 0 is the default's for ever; another one goes back to the free
-/// ones only when no entry can carry it any more.
+/// Assigns namespace ids for this node's engine. The default namespace always has id 0. The id of a deleted namespace
+/// becomes free only when no entry can still carry it.
 #[derive(Debug)]
 pub(crate) struct NamespaceIds {
     used: BTreeMap<String, NamespaceId>,
-    /// Of namespaces that are gone while entries may still carry them.
+    /// Ids of deleted namespaces that entries may still carry.
     leaving: BTreeSet<u8>,
 }
 
@@ -527,7 +547,7 @@ impl NamespaceIds {
         }
     }
 
-    /// The ids for exactly these names. Names that had one keep it.
+    /// Assigns ids to exactly the given names and returns the mapping. Existing names keep their ids.
     pub fn assign<'a>(&mut self, names: impl Iterator<Item = &'a String>) -> &BTreeMap<String, NamespaceId> {
         let names: BTreeSet<&String> = names.collect();
         let gone: Vec<String> =
@@ -547,12 +567,13 @@ impl NamespaceIds {
         &self.used
     }
 
-    /// No entry carries an id of a namespace that is gone.
+    /// Frees the ids of deleted namespaces. No entry may still carry one.
     pub fn settle(&mut self) {
         self.leaving.clear();
     }
 
-    /// One that no entry can carry, else one whose namespace is gone: its last entries are about to be sorted anew.
+    /// Returns an id that no entry can carry. If there is none, reuses the id of a deleted namespace, whose remaining
+    /// entries are about to be reclassified.
     fn free_id(&self) -> Option<u8> {
         let used: BTreeSet<u8> = self.used.values().map(|id| id.0).collect();
         let unused = || (1..=u8::MAX).filter(|id| !used.contains(id));

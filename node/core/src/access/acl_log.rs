@@ -1,23 +1,23 @@
-//! What users were refused of late, behind `ACL LOG` and `dcache user log`, and how often, for `INFO`.
+//! The log of recent access denials, shown by `ACL LOG` and `dcache user log`, and the denial counters for `INFO`.
 //!
-//! The newest stand first. The same thing again within a minute is counted and not kept again. The log is this node's own: what a script
-//! is refused stands at the node where the script ran.
+//! Entries are ordered newest first. An identical denial within a minute increments the existing entry's count instead
+//! of adding an entry. The log is local to each node, so a script's denials are logged on the node that ran the script.
 
 use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
-/// Entries kept unless `acllog-max-len` says otherwise, and the most it may say.
+/// The default and the maximum value of `acllog-max-len`.
 const LENGTH: u64 = 128;
 pub(crate) const LENGTH_MAX: u64 = 10_000;
 
-/// Entries among which the same thing is looked for.
+/// Number of recent entries that are searched for an identical denial.
 const ALIKE_AMONG: usize = 10;
 
-/// The same thing after so many milliseconds is another entry.
+/// An identical denial gets a new entry if the previous one is older than this.
 const GROUPING_WINDOW_MS: u64 = 60_000;
 
-/// Longest name of a user, a key or a channel that is kept.
+/// Maximum stored length of a user name, key or channel.
 const TEXT_BYTES_MAX: usize = 1024;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,7 +37,7 @@ impl DenialReason {
     }
 }
 
-/// Where a request was refused.
+/// The context in which a request was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DenialContext {
     TopLevel,
@@ -57,10 +57,10 @@ pub(crate) struct AclLogEntry {
     pub count: u64,
     pub reason: DenialReason,
     pub within: DenialContext,
-    /// The command, the key or the channel.
+    /// The denied command, key or channel.
     pub object: Vec<u8>,
     pub user: String,
-    /// The client's line of `CLIENT LIST`; of the last one, when it happened several times.
+    /// The `CLIENT LIST` line of the client that was denied most recently.
     pub client: String,
     pub created_ms: u64,
     pub updated_ms: u64,
@@ -129,7 +129,7 @@ impl AclLog {
         entries.truncate(most);
     }
 
-    /// The newest first.
+    /// Returns up to `most` entries, newest first.
     pub fn entries(&self, most: usize) -> Vec<AclLogEntry> {
         self.entries.lock().iter().take(most).cloned().collect()
     }
@@ -142,12 +142,12 @@ impl AclLog {
         self.length_max.load(Relaxed)
     }
 
-    /// What is there stays until something is added.
+    /// Sets the maximum length. The log is not truncated until the next denial.
     pub fn set_length_max(&self, length: u64) {
         self.length_max.store(length.min(LENGTH_MAX), Relaxed);
     }
 
-    /// How often since the node's start.
+    /// Returns the number of denials for `reason` since the node started.
     pub fn count(&self, reason: DenialReason) -> u64 {
         self.counts[reason as usize].load(Relaxed)
     }

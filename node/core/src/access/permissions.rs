@@ -1,15 +1,16 @@
-//! What each user may do: the rules that the cluster agreed on ([`dcache_protocol::user`]), made into what a session can check quickly.
+//! User permissions: the committed ACL rules ([`dcache_protocol::user`]), compiled so that a session can check them
+//! quickly.
 //!
 //! ```text
-//! selector:  a bit for each row of the command table · patterns of keys, to read and to write · namespaces · patterns of channels
-//! request:   passes if one selector allows its command, all its keys and all its channels
+//! selector:  one bit per command table row · read and write key patterns · namespaces · channel patterns
+//! request:   allowed if a single selector allows its command, all its keys and all its channels
 //! ```
 //!
-//! A request about a whole database passes, and then tells of the namespaces that its user may use, and empties only those
-//! ([`Permissions::namespaces_for`]).
+//! A database-wide request passes the namespace check, but then reports on or flushes only the namespaces that its user
+//! may access ([`Permissions::namespaces_for`]).
 //!
-//! [`UserPermissions`] is part of the view, and made anew only when users change. A request is checked once, at the door its client came by
-//! (`session/access.rs`); scripts check each of their calls.
+//! [`UserPermissions`] is part of the view and is rebuilt only when the users change. A request is checked once, on the
+//! node that the client is connected to (`session/access.rs`). Scripts check each command that they call.
 
 use crate::command::{COMMANDS, Categories, Command, Flags, Gateway, InternalFlags, differences, find, lookup};
 use dcache_cluster::metadata::Metadata;
@@ -25,59 +26,63 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
-/// All users with their rights; `default` is always among them.
+/// All users and their permissions. Always includes `default`.
 #[derive(Debug)]
 pub struct UserPermissions {
     by_name: BTreeMap<Arc<str>, Arc<Permissions>>,
-    /// False for a member that has not heard yet what its cluster agreed on.
+    /// `false` while this node is a cluster member that has not yet received the committed metadata.
     are_known: bool,
 }
 
-/// What one user may do.
+/// The compiled permissions of one user.
 #[derive(Debug)]
 pub struct Permissions {
+    /// The user name.
     pub name: Arc<str>,
+    /// The account from which the permissions were compiled.
     pub account: Arc<Account>,
     selectors: Box<[Allowed]>,
-    /// Nothing need be checked.
+    /// `true` if the user may do everything, so no checks are needed.
     pub are_unlimited: bool,
-    /// Requests about whole databases do not have all of them.
+    /// `true` if any selector is restricted to namespaces, which may limit database-wide requests.
     pub have_namespaces: bool,
 }
 
-/// What a request's keys are looked up in: its database, and which namespaces there are.
+/// The context needed to map a request's keys to namespaces.
 #[derive(Clone, Copy)]
 pub struct Scope<'a> {
+    /// The current namespace table.
     pub namespaces: &'a Namespaces,
+    /// The request's database.
     pub database: u16,
 }
 
-/// A selector, by rows of the command table.
+/// An ACL selector, compiled to a bitmap over the rows of the command table.
 #[derive(Debug)]
 struct Allowed {
     commands: Box<[u64]>,
-    /// Rows that are allowed with this first argument alone.
+    /// Commands that are allowed only with a specific first argument, as pairs of row id and argument.
     first_arguments: Vec<(u16, Box<str>)>,
     keys: Box<[Keys]>,
     rules: Selector,
 }
 
-/// Keys that a selector allows.
+/// A key pattern of a selector, and the access that it grants.
 #[derive(Debug)]
 struct Keys {
     may_read: bool,
     may_write: bool,
     pattern: Box<[u8]>,
-    /// So many bytes of the pattern stand for themselves: most keys are told by these.
+    /// Length of the pattern's literal prefix, which is enough to decide most keys.
     plain: usize,
 }
 
-/// Patterns that decide alone about requests of one command whose only key is its first argument.
+/// The key patterns that suffice to authorize a command whose only key is its first argument.
 #[derive(Clone, Copy)]
 pub(crate) struct KeyRules<'a>(Option<&'a Allowed>);
 
 impl KeyRules<'_> {
-    /// False: only [`Permissions::check`] can tell.
+    /// Returns `true` if access to `key` is definitely allowed. Otherwise the caller must use [`Permissions::check`].
     #[inline]
     pub fn surely_allow(self, key: &[u8]) -> bool {
         let allows = |keys: &Keys| keys.may_read && keys.may_write && keys.have(key);
@@ -85,12 +90,14 @@ impl KeyRules<'_> {
     }
 }
 
-/// Why a request is refused.
+/// The reason why a request is denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Denied {
+    /// The user may not run the command.
     Command,
-    /// The argument at this place is a key that the user may not use so.
+    /// The user lacks the required access to the key at this argument index.
     Key(usize),
+    /// The user may not access the channel at this argument index.
     Channel(usize),
 }
 
@@ -101,7 +108,7 @@ impl<'a> Scope<'a> {
 }
 
 impl UserPermissions {
-    /// Those of a state of the metadata. Users that are as in `before` keep their rights.
+    /// Compiles the users in `metadata`, reusing the permissions in `before` for users that have not changed.
     pub(crate) fn new(metadata: &Metadata, before: Option<&UserPermissions>) -> UserPermissions {
         let permissions = users::all(&metadata.users).map(|(name, account)| {
             let known = before.and_then(|before| before.find(name)).filter(|known| known.account == account);
@@ -111,25 +118,27 @@ impl UserPermissions {
         UserPermissions { by_name: permissions.collect(), are_known: metadata.epoch > Epoch(0) }
     }
 
-    /// Whether a state of the metadata has these very users.
+    /// Returns `true` if this table, which was built from `before`, is also valid for `metadata`.
     pub(crate) fn are_of(&self, metadata: &Metadata, before: &Metadata) -> bool {
         self.are_known == (metadata.epoch > Epoch(0)) && metadata.users == before.users
     }
 
+    /// Returns `false` until this node has received the cluster's users.
     pub fn are_known(&self) -> bool {
         self.are_known
     }
 
+    /// Looks up a user by name.
     pub fn find(&self, name: &str) -> Option<&Arc<Permissions>> {
         self.by_name.get(name)
     }
 
-    /// By name.
+    /// Iterates over the users in name order.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Permissions>> {
         self.by_name.values()
     }
 
-    /// The user that has this number, if it is still there.
+    /// Looks up a user by number. Returns `None` if the user has been deleted.
     pub fn numbered(&self, number: u64) -> Option<&Arc<Permissions>> {
         if number == DEFAULT_NUMBER {
             return self.find(DEFAULT_USER);
@@ -137,8 +146,8 @@ impl UserPermissions {
         self.iter().find(|permissions| permissions.account.number == number)
     }
 
-    /// What scripts of the user that has this number are checked against; none: they may do everything, as for 0. Those of a user that is
-    /// gone may do nothing.
+    /// Returns the permissions that apply to scripts run for user `number`, or `None` (unrestricted) if `number` is 0.
+    /// A deleted user has no permissions.
     pub(crate) fn of_scripts(&self, number: u64) -> Option<Arc<Permissions>> {
         if number == 0 {
             return None;
@@ -147,12 +156,12 @@ impl UserPermissions {
         Some(self.numbered(number).cloned().unwrap_or_else(no_permissions))
     }
 
-    /// The user of a client that does not log in; none: it has to.
+    /// Returns the user for unauthenticated clients, or `None` if clients must authenticate.
     pub fn without_login(&self) -> Option<&Arc<Permissions>> {
         self.find(DEFAULT_USER).filter(|default| default.account.rules.is_open && default.account.rules.is_on)
     }
 
-    /// Whether nobody has said yet who may come in: then other machines' clients may not.
+    /// Returns `true` if clients need no password. Protected mode then rejects remote clients.
     pub fn have_no_password(&self) -> bool {
         self.without_login().is_some()
     }
@@ -166,7 +175,8 @@ impl Permissions {
         Permissions { name: name.into(), account, selectors, are_unlimited, have_namespaces }
     }
 
-    /// Of a client whose node does not know its cluster's users yet: what tells nothing of the cluster and changes nothing.
+    /// Returns the permissions that apply until the node knows the cluster's users. They exclude admin commands and
+    /// commands that change the metadata.
     pub(crate) fn while_unknown() -> Permissions {
         let all = User::default_user();
         let mut permissions = Permissions::new(DEFAULT_USER, Arc::new(Account::new(DEFAULT_NUMBER, all)));
@@ -178,7 +188,8 @@ impl Permissions {
         Permissions { are_unlimited: false, ..permissions }
     }
 
-    /// Whether a request whose arity was checked may run. Of several reasons the one of the selector that allows most of it is told.
+    /// Checks whether a request may run. Its arity must already have been checked. If every selector denies the
+    /// request, returns the reason from the selector that allowed the most of it.
     pub fn check(&self, command: &'static Command, args: Args<'_>, scope: Scope<'_>) -> Result<(), Denied> {
         if self.are_unlimited {
             return Ok(());
@@ -193,13 +204,14 @@ impl Permissions {
         Err(reason)
     }
 
-    /// What is left to check for each request of a row of one such command.
+    /// Returns the key patterns left to check for each request in a run of `command`, whose only key is its first
+    /// argument.
     pub(crate) fn key_rules(&self, command: &Command) -> KeyRules<'_> {
         let decides = |allowed: &&Allowed| allowed.has_command(command) && allowed.rules.namespaces.is_empty();
         KeyRules(self.selectors.iter().find(decides).filter(|_| !command.flags.has(Flags::PUBSUB)))
     }
 
-    /// Names of the namespaces that a request about a whole database may tell of, or empty; none: all.
+    /// Returns the namespaces that a database-wide request may report on or flush, or `None` for all namespaces.
     pub fn namespaces_for(&self, command: &Command, args: Args<'_>) -> Option<Vec<&str>> {
         let allowing = || self.selectors.iter().filter(|allowed| allowed.allows(command, args));
         let has_all = self.are_unlimited || allowing().any(|allowed| allowed.rules.namespaces.is_empty());
@@ -207,7 +219,8 @@ impl Permissions {
         (!has_all).then(|| names.collect())
     }
 
-    /// `SORT` reads keys that its patterns name. Who may not read all keys may not have it do so; the option's name.
+    /// Returns the name of the `SORT` option (`BY` or `GET`) that must be denied, if any. These options read keys by
+    /// pattern, so they require read access to all keys.
     pub fn refused_sort_option(
         &self,
         command: &'static Command,
@@ -222,7 +235,7 @@ impl Permissions {
         (!self.selectors.iter().any(reads_all)).then_some(option)
     }
 
-    /// Whether a channel, or a pattern of channels, may be subscribed to.
+    /// Returns `true` if the user may subscribe to the channel or channel pattern `name`.
     pub(crate) fn allow_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.are_unlimited || self.selectors.iter().any(|allowed| allowed.has_channel(name, is_pattern))
     }
@@ -249,7 +262,8 @@ impl Allowed {
         allowed
     }
 
-    /// Acts on a rule. One that names what this build does not know, as a newer node may have taken, says nothing here.
+    /// Applies a command rule. Rules that name an unknown command or category are ignored, because a newer node may
+    /// have accepted them.
     fn follow(&mut self, allows: bool, name: &str) {
         if let Some(category) = name.strip_prefix('@') {
             let Some(category) = Categories::named(category.as_bytes()) else { return };
@@ -341,7 +355,8 @@ impl Allowed {
         places_of_keys(command, args).find(is_denied).map_or(Ok(()), |place| Err(Denied::Key(place)))
     }
 
-    /// A tag may be on any key, so who has not all of them invalidates keys alone, and beginnings that a pattern allows whole.
+    /// Checks an invalidation request from a user without access to all keys. Any key can carry a tag, so such a user
+    /// may invalidate only individual keys, and prefixes that lie entirely within one of the user's patterns.
     #[cold]
     fn check_invalidated(&self, args: Args<'_>, scope: Scope<'_>) -> Result<(), Denied> {
         let is_at = |at: usize, name: &str| args.get(at).is_some_and(|kind| kind.eq_ignore_ascii_case(name.as_bytes()));
@@ -372,14 +387,15 @@ impl Allowed {
                 }
             }
         }
-        // `WATCH` takes either right, `MIGRATE` both.
+        // `WATCH` needs read or write access, and `MIGRATE` needs both.
         let may = |keys: &Keys| command.name == "watch" || keys.may_read && keys.may_write;
         let has = |key: &[u8]| self.keys.iter().any(|keys| may(keys) && keys.have(key));
         let is_denied = |place: &usize| !has(args.get(*place).unwrap_or_default());
         unlisted_keys(command, args).find(is_denied).map_or(Ok(()), |place| Err(Denied::Key(place)))
     }
 
-    /// A pattern of channels has to be among the rules as it is: what it covers is not looked at.
+    /// Returns `true` if the selector allows a channel or channel pattern. A pattern must equal a rule exactly; the
+    /// channels that it covers are not considered.
     fn has_channel(&self, name: &[u8], is_pattern: bool) -> bool {
         self.rules.has_all_channels
             || self.rules.channels.iter().any(|known| match is_pattern {
@@ -399,19 +415,19 @@ impl Keys {
     #[inline]
     fn have(&self, key: &[u8]) -> bool {
         let (plain, rest) = self.pattern.split_at(self.plain);
-        // Most patterns that do not match differ in their first byte, which spares the call that compares all.
+        // Most mismatches differ in the first byte, so testing it first avoids a full comparison.
         plain.first().is_none_or(|first| key.first() == Some(first))
             && key.strip_prefix(plain).is_some_and(|tail| rest == b"*" || glob::matches(rest, tail, Case::Sensitive))
     }
 }
 
-/// Where a request names keys.
+/// Returns the argument indexes of a request's keys.
 fn places_of_keys(command: &'static Command, args: Args<'_>) -> impl Iterator<Item = usize> {
     let specs = command.key_uses(args).filter(|(_, uses)| !uses.is_no_key());
     specs.flat_map(move |(spec, _)| spec.indexes(args)).chain(unlisted_keys(command, args))
 }
 
-/// The other database that `MOVE` and `COPY` put a key into.
+/// Returns the destination database of `MOVE` or `COPY`.
 fn other_database(command: &Command, args: Args<'_>) -> Option<u16> {
     let place = match command.name {
         "move" => 2,
@@ -423,7 +439,8 @@ fn other_database(command: &Command, args: Args<'_>) -> Option<u16> {
     u16::try_from(parse_integer(args.get(place)?)?).ok()
 }
 
-/// Keys that are not in a command's row: `WATCH` runs where its client is, and `MIGRATE` nowhere.
+/// Returns the indexes of keys that the command table does not list, because `WATCH` runs on the client's node and
+/// `MIGRATE` never runs.
 fn unlisted_keys(command: &Command, args: Args<'_>) -> Range<usize> {
     match command.name {
         "watch" => 1..args.len(),
@@ -432,7 +449,8 @@ fn unlisted_keys(command: &Command, args: Args<'_>) -> Range<usize> {
     }
 }
 
-/// `host port key|"" db timeout [COPY] [REPLACE] [AUTH password] [AUTH2 user password] [KEYS key ...]`
+/// Returns the key indexes of `MIGRATE host port key|"" db timeout [COPY] [REPLACE] [AUTH password] [AUTH2 user
+/// password] [KEYS key ...]`.
 fn keys_of_migrate(args: Args<'_>) -> Range<usize> {
     if args.get(3).is_some_and(|key| !key.is_empty()) {
         return 3..4;
@@ -450,7 +468,8 @@ fn keys_of_migrate(args: Args<'_>) -> Range<usize> {
     0..0
 }
 
-/// Where a request names channels that it sends to or subscribes to, and whether they are patterns.
+/// Returns the argument indexes of the channels that a request publishes or subscribes to, and whether they are
+/// patterns.
 fn channels_of(command: &Command, args: Args<'_>) -> (Range<usize>, bool) {
     match command.name {
         "publish" | "spublish" => (1..2, false),
@@ -460,7 +479,7 @@ fn channels_of(command: &Command, args: Args<'_>) -> (Range<usize>, bool) {
     }
 }
 
-/// The first option of a `SORT` that reads keys by a pattern.
+/// Returns the first `SORT` option that reads keys by pattern.
 fn first_sort_pattern(args: Args<'_>) -> Option<&'static str> {
     let mut at = 2;
     while let Some(word) = args.get(at) {
@@ -477,8 +496,8 @@ fn first_sort_pattern(args: Args<'_>) -> Option<&'static str> {
     None
 }
 
-/// Whether rules may name a command, a subcommand, a category, or a command with one first argument. Commands of Redis that are not here
-/// may be named: users come from there.
+/// Validates the name in a command rule: a command, a subcommand, a category, or a command with a first argument. Redis
+/// commands that dcache does not implement are accepted, so that users can be imported from Redis.
 pub fn check_command(allows: bool, name: &str) -> Result<(), RuleError> {
     let is_known = |name: &str| COMMANDS.iter().any(|row| row.name == name) || differences::why_absent(name).is_some();
     if let Some(category) = name.strip_prefix('@') {
@@ -491,7 +510,7 @@ pub fn check_command(allows: bool, name: &str) -> Result<(), RuleError> {
         None if is_known(command) => Err(RuleError::ArgumentOfSubcommand),
         None => Err(RuleError::UnknownCommand),
         Some(_) if argument.is_empty() => Err(RuleError::Syntax),
-        // To Redis what follows DEBUG is an argument, and any is allowed.
+        // Redis treats the word after `DEBUG` as an argument rather than a subcommand, so any word is valid.
         Some(row) if row.is_container && row.name != "debug" => Err(RuleError::UnknownCommand),
         Some(_) => Ok(()),
     }
@@ -519,7 +538,7 @@ mod tests {
         permissions.check(resolve(args).expect("a request"), args, Scope { namespaces: &namespaces, database: 0 })
     }
 
-    /// `carts` has the keys that begin with `c:`, `seven` database 7.
+    /// Returns two namespaces: `carts` for keys with the prefix `c:`, and `seven` for database 7.
     fn namespaces() -> Namespaces {
         let spec = |name: &str, matches| NamespaceSpec {
             name: name.into(),

@@ -1,20 +1,21 @@
-//! The ways by which requests come to a node.
+//! The kinds of listener through which requests reach a node.
 
-/// How a request reached this node.
+/// The listener on which a request arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
-    /// A plain client: this node answers for the whole cluster.
+    /// The gateway port, for standalone Redis clients. This node serves keys of the whole cluster.
     Gateway,
-    /// A cluster-aware client: this node answers for itself.
+    /// The cluster port, for cluster-aware clients. This node serves only its own keys.
     Cluster,
-    /// A client that speaks memcached's protocol: this node answers for the whole cluster.
+    /// The memcached port. This node serves keys of the whole cluster.
     Memcached,
-    /// Another node's gateway forwarded it: this node answers for itself and nothing is forwarded again.
+    /// The peer port, for requests forwarded by another node's gateway. This node serves only its own keys and never
+    /// forwards the request again.
     Peer,
 }
 
 impl ListenerKind {
-    /// As the node's settings name it.
+    /// Returns the listener's name as used in the node's settings.
     pub fn name(self) -> &'static str {
         match self {
             ListenerKind::Gateway => "gateway",

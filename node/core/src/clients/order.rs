@@ -1,26 +1,27 @@
-//! A client's requests that are not answered yet, and where they run. Which request may overtake which: `session/order.rs`.
+//! Tracks a client's outstanding requests and where they run. `session/order.rs` decides which requests may overtake
+//! others.
 
 use dcache_protocol::NodeId;
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-/// Where requests run in the order in which they are sent.
+/// A destination that runs requests in the order in which they were sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OrderedTarget {
     Node(NodeId),
-    /// This node, in line for one slot.
+    /// The queue for one slot on this node.
     Slot(u16),
-    /// All nodes, where what is invalidated later comes later.
+    /// All nodes. Used for invalidations, which take effect in the order in which they were issued.
     AllNodes,
-    /// Nowhere: on several nodes, or on this one without a line.
+    /// No single ordered destination: the requests run on several nodes, or on this node outside a slot queue.
     Several,
 }
 
-/// One client's requests that are not answered yet.
+/// One client's outstanding requests.
 #[derive(Debug, Default)]
 pub(crate) struct RequestOrder {
-    /// The same as in `requests`, to be looked at without its lock.
+    /// A copy of `requests.open` that can be read without the lock.
     open: AtomicUsize,
     requests: Mutex<OpenRequests>,
 }
@@ -28,13 +29,13 @@ pub(crate) struct RequestOrder {
 #[derive(Debug, Default)]
 struct OpenRequests {
     open: usize,
-    /// Those of them that may change something.
+    /// Number of outstanding requests that may write.
     writes: usize,
-    /// The one place of all of them.
+    /// The destination shared by all outstanding requests.
     place: Option<OrderedTarget>,
 }
 
-/// A request that is not answered yet. Dropped, it is.
+/// A guard for an outstanding request. Dropping it marks the request as complete.
 #[derive(Debug)]
 pub(crate) struct InProgress {
     order: Arc<RequestOrder>,
@@ -42,7 +43,8 @@ pub(crate) struct InProgress {
 }
 
 impl InProgress {
-    /// The request is asked again, perhaps elsewhere: what comes later is in line behind it no more, and waits until it is answered.
+    /// Marks the request as being retried, possibly on another node. Later requests can no longer queue behind it, and
+    /// must wait for it to complete.
     pub fn leave_line(&self) {
         self.order.requests.lock().place = Some(OrderedTarget::Several);
     }
@@ -76,7 +78,7 @@ impl RequestOrder {
         InProgress { order: Arc::clone(self), is_read }
     }
 
-    /// Whether a request may go to `place` now.
+    /// Returns `true` if a request can be sent to `place` now without violating the client's request order.
     pub fn admits(&self, place: OrderedTarget, is_read: bool) -> bool {
         let requests = self.requests.lock();
         let is_in_line = place != OrderedTarget::Several && requests.place == Some(place);

@@ -1,8 +1,10 @@
-//! What comes to a client unasked: messages of channels, invalidations, what others run. Not here: who is sent what.
+//! The per-client queue of pushes: pub/sub messages, tracking invalidations and `MONITOR` output. Other modules choose
+//! the recipients.
 //!
-//! Any thread may put something into a client's [`PushQueue`]; its own connection takes it out between two replies. A push is kept as
-//! RESP3 writes it, shared by all who get the same, and becomes an array for a client that speaks RESP2: they differ in the first
-//! byte. What waits is bounded as Redis's `client-output-buffer-limit` says; whoever reads too slowly for that is ended.
+//! Any thread may add to a client's [`PushQueue`], and the client's connection drains it between replies. A push is
+//! stored in RESP3 encoding and shared by all its recipients. For a RESP2 client it becomes an array, which differs
+//! only in the first byte. The queue is bounded by `client-output-buffer-limit`, as in Redis, and a client that exceeds
+//! the limit is disconnected.
 
 use dcache_protocol::resp::reply::Version;
 use parking_lot::Mutex;
@@ -11,15 +13,15 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// What a push takes beside its bytes.
+/// Bytes charged for each push in addition to its payload.
 const PUSH_OVERHEAD: usize = 32;
 
-/// One thing to tell a client.
+/// An encoded out-of-band message for a client.
 #[derive(Clone, Debug)]
 pub(crate) enum Push {
-    /// A RESP3 push.
+    /// A RESP3 push, which is sent as an array to RESP2 clients.
     Versioned(Arc<[u8]>),
-    /// The same bytes in both versions.
+    /// A message with the same encoding in RESP2 and RESP3.
     Plain(Arc<[u8]>),
 }
 
@@ -31,7 +33,8 @@ impl Push {
     }
 }
 
-/// How much may wait for one client: never more than `hard_bytes`, and not more than `soft_bytes` for so long. 0: no such bound.
+/// The output buffer limit for one client. Queued data may never exceed `hard_bytes`, and may exceed `soft_bytes` only
+/// for `soft_seconds`. A byte limit of 0 is disabled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OutputLimit {
     pub hard_bytes: u64,
@@ -39,7 +42,7 @@ pub(crate) struct OutputLimit {
     pub soft_seconds: u64,
 }
 
-/// The limits of the two classes of clients.
+/// The output buffer limits for the `normal` and `pubsub` client classes.
 #[derive(Debug)]
 pub(crate) struct OutputLimits {
     normal: [AtomicU64; 3],
@@ -69,7 +72,7 @@ impl OutputLimits {
     }
 }
 
-/// What waits for one client.
+/// The pushes waiting to be sent to one client.
 #[derive(Debug, Default)]
 pub(crate) struct PushQueue {
     is_waiting: AtomicBool,
@@ -80,18 +83,18 @@ pub(crate) struct PushQueue {
 struct WaitingPushes {
     pushes: VecDeque<Push>,
     bytes: usize,
-    /// Since when more waits than the soft bound.
+    /// Time at which the queue first exceeded the soft limit.
     over_since: Option<Duration>,
     is_closed: bool,
 }
 
-/// What came of putting a push in.
+/// The result of queueing a push.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum PushOutcome {
-    /// It is the only one: the client is to be woken.
+    /// The queue was empty, so the caller must wake the client.
     First,
     More,
-    /// It is too much; nothing waits any more, and nothing will.
+    /// The output limit was exceeded. The queue has been emptied and discards all further pushes.
     TooMuch,
 }
 
@@ -101,7 +104,7 @@ impl PushQueue {
         self.is_waiting.load(Relaxed)
     }
 
-    /// Letters and bytes that wait.
+    /// Returns the number of queued pushes and their size in bytes.
     pub fn size(&self) -> (usize, usize) {
         let waiting = self.waiting.lock();
         (waiting.pushes.len(), waiting.bytes)
@@ -129,7 +132,7 @@ impl PushQueue {
         if is_first { PushOutcome::First } else { PushOutcome::More }
     }
 
-    /// Moves pushes to `out` until about `bytes_max` were moved.
+    /// Moves pushes to `out` until about `bytes_max` bytes have been moved.
     pub fn take(&self, version: Version, bytes_max: usize, out: &mut Vec<u8>) {
         let until = out.len() + bytes_max;
         let mut waiting = self.waiting.lock();

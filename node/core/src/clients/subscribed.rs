@@ -1,4 +1,4 @@
-//! What one client is subscribed to. Who gets a message: [`crate::notifications::pubsub`].
+//! A client's subscriptions. Messages are routed to subscribers in [`crate::notifications::pubsub`].
 
 use std::collections::BTreeSet;
 
@@ -14,7 +14,7 @@ impl SubscriptionKind {
     pub const ALL: [SubscriptionKind; 3] =
         [SubscriptionKind::Channel, SubscriptionKind::Pattern, SubscriptionKind::Shard];
 
-    /// What stands at the head of a confirmation: of a subscription, of its end.
+    /// Returns the first element of the subscribe confirmation and of the unsubscribe confirmation.
     pub fn words(self) -> (&'static str, &'static str) {
         match self {
             SubscriptionKind::Channel => ("subscribe", "unsubscribe"),
@@ -24,7 +24,7 @@ impl SubscriptionKind {
     }
 }
 
-/// What one client is subscribed to.
+/// One client's subscribed channels, patterns and shard channels.
 #[derive(Debug, Default)]
 pub(crate) struct Subscribed {
     pub names: [BTreeSet<Box<[u8]>>; 3],

@@ -1,29 +1,32 @@
-//! Who a client's certificate says it is.
+//! Client identity from a TLS certificate.
 
 use super::Client;
 use crate::access::permissions::{Permissions, UserPermissions};
 use std::sync::Arc;
 
-/// How a client came that is encrypted.
+/// The TLS details of a client's connection.
 #[derive(Debug)]
 pub(crate) struct ByTls {
-    /// The common name in its certificate, which an authority signed that the operator trusts; none: it showed no certificate.
+    /// The common name in the client's certificate, which a trusted CA has signed. `None` if the client presented no
+    /// certificate.
     pub common_name: Option<String>,
 }
 
 impl Client {
+    /// Returns `true` if the client connected over TLS.
     pub fn is_encrypted(&self) -> bool {
         self.tls.get().is_some()
     }
 
-    /// The user that it need not log in as, by its certificate: one of that very name that has no password, and is not open to all.
+    /// Returns the user that the client's certificate authenticates. The user must be enabled, be named after the
+    /// certificate's common name, have no passwords, and not be `nopass`.
     pub(crate) fn certified_user(&self, users: &UserPermissions) -> Option<Arc<Permissions>> {
         let user = users.find(self.certified_name()?)?;
         let rules = &user.account.rules;
         (rules.is_on && !rules.is_open && rules.passwords.is_empty()).then(|| Arc::clone(user))
     }
 
-    /// What its certificate calls it.
+    /// Returns the common name in the client's certificate.
     pub(crate) fn certified_name(&self) -> Option<&str> {
         self.tls.get()?.common_name.as_deref()
     }

@@ -1,4 +1,4 @@
-//! The trace that a client says its request is a part of. Spans are made of it in `monitoring/spans.rs`.
+//! The trace context that a client attaches to a request. `monitoring/spans.rs` turns it into spans.
 
 use super::Client;
 use crate::command::Command;
@@ -8,16 +8,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// The span that a client's request is a part of, as the header `traceparent` tells it (<https://www.w3.org/TR/trace-context/>).
+/// The parent span of a client's request, parsed from a `traceparent` header (<https://www.w3.org/TR/trace-context/>).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TraceParent {
+    /// The trace id.
     pub trace: [u8; 16],
+    /// The id of the parent span.
     pub span: [u8; 8],
-    /// Whoever made the trace records it, and so is this request to be.
+    /// `true` if the caller is recording the trace, in which case this request is recorded too.
     pub is_sampled: bool,
 }
 
-/// A request that has a parent, until it is answered.
+/// The state of an outstanding request that has a trace parent.
 #[derive(Debug)]
 pub(crate) struct TracedRequest {
     pub parent: TraceParent,
@@ -25,19 +27,20 @@ pub(crate) struct TracedRequest {
     pub database: u16,
     pub client: Arc<str>,
     pub since: Duration,
-    /// It waited for keys.
+    /// `true` if the request blocked on keys.
     pub has_waited: bool,
     pub error: Option<Box<str>>,
 }
 
 impl TraceParent {
+    /// Parses a `traceparent` header value. The error describes why the value is invalid.
     pub fn parse(text: &[u8]) -> Result<TraceParent, &'static str> {
         let is_hex = |bytes: &[u8]| bytes.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
         let (version, rest) = text.split_at_checked(2).ok_or("it is too short")?;
         if !is_hex(version) || version == b"ff" {
             return Err("its version is not 00");
         }
-        // Later versions may have more behind the flags.
+        // Later versions may have additional fields after the flags.
         let is_whole = rest.len() == 53 || version != b"00" && rest.get(53) == Some(&b'-');
         if !is_whole || [0, 33, 50].iter().any(|dash| rest[*dash] != b'-') {
             return Err("it is not four fields of 2, 32, 16 and 2 digits");
@@ -58,18 +61,18 @@ impl TraceParent {
 }
 
 impl TracedRequest {
-    /// `since`: when it began, by the monotonic clock.
+    /// Starts tracking a request that began at the monotonic time `since`.
     pub fn new(parent: TraceParent, command: &'static Command, client: &Client, since: Duration) -> TracedRequest {
         let (database, client) = (client.database.load(Relaxed), Arc::clone(&client.remote));
         TracedRequest { parent, command, database, client, since, has_waited: false, error: None }
     }
 
-    /// The client waits for keys from now on.
+    /// Stores the request in `client` while the client is blocked on keys.
     pub fn waits(self, client: &Client) {
         *client.traced.lock() = Some(Box::new(TracedRequest { has_waited: true, ..self }));
     }
 
-    /// Looks whether its reply is an error.
+    /// Records the error code if `reply` is an error.
     pub fn on_reply(&mut self, reply: &[u8]) {
         self.error = reply.starts_with(b"-").then(|| error_kind(reply).into());
     }

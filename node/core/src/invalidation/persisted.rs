@@ -1,11 +1,12 @@
-//! Marks as a node's disk has them, beside the keys there: what was invalidated stays so after a start.
+//! The on-disk form of invalidation records, which keeps invalidated keys from reappearing after a restart.
 //!
 //! ```text
-//!  record   era u64 │ floor u64 │ each mark: era u64, length u32, its word          the first has all marks, each later one what was put
+//!  record   invalidation clock u64 │ floor u64 │ for each invalidation: time u64, length u32, target
 //! ```
 //!
-//! Whoever keeps the records gets each before the invalidation is answered. When all nodes were down at once, none of them can tell the others
-//! which marks there were, but all disks together can. Left out: the file.
+//! The first record on disk contains all invalidations, and each later record contains the new ones. The persistence
+//! hook receives each record before the invalidation is acknowledged. After a full outage, no single node is sure to
+//! know all invalidations, but all disks together contain them. The caller manages the file.
 
 use super::{append_invalidations, decode_invalidations};
 use crate::node::Node;
@@ -14,12 +15,12 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 impl Node {
-    /// All marks, as the first record.
+    /// Encodes all invalidations as the first record of a file.
     pub fn encode_all_invalidations(&self) -> Vec<u8> {
         record(&self.engine().invalidations().all())
     }
 
-    /// Tells the disk of marks that were put.
+    /// Passes new invalidations to the persistence hook, if persistence is on.
     pub(super) fn persist_invalidations(&self, targets: &[InvalidationTarget], logical_time: u64) {
         if self.invalidations.are_persisted.load(Relaxed) {
             let invalidations = targets.iter().map(|target| (target.clone(), logical_time)).collect();
@@ -31,7 +32,7 @@ impl Node {
         }
     }
 
-    /// From now on, or no more, the disk has all marks that there are.
+    /// Turns the persistence of new invalidations on or off.
     pub fn set_invalidations_persisted(&self, are_persisted: bool) {
         self.invalidations.are_persisted.store(are_persisted, Release);
     }
@@ -40,13 +41,15 @@ impl Node {
         self.invalidations.were_persisted.load(Acquire)
     }
 
-    /// The disk has keys of this era: marks that are put from now on are newer.
+    /// Advances the invalidation clock to the time of keys found on disk, so that later invalidations apply to those
+    /// keys.
     pub fn advance_invalidation_clock(&self, logical_time: u64) {
         self.invalidations.persisted_clock.fetch_max(logical_time, Relaxed);
         self.engine().invalidations().raise(logical_time);
     }
 
-    /// Takes over what the disk has, at the start and before anything else is known. False: it is of no use.
+    /// Loads the records from disk. Must be called at startup, before any other invalidation is known. Returns `false`
+    /// if the records are malformed or do not fit.
     pub fn load_persisted_invalidations<'r>(&self, records: impl Iterator<Item = &'r [u8]>) -> bool {
         let (mut all, mut newest) = (KnownInvalidations::default(), BTreeMap::new());
         for record in records {

@@ -1,17 +1,18 @@
-//! Marks that another node has this one bring to a third, which it cannot reach itself.
+//! Relays invalidations for a node that cannot reach their destination directly.
 //!
 //! ```text
 //! n1 ─✗─► n3        n1 ─ dcache.markvia n3 … ─► n2 ─ dcache.mark … ─► n3
 //! ```
 //!
-//! Whoever asked asks again until the answer has come: this node answers nothing later than at once.
+//! The relaying node always replies immediately, so the originating node polls until the destination's reply has
+//! arrived.
 
 use dcache_protocol::NodeId;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Requests that are kept at a time, and how long each is.
+/// Maximum number of relayed requests kept, and the time for which each is kept.
 const KEPT_MAX: usize = 1000;
 const KEPT_FOR: Duration = Duration::from_secs(10);
 
@@ -22,15 +23,16 @@ struct Relay {
     reply: Option<Vec<u8>>,
 }
 
-/// A request: its node and its text.
+/// The destination node and the encoded request.
 type RelayedRequest = (NodeId, Box<[u8]>);
 
-/// Requests for other nodes.
+/// The requests that this node is relaying.
 #[derive(Debug, Default)]
 pub(super) struct Relays(Mutex<BTreeMap<RelayedRequest, Relay>>);
 
 impl Relays {
-    /// The answer to a request, if it has come; else it is on its way from now on.
+    /// Returns the destination's reply if it has arrived. Otherwise queues the request, unless it is already queued or
+    /// the table is full.
     pub fn request(&self, to: NodeId, request: &[u8], now: Duration) -> Option<Vec<u8>> {
         let mut relays = self.0.lock();
         relays.retain(|_, relay| now.saturating_sub(relay.since) < KEPT_FOR);
@@ -45,7 +47,7 @@ impl Relays {
         None
     }
 
-    /// What is to be sent to a node next.
+    /// Returns the next unsent request for node `to`, and marks it as sent.
     pub fn next(&self, to: NodeId) -> Option<Box<[u8]>> {
         let mut relays = self.0.lock();
         let ((_, request), relay) = relays.iter_mut().find(|((of, _), relay)| *of == to && !relay.is_sent)?;
@@ -53,7 +55,8 @@ impl Relays {
         Some(request.clone())
     }
 
-    /// None: it did not get there.
+    /// Stores the destination's reply. If `reply` is `None`, delivery failed and the request is removed so that it can
+    /// be retried.
     pub fn on_reply(&self, to: NodeId, request: Box<[u8]>, reply: Option<&[u8]>) {
         let mut relays = self.0.lock();
         let place = (to, request);

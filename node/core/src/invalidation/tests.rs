@@ -1,4 +1,4 @@
-//! Nodes that reach each other by function calls: what is invalidated at one of them is gone at all, whichever comes, goes or is slow.
+//! Tests that an invalidation reaches all nodes of an in-process cluster, even when nodes join, leave or are slow.
 
 mod fills;
 mod parts;
@@ -9,7 +9,7 @@ use crate::tests::fixture::{self, Cluster, id, pass};
 use dcache_protocol::NodeState;
 use std::time::Duration;
 
-/// All have a lease, and the marks of the others.
+/// Returns a cluster in which every node has a lease and the other nodes' invalidation records.
 fn leased(count: usize) -> Cluster {
     let cluster = Cluster::new(count);
     renew(&cluster, 0..count);
@@ -172,7 +172,7 @@ fn an_event_that_has_an_id_is_done_once() {
     assert_eq!(clients[0].run("GET a"), "$-1\r\n");
 }
 
-/// A tag may be on any key, so who has not all of them ends keys and beginnings of his own.
+/// Any key can carry a tag, so a user without access to all keys may invalidate only permitted keys and prefixes.
 #[test]
 fn who_may_invalidate_what() {
     let cluster = leased(1);
@@ -197,7 +197,7 @@ fn who_may_invalidate_what() {
     }
 }
 
-/// A token says since when the value is known; what was invalidated after that is not stored.
+/// A lease token records when the value was requested. The value is rejected if it was invalidated after that time.
 #[test]
 fn a_value_is_as_old_as_the_lease_that_it_was_made_for() {
     let cluster = leased(1);
@@ -216,7 +216,7 @@ fn a_value_is_as_old_as_the_lease_that_it_was_made_for() {
     }
 }
 
-/// What is left of a cluster goes on: nobody is there who could know of marks.
+/// The surviving node keeps serving, because no other node could have invalidation records for it.
 #[test]
 fn a_node_whose_others_are_all_down_has_a_lease() {
     let cluster = Cluster::new(2);

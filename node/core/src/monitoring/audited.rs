@@ -1,5 +1,6 @@
-//! What is worth a line in an audit log: what clients change for others, and what users are refused. Whoever keeps such a log is told of it
-//! at the door that the client came by, and never of keys and values.
+//! Audit events: requests that change shared state, and denied requests.
+//!
+//! The audit listener is called on the node that the client is connected to. Events never contain keys or values.
 
 use crate::clients::Client;
 use crate::command::Command;
@@ -7,15 +8,20 @@ use dcache_protocol::resp::parse::Args;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-/// One event.
+/// An audit event.
 #[derive(Clone, Debug)]
 pub struct Audited<'a> {
+    /// The event name, such as `config.set` or `login.failed`.
     pub event: &'a str,
+    /// The name of the user who made the request.
     pub user: &'a str,
+    /// The client, if it is connected to this node.
     pub client: Option<&'a Client>,
-    /// The command, or whom it is about.
+    /// The command name, or the user or setting that the command changes.
     pub target: &'a str,
+    /// The outcome: `ok`, `failed`, `refused` or `unknown`.
     pub result: &'static str,
+    /// For a request denied by ACL rules, the kind of object that was denied: `command`, `key` or `channel`.
     pub reason: Option<&'static str>,
 }
 
@@ -31,7 +37,7 @@ impl fmt::Debug for AuditListener {
 }
 
 impl AuditListener {
-    /// Only the first listener is taken: a node has one log.
+    /// Sets the listener. Later calls are ignored, because a node has only one audit log.
     pub fn set(&self, listener: impl Fn(&Audited<'_>) + Send + Sync + 'static) {
         let _ = self.0.set(Box::new(listener));
     }
@@ -43,7 +49,7 @@ impl AuditListener {
     }
 }
 
-/// A request that changes something for others, until it is told what came of it.
+/// An audited request in progress. Dropping it emits the audit event.
 #[derive(Debug)]
 pub(crate) struct AuditedRequest {
     listener: AuditListener,
@@ -63,11 +69,11 @@ impl AuditedRequest {
         client: Option<Arc<Client>>,
     ) -> AuditedRequest {
         let (event, target) = described(command, args);
-        // A client that leaves is not there to be answered, and the request goes on.
+        // The result stays `unknown` if the client disconnects before the reply, because the request continues to run.
         AuditedRequest { listener: listener.clone(), event, target, user: user.into(), client, result: "unknown" }
     }
 
-    /// It was answered so.
+    /// Emits the audit event with the request's outcome.
     pub fn end(mut self, has_failed: bool) {
         self.result = if has_failed { "failed" } else { "ok" };
     }
@@ -80,7 +86,7 @@ impl Drop for AuditedRequest {
     }
 }
 
-/// What a command that has [`crate::command::InternalFlags::AUDITED`] is called, and what it is about.
+/// Returns the event name and target for a command that has the [`crate::command::InternalFlags::AUDITED`] flag.
 fn described(command: &Command, args: Args<'_>) -> (String, String) {
     let event = match command.name {
         "flushall" | "flushdb" => "flush".into(),
@@ -92,7 +98,7 @@ fn described(command: &Command, args: Args<'_>) -> (String, String) {
         }),
     };
     let target = match command.name {
-        // Behind the name of a setting stands its value, which may be a password.
+        // Log only the name, because the arguments after it may include a password.
         "acl|setuser" | "acl|deluser" | "config|set" => String::from_utf8_lossy(args.get(2).unwrap_or_default()).into(),
         name => name.replace('|', " "),
     };

@@ -1,4 +1,6 @@
-//! Requests whose replies wait for copies. They have run and are counted; how long they took is known once the reply may go.
+//! Requests whose replies are held until replicas acknowledge them.
+//!
+//! These requests have already run and been counted. Their latency is recorded when the reply is released.
 
 use crate::clients::Client;
 use crate::clients::traced::TracedRequest;
@@ -11,31 +13,31 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A longer request is kept without the ends of its arguments.
+/// A request longer than this is stored with truncated arguments.
 const WHOLE_BYTES_MAX: usize = 1024;
 
-/// Successive requests of one command that were timed together, and are answered together.
+/// Consecutive requests for the same command that were timed together and whose replies are released together.
 #[derive(Debug)]
 pub struct HeldRequest {
     pub(crate) command: &'static Command,
     pub(crate) worker: usize,
-    /// None: it is not connected here.
+    /// The client, or `None` if it is not connected to this node.
     pub(crate) client: Option<Arc<Client>>,
     pub(crate) count: u32,
-    /// Until the reply was there, and when that was.
+    /// Time spent producing the reply, which was ready at `since`.
     pub(crate) stages: Stages,
     pub(crate) since: Duration,
-    /// The last of the requests, for the slow log; empty: it is not known here.
+    /// The last of the requests, for the slow log. Empty if it is not available on this node.
     pub(crate) request: Vec<u8>,
-    /// Where their replies are.
+    /// The byte range of the replies in the output buffer.
     pub(crate) replies: Range<usize>,
-    /// What some of them were answered in place of their replies, and how many.
+    /// The error that replaced some of the replies, and the number of replies that it replaced.
     pub(crate) unconfirmed: (&'static [u8], u32),
-    /// Set if it has a span.
+    /// Set if the request has a trace parent.
     pub(crate) traced: Option<Box<TracedRequest>>,
 }
 
-/// A client's request as the slow log needs it.
+/// Copies a request for the slow log, truncating the arguments if the request is long.
 pub(crate) fn kept_request(mut request: &[u8]) -> Vec<u8> {
     let mut parser = Parser::new(Limits::default());
     if request.len() <= WHOLE_BYTES_MAX {

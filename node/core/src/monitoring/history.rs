@@ -1,8 +1,10 @@
-//! What happened over recent time: totals sampled once a second become rates, histograms sampled once a second become
-//! latencies of the last ten seconds. Also the totals from which `INFO` counts ([`InfoBase`]).
+//! Recent rates and latencies, derived from counters and histograms that are sampled once per second.
 //!
-//! Only differences of totals are kept: a ring of a second's samples (two minutes) and one of a minute's (a day), and per
-//! command the non-zero differences of its histogram's buckets. A missed sample makes a span longer, never wrong.
+//! Counter totals are kept in two rings: one sample per second for two minutes, and one per minute for a day. For each
+//! command, the non-zero changes to its histogram buckets are kept for ten seconds. Results are differences between
+//! samples, so a missed sample lengthens a window but never distorts it.
+//!
+//! [`InfoBase`] holds the baseline from which `INFO` counts.
 
 use super::stats::CommandTotals;
 use crate::monitoring::stats::{Latencies, Stats};
@@ -16,25 +18,35 @@ const SECONDS: usize = 120;
 const MINUTES: usize = 1440;
 const MINUTE: Duration = Duration::from_secs(60);
 
-/// How often the partitions' requests are noted, and how many such samples are kept: a minute.
+/// Sampling interval and sample count for per-partition request counts. Together they cover one minute.
 const PARTITION_SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
 const PARTITION_SAMPLES: usize = 6;
 
-/// Samples a latency window covers, one a second.
+/// Length of the latency window, in one-second samples.
 pub const LATENCY_SECONDS: usize = 10;
 
-/// Totals since the node's start.
+/// Counter totals since the node started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CounterTotals {
+    /// Requests received from clients.
     pub commands: u64,
+    /// Sub-requests forwarded to other nodes.
     pub forwarded: u64,
+    /// Requests served on behalf of other nodes.
     pub served_for_peers: u64,
+    /// Error replies.
     pub errors: u64,
+    /// Key lookups that found a value.
     pub hits: u64,
+    /// Key lookups that found no value.
     pub misses: u64,
+    /// Evicted entries.
     pub evictions: u64,
+    /// Expired entries.
     pub expirations: u64,
+    /// Bytes received from clients.
     pub bytes_in: u64,
+    /// Bytes sent to clients.
     pub bytes_out: u64,
 }
 
@@ -44,18 +56,18 @@ struct TotalsAt {
     totals: CounterTotals,
 }
 
-/// The rings. Times are the node's monotonic clock.
+/// Ring buffers of recent samples, timestamped with the node's monotonic clock.
 #[derive(Debug)]
 pub struct History {
     seconds: VecDeque<TotalsAt>,
     minutes: VecDeque<TotalsAt>,
     latencies: Vec<LatencyRing>,
-    /// Requests of each partition until then, a sample each [`PARTITION_SAMPLE_INTERVAL`].
+    /// Cumulative request counts per partition, sampled every [`PARTITION_SAMPLE_INTERVAL`].
     partitions: VecDeque<(Duration, Vec<u64>)>,
 }
 
 impl History {
-    /// Begins at the node's start, when every total is zero.
+    /// Creates a history whose first sample, at `started`, has all totals at zero.
     pub fn new(started: Duration, commands: usize) -> History {
         let first = TotalsAt { at: started, totals: CounterTotals::default() };
         History {
@@ -66,10 +78,10 @@ impl History {
         }
     }
 
-    /// Takes one sample; once a second.
+    /// Records a sample. Called once per second.
     pub fn push(&mut self, now: Duration, totals: CounterTotals, stats: &Stats) {
         let sample = TotalsAt { at: now, totals };
-        // Half a second of tolerance, or a caller that is 1 ms early every time would sample every 61 seconds.
+        // Allow half a second of slack. Otherwise a caller that is always 1 ms early would be sampled every 61 seconds.
         let minute_ago = (now + Duration::from_millis(500)).saturating_sub(MINUTE);
         if self.minutes.back().is_none_or(|last| last.at <= minute_ago) {
             push_bounded(&mut self.minutes, sample, MINUTES + 1);
@@ -89,7 +101,8 @@ impl History {
         }
     }
 
-    /// Requests a second of each partition over the last minute, or since the start; `ops`: all of them until `now`.
+    /// Returns each partition's requests per second over the last minute, or since startup if that is shorter. `ops`
+    /// holds the cumulative counts at `now`.
     pub fn ops_a_second(&self, now: Duration, ops: &[u64]) -> Vec<u64> {
         let Some((at, before)) = self.partitions.front() else { return Vec::new() };
         let span = now.saturating_sub(*at).max(Duration::from_secs(1)).as_secs_f64();
@@ -97,8 +110,8 @@ impl History {
         ops.iter().enumerate().map(|each| (since(each) as f64 / span) as u64).collect()
     }
 
-    /// Rates over the last 5 seconds, minute, hour and day, up to the newest sample. Spans longer than the node's life are
-    /// left out, save the first.
+    /// Returns the rates over the 5 seconds, minute, hour and day that end at the newest sample. Windows longer than
+    /// the uptime are omitted, except for the first.
     pub fn windows(&self) -> Vec<Window> {
         let Some(newest) = self.seconds.back() else { return Vec::new() };
         let span = |name, ring: &VecDeque<TotalsAt>, seconds| {
@@ -116,14 +129,14 @@ impl History {
         now.into_iter().chain(longer.into_iter().flatten()).collect()
     }
 
-    /// Latencies of one command over the last [`LATENCY_SECONDS`] samples.
+    /// Returns the latencies of one command over the last [`LATENCY_SECONDS`] samples.
     pub fn latencies(&self, command: usize) -> Latencies {
         let mut sum = Latencies::default();
         self.latencies[command].add_to(&mut sum);
         sum
     }
 
-    /// Latencies of all commands over the last [`LATENCY_SECONDS`] samples.
+    /// Returns the combined latencies of all commands over the last [`LATENCY_SECONDS`] samples.
     pub fn latencies_of_all(&self) -> Latencies {
         let mut sum = Latencies::default();
         self.latencies.iter().for_each(|ring| ring.add_to(&mut sum));
@@ -146,7 +159,7 @@ fn window(name: &str, before: &TotalsAt, now: &TotalsAt) -> Window {
         name: name.into(),
         seconds,
         ops_per_second: rate(a.commands, b.commands),
-        // A request in parts is forwarded more than once.
+        // Clamp at zero, because a split request is forwarded more than once.
         served_per_second: Some(
             (rate(a.commands, b.commands) + rate(a.served_for_peers, b.served_for_peers)
                 - rate(a.forwarded, b.forwarded))
@@ -162,7 +175,7 @@ fn window(name: &str, before: &TotalsAt, now: &TotalsAt) -> Window {
     }
 }
 
-/// The last samples of one histogram, as differences: a command that is not called costs no memory.
+/// Recent samples of one histogram, stored as differences so that an unused command needs no memory.
 #[derive(Debug, Default)]
 struct LatencyRing {
     newest: Option<Latencies>,
@@ -189,7 +202,7 @@ impl LatencyRing {
     }
 }
 
-/// Totals at the last `CONFIG RESETSTAT`; `INFO` shows what came after. Reports and metrics never go back.
+/// The totals at the last `CONFIG RESETSTAT`, which `INFO` subtracts. Reports and metrics are never reset.
 #[derive(Debug, Default)]
 pub(crate) struct InfoBase {
     pub traffic: Traffic,
@@ -218,7 +231,7 @@ mod tests {
         let mut history = History::new(at(0), 1);
         assert_eq!(history.windows()[0].ops_per_second, 0.0, "no division by no time");
         for second in 1..=70 {
-            // 10 a second for a minute, then 100 a second.
+            // 10 commands per second for a minute, then 100 per second.
             let commands = if second <= 60 { second * 10 } else { 600 + (second - 60) * 100 };
             history.push(at(second), totals(commands), &stats);
         }

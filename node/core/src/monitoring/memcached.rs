@@ -1,22 +1,23 @@
-//! What memcached's clients did, counted as memcached counts it, for `stats`. What is done to a key is counted by the node that has it.
+//! Counters for the memcached `stats` command, with memcached's semantics.
 //!
-//! Each thread has a row of counters of its own, so that workers do not wait for each other's memory.
+//! Operations on a key are counted by the node that owns the key. Each thread has its own row of counters, to avoid
+//! cache line contention between workers.
 
 use dcache_protocol::control::Traffic;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// Rows of counters; further threads share them.
+/// Number of counter rows. If there are more threads, they share rows.
 const ROWS: usize = 16;
 
-/// Beginnings of keys that `stats detail` counts apart.
+/// Maximum number of key prefixes that `stats detail` tracks.
 const PREFIXES_MAX: usize = 10_000;
 
-/// What ends the beginning of a key.
+/// The byte that terminates a key prefix.
 const DELIMITER: u8 = b':';
 
-/// One counter.
+/// Identifies a memcached counter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MemcachedCounter {
     GetHits,
@@ -43,18 +44,18 @@ pub(crate) enum MemcachedCounter {
 
 const COUNTS: usize = MemcachedCounter::NoMemory as usize + 1;
 
-/// The counters of some threads. Aligned so that two rows never share a cache line.
+/// One thread's counters, possibly shared with other threads. Aligned so that two rows never share a cache line.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct CounterRow([AtomicU64; COUNTS]);
 
-/// Counters of one node.
+/// One node's memcached counters.
 #[derive(Debug, Default)]
 pub(crate) struct MemcachedStats {
     rows: [CounterRow; ROWS],
-    /// What they were at the last `stats reset`.
+    /// The counter values at the last `stats reset`.
     base: Mutex<[u64; COUNTS]>,
-    /// The same of what the node counts for all its clients.
+    /// The node-wide totals, for clients of all protocols, at the last `stats reset`.
     pub node_base: Mutex<NodeTotals>,
     has_details: AtomicBool,
     details: Mutex<BTreeMap<Box<[u8]>, Detail>>,
@@ -67,7 +68,7 @@ pub(crate) struct NodeTotals {
     pub rejected: u64,
 }
 
-/// What was done to keys with one beginning.
+/// Operation counts for one key prefix.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Detail {
     gets: u64,
@@ -76,7 +77,7 @@ struct Detail {
     deletes: u64,
 }
 
-/// What `stats detail` tells apart.
+/// An operation that `stats detail` counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum DetailOp {
     Get { is_hit: bool },
@@ -97,7 +98,7 @@ impl MemcachedStats {
         self.rows[row_of_thread()].0[what as usize].fetch_add(1, Relaxed);
     }
 
-    /// Counted since the last reset.
+    /// Returns a counter's value since the last reset.
     pub fn read(&self, what: MemcachedCounter) -> u64 {
         self.total(what as usize).saturating_sub(self.base.lock()[what as usize])
     }
@@ -119,7 +120,8 @@ impl MemcachedStats {
         self.has_details.store(on, Relaxed);
     }
 
-    /// Counts for the part of the key before its first colon, while that is asked for; keys without one are not counted.
+    /// Counts `op` under the part of `key` before its first colon, if `stats detail` is on. Keys without a colon are
+    /// not counted.
     pub fn detail(&self, key: &[u8], op: DetailOp) {
         if !self.has_details() {
             return;
@@ -140,7 +142,7 @@ impl MemcachedStats {
         }
     }
 
-    /// `PREFIX sessions get 2 hit 1 set 1 del 0`, a line for each.
+    /// Returns one line per prefix, such as `PREFIX sessions get 2 hit 1 set 1 del 0`.
     pub fn details(&self) -> Vec<u8> {
         let mut lines = Vec::new();
         for (prefix, Detail { gets, hits, sets, deletes }) in &*self.details.lock() {

@@ -1,10 +1,12 @@
-//! Requests that stood out: those that ran long, only waited long, were large, or had a large reply; and the longest of late, by kind.
+//! Logs of slow and large requests, and recent latency spikes. Backs `SLOWLOG`, `COMMANDLOG` and `LATENCY`.
 //!
-//! Behind `SLOWLOG`, `COMMANDLOG` and `LATENCY`. Each log keeps the newest few, with the beginnings of their arguments. A request is
-//! looked at only once it passed a bound, and the bounds are read once a batch. Requests that are timed together
-//! ([`crate::session`]) count with what each took on average, unless the bound is below a millisecond: then each is timed by itself.
+//! There are four logs: requests that ran slowly, requests that were slow only because they waited, large requests, and
+//! large replies. Each keeps its newest entries, with truncated arguments. A request is inspected only if it reaches a
+//! threshold, and the thresholds are read once per batch. Requests that are timed together ([`crate::session`]) are
+//! each charged the average time. If the threshold is below a millisecond, each request is timed individually.
 //!
-//! Where one request runs long, thousands may wait for it. These have a log of their own, so that they push nothing out of the other.
+//! One slow request can delay thousands of others. The delayed requests have their own log so that they do not push the
+//! cause out of the slow log.
 
 use crate::monitoring::stages::{Stages, micros};
 use dcache_protocol::NodeId;
@@ -13,17 +15,17 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Arguments kept of a request, and bytes of each.
+/// Maximum number of arguments logged per request, and maximum bytes logged per argument.
 const ARGS_MAX: usize = 32;
 const ARG_BYTES_MAX: usize = 128;
 
-/// A log is never longer, whatever is asked for.
+/// Upper limit on the length of a log, regardless of the settings.
 pub(crate) const LENGTH_MAX: u64 = 100_000;
 
-/// Samples kept of one kind of latency, as in Redis.
+/// Number of samples kept per latency event, as in Redis.
 const SAMPLES_MAX: usize = 160;
 
-/// Below this bound every request is timed by itself.
+/// If the threshold is below this value, every request is timed individually.
 const EXACT_BELOW: Duration = Duration::from_millis(1);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,25 +33,25 @@ pub(crate) enum SlowLogKind {
     Slow,
     LargeRequest,
     LargeReply,
-    /// Its bound and its length are those of [`SlowLogKind::Slow`].
+    /// Requests that were slow only because they waited. Uses the threshold and length of [`SlowLogKind::Slow`].
     Waited,
 }
 
-/// What a request stood out by.
+/// The measurement that may qualify a request for a log.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Measurement {
     Took(Stages),
-    /// And the copy that was waited for last.
+    /// The timing of a request that waited for replication, and the replica that acknowledged last.
     Replicated(Stages, Option<NodeId>),
     RequestBytes(usize),
     ReplyBytes(usize),
 }
 
 impl SlowLogKind {
-    /// Those of `COMMANDLOG`.
+    /// The logs that `COMMANDLOG` exposes.
     pub const ALL: [SlowLogKind; 3] = [SlowLogKind::Slow, SlowLogKind::LargeRequest, SlowLogKind::LargeReply];
 
-    /// As `COMMANDLOG` names it.
+    /// Returns the log's name as used by `COMMANDLOG`.
     pub fn name(self) -> &'static str {
         match self {
             SlowLogKind::Slow => "slow",
@@ -60,14 +62,14 @@ impl SlowLogKind {
     }
 }
 
-/// One request that stood out.
+/// A logged request.
 #[derive(Clone, Debug)]
 pub(crate) struct SlowEntry {
     pub id: u64,
     pub unix_ms: u64,
-    /// Microseconds, or bytes.
+    /// The duration in microseconds or the size in bytes, depending on the log.
     pub value: u64,
-    /// None: it is about bytes.
+    /// The timing breakdown, or `None` if the entry records a size.
     pub stages: Option<Stages>,
     pub slowest_replica: Option<NodeId>,
     pub args: Vec<Vec<u8>>,
@@ -75,7 +77,7 @@ pub(crate) struct SlowEntry {
     pub name: String,
 }
 
-/// All logs, and the latencies.
+/// All slow logs and latency spike histories of a node.
 #[derive(Debug)]
 pub(crate) struct SlowLogs {
     logs: [OneLog; 4],
@@ -85,22 +87,22 @@ pub(crate) struct SlowLogs {
 
 #[derive(Debug)]
 struct OneLog {
-    /// Microseconds or bytes from which on a request is kept; negative: none is.
+    /// The logging threshold, in microseconds or bytes. A negative value disables the log.
     bound: AtomicI64,
     length_max: AtomicU64,
     next_id: AtomicU64,
     entries: Mutex<VecDeque<SlowEntry>>,
 }
 
-/// The longest of one kind, one sample a second.
+/// The latency spikes of one event type, keeping the worst for each second.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct LatencySpikes {
-    /// Unix seconds and milliseconds, oldest first.
+    /// Pairs of Unix time in seconds and latency in milliseconds, oldest first.
     pub samples: VecDeque<(u64, u64)>,
     pub worst_ms: u64,
 }
 
-/// Beyond which a request stands out; read once a batch.
+/// The thresholds at which a request is inspected for logging. Read once per batch.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Bounds {
     pub took: Duration,
@@ -109,7 +111,7 @@ pub(crate) struct Bounds {
 }
 
 impl Bounds {
-    /// Whether requests must not be timed together.
+    /// Returns `true` if each request must be timed individually.
     pub fn are_exact(&self) -> bool {
         self.took < EXACT_BELOW
     }
@@ -146,7 +148,7 @@ impl SlowLogs {
         }
     }
 
-    /// From when on another node is told how long its request took here.
+    /// Returns the duration at or above which a forwarded request's timing is reported to the node that sent it.
     pub fn report_threshold(&self) -> Duration {
         self.bounds().took.min(EXACT_BELOW)
     }
@@ -184,7 +186,7 @@ impl SlowLogs {
         self.latency_bound_ms.store(bound, Relaxed);
     }
 
-    /// Keeps a request if it passes the bound of its log; whether it does.
+    /// Logs a request if it reaches the threshold of its log. Returns `true` if the request was logged.
     pub fn note<'a>(
         &self,
         measured: Measurement,
@@ -226,7 +228,7 @@ impl SlowLogs {
         true
     }
 
-    /// The newest first.
+    /// Returns up to `most` entries, newest first.
     pub fn entries(&self, log: SlowLogKind, most: usize) -> Vec<SlowEntry> {
         self.logs[log as usize].entries.lock().iter().take(most).cloned().collect()
     }
@@ -242,7 +244,7 @@ impl SlowLogs {
         }
     }
 
-    /// Notes how long something took, if that is long.
+    /// Records a latency spike if `took` reaches `latency-monitor-threshold`.
     pub fn note_latency(&self, kind: &'static str, took: Duration, unix_seconds: u64) {
         let ms = u64::try_from(took.as_millis()).unwrap_or(u64::MAX);
         let bound = self.latency_bound_ms();
@@ -265,7 +267,7 @@ impl SlowLogs {
         self.latencies.lock().clone()
     }
 
-    /// Forgets some kinds, or all; how many there were.
+    /// Clears the named latency events, or all of them if `kinds` is empty. Returns the number of events cleared.
     pub fn forget_latencies(&self, kinds: &[&[u8]]) -> usize {
         let mut latencies = self.latencies.lock();
         let before = latencies.len();
@@ -276,7 +278,8 @@ impl SlowLogs {
     }
 }
 
-/// What is kept of a request's arguments, in Redis's words. Of what was kept so, all is kept.
+/// Truncates a request's arguments for logging, with the same markers as Redis. Arguments that are already truncated
+/// are left unchanged.
 pub(crate) fn truncate_args<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -> Vec<Vec<u8>> {
     let count = args.len();
     let shown = if count > ARGS_MAX { ARGS_MAX - 1 } else { count };
@@ -287,7 +290,7 @@ pub(crate) fn truncate_args<'a>(args: impl ExactSizeIterator<Item = &'a [u8]>) -
     kept
 }
 
-/// How many bytes an argument had, of which the beginning is kept.
+/// Returns the original length of an argument that may have been truncated.
 pub(crate) fn length_of(kept: &[u8]) -> usize {
     let rest = kept.get(ARG_BYTES_MAX..).and_then(|rest| std::str::from_utf8(rest).ok());
     let more = rest.and_then(|rest| rest.strip_prefix("... (")?.strip_suffix(" more bytes)")?.parse::<usize>().ok());

@@ -1,8 +1,11 @@
-//! Clients' requests as spans of traces: those whose client named a parent with `CLIENT TRACEPARENT`, and slow ones. A listener is told of
-//! each once it is answered, and never of keys and values.
+//! Tracing spans for client requests.
 //!
-//! A request that has a parent is timed by itself, and carries a [`TracedRequest`] until it is answered: through the session, a fan-out, the
-//! wait for copies or for keys. Left out: transactions of which some requests are run apart, on all nodes; they have no span.
+//! A request gets a span if its client supplied a parent with `CLIENT TRACEPARENT`, or if it is slow. The listener is
+//! called when the request completes. Spans never contain keys or values.
+//!
+//! A request with a parent is timed individually. It carries a [`TracedRequest`] until it completes: through the
+//! session, a fan-out, and any wait for replicas or keys. Transactions in which some commands run separately on all
+//! nodes do not get a span.
 
 use crate::clients::Client;
 use crate::clients::traced::{TraceParent, TracedRequest};
@@ -14,19 +17,22 @@ use std::sync::OnceLock;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// A request that was answered.
+/// The span of a completed request.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestSpan<'a> {
-    /// None: it is told because it was slow.
+    /// The parent span, or `None` if the request is reported only because it was slow.
     pub parent: Option<TraceParent>,
+    /// The command name.
     pub command: &'static str,
+    /// The database number.
     pub database: u16,
-    /// `host:port` of the client.
+    /// The client's `host:port`.
     pub client: &'a str,
+    /// The total duration, including any time spent blocked on keys.
     pub took: Duration,
-    /// Where that time went. Time in which the client waited for keys is in none of them.
+    /// The duration by stage. Time spent blocked on keys is not included in any stage.
     pub stages: Stages,
-    /// The first word of the error it was answered.
+    /// The error code (the first word of the reply), if the request failed.
     pub error: Option<&'a str>,
 }
 
@@ -46,12 +52,12 @@ impl SpanListener {
         self.0.get().is_some()
     }
 
-    /// Only the first one is taken: a node exports to one place.
+    /// Sets the listener. Later calls are ignored, because a node has only one span exporter.
     pub fn set(&self, listener: SpanCallback) {
         let _ = self.0.set(listener);
     }
 
-    /// The client of a request with a parent has its reply `now`, or may have it.
+    /// Emits the span of a request with a parent, whose reply became ready to send at `now`.
     pub fn emit_traced(&self, request: &TracedRequest, stages: Stages, now: Duration) {
         self.emit(&RequestSpan {
             parent: Some(request.parent),
@@ -64,7 +70,7 @@ impl SpanListener {
         });
     }
 
-    /// Tells of a slow request that has no parent.
+    /// Emits the span of a slow request that has no parent.
     pub fn emit_slow(&self, client: &Client, command: &Command, stages: Stages) {
         self.emit(&RequestSpan {
             parent: None,

@@ -1,42 +1,48 @@
-//! Where the time goes that a client waits for a reply.
+//! The breakdown of a request's latency into stages.
 
 use dcache_protocol::peer::ServedTimes;
 use dcache_protocol::usage::StageTimes;
 use std::time::Duration;
 
-/// A request's time is the sum of these. Requests of one client that wait for each other count from their own turn on.
+/// The time that a request spent in each stage. The stages sum to its latency. If a request waits for an earlier
+/// request from the same client, timing starts when its own turn begins.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Stages {
-    /// It was there and could not run: behind a script on its slot, while its slot changed hands, or in a pause.
+    /// Time spent waiting to run: behind a script on the same slot, during a switchover, or in a `CLIENT PAUSE`.
     pub queue: Duration,
+    /// Time spent executing.
     pub run: Duration,
-    /// On the way to another node and back, with all that the other node does not tell apart.
+    /// Round-trip time to another node, including any time there that the other node does not report separately.
     pub node: Duration,
-    /// Until copies in sync had what the reply tells.
+    /// Time spent waiting for the in-sync replicas to acknowledge the state that the reply reflects.
     pub replication: Duration,
 }
 
-/// So many microseconds, or as many as there can be.
+/// Converts a duration to microseconds, saturating at `u64::MAX`.
 pub(crate) fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
 impl Stages {
+    /// Returns the stages of a request that only executed and never waited.
     pub fn run(run: Duration) -> Stages {
         Stages { run, ..Stages::default() }
     }
 
+    /// Returns the sum of all stages.
     pub fn total(&self) -> Duration {
         self.queue + self.run + self.node + self.replication
     }
 
-    /// As the node tells them that asked for another node's client. What is longer than an hour is told as that.
+    /// Converts the stages to the form reported to the node that forwarded the request. Each saturates at `u32::MAX`
+    /// microseconds, just over an hour.
     pub fn served_times(&self) -> ServedTimes {
         let us = |time: Duration| u32::try_from(time.as_micros()).unwrap_or(u32::MAX);
         ServedTimes { queue_us: us(self.queue), run_us: us(self.run), replication_us: us(self.replication) }
     }
 
-    /// Of a request that took so long there and back, of which another node has told this.
+    /// Returns the stages of a forwarded request, given its round-trip time and the times that the serving node
+    /// reported.
     pub(crate) fn of_other(took: Duration, served: ServedTimes) -> Stages {
         let time = |us: u32| Duration::from_micros(us.into());
         let (queue, run, replication) = (time(served.queue_us), time(served.run_us), time(served.replication_us));

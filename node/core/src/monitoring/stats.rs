@@ -1,16 +1,17 @@
 //! Per-worker counters and latency histograms, summed when read.
 //!
-//! Each worker writes only its own [`WorkerStats`], with plain relaxed loads and stores: no lock prefix, no cache line
-//! shared with another writer. Readers (`INFO`, reports, metrics) add the workers up and may be a few counts behind.
-//! So a worker index must be used by one thread at a time; breaking that loses counts and nothing else.
+//! Each worker writes only its own [`WorkerStats`], using relaxed loads and stores. This avoids locked instructions and
+//! cache lines shared between writers. Readers (`INFO`, reports, metrics) sum over the workers and may lag by a few
+//! counts. A worker index must be used by only one thread at a time; otherwise counts are lost, but nothing else
+//! breaks.
 //!
 //! ```text
-//! latency of a command, log-linear, unit 8 ns:   0 ─ 16 units, one bucket a unit
-//!                                                then 16 buckets for each power of two, up to 68 s
-//! a bucket is at most 1/16 of its value wide, so its middle is off by at most 3.2 %
+//! command latency, log-linear, in units of 8 ns:   0 to 16 units: one bucket per unit
+//!                                                  above that: 16 buckets per power of two, up to 68 s
+//! a bucket's width is at most 1/16 of its value, so its midpoint is off by at most 3.2 %
 //! ```
 //!
-//! What happened over the last seconds is in [`crate::monitoring::history`]; figures of keys and memory are the engine's.
+//! Recent rates are in [`crate::monitoring::history`]. The engine keeps the key and memory stats.
 
 use crate::monitoring::stages::Stages;
 use dcache_protocol::error::error_kind;
@@ -20,10 +21,11 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Kinds of error word (`ERR`, `MOVED`, …) counted apart; as Redis's `errorstats`, what comes after is not.
+/// Maximum number of distinct error codes (`ERR`, `MOVED`, …) counted. Further codes are ignored, as in Redis's
+/// `errorstats`.
 const ERROR_CODES_MAX: usize = 128;
 
-/// Partitions a cluster may have at most, so counters for them never need to grow.
+/// Maximum number of partitions in a cluster. The counters are allocated at this size so that they never need to grow.
 const PARTITIONS_MAX: usize = dcache_protocol::SLOTS as usize;
 
 /// A counter with a single writer.
@@ -31,11 +33,12 @@ const PARTITIONS_MAX: usize = dcache_protocol::SLOTS as usize;
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// Only the worker that owns this counter may call this.
+    /// Adds `n`. Only the worker that owns this counter may call this.
     pub fn add(&self, n: u64) {
         self.0.store(self.0.load(Relaxed).wrapping_add(n), Relaxed);
     }
 
+    /// Returns the current value.
     pub fn read(&self) -> u64 {
         self.0.load(Relaxed)
     }
@@ -45,38 +48,43 @@ impl Counter {
     }
 }
 
-/// How a command ended, as far as counting goes.
+/// The outcome of a command, for counting purposes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommandOutcome {
+    /// The command ran and succeeded.
     Replied,
-    /// It ran and answered an error.
+    /// The command ran and returned an error.
     Failed,
-    /// It was refused before it ran: not this node's slot, or nobody's.
+    /// The command was rejected before it ran, for example because its slot belongs to another node or is not served.
     Rejected,
 }
 
-/// All workers' counters. `commands` says how many kinds of command there are; the table of names is the caller's.
+/// The counters of all workers. Commands are identified by index; the caller keeps the table of names.
 #[derive(Debug)]
 pub struct Stats {
     workers: Box<[WorkerStats]>,
     commands: usize,
 }
 
-/// What one worker counts. Aligned so that two workers' hot counters never share a cache line.
+/// One worker's counters. Aligned so that the hot counters of two workers never share a cache line.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct WorkerStats {
+    /// Bytes received from clients.
     pub bytes_in: Counter,
+    /// Bytes sent to clients.
     pub bytes_out: Counter,
-    /// Requests that fit no row of the command table: unknown, or of a wrong arity.
+    /// Requests for an unknown command or with the wrong number of arguments.
     pub refused: Counter,
-    /// Requests passed on to their owner, one for each part.
+    /// Sub-requests forwarded to the nodes that own their keys.
     pub forwarded: Counter,
+    /// Forwarded sub-requests that got no reply.
     pub forward_errors: Counter,
+    /// Requests served on behalf of other nodes.
     pub served_for_peers: Counter,
-    /// Reads that a copy answered of what another node serves.
+    /// Reads served from a local replica instead of the primary.
     pub replica_reads: Counter,
-    /// Nanoseconds in which requests waited: for their turn, for other nodes, for copies.
+    /// Nanoseconds that requests spent waiting in queues, for other nodes, and for replicas.
     waited: [Counter; 3],
     commands: Box<[CommandStats]>,
     partition_ops: Box<[Counter]>,
@@ -89,26 +97,30 @@ struct CommandStats {
     failed: Counter,
     rejected: Counter,
     nanoseconds: Counter,
-    /// Made at the first call, so that commands nobody uses cost nothing.
+    /// Allocated on the first call, so that unused commands need no memory.
     histogram: OnceLock<Box<Histogram>>,
 }
 
-/// Totals of one command over all workers.
+/// The totals for one command, summed over all workers.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CommandTotals {
-    /// Ran, whether it answered an error or not.
+    /// Requests that ran, including those that returned an error.
     pub calls: u64,
+    /// Requests that ran and returned an error.
     pub failed: u64,
+    /// Requests that were rejected before they ran.
     pub rejected: u64,
+    /// Total latency of the requests that ran.
     pub nanoseconds: u64,
 }
 
 impl CommandTotals {
-    /// Came in from clients: ran or refused.
+    /// Returns the number of requests received from clients, whether they ran or were rejected.
     pub fn received(&self) -> u64 {
         self.calls + self.rejected
     }
 
+    /// Returns the number of requests that failed or were rejected.
     pub fn errors(&self) -> u64 {
         self.failed + self.rejected
     }
@@ -123,29 +135,39 @@ impl CommandTotals {
     }
 }
 
-/// Totals over all workers and commands.
+/// Totals summed over all workers and commands.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WorkerTotals {
+    /// Requests received from clients, including rejected and unknown ones.
     pub commands: u64,
+    /// Requests that got an error reply.
     pub errors: u64,
+    /// Bytes received from clients.
     pub bytes_in: u64,
+    /// Bytes sent to clients.
     pub bytes_out: u64,
+    /// Sub-requests forwarded to other nodes.
     pub forwarded: u64,
+    /// Forwarded sub-requests that got no reply.
     pub forward_errors: u64,
+    /// Requests served on behalf of other nodes.
     pub served_for_peers: u64,
+    /// Reads served from a local replica instead of the primary.
     pub replica_reads: u64,
 }
 
 impl Stats {
+    /// Creates zeroed counters for `workers` workers and `commands` distinct commands.
     pub fn new(workers: usize, commands: usize) -> Stats {
         Stats { workers: (0..workers.max(1)).map(|_| WorkerStats::new(commands)).collect(), commands }
     }
 
-    /// The counters of one worker; a number beyond the last means the last.
+    /// Returns one worker's counters. An out-of-range `worker` maps to the last worker.
     pub fn worker(&self, worker: usize) -> &WorkerStats {
         &self.workers[worker.min(self.workers.len() - 1)]
     }
 
+    /// Sums the counters of all workers and commands.
     pub fn totals(&self) -> WorkerTotals {
         let mut totals = WorkerTotals::default();
         for worker in &self.workers {
@@ -167,6 +189,7 @@ impl Stats {
         totals
     }
 
+    /// Returns the totals for one command.
     pub fn command(&self, command: usize) -> CommandTotals {
         self.workers.iter().fold(CommandTotals::default(), |sum, worker| {
             let one = &worker.commands[command];
@@ -179,12 +202,12 @@ impl Stats {
         })
     }
 
-    /// Totals of every command, by number.
+    /// Returns the totals for every command, indexed by command id.
     pub fn commands(&self) -> Vec<CommandTotals> {
         (0..self.commands).map(|command| self.command(command)).collect()
     }
 
-    /// Latencies of one command since the node's start; none when it was never called.
+    /// Returns one command's latencies since the node started, or `None` if the command has never run.
     pub fn latencies(&self, command: usize) -> Option<Latencies> {
         let mut histograms = self.workers.iter().filter_map(|w| w.commands[command].histogram.get()).peekable();
         histograms.peek()?;
@@ -197,7 +220,7 @@ impl Stats {
         Some(sum)
     }
 
-    /// All time of all requests.
+    /// Returns the total time that all requests spent in each stage.
     pub fn stages(&self) -> Stages {
         let waited = |stage: usize| self.workers.iter().map(|worker| worker.waited[stage].read()).sum();
         let [queue, node, replication] = [0, 1, 2].map(waited).map(Duration::from_nanos);
@@ -205,7 +228,7 @@ impl Stats {
         Stages { queue, run: all.saturating_sub(queue + node + replication), node, replication }
     }
 
-    /// Errors by their first word.
+    /// Returns the number of error replies by error code.
     pub fn errors(&self) -> BTreeMap<Box<str>, u64> {
         let mut sum: BTreeMap<Box<str>, u64> = BTreeMap::new();
         for worker in &self.workers {
@@ -216,13 +239,14 @@ impl Stats {
         sum
     }
 
-    /// Requests for keys of each of the first `partitions` partitions.
+    /// Returns the request counts of the first `partitions` partitions.
     pub fn partition_ops(&self, partitions: usize) -> Vec<u64> {
         let count = |p: usize| self.workers.iter().map(|w| w.partition_ops[p].read()).sum();
         (0..partitions.min(PARTITIONS_MAX)).map(count).collect()
     }
 
-    /// Forgets the partitions' counts: their numbers mean other slots now.
+    /// Resets the per-partition counts. Called when the number of partitions changes, which maps partition ids to
+    /// different slots.
     pub(crate) fn reset_partition_ops(&self) {
         self.workers.iter().flat_map(|w| &w.partition_ops).for_each(Counter::reset);
     }
@@ -245,15 +269,15 @@ impl WorkerStats {
         }
     }
 
-    /// Counts `count` requests of one command that ran for `took` each, and waited for nothing.
+    /// Counts `count` requests for one command that each ran for `took` without waiting.
     pub fn record(&self, command: usize, took: Duration, outcome: CommandOutcome, count: u64) {
         if self.count(command, outcome, count) {
             self.add_time(command, took, count);
         }
     }
 
-    /// Counts requests of one command. How long they took is told to [`WorkerStats::time`] once their replies may go; false: it is not
-    /// asked, since they did not run.
+    /// Counts requests for one command. Returns `true` if they ran, in which case the caller must report their latency
+    /// with [`WorkerStats::time`] when their replies are released.
     pub(crate) fn count(&self, command: usize, outcome: CommandOutcome, count: u64) -> bool {
         let one = &self.commands[command];
         match outcome {
@@ -267,7 +291,7 @@ impl WorkerStats {
         outcome != CommandOutcome::Rejected
     }
 
-    /// Requests that were counted took so long each.
+    /// Records the latency of `count` requests that have already been counted. Each spent the time in `stages`.
     pub(crate) fn time(&self, command: usize, stages: &Stages, count: u64) {
         self.add_time(command, stages.total(), count);
         for (counter, time) in self.waited.iter().zip([stages.queue, stages.node, stages.replication]) {
@@ -275,7 +299,7 @@ impl WorkerStats {
         }
     }
 
-    /// Requests that were counted as answered were answered an error after all.
+    /// Marks `count` requests that were counted as successful as having failed.
     pub(crate) fn fail(&self, command: usize, count: u64) {
         self.commands[command].failed.add(count);
     }
@@ -287,7 +311,7 @@ impl WorkerStats {
         one.histogram.get_or_init(Box::default).record(nanoseconds, count);
     }
 
-    /// Counts an error reply by its first word. `text` is the reply's line, with or without the leading `-`.
+    /// Counts an error reply by its error code. `text` is the reply line, with or without the leading `-`.
     pub fn record_error(&self, text: &[u8]) {
         let code = error_kind(text);
         let mut errors = self.errors.lock();
@@ -298,7 +322,7 @@ impl WorkerStats {
         }
     }
 
-    /// Counts a request for a key of this partition, answered by this node.
+    /// Counts a request that this node served for a key in `partition`.
     pub fn record_partition(&self, partition: usize) {
         if let Some(counter) = self.partition_ops.get(partition) {
             counter.add(1);
@@ -310,7 +334,7 @@ const UNIT_SHIFT: u32 = 3;
 const LINEAR: u64 = 16;
 const OCTAVES: usize = 29;
 
-/// Buckets of a latency histogram.
+/// Number of buckets in a latency histogram.
 pub const BUCKETS: usize = LINEAR as usize * (OCTAVES + 1);
 
 const UNITS_MAX: u64 = (1 << (OCTAVES + 4)) - 1;
@@ -342,7 +366,7 @@ fn bucket_of(nanoseconds: u64) -> usize {
     (LINEAR * (u64::from(octave) + 1) + position) as usize
 }
 
-/// First nanosecond of a bucket and first nanosecond after it.
+/// Returns a bucket's inclusive start and exclusive end, in nanoseconds.
 fn bounds_of(bucket: usize) -> (u64, u64) {
     let bucket = bucket as u64;
     if bucket < LINEAR {
@@ -353,7 +377,7 @@ fn bounds_of(bucket: usize) -> (u64, u64) {
     (first << UNIT_SHIFT, (first + (1 << octave)) << UNIT_SHIFT)
 }
 
-/// Counts by latency bucket, at one moment or over one span.
+/// A latency histogram, either cumulative or for one time window.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Latencies {
     pub(crate) buckets: Vec<u64>,
@@ -366,11 +390,12 @@ impl Default for Latencies {
 }
 
 impl Latencies {
+    /// Returns the number of requests in the histogram.
     pub fn count(&self) -> u64 {
         self.buckets.iter().sum()
     }
 
-    /// The latency that a share `quantile` (0 to 1) of the requests did not exceed, in microseconds; 0 without requests.
+    /// Returns the latency at `quantile` (0 to 1) in microseconds, or 0 if the histogram is empty.
     pub fn quantile_us(&self, quantile: f64) -> f64 {
         let count = self.count();
         if count == 0 {
@@ -387,13 +412,14 @@ impl Latencies {
         0.0
     }
 
-    /// What came after an earlier reading of the same histogram.
+    /// Subtracts an earlier snapshot of the same histogram.
     pub(crate) fn since(&self, before: &Latencies) -> Latencies {
         let difference = self.buckets.iter().zip(&before.buckets).map(|(now, then)| now.saturating_sub(*then));
         Latencies { buckets: difference.collect() }
     }
 
-    /// How many requests took at most each of `bounds` (ascending), within a bucket's width: a Prometheus histogram.
+    /// Returns the number of requests at or below each of the ascending `bounds`, as in a Prometheus histogram.
+    /// Accurate to one bucket width.
     pub fn cumulative(&self, bounds: &[Duration]) -> Vec<u64> {
         let mut counts = Vec::with_capacity(bounds.len());
         let mut bucket = 0;
@@ -409,6 +435,7 @@ impl Latencies {
         counts
     }
 
+    /// Returns the count and standard percentiles for the control API.
     pub fn report(&self) -> dcache_protocol::control::Latency {
         dcache_protocol::control::Latency {
             count: self.count(),

@@ -1,7 +1,8 @@
-//! `dcache trace`: requests as they are answered, of a client, of a key or a group of keys, or those that take long.
+//! Live request tracing for `dcache trace`, filtered by client, key, key group or latency.
 //!
-//! Nothing is looked at before an operator asks, and a trace ends by itself when nobody asks for more of it. Each has a bounded number of
-//! requests a second and counts the others. Of another client's requests a trace of one client costs a comparison a batch.
+//! Requests are inspected only while a trace is active, and a trace expires when it is no longer polled. Each trace
+//! keeps a bounded number of requests per second and counts the rest. A trace that filters by client costs other
+//! clients one comparison per batch.
 
 use crate::clients::Client;
 use crate::monitoring::slow::Bounds;
@@ -13,10 +14,10 @@ use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-/// A trace that nobody asks for this long is over.
+/// A trace expires if it is not polled for this long.
 const KEPT: Duration = Duration::from_secs(5);
 
-/// A further trace takes the place of the one that was asked for longest ago.
+/// Maximum number of concurrent traces. An additional trace replaces the least recently polled one.
 const TRACES_MAX: usize = 8;
 
 #[derive(Debug, Default)]
@@ -30,7 +31,7 @@ struct TraceSession {
     id: u64,
     filter: TraceFilter,
     requested_at: Duration,
-    /// The second of which so many are kept.
+    /// The Unix second in which `of_second` requests have been kept.
     second: u64,
     of_second: u32,
     found: TracedRequests,
@@ -42,7 +43,7 @@ impl Tracer {
         self.is_on.load(Relaxed)
     }
 
-    /// Begins a trace, or goes on with one: what came since it was asked for last.
+    /// Returns the requests traced since the last poll, starting the trace if `id` is new.
     pub fn take(&self, id: u64, filter: TraceFilter, now: Duration) -> TracedRequests {
         let mut traces = self.traces.lock();
         self.is_on.store(true, Relaxed);
@@ -65,7 +66,7 @@ impl Tracer {
         TracedRequests::default()
     }
 
-    /// Ends traces that nobody asks for. Once a second.
+    /// Removes traces that are no longer polled. Called once per second.
     pub fn end_forgotten(&self, now: Duration) {
         if self.is_on() {
             let mut traces = self.traces.lock();
@@ -74,7 +75,7 @@ impl Tracer {
         }
     }
 
-    /// The bounds, lowered for a client whose faster requests are traced too.
+    /// Lowers the latency threshold in `bounds` if a trace wants faster requests from `client`.
     #[cold]
     pub fn lower(&self, client: &Client, bounds: Bounds) -> Bounds {
         let traces = self.traces.lock();
@@ -83,7 +84,7 @@ impl Tracer {
         Bounds { took: from.map_or(bounds.took, |from| from.min(bounds.took)), ..bounds }
     }
 
-    /// Shows a request that was answered to all who trace it.
+    /// Adds a completed request to every trace whose filter matches it.
     pub fn show<'k>(
         &self,
         client: &Client,

@@ -1,7 +1,8 @@
-//! Which keys are asked for, and by whom, over the last minute, without a scan and without a session that somebody starts first.
+//! Estimates which keys and clients were the busiest in the last minute, without a scan or a profiling session.
 //!
-//! Each node keeps a random sample of its clients' requests (`sampler.rs`). An answer adds up those of all nodes: each stands for as many
-//! requests as were passed over for it on average, so the sum is right on average, and its error follows from that.
+//! Each node keeps a random sample of its clients' requests (`sampler.rs`), and a report merges the samples of all
+//! nodes. Each sampled request is weighted by the average number of requests that it represents. The sum is therefore
+//! unbiased, and its error can be computed from the weights.
 
 pub mod advice;
 mod curve;
@@ -22,24 +23,27 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(crate) use node_sum::{rows_of_a_node, sum};
 
-/// Clients named beside a key.
+/// Maximum number of clients listed for a key.
 const CLIENTS_SHOWN: usize = 3;
 
-/// Within so many standard errors an estimate is right in 95 of 100 cases.
+/// Number of standard errors in a 95% confidence interval.
 const ERRORS: f64 = 1.96;
 
-/// How misses depend on memory, of each namespace where that is known well enough to be shown.
+/// Returns the miss ratio curve of each namespace that has enough sampled misses.
 pub fn curves(node: &NodeMisses) -> Vec<NamespaceCurve> {
     let mut curves = curve::curves(std::slice::from_ref(node));
     curves.retain(|curve| curve.sampled >= curve::SAMPLED_MIN);
     curves
 }
 
-/// Of the whole cluster, what one is asked for.
+/// The parameters of a cluster-wide usage report.
 #[derive(Clone, Debug)]
 pub struct Question {
+    /// Selects whether rows are keys, key groups or clients.
     pub by: UsageBy,
+    /// Restricts the report to one namespace.
     pub namespace: Option<String>,
+    /// Maximum number of rows.
     pub rows: usize,
 }
 
@@ -48,8 +52,10 @@ fn keep_most(rows: &mut Vec<SampledRow>, most: usize) {
     rows.truncate(most);
 }
 
-/// The cluster's answer from the samples of its nodes. `stored`: for groups, keys that they looked at. `serving`: the name of the node that
-/// serves a partition.
+/// Merges the nodes' samples into a cluster-wide report.
+///
+/// `stored` holds the nodes' samples of stored keys, which are used for key groups. `serving` returns the name of a
+/// partition's primary.
 pub fn merge(
     question: &Question,
     nodes: Vec<SampledUsage>,
@@ -57,12 +63,14 @@ pub fn merge(
     missing: Vec<String>,
     serving: impl Fn(u16) -> Option<String>,
 ) -> Usage {
-    // A node that started later had no clients before: its sample is of the same time as the others'.
+    // A node that started later had no clients before then, so its sample effectively covers the same window as the
+    // others.
     let window_ms = nodes.iter().map(|usage| usage.window_ms).max().unwrap_or_default();
     let seconds = window_ms.max(1000) as f64 / 1000.0;
     let sampled = nodes.iter().map(|usage| usage.sampled).sum();
     let all: f64 = nodes.iter().map(|usage| usage.requests).sum();
-    // The same for each request: a key that was sampled while few were passed over may have been asked for more often later.
+    // Use the same variance for every request, because a key that was sampled at a low weight may have had more
+    // requests later.
     let variance = nodes.iter().map(|usage| usage.variance).sum::<f64>() / all.max(1.0);
     let error = |requests: f64| (requests * variance).sqrt() * ERRORS;
     let is_selected = |namespace: &str| question.namespace.as_ref().is_none_or(|requested| requested == namespace);
@@ -76,7 +84,8 @@ pub fn merge(
         UsageBy::Keys | UsageBy::Clients => (rows.0.into_values().collect(), StoredGroups::new()),
     };
     if question.by == UsageBy::Keys {
-        // A key that was sampled once may have been asked for once or a hundred times: it says nothing.
+        // Drop keys whose error exceeds their estimate. A key that was sampled once may have had one request or a
+        // hundred.
         rows.retain(|row| error(row.counts.requests) <= row.counts.requests);
     }
     keep_most(&mut rows, question.rows);
@@ -110,10 +119,10 @@ pub fn merge(
     Usage { by: question.by, window_ms, requests: all as u64, sampled, items, missing }
 }
 
-/// Stored keys with what each stands for, by namespace and group.
+/// Sampled stored keys and their weights, by namespace and group.
 type StoredGroups = BTreeMap<(String, String), Vec<(StoredKey, f64)>>;
 
-/// Rows of keys as rows of their groups, which also have keys that nobody asked for.
+/// Merges per-key rows into per-group rows. Groups also include stored keys that had no requests.
 fn group(rows: RowsByName, stored: &[(StoredKey, f64)]) -> (Vec<SampledRow>, StoredGroups) {
     let requested = rows.0.keys().map(|(_, name)| name.as_str());
     let names: BTreeSet<&str> = requested.chain(stored.iter().map(|(key, _)| key.name.as_str())).collect();
@@ -132,12 +141,12 @@ fn group(rows: RowsByName, stored: &[(StoredKey, f64)]) -> (Vec<SampledRow>, Sto
     (grouped.0.into_values().collect(), stored_groups)
 }
 
-/// By namespace and name.
+/// Rows indexed by namespace and name.
 #[derive(Default)]
 struct RowsByName(BTreeMap<(String, String), SampledRow>);
 
 impl RowsByName {
-    /// Adds to the row of the same name.
+    /// Adds `row` to the row with the same namespace and name.
     fn merge(&mut self, row: SampledRow) {
         let found = self.0.entry((row.namespace.clone(), row.name.clone())).or_insert_with(|| SampledRow {
             name: row.name,

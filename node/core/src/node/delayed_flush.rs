@@ -1,10 +1,13 @@
-//! memcached's `flush_all` with a delay. The node that was asked remembers it; when the time has come it has all nodes drop what memcached's
-//! clients see, what was written since included, as memcached does. A later `flush_all` at the same node takes its place.
+//! The deadline of a delayed memcached `flush_all`.
+//!
+//! The node that received the command stores the deadline. When it is due, that node asks all nodes to drop the keys
+//! visible to memcached clients. As in memcached, this includes keys written after the command. A later `flush_all` on
+//! the same node replaces the pending one.
 
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// When a flush is due, in milliseconds of the monotonic clock; 0: never.
+/// The deadline of a pending flush, in milliseconds on the monotonic clock, or 0 if none is pending.
 #[derive(Debug, Default)]
 pub(crate) struct DelayedFlush(AtomicU64);
 

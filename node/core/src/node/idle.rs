@@ -1,8 +1,10 @@
-//! When a node rests: nobody asked it for anything for a while, and no background work is left. Its workers then do their upkeep
-//! seldom, since what an idle node costs is how often its threads wake up.
+//! Idle detection.
 //!
-//! Whoever has work for it ends the rest first: what upkeep looks at often, as whether this machine was paused, is looked at before
-//! any of that work is done.
+//! A node becomes idle when it has had no requests for a while and no background work is left. Its workers then run
+//! maintenance less often, because the CPU cost of an idle node depends on how often its threads wake up.
+//!
+//! Any new work leaves the idle state first. This runs the checks that maintenance would otherwise have made, such as
+//! whether the machine was paused, before the work starts.
 
 use super::Node;
 use crate::clients::{Wake, millis};
@@ -13,23 +15,23 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::Duration;
 
-/// How long there has been nothing to do before a node rests.
+/// Period of inactivity after which a node becomes idle.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
 
 pub(crate) struct Idleness {
-    /// There was something to do since the first worker looked last.
+    /// Set if there has been activity since worker 0 last checked.
     is_busy: AtomicBool,
     is_idle: AtomicBool,
-    /// Held while a rest begins or ends, so that nobody works before the clocks were looked at.
+    /// Held while entering or leaving the idle state, so that no work starts before the clocks have been checked.
     lock: Mutex<()>,
-    /// When that worker last saw that there was; milliseconds of the monotonic clock.
+    /// Time at which worker 0 last saw activity, in milliseconds on the monotonic clock.
     busy_ms: AtomicU64,
     /// Wakes all workers.
     wake: OnceLock<Wake>,
 }
 
 impl Idleness {
-    /// A node that has just started has something to do.
+    /// Creates the state for a newly started node, which counts as active.
     pub fn new() -> Idleness {
         Idleness {
             is_busy: AtomicBool::new(true),
@@ -48,17 +50,18 @@ impl std::fmt::Debug for Idleness {
 }
 
 impl Node {
-    /// Has `wake` called whenever a rest ends, from whatever thread. The first one counts.
+    /// Registers `wake` to be called, on any thread, whenever the node leaves the idle state. Only the first
+    /// registration takes effect.
     pub fn on_activity(&self, wake: Wake) {
         let _ = self.idleness.wake.set(wake);
     }
 
-    /// Whether [`Node::maintain`] may be called seldom.
+    /// Returns `true` if the node is idle, so that [`Node::maintain`] can be called less often.
     pub fn is_idle(&self) -> bool {
         self.idleness.is_idle.load(SeqCst)
     }
 
-    /// There is something to do.
+    /// Records activity, leaving the idle state if necessary.
     #[inline]
     pub(crate) fn mark_active(&self) {
         if !self.idleness.is_busy.load(Relaxed) {
@@ -76,7 +79,7 @@ impl Node {
         self.idleness.is_busy.store(true, SeqCst);
     }
 
-    /// The first worker's part of upkeep.
+    /// Enters the idle state after [`IDLE_AFTER`] without activity. Called by worker 0 during maintenance.
     pub(super) fn enter_idle_if_due(&self, now: Duration) {
         if self.idleness.is_busy.swap(false, SeqCst) {
             self.idleness.busy_ms.store(millis(now), Relaxed);
@@ -87,7 +90,7 @@ impl Node {
             return;
         }
         let _turn = self.idleness.lock.lock();
-        // Somebody may have come since.
+        // Check again under the lock, because work may have arrived in the meantime.
         self.idleness.is_idle.store(!self.idleness.is_busy.load(SeqCst), SeqCst);
     }
 }

@@ -1,4 +1,4 @@
-//! What a node notes of requests as they are answered: errors, traces, spans, samples. It is kept in [`crate::monitoring`].
+//! Records errors, traces, spans and samples in [`crate::monitoring`] as requests complete.
 
 use super::Node;
 use super::slow::without_values;
@@ -18,27 +18,27 @@ use dcache_protocol::usage::{SlowRequest, name_text};
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Node {
-    /// Counts an error that a client was answered. `reply`: its line, with or without the leading `-`. `command`: none where the request
-    /// named none that there is.
+    /// Counts an error reply. `reply` is the error line, with or without the leading `-`. `command` is `None` if the
+    /// command is unknown.
     #[cold]
     pub(crate) fn record_error(&self, worker: usize, reply: &[u8], command: Option<&Command>, client: Option<&Client>) {
         self.stats().worker(worker).record_error(reply);
         self.errors.note(worker, reply, command, client, self.wall_ms());
     }
 
-    /// Begins a trace, or goes on with one: what came since it was asked for last.
+    /// Returns the requests traced since the last poll, starting the trace if `id` is new.
     pub fn traced(&self, id: u64, filter: TraceFilter) -> TracedRequests {
         self.tracer.take(id, filter, self.now())
     }
 
-    /// From when on a client's requests are looked at one by one.
+    /// Returns the thresholds at which requests from `client` are inspected for logging or tracing.
     #[inline]
     pub(crate) fn bounds_of(&self, client: &Client) -> Bounds {
         let bounds = self.slow.bounds();
         if self.tracer.is_on() { self.tracer.lower(client, bounds) } else { bounds }
     }
 
-    /// Shows a request that was answered to all who trace it.
+    /// Adds a completed request to every trace whose filter matches it.
     #[cold]
     pub(crate) fn trace(&self, client: &Client, command: &'static Command, args: Args<'_>, stages: Stages) {
         let (at_unix_ms, took) = (self.wall_ms(), micros(stages.total()));
@@ -53,17 +53,18 @@ impl Node {
         });
     }
 
-    /// Tells `listener` of every span from now on. It must not wait for anything. Only the first one is taken.
+    /// Registers `listener` to receive every span. The listener must not block. Only the first registration takes
+    /// effect.
     pub fn on_span(&self, listener: impl Fn(&RequestSpan<'_>) + Send + Sync + 'static) {
         self.spans.set(Box::new(listener));
     }
 
-    /// The client of a request with a span has its reply now, or may have it.
+    /// Emits the span of a traced request whose reply is now ready to send.
     pub(crate) fn end_span(&self, request: &TracedRequest, stages: Stages) {
         self.spans.emit_traced(request, stages, self.now());
     }
 
-    /// The replies of these requests may go now.
+    /// Records the latency, errors and spans of held requests whose replies have just been released.
     pub fn on_requests_completed(&self, requests: Vec<HeldRequest>) {
         for held in requests {
             let replication = self.now().saturating_sub(held.since);
@@ -109,7 +110,7 @@ impl Node {
         }
     }
 
-    /// A sampled request without its reply. `key`: its first one, with its database.
+    /// Builds a sample for a request that has no reply yet. `key` is the request's first key, with its database.
     #[cold]
     pub(crate) fn sampled(
         &self,

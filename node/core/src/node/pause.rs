@@ -1,10 +1,10 @@
-//! `CLIENT PAUSE`: clients' requests wait until a moment, writes or all of them.
+//! `CLIENT PAUSE`, which delays writes or all client requests until a deadline.
 
 use super::Node;
 use dcache_keyspace::events::WatchReason;
 use std::time::Duration;
 
-/// `CLIENT PAUSE`.
+/// An active `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pause {
     pub until: Duration,
@@ -12,7 +12,7 @@ pub(crate) struct Pause {
 }
 
 impl Node {
-    /// Clients' requests wait until then, writes or all of them.
+    /// Returns `true` if a request must wait for a pause. Clears the pause if it has expired.
     pub(crate) fn is_paused(&self, is_write: impl FnOnce() -> bool) -> bool {
         let pause = *self.pause.lock();
         let Some(pause) = pause else { return false };

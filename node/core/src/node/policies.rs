@@ -1,4 +1,4 @@
-//! Namespaces as the operator set them, for the engine, and what it chose for them.
+//! Applies namespace settings to the engine, and reports the eviction policies that the engine chose.
 
 use crate::view::View;
 use dcache_engine::{Engine, NamespaceConfig, NamespaceId, Policy, Refresh, TagHash};
@@ -8,7 +8,7 @@ use dcache_protocol::tag_rule::TagRule;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// What the operator calls each policy of the engine.
+/// Maps each user-facing eviction setting to its engine policy.
 const POLICIES: [(Eviction, Policy); 10] = [
     (Eviction::Auto, Policy::Auto),
     (Eviction::Lru, Policy::Lru),
@@ -22,7 +22,7 @@ const POLICIES: [(Eviction, Policy); 10] = [
     (Eviction::None, Policy::None),
 ];
 
-/// What `auto` chose on a node.
+/// Converts the choice that the `auto` policy made on `node` to its control API form.
 pub(super) fn policy_choice(node: &str, choice: dcache_engine::Choice) -> PolicyChoice {
     let eviction = |policy| POLICIES.iter().find(|pair| pair.1 == policy).map_or_else(Eviction::default, |pair| pair.0);
     let candidates = choice.candidates.into_iter();
@@ -40,7 +40,7 @@ pub(super) fn policy_choice(node: &str, choice: dcache_engine::Choice) -> Policy
     }
 }
 
-/// Tells the engine what the operator said about each namespace.
+/// Applies each namespace's settings to the engine.
 pub(super) fn configure(engine: &Engine, view: &View) {
     let mut configs = vec![None; 1];
     for (id, spec) in view.namespaces() {
@@ -60,7 +60,8 @@ pub(super) fn configure(engine: &Engine, view: &View) {
     engine.invalidations().set_lookback(view.namespaces().map(|(_, spec)| spec.lookback_ms()).max().unwrap_or(0));
 }
 
-/// Tells the engine which slots another process served until now: it does not know what was deleted there.
+/// Notifies the engine of the slots that this node has just taken over from another process. The fill guard needs to
+/// know, because this node has no record of earlier deletions in those slots.
 pub(super) fn note_takeovers(engine: &Engine, before: &View, view: &View, now_ms: u64) {
     if !view.by_key().has_fills() {
         return;
@@ -72,7 +73,7 @@ pub(super) fn note_takeovers(engine: &Engine, before: &View, view: &View, now_ms
     view.slots_where(before, is_taken_over).for_each(|slot| engine.lock(slot.number()).note_takeover(now_ms));
 }
 
-/// Tells the engine which tags follow from keys' names, if the namespaces' rules are others than before.
+/// Gives the engine the rules that derive tags from key names, if the rules have changed.
 pub(super) fn configure_tags(engine: &Engine, before: Option<&View>, view: &View) {
     let rules_of = |view: &View| -> Vec<(NamespaceId, Vec<String>)> {
         let with_rules = view.namespaces().filter(|(_, spec)| !spec.tags.is_empty());
@@ -85,7 +86,7 @@ pub(super) fn configure_tags(engine: &Engine, before: Option<&View>, view: &View
     }
     let mut by_namespace: BTreeMap<NamespaceId, Vec<TagRule>> = BTreeMap::new();
     for (id, texts) in now {
-        // What was agreed on was checked.
+        // The rules were validated before they were committed.
         by_namespace.insert(id, texts.iter().filter_map(|text| text.parse().ok()).collect());
     }
     let namespaces: Vec<NamespaceId> = by_namespace.keys().copied().collect();

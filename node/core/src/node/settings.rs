@@ -1,8 +1,8 @@
-//! Settings that hold on all nodes and change while these run: what each is called, what its text means, and how a node acts on it. The
-//! cluster agrees on their texts ([`dcache_cluster::metadata::settings`]).
+//! Cluster-wide settings that can be changed at runtime: their names, parsing, and effect on a node.
 //!
-//! Most have Redis's names, and are what `CONFIG SET` changes. The units of their numbers are Redis's too; whoever types `10ms` for one of a
-//! length of time is understood.
+//! The metadata log stores the values as text ([`dcache_cluster::metadata::settings`]). Most settings have Redis's
+//! names and can be changed with `CONFIG SET`. Bare numbers use the same units as in Redis, and a duration can also be
+//! given with a unit, such as `10ms`.
 
 use crate::clients::push::OutputLimit;
 use crate::monitoring::slow::{LENGTH_MAX, SlowLogKind};
@@ -19,10 +19,10 @@ use dcache_protocol::snapshot::Schedule;
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// One that can be changed.
+/// The definition of a runtime setting.
 pub(crate) struct SettingRow {
     pub name: &'static str,
-    /// Other names of the same, which `CONFIG` knows.
+    /// Alternative names that `CONFIG` accepts.
     pub aliases: &'static [&'static str],
     pub default: &'static str,
     about: &'static str,
@@ -32,15 +32,15 @@ pub(crate) struct SettingRow {
 
 #[derive(Clone, Copy)]
 pub(crate) enum SettingKind {
-    /// A node acts on it: what it has now, and what a text means.
+    /// A setting that each node applies. Holds the functions that read the current value and parse a new one.
     Node(fn(&Node) -> String, fn(&str) -> Result<New, String>),
-    /// Up to which size a collection is one block.
+    /// A size limit up to which a collection is stored as one compact block.
     Packing(Block),
-    /// Whoever sees to the cluster looks it up in the metadata.
+    /// A setting that cluster management reads directly from the metadata.
     Cluster(fn(&Metadata) -> String),
 }
 
-/// Of a number without one.
+/// The unit of a value that is given as a bare number.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum DefaultUnit {
     None,
@@ -50,7 +50,7 @@ enum DefaultUnit {
     Seconds,
 }
 
-/// A new value that was understood.
+/// A parsed setting value.
 #[derive(Clone, Copy)]
 pub(crate) enum New {
     Bound(SlowLogKind, i64),
@@ -61,15 +61,15 @@ pub(crate) enum New {
     Timeout(u64),
     BusyAfter(u64),
     ScriptTime(u64),
-    /// Up to which size a collection is one block.
+    /// A size limit up to which a collection is stored as one compact block.
     Packing(Block, i64),
-    /// Of normal clients, of subscribers.
+    /// Output buffer limits for the `normal` and `pubsub` client classes.
     Outputs([Option<OutputLimit>; 2]),
 }
 
 const EVENTS: &str = "notify-keyspace-events";
 
-/// How long a node may be away before its copies are built elsewhere: 1 s to 7 days.
+/// Valid range for the time that a node may be down before its replicas are rebuilt elsewhere: 1 s to 7 days.
 const REBUILD_AFTER_MS: std::ops::RangeInclusive<u64> = 1000..=7 * 24 * 3_600_000;
 
 const fn of_node(
@@ -101,7 +101,7 @@ const fn also(row: SettingRow, aliases: &'static [&'static str]) -> SettingRow {
     SettingRow { aliases, ..row }
 }
 
-/// All of them, by name.
+/// All runtime settings, sorted by name.
 pub(crate) const ROWS: &[SettingRow] = &[
     of_node(
         "acllog-max-len",
@@ -284,7 +284,7 @@ pub(crate) fn find(name: &str) -> Option<&'static SettingRow> {
 }
 
 impl SettingRow {
-    /// What holds on this node.
+    /// Returns the value in effect on this node.
     pub fn read(&self, node: &Node, metadata: &Metadata) -> String {
         match self.kind {
             SettingKind::Node(read, _) => read(node),
@@ -293,7 +293,7 @@ impl SettingRow {
         }
     }
 
-    /// What a text means to a node; none: it is not the nodes that act on it.
+    /// Parses a value. Returns `Ok(None)` for a cluster setting, which nodes do not apply themselves.
     pub fn parse(&self, text: &str) -> Result<Option<New>, String> {
         match self.kind {
             SettingKind::Node(_, parse) => parse(text).map(Some),
@@ -302,7 +302,7 @@ impl SettingRow {
         }
     }
 
-    /// A value as people type it, as the cluster keeps it.
+    /// Validates a value entered by a user and converts it to the form stored in the metadata.
     fn text_of(&self, node: &Node, typed: &str) -> Result<String, String> {
         let typed = typed.trim();
         let text = match self.kind {
@@ -328,19 +328,21 @@ impl SettingRow {
         self.proposed_value(node, &text)
     }
 
-    /// The text that the cluster is to agree on, whole where what is asked for is a part.
+    /// Returns the text to propose to the metadata log. A partial output buffer limit is completed with the current
+    /// limits of the other classes.
     pub fn proposed_value(&self, node: &Node, text: &str) -> Result<String, String> {
         Ok(match self.parse(text)? {
             None => text.into(),
             Some(New::Outputs(limits)) => outputs(node, limits),
-            // What `CONFIG GET` shows of it leaves a letter out, as Redis does.
+            // Store the text as given. As in Redis, the form shown by `CONFIG GET` can omit an event flag.
             Some(_) => text.trim().into(),
         })
     }
 }
 
 impl DefaultUnit {
-    /// A text with a unit as the number of this one. None: it is no such text.
+    /// Converts a value with a unit suffix to a bare number in this unit. Returns `None` if `typed` has no valid suffix
+    /// or cannot be converted exactly.
     fn number_in(self, typed: &str) -> Option<String> {
         let is_plain = typed.parse::<i64>().is_ok();
         let micros_each = match self {
@@ -352,13 +354,13 @@ impl DefaultUnit {
             DefaultUnit::Seconds => 1_000_000,
         };
         let micros = parse_duration_ms(typed).ok()?.checked_mul(1000)?;
-        // A part of a unit would be another length of time than what was typed.
+        // Reject fractions of the unit, because rounding would change the requested duration.
         micros.is_multiple_of(micros_each).then(|| (micros / micros_each).to_string())
     }
 }
 
 impl Node {
-    /// All settings as this node has them.
+    /// Returns all settings with the values in effect on this node.
     pub fn settings(&self) -> Settings {
         let view = self.view();
         let items = ROWS.iter().map(|row| Setting {
@@ -381,7 +383,7 @@ impl Node {
         Settings { revision: view.metadata.settings.revision(), items }
     }
 
-    /// New values as people typed them, as the cluster keeps them.
+    /// Validates values entered by a user and converts their names and values to the form stored in the metadata.
     pub fn understood(&self, typed: &SettingValues) -> Result<SettingValues, String> {
         if typed.keys().any(|name| name.eq_ignore_ascii_case(FAILURE_TIMEOUT)) {
             return Err(format!("{FAILURE_TIMEOUT} is fixed at cluster init. To change it, create a new cluster"));
@@ -399,7 +401,7 @@ impl Node {
         }
     }
 
-    /// All settings as they would be with these.
+    /// Returns all settings as they would be after applying `values`.
     pub fn settings_with(&self, values: &SettingValues) -> Settings {
         let mut settings = self.settings();
         for setting in &mut settings.items {
@@ -410,7 +412,7 @@ impl Node {
         settings
     }
 
-    /// Acts on what the cluster agreed on, where that is something else than before.
+    /// Applies the committed settings that differ between `before` and `next`.
     pub(crate) fn act_on_settings(&self, before: &BTreeMap<String, String>, next: &BTreeMap<String, String>) {
         if before == next {
             return;
@@ -420,7 +422,7 @@ impl Node {
             if before.get(row.name) == now {
                 continue;
             }
-            // What was agreed on was understood by the node that asked for it; one of another release may not know it.
+            // The proposing node validated the value, but a node that runs another release may not be able to parse it.
             if let Ok(Some(new)) = row.parse(now.map_or(row.default, String::as_str)) {
                 self.set(new);
             }
@@ -460,7 +462,8 @@ impl SettingRow {
     }
 }
 
-/// Whether the cluster once agreed on which events are published: then nodes need not hear it from each other.
+/// Returns `true` if `notify-keyspace-events` has been set through the metadata log, in which case nodes need not learn
+/// it from each other.
 pub(crate) fn has_cluster_events(metadata: &Metadata) -> bool {
     let mut changes = metadata.settings.revisions().flat_map(|revision| &revision.changes);
     metadata.settings.get(EVENTS).is_some() || changes.any(|change| change.name == EVENTS)
@@ -485,7 +488,8 @@ fn parse_events(value: &str) -> Result<New, String> {
     wanted.map(New::Events).ok_or_else(|| "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.".into())
 }
 
-/// As Redis writes it, with what would be new; there are no replicas that would read it.
+/// Formats the output buffer limits as Redis does, with `new` overriding the current limits. The `slave` class is
+/// always zero because dcache has no such clients.
 fn outputs(node: &Node, new: [Option<OutputLimit>; 2]) -> String {
     let class = |name: &str, limit: OutputLimit| {
         format!("{name} {} {} {}", limit.hard_bytes, limit.soft_bytes, limit.soft_seconds)
@@ -494,7 +498,8 @@ fn outputs(node: &Node, new: [Option<OutputLimit>; 2]) -> String {
     format!("{} slave 0 0 0 {}", class("normal", limit(false)), class("pubsub", limit(true)))
 }
 
-/// Groups of class, hard bound, soft bound and seconds. No class may be without a hard bound here.
+/// Parses groups of class, hard limit, soft limit and seconds. Unlike Redis, dcache requires a hard limit for each
+/// class.
 fn parse_outputs(value: &str) -> Result<New, String> {
     let words: Vec<&str> = value.split_ascii_whitespace().collect();
     if words.is_empty() || !words.len().is_multiple_of(4) {
@@ -522,7 +527,7 @@ fn parse_outputs(value: &str) -> Result<New, String> {
     Ok(New::Outputs(limits))
 }
 
-/// Bytes as Redis reads them: `1k` is 1000 and `1kb` 1024.
+/// Parses a size with Redis's units, where `1k` is 1000 and `1kb` is 1024.
 pub(crate) fn bytes_of(text: &str) -> Option<u64> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let factor = match text[digits..].to_ascii_lowercase().as_str() {

@@ -1,4 +1,4 @@
-//! Which requests are kept as slow, and how much of them is shown.
+//! Records slow requests, and redacts requests for display.
 
 use super::Node;
 use crate::clients::Client;
@@ -14,27 +14,28 @@ use dcache_protocol::usage::name_text;
 use dcache_protocol::usage::{SlowLogReason, SlowRequest, SlowRequests};
 use std::time::Duration;
 
-/// How many arguments of a command may be shown to others, in logs and by MONITOR: of some the rest is secret.
+/// Returns the number of leading arguments that may appear in logs and `MONITOR` output. The remaining arguments may
+/// contain secrets.
 pub(crate) fn shown_args(command: &Command) -> usize {
     match command.name {
         "auth" | "hello" => 1,
         "config|set" | "acl|setuser" | "acl|deluser" | "acl|getuser" => 2,
-        // Its password may stand anywhere behind the address.
+        // The password may appear anywhere after the address.
         "migrate" => 3,
         _ => usize::MAX,
     }
 }
 
-/// Bytes of a key that are shown of a request.
+/// Maximum number of bytes shown of each key in a request.
 const KEY_BYTES: usize = 64;
 
 impl Node {
-    /// Of a request that a script thread has answered just now.
+    /// Returns the timing of a request that a script thread has just completed.
     pub fn stages_of(&self, job: &Job) -> Stages {
         job.stages(self.now())
     }
 
-    /// From when on another node is told how long its request took here.
+    /// Returns the duration at or above which a forwarded request's timing is reported to the node that sent it.
     pub fn report_threshold(&self) -> Duration {
         match self.view().level() >= SERVED_TIMES {
             true => self.slow.report_threshold(),
@@ -42,7 +43,8 @@ impl Node {
         }
     }
 
-    /// The newest of those that stood out, without values: operators are no clients.
+    /// Returns the newest `count` entries of a slow log. Values are redacted, because operators need not have access to
+    /// the data.
     pub fn slow_requests(&self, which: SlowLogReason, count: usize) -> SlowRequests {
         let log = match which {
             SlowLogReason::Slow => SlowLogKind::Slow,
@@ -63,14 +65,15 @@ impl Node {
         SlowRequests { items: entries.collect(), missing: Vec::new() }
     }
 
-    /// Keeps a client's request that took so long, if that is long enough.
+    /// Adds a request to the slow log and emits its span, if the request reaches the threshold.
     pub(crate) fn note_slow(&self, client: &Client, command: &Command, args: Args<'_>, stages: Stages) {
         if self.log_slow(client, command, args, Measurement::Took(stages)) {
             self.spans.emit_slow(client, command, stages);
         }
     }
 
-    /// The same for one that has a span by itself; whether it is kept.
+    /// Adds a request to the matching log if it reaches the threshold, without emitting a span. Returns `true` if the
+    /// request was logged.
     #[cold]
     pub(crate) fn log_slow(&self, client: &Client, command: &Command, args: Args<'_>, measured: Measurement) -> bool {
         let args: Vec<&[u8]> = args.iter().take(shown_args(command)).collect();
@@ -78,7 +81,7 @@ impl Node {
         self.slow.note(measured, self.wall_ms(), args.into_iter(), &client.remote, &name)
     }
 
-    /// Keeps how long a request of this command took, if that is long, for `LATENCY`.
+    /// Records a latency spike for `LATENCY` if `took` reaches the threshold.
     #[cold]
     pub(crate) fn note_spike(&self, command: &Command, took: Duration) {
         let kind = if command.flags.has(Flags::FAST) { "fast-command" } else { "command" };
@@ -86,7 +89,7 @@ impl Node {
     }
 }
 
-/// The command and its keys, and how many bytes its other words have.
+/// Formats a request as its command and keys, followed by the total size of its other arguments.
 pub(crate) fn without_values(argv: &[Vec<u8>], hides_keys: bool) -> String {
     let mut request = Vec::new();
     encode_request(&argv.iter().map(Vec::as_slice).collect::<Vec<_>>(), &mut request);

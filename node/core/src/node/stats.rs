@@ -1,4 +1,4 @@
-//! What a node tells of itself: totals, latencies, what namespaces and partitions hold.
+//! Node statistics: totals, latencies, and usage per namespace and per partition.
 
 use super::Node;
 use super::policies::policy_choice;
@@ -14,20 +14,23 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// This node's own figures by partition number, in columns.
+/// This node's per-partition stats. Each vector is indexed by partition number.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PartitionStats {
+    /// Number of requests served.
     pub ops: Vec<u64>,
+    /// Number of entries.
     pub items: Vec<u64>,
+    /// Memory used by entries.
     pub memory_bytes: Vec<u64>,
-    /// Of these, about, of namespaces without copies.
+    /// The estimated part of `memory_bytes` that belongs to unreplicated namespaces.
     pub uncopied_bytes: Vec<u64>,
-    /// Over the last minute, or since the start.
+    /// Requests per second over the last minute, or since startup if that is shorter.
     pub ops_a_second: Vec<u64>,
 }
 
 impl Node {
-    /// What the process took of the processors, in the kernel and outside, for `INFO`.
+    /// Records the process's system and user CPU time, for `INFO`.
     pub fn set_cpu_time(&self, system: Duration, user: Duration) {
         for (place, time) in self.cpu_us.iter().zip([system, user]) {
             place.store(u64::try_from(time.as_micros()).unwrap_or(u64::MAX), Relaxed);
@@ -38,22 +41,24 @@ impl Node {
         self.cpu_us.each_ref().map(|us| us.load(Relaxed) as f64 / 1e6)
     }
 
-    /// How much memory this process may use, for `INFO`.
+    /// Records the amount of memory available to the process, for `INFO`.
     pub fn set_system_memory(&self, bytes: u64) {
         self.system_bytes.store(bytes, Relaxed);
     }
 
-    /// What the process as a whole takes, which core cannot see: resident memory and client buffers, in bytes, for `INFO`.
+    /// Records the process's resident memory and client buffer usage in bytes, for `INFO`. This crate cannot measure
+    /// them itself.
     pub fn set_process_memory(&self, resident_bytes: u64, buffer_bytes: u64) {
         self.resident_bytes.store(resident_bytes, Relaxed);
         self.buffer_bytes.store(buffer_bytes, Relaxed);
     }
 
-    /// This node's figures for the control API.
+    /// Returns this node's stats for the control API.
     pub fn report(&self, resident_bytes: u64, buffer_bytes: u64) -> NodeReport {
         self.set_process_memory(resident_bytes, buffer_bytes);
         let view = self.view();
-        // Not within the struct below: a lock taken there is held to its end, and `command_stats` takes it too.
+        // Do not move this into the struct literal below. The guard would live until the end of the literal, and
+        // `command_stats` takes the same lock.
         let (latency, windows) = {
             let history = self.history.lock();
             (history.latencies_of_all().report(), history.windows())
@@ -81,7 +86,7 @@ impl Node {
             commands: self.command_stats(),
             namespaces: self.namespace_stats(),
             replication: self.replication_stats(),
-            // The node crate's.
+            // The caller fills in the fields that depend on I/O.
             connections_cut: 0,
             links: Default::default(),
             host: Default::default(),
@@ -91,8 +96,8 @@ impl Node {
         }
     }
 
-    /// Totals since the start. Keys' figures are of the keys this node holds, whoever asked for them; commands' and bytes' are
-    /// of the clients connected to it.
+    /// Returns the totals since startup. Key stats cover the keys held by this node, whichever node received the
+    /// request. Command and byte counts cover the clients connected to this node.
     pub fn traffic(&self) -> Traffic {
         let workers = self.stats.totals();
         let mut traffic = Traffic {
@@ -118,7 +123,8 @@ impl Node {
         traffic
     }
 
-    /// Per command, those called at least once, most called first, with latencies of the last ten seconds.
+    /// Returns the stats of each command that has been called, most frequent first. Latencies cover the last ten
+    /// seconds.
     pub fn command_stats(&self) -> Vec<CommandSummary> {
         let history = self.history.lock();
         let totals = command::COMMANDS.iter().zip(self.stats.commands());
@@ -135,7 +141,7 @@ impl Node {
         stats
     }
 
-    /// Per namespace, the default first.
+    /// Returns the stats of each namespace, starting with the default namespace.
     pub fn namespace_stats(&self) -> Vec<NamespaceStats> {
         let view = self.view();
         let by_id = self.engine().stats();
@@ -170,17 +176,17 @@ impl Node {
         stats.collect()
     }
 
-    /// Errors that were answered, by their first word, since the start.
+    /// Returns the number of error replies since startup, by error code.
     pub fn errors_by_kind(&self) -> BTreeMap<Box<str>, u64> {
         self.stats.errors()
     }
 
-    /// For what clients of this node waited, all together, since the start.
+    /// Returns the total time that requests from this node's clients have spent in each stage since startup.
     pub fn stages(&self) -> Stages {
         self.stats.stages()
     }
 
-    /// Latencies of every command that was called, since the start: name and counts by bucket.
+    /// Returns the name, totals and latency histogram of each command that has run since startup.
     pub fn latencies_by_command(&self) -> Vec<(&'static str, stats::CommandTotals, Latencies)> {
         let of = |command: &'static command::Command| {
             let id = usize::from(command.id);
@@ -189,7 +195,8 @@ impl Node {
         command::COMMANDS.iter().filter_map(of).collect()
     }
 
-    /// Requests, entries and bytes of each partition of which this node is primary; zero for the others.
+    /// Returns the requests, entries and bytes of each partition. Entries and bytes are zero for partitions of which
+    /// this node is not the primary.
     pub fn partition_stats(&self) -> PartitionStats {
         let view = self.view();
         let partitions = usize::from(view.metadata.partitions);
@@ -218,7 +225,7 @@ impl Node {
         stats
     }
 
-    /// Entries held now, those of lost slots that are not dropped yet and copies of other nodes' included.
+    /// Returns the number of entries held, including replicas and entries in lost slots that have not been dropped yet.
     pub fn items(&self) -> u64 {
         self.engine().stats().iter().map(|stats| stats.items).sum()
     }

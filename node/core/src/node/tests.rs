@@ -1,4 +1,4 @@
-//! A node over time: views that come and go, background work, figures.
+//! Tests for view changes, background work and node statistics.
 
 use super::*;
 use crate::clients::listener_kind::ListenerKind;
@@ -8,7 +8,7 @@ use dcache_protocol::{Epoch, Eviction, Match, NamespaceSpec, NodeState, slot_of}
 
 const WHILE: Duration = Duration::from_millis(250);
 
-/// All workers' turns until nothing is left to do.
+/// Runs maintenance until no background work is left.
 fn settle(node: &Node) {
     pass(WHILE);
     for _ in 0..10_000 {
@@ -141,7 +141,7 @@ fn what_auto_does_in_a_namespace_is_told_with_the_reason() {
     let [first] = &choice("default")[..] else { panic!("auto is the default") };
     assert_eq!((&*first.node, first.policy, first.since_ms), ("n1", Eviction::Lru, None));
     assert!(first.candidates.is_empty() && first.reason.contains("too few"), "{first:?}");
-    // Small values are asked for as often as large ones, and eight of them fit in the room of one.
+    // Small and large values are requested equally often, and eight small values take the space of one large value.
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (small, large) = ("x".repeat(1_000), "x".repeat(8_000));
     let mut state = 1u64;
@@ -227,12 +227,12 @@ fn a_node_rests_once_nobody_asks_and_looks_at_its_clocks_before_it_answers_again
     turns(150);
     assert!(node.is_idle());
     assert_eq!(woken.load(Relaxed), 0);
-    // As after a pause of the machine, during which others may have taken over.
+    // Simulate a machine pause, during which a failover may have happened.
     fixture::set_clock_ahead(60_000);
     client.run("PING");
     assert!(!node.is_idle() && !node.has_lease(node.now()));
     assert_eq!(woken.load(Relaxed), 1);
-    // Somebody waits for what upkeep does in time.
+    // A blocked client depends on timely maintenance, so the node stays active.
     fixture::lease(node);
     let mut waiting = cluster.client(0, ListenerKind::Gateway);
     waiting.send(b"BLPOP list 0\r\n");

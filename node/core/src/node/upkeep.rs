@@ -1,13 +1,15 @@
-//! Background work of a node, in steps small enough to stand between two requests: expiring, dropping the entries of slots
-//! it lost, sorting entries into the namespaces they belong to since those changed, and trimming what is above a limit that was
-//! lowered.
+//! A node's background work, in steps short enough to run between requests.
 //!
-//! A session may still act on the view before this one while its batch runs: it may write into a lost slot after it was
-//! dropped, or under a namespace's old id after its slot was sorted. Hence sorting begins [`GRACE`] after the view was
-//! swapped, and a look over all slots once a second finds strays in lost ones.
+//! The work consists of expiring entries, dropping the entries of lost slots, reclassifying entries after the
+//! namespaces change, and evicting entries after a memory limit is lowered.
 //!
-//! One slot is the smallest piece of sorting: a slot holds one 16384th of the keys, unless a hash tag gathers more of them there.
-//! Dropping goes on within a slot.
+//! A session may keep using the previous view until its batch ends. It can therefore write to a lost slot that has
+//! already been dropped, or write with an old namespace id to a slot that has already been reclassified. For this
+//! reason, reclassification starts [`GRACE`] after the view changes, and a scan of all slots once per second finds
+//! stray entries in lost slots.
+//!
+//! Reclassification processes at least one whole slot per step. A slot holds 1/16384 of the keys, unless a hash tag
+//! concentrates more keys in it. Dropping can pause and resume within a slot.
 
 use super::Node;
 use crate::view::View;
@@ -20,51 +22,51 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How long a session's batch may go on acting on the view before this one.
+/// Time allowed for a session's batch to finish with the previous view.
 const GRACE: Duration = Duration::from_millis(200);
 
-/// Time a step may take before it stops at the next opportunity.
+/// Time budget for a step. The step stops at the first opportunity after exceeding it.
 const STEP_MAX: Duration = Duration::from_millis(1);
 
-/// Entries one visit of a stripe looks at, about.
+/// Approximate number of entries that expiry examines per visit to a stripe.
 const EXPIRE_BATCH: usize = 256;
 
-/// Visits of all a worker's stripes in one step at most, whatever the clock says.
+/// Maximum number of expiry passes over a worker's stripes in one step, regardless of elapsed time.
 const EXPIRE_ROUNDS: usize = 32;
 
-/// Entries looked at between two looks at the clock where a limit was lowered below what is held.
+/// Number of entries examined between clock checks while evicting down to a lowered memory limit.
 const TRIM_BATCH: usize = 256;
 
-/// Slots sorted in one step at most.
+/// Maximum number of slots reclassified in one step.
 const SLOTS_A_STEP: usize = 64;
 
-/// Parts of slots dropped in one step at most.
+/// Maximum number of slot chunks dropped in one step.
 const DROPS_A_STEP: usize = 256;
 
-/// Entries sorted in one step at most, within a slot's.
+/// A step stops after the slot in which it reaches this number of reclassified entries.
 const SORTED_A_STEP: usize = 2000;
 
-/// What is still to be done.
+/// The pending background work.
 #[derive(Debug, Default)]
 pub(crate) struct Upkeep {
-    /// Slots whose entries are not this node's any more.
+    /// Slots that this node no longer holds, each with the position at which dropping its entries resumes.
     lost: Mutex<BTreeMap<u16, u8>>,
     sorting: Mutex<Option<Sorting>>,
-    /// Entries of a database from before it was pinned, or from while it was, and how far dropping them is.
+    /// Progress in dropping the entries that a database left behind when it was pinned or unpinned.
     outlived: Mutex<Option<Outlived>>,
-    /// The process is about to end, and what it still has goes to its disk.
+    /// Set at shutdown, so that the entries of lost slots are kept and saved to disk.
     keeps_lost: AtomicBool,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Outlived {
-    /// As it is called inside.
+    /// The internal database id.
     database: u16,
     slot: u16,
     from: u8,
 }
 
-/// A walk over all slots that sorts their entries into namespaces.
+/// The state of a pass over all slots that reclassifies their entries into namespaces.
 #[derive(Clone, Copy, Debug)]
 struct Sorting {
     next: u16,
@@ -72,19 +74,19 @@ struct Sorting {
 }
 
 impl Upkeep {
-    /// Before `next` is swapped in: slots it gives to this node begin empty, and nothing is going to drop them any more.
+    /// Clears the slots that this node gains in `next`, and cancels any pending drop of them. Called before `next` is
+    /// published.
     pub fn about_to_publish(&self, before: &View, next: &View, engine: &Engine) {
         let mut lost = self.lost.lock();
         lost.retain(|slot, _| Slot::new(*slot).is_some_and(|slot| !next.holds(slot)));
-        // What has further copies is emptied and filled as those are.
-        // What was read from disk is what it begins with.
+        // Replication clears and fills replicated slots itself, and slots recovered from disk keep their data.
         let is_gained = |slot| next.is_mine(slot) && !before.holds(slot) && !next.is_replicated_slot(slot);
         next.slots_where(before, is_gained).for_each(|slot| {
             engine.clear_slot(slot.number());
         });
     }
 
-    /// After `next` was swapped in: notes what it leaves to do.
+    /// Schedules the work that the change from `before` to `next` requires. Called after `next` is published.
     pub fn published(&self, before: &View, next: &View, now: Duration) {
         let is_lost = |slot| before.holds(slot) && !next.holds(slot);
         self.lost.lock().extend(next.slots_where(before, is_lost).map(|slot| (slot.number(), 0)));
@@ -93,7 +95,7 @@ impl Upkeep {
         }
     }
 
-    /// Whether something is left to do, as far as this worker knows.
+    /// Runs one step of background work. Returns `true` if this worker knows of remaining work.
     pub fn step(&self, node: &Node, worker: usize, workers: usize) -> bool {
         let begun = node.now();
         let is_over = || node.now().saturating_sub(begun) >= STEP_MAX;
@@ -116,9 +118,10 @@ impl Upkeep {
         !is_done || !self.is_idle()
     }
 
-    /// Expires in turns over the worker's stripes, so that one full of expired entries does not hold up the others.
+    /// Expires entries round-robin across the worker's stripes, so that a stripe with many expired entries does not
+    /// delay the others. Returns `true` when done.
     fn expire(&self, node: &Node, worker: usize, workers: usize, is_over: &dyn Fn() -> bool) -> bool {
-        // For a script no time passes, so nothing it may use goes while it runs.
+        // Time is frozen for a running script, so nothing that it can see may expire while it runs.
         let now_ms = node.unix_ms().saturating_sub(node.scripts.longest_run_ms(node.now()));
         for _ in 0..EXPIRE_ROUNDS {
             let mut is_done = true;
@@ -132,7 +135,7 @@ impl Upkeep {
         false
     }
 
-    /// Frees what deleted collections left in the worker's stripes.
+    /// Frees the memory of deleted collections in the worker's stripes. Returns `true` when done.
     fn free(&self, node: &Node, worker: usize, workers: usize, is_over: &dyn Fn() -> bool) -> bool {
         for stripe in (worker..node.engine().stripes()).step_by(workers) {
             while !node.engine().free_step(stripe) {
@@ -144,7 +147,7 @@ impl Upkeep {
         true
     }
 
-    /// Nothing is dropped any more because others serve it, or nobody.
+    /// Stops dropping the entries of slots that this node no longer holds.
     pub fn keep_lost(&self) {
         let _lost = self.lost.lock();
         self.keeps_lost.store(true, Relaxed);
@@ -152,7 +155,8 @@ impl Upkeep {
 
     fn drop_lost(&self, node: &Node, is_over: &dyn Fn() -> bool) {
         for _ in 0..DROPS_A_STEP {
-            // LOCK: held while entries are dropped, or a view that gives the slot back could be swapped in between.
+            // LOCK: held while dropping entries. Otherwise a view that returns the slot to this node could be published
+            // in between.
             let mut lost = self.lost.lock();
             if self.keeps_lost.load(Relaxed) {
                 return;
@@ -206,7 +210,7 @@ impl Upkeep {
         }
     }
 
-    /// Takes the next slot of the walk. Workers walk together, each slot by one of them.
+    /// Claims the next slot to reclassify. The workers share one pass, and each slot is claimed once.
     fn next_to_sort(&self, now: Duration) -> Option<u16> {
         let mut sorting = self.sorting.lock();
         let walk = sorting.as_mut().filter(|walk| walk.next < SLOTS && walk.not_before <= now)?;
@@ -214,7 +218,8 @@ impl Upkeep {
         Some(walk.next - 1)
     }
 
-    /// Another worker may still be at an earlier slot; ids of gone namespaces rest until the next walk ends if one began.
+    /// Ends the pass and frees the ids of deleted namespaces, although another worker may still be processing an
+    /// earlier slot. If a new pass has started, the ids stay reserved until that pass ends.
     fn sorted_last(&self, node: &Node) {
         let mut sorting = self.sorting.lock();
         if sorting.is_some_and(|walk| walk.next >= SLOTS) {
@@ -224,8 +229,8 @@ impl Upkeep {
         }
     }
 
-    /// Finds entries written into lost slots by sessions that acted on an older view, and those of databases that are pinned now or
-    /// are not any more.
+    /// Finds entries that sessions with an older view wrote to lost slots, and entries left behind when a database was
+    /// pinned or unpinned.
     pub fn find_strays(&self, node: &Node) {
         let view = node.view();
         let other = |number: u16| view.database(number) ^ PINNED;
@@ -241,7 +246,7 @@ impl Upkeep {
         self.lost.lock().extend(strays.map(|(slot, ..)| (slot, 0)));
     }
 
-    /// Whether nothing is left to drop or to sort.
+    /// Returns `true` if nothing is left to drop or reclassify.
     pub fn is_idle(&self) -> bool {
         let keeps_lost = self.keeps_lost.load(Relaxed);
         (keeps_lost || self.lost.lock().is_empty()) && self.sorting.lock().is_none() && self.outlived.lock().is_none()

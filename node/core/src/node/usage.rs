@@ -1,4 +1,4 @@
-//! This node's part of what operators ask about keys, misses and errors. [`crate::monitoring::usage`] adds up those of all nodes.
+//! This node's data for the key, miss and error reports. [`crate::monitoring::usage`] merges the data of all nodes.
 
 use super::Node;
 use crate::monitoring::usage;
@@ -11,7 +11,7 @@ use dcache_protocol::misses::{MissCounts, NodeMisses, SampledCurve, SampledMisse
 use dcache_protocol::usage::{LargestKeys, SAMPLE_KEYS, SampledKeys, SampledUsage, StoredKey, UsageBy, name_text};
 
 impl Node {
-    /// What clients of this node asked for in the last minute, from a sample of their requests.
+    /// Summarizes the sampled requests of this node's clients over the last minute.
     pub fn sampled_usage(&self, by: UsageBy) -> SampledUsage {
         let now = self.now();
         let sample = self.sampler.since(now.saturating_sub(WINDOW));
@@ -19,7 +19,7 @@ impl Node {
         usage::sum(sample, by, now.saturating_sub(self.started), rows)
     }
 
-    /// The largest keys that this node serves.
+    /// Returns the `count` largest keys that this node serves.
     pub fn largest_keys(&self, count: usize) -> LargestKeys {
         let (view, now_ms) = (self.view(), self.time.entry_ms(self.now()));
         let largest = self.engine().largest(count, now_ms, |slot| is_mine(&view, slot));
@@ -27,7 +27,7 @@ impl Node {
         LargestKeys { items, others_at_most: largest.others_at_most, missing: Vec::new() }
     }
 
-    /// A random sample of the keys that this node serves.
+    /// Returns a random sample of the keys that this node serves.
     pub fn sampled_keys(&self) -> SampledKeys {
         let (view, now_ms) = (self.view(), self.time.entry_ms(self.now()));
         let entries = self.engine().sample(SAMPLE_KEYS, self.random(), now_ms, |slot| is_mine(&view, slot));
@@ -36,7 +36,7 @@ impl Node {
         SampledKeys { keys: entries.iter().map(|entry| stored_key(&view, entry, now_ms)).collect(), items }
     }
 
-    /// Why reads missed on this node, by namespace.
+    /// Returns this node's miss causes and miss ratio curves, by namespace.
     pub fn misses(&self) -> NodeMisses {
         let view = self.view();
         let now_ms = self.time.entry_ms(self.now());
@@ -74,7 +74,7 @@ impl Node {
         NodeMisses { window_ms: uptime_ms.min(KNOWN_MS + now_ms % KNOWN_MS), namespaces: namespaces.collect() }
     }
 
-    /// Errors that clients of this node were answered since its start.
+    /// Returns the errors sent to this node's clients since startup.
     pub fn client_errors(&self) -> ClientErrors {
         self.errors.sum()
     }

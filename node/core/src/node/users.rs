@@ -1,4 +1,4 @@
-//! What a node does about users: it keeps what they were refused, and ends their clients when their rights no longer cover them.
+//! Records access denials, and disconnects clients when a change to their user revokes their access.
 
 use super::Node;
 use crate::access::acl_log::{DenialContext, DenialReason};
@@ -12,12 +12,13 @@ use dcache_protocol::resp::parse::Args;
 use std::sync::Arc;
 
 impl Node {
-    /// Tells `listener` of every event from now on. It must not wait for anything. Only the first one is taken.
+    /// Registers `listener` to receive every audit event. The listener must not block. Only the first registration
+    /// takes effect.
     pub fn on_audited(&self, listener: impl Fn(&Audited<'_>) + Send + Sync + 'static) {
         self.audit.set(listener);
     }
 
-    /// Keeps for `ACL LOG` what a user was refused.
+    /// Records a denied request in the ACL log and the audit log.
     #[cold]
     pub(crate) fn note_denied(
         &self,
@@ -60,23 +61,24 @@ impl Node {
         self.acl_log.note(reason, within, user, object, client.trim_end().into(), self.wall_ms());
     }
 
-    /// Users have changed: clients of users that are gone, and subscribers to what they may not hear any more, are ended once they are
-    /// answered; those that wait for keys they may not have any more are told so.
+    /// Applies changed users to the connected clients. A client whose user was deleted, or that is subscribed to a
+    /// channel it may no longer access, is disconnected after its pending replies. A client blocked on a key that it
+    /// may no longer access gets an error.
     pub(crate) fn follow_users(&self, before: &View, next: &View) {
         if Arc::ptr_eq(&before.users, &next.users) || !next.users.are_known() {
             return;
         }
-        // What runs now was let in by the rules before, and may be a subscription.
+        // Wait for running batches to finish. They were authorized under the old rules and may add subscriptions.
         (0..self.config().workers).for_each(|worker| drop(self.view_of_worker(worker)));
         for client in self.clients().list() {
             let Some(known) = client.user.lock().clone() else { continue };
-            // One that came before this node knew who may come has to be the same user now.
+            // If the client connected before this node knew the cluster's users, its account must be unchanged.
             let is_same = |now: &&Arc<Permissions>| before.users.are_known() || now.account == known.account;
             let now = next.users.numbered(known.account.number).filter(is_same);
             match now.filter(|now| allows_subscriptions(now, &client)) {
                 Some(now) => *client.user.lock() = Some(Arc::clone(now)),
                 None => {
-                    // Whoever looks from now on does not find it, though it may still have a reply to read.
+                    // Remove the client from the registry now, even though it may still have a reply to read.
                     self.clients().unregister(client.id);
                     client.end();
                 }

@@ -1,26 +1,26 @@
-//! What nodes tell each other for their clients' sake: who wants which messages, messages, events and changes of keys.
+//! The peer protocol that carries pub/sub messages, keyspace events and tracking invalidations between nodes.
 //!
-//! Each node says what its clients are interested in, and gets only that:
+//! Each node advertises its clients' *interest*, and receives only the notifications that match it:
 //!
 //! ```text
-//! interest   64 Ki buckets of channel names, one bit each · beginnings of patterns · whether clients keep copies of keys
-//! SUBSCRIBE  first of its bucket ─► every node, before the client is answered; so no later message is missed
-//! UNSUBSCRIBE, or a node that came back ─► the whole interest, within a moment, until it is confirmed
-//! PUBLISH    ─► nodes that may have subscribers, which answer how many they have
-//! events, changed keys ─► waiting per node, bounded, sent together; what did not fit or did not arrive is said to be lost
+//! interest   a bitmap of 64 Ki channel name buckets · pattern prefixes · whether any client uses tracking
+//! SUBSCRIBE  first in its bucket ─► sent to every node before the reply, so that no later message is missed
+//! UNSUBSCRIBE, or a restarted node ─► the whole interest is sent shortly after, and retried until acknowledged
+//! PUBLISH    ─► sent to the nodes that may have subscribers, which reply with their subscriber count
+//! events, changed keys ─► batched in a bounded queue per node; overflow or a failed send is reported as a loss
 //! ```
 //!
-//! A node that has not said anything may be interested in any message, and in no event. A channel may share its bucket with another:
-//! then a message goes to a node that has no subscriber for it, and nothing comes of it. Messages reach each subscriber at most
-//! once. A lost change of a key is made good by telling clients to forget everything.
+//! A node that has not advertised its interest yet receives all published messages but no events. Channels can share a
+//! bucket, so a node may receive a message for which it has no subscriber, and ignores it. Each subscriber receives a
+//! message at most once. If a key change is lost, tracking clients are sent an invalidation of all keys.
 //!
-//! What is said of clients that wait for keys is in `blocking/peers.rs`; it travels with the rest.
+//! Notifications about blocked clients (`blocking/peers.rs`) use the same requests.
 //!
-//! `notify-keyspace-events` is a setting that the cluster agrees on. Among nodes of older releases whoever set it last, by the clock, prevails,
-//! and it is handed on with the interest to nodes that come later.
+//! `notify-keyspace-events` is a cluster setting in the metadata log. Among nodes that run older releases, the value
+//! with the latest timestamp wins, and it is passed to new nodes together with the interest.
 //!
-//! Here are the requests in which nodes tell each other. What interests are is in `interest.rs`, what is known of another node in
-//! `peer.rs`, and who is told what in `delivery.rs`.
+//! This file defines the requests between nodes. `interest.rs` defines interests, `peer.rs` holds the state for each
+//! peer, and `delivery.rs` routes notifications to their recipients.
 
 mod delivery;
 mod interest;
@@ -54,31 +54,32 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// After a failure a node is not told anything for so long.
+/// Delay before sending to a node again after a failure.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
-/// The same after it could not tell its marks yet, for which this node waits.
+/// Delay before asking a node for its invalidation records again. Shorter, because this node cannot serve until it has
+/// them.
 const INVALIDATIONS_RETRY_DELAY: Duration = Duration::from_millis(10);
 
-/// What a node knows of its clients' and others' interests.
+/// The notification state for this node's clients and for its peers.
 #[derive(Debug, Default)]
 pub(crate) struct Interests {
     pub subscriptions: Subscriptions,
-    /// LOCK: a leaf but for clients' pushes.
+    /// LOCK: only the clients' push queues may be locked while this is held.
     pub tracking: Mutex<Tracking>,
     pub monitors: Mutex<BTreeMap<u64, Arc<Client>>>,
     pub limits: OutputLimits,
-    /// Clients ended since they read too slowly.
+    /// Number of clients disconnected for exceeding their output buffer limit.
     pub cut: AtomicU64,
     own: Mutex<Own>,
     peers: Mutex<BTreeMap<NodeId, Peer>>,
-    /// LOCK: held while events are told, so that they are told in order; before all others here.
+    /// LOCK: held while events are delivered, to keep them in order. Taken before all other locks in this struct.
     delivery: Mutex<()>,
-    /// Has [`Node::interest_requests`] asked.
+    /// Wakes the task that calls [`Node::interest_requests`].
     wake: Sender,
 }
 
-/// How whoever sends to other nodes is woken.
+/// The waker of the task that sends requests to peers.
 #[derive(Default)]
 struct Sender(OnceLock<Wake>);
 
@@ -93,14 +94,15 @@ fn others(view: &View) -> impl Iterator<Item = NodeId> + '_ {
 }
 
 impl Interests {
-    /// A name has its first subscriber here, or its last one is gone: what others must know before the client is answered.
+    /// Records that `name` has gained its first local subscriber (`on`) or lost its last one. Returns the addition, if
+    /// any, that peers must receive before the client gets its reply.
     pub fn note(&self, kind: SubscriptionKind, name: &[u8], on: bool) -> Option<(u64, Addition)> {
         let mut own = self.own.lock();
         let addition = own.note(kind, name, on)?;
         Some((own.generation, addition))
     }
 
-    /// Has whoever sends to other nodes look for something.
+    /// Wakes the task that sends requests to peers.
     pub(crate) fn wake(&self) {
         if let Some(wake) = self.wake.0.get() {
             wake();
@@ -109,14 +111,15 @@ impl Interests {
 }
 
 impl Node {
-    /// What is done when there is something to send to other nodes ([`Node::interest_requests`]).
+    /// Registers `wake` to be called when [`Node::interest_requests`] may have requests to send.
     pub fn set_interests_wake(&self, wake: Wake) {
-        // There is one who sends.
+        // Only one task sends to peers, so later registrations are ignored.
         let _ = self.blocking.interests_wake.set(Arc::clone(&wake));
         let _ = self.interests.wake.0.set(wake);
     }
 
-    /// What other nodes must know before a client is told that it is subscribed or tracks.
+    /// Builds the requests that announce `additions` to the other nodes. They must be delivered before a subscription
+    /// or tracking is confirmed to the client.
     pub(crate) fn announce(&self, view: &View, additions: &[(u64, Addition)]) -> PeerRequests {
         let mut args: Vec<Vec<u8>> = vec![b"add".to_vec(), self.config.incarnation.to_string().into_bytes()];
         for (generation, addition) in additions {
@@ -132,7 +135,7 @@ impl Node {
         others(view).map(|id| (id, self.request(&args))).collect()
     }
 
-    /// What to ask other nodes about their subscribers.
+    /// Builds the requests that query the other nodes about their subscribers.
     pub(crate) fn subscriber_queries<'a>(
         &self,
         view: &View,
@@ -152,7 +155,7 @@ impl Node {
         request
     }
 
-    /// Sets which events the cluster publishes; what others must know of it.
+    /// Sets the keyspace events to publish, and returns the addition that announces the change to other nodes.
     pub(crate) fn want_events(&self, wanted: EventFilter) -> (u64, Addition) {
         let mut own = self.interests.own.lock();
         own.wanted_at_ms = self.unix_ms().max(own.wanted_at_ms + 1);
@@ -175,7 +178,8 @@ impl Node {
         }
     }
 
-    /// Looks whether clients keep copies of keys, here or elsewhere. The addition, if other nodes do not know of it.
+    /// Updates key change reporting according to whether any local or remote client uses tracking. Returns the addition
+    /// to announce if this node has just gained its first tracking client.
     pub(crate) fn review_tracking(&self) -> Option<(u64, Addition)> {
         let peers_track = self.interests.peers.lock().values().any(Peer::tracks);
         let tracks = self.interests.tracking.lock().count() > 0;
@@ -190,7 +194,7 @@ impl Node {
         tracks.then_some((own.generation, Addition::Tracks))
     }
 
-    /// Another node's client that waits for a key has its turn.
+    /// Notifies `node` that it is the turn of its blocked client `token`.
     pub(crate) fn notify_turn(&self, node: NodeId, token: u64) {
         self.interests.peers.lock().entry(node).or_default().put([b"w", &token.to_le_bytes(), b""]);
         self.interests.wake();
@@ -202,12 +206,13 @@ impl Node {
         }
     }
 
-    /// Keys whose slots went to other processes may have changed, and shard channels are not this node's any more.
+    /// Applies a view change: invalidates tracked keys whose slots moved to another process, and unsubscribes cluster
+    /// clients from shard channels that this node no longer owns.
     pub(crate) fn interests_of_view(&self, before: &View, next: &View) {
         self.interests.peers.lock().retain(|id, _| next.node(*id).is_some());
         if self.interests.tracking.lock().count() > 0 {
             let is_other = |slot: Slot| before.holder(slot) != next.holder(slot);
-            // Of a key that is tracked it is not known in which database.
+            // The tracking table does not record a key's database, so any key may be in a pinned database that moved.
             let is_any_other = next.pinned_slots().any(is_other);
             let has_moved = |key: &[u8]| is_any_other || is_other(slot_of(key));
             if Slot::all().any(is_other) {
@@ -225,7 +230,7 @@ impl Node {
         }
     }
 
-    /// Every other node drops what memcached's clients see.
+    /// Schedules a flush of the keys visible to memcached clients on every other node.
     pub(crate) fn have_others_flush(&self, view: &View) {
         let mut peers = self.interests.peers.lock();
         others(view).for_each(|id| peers.entry(id).or_default().must_flush = true);
@@ -233,7 +238,7 @@ impl Node {
         self.interests.wake();
     }
 
-    /// What is to be sent to other nodes now: one part each, none to one that has not answered the last.
+    /// Returns the requests to send to peers now. Each peer has at most one request in flight.
     pub fn interest_requests(&self) -> Vec<SubRequest> {
         let (view, now) = (self.view(), self.now());
         let own = self.interests.own.lock();
@@ -293,7 +298,7 @@ impl Node {
         self.request(&args)
     }
 
-    /// What came of a part of [`Node::interest_requests`].
+    /// Handles the result of a request from [`Node::interest_requests`].
     pub fn on_interests_reply(&self, to: NodeId, reply: &Result<Vec<u8>, ForwardError>) {
         let now = self.now();
         let mut peers = self.interests.peers.lock();
@@ -337,7 +342,8 @@ impl Node {
         };
         drop(peers);
         if is_new && self.interests.tracking.lock().count() > 0 {
-            // Until now it did not tell what changed there.
+            // The peer's current process has not been reporting key changes until now, so invalidate the tracked keys
+            // that it owns.
             let view = self.view();
             let has = |slot: Slot| matches!(view.owner(slot), Owner::Other(node) if node.id == to);
             let has_pinned = view.pinned_slots().any(has);
@@ -347,7 +353,7 @@ impl Node {
         }
     }
 
-    /// Another node's request that is a [`PeerCommand::PubSub`]: takes in what it says.
+    /// Handles a [`PeerCommand::PubSub`] request from another node.
     pub(crate) fn handle_pubsub(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
         let malformed = || WireError::Other("ERR malformed talk of a node".into());
         let arg = |index: usize| args.get(index).unwrap_or_default();
@@ -437,7 +443,8 @@ impl Node {
     }
 
     fn after_hearing(&self) {
-        // What it says of this node's own interest it said to whoever changed that.
+        // The returned addition can be ignored, because the caller that changes this node's own interest also announces
+        // it.
         self.review_tracking();
         self.interests.wake();
     }

@@ -1,4 +1,4 @@
-//! `MONITOR`: clients that look on at what others run get a line for each request before it runs.
+//! `MONITOR`, which sends each request to the monitoring clients before the request runs.
 
 use crate::clients::Client;
 use crate::clients::listener_kind::ListenerKind;
@@ -11,14 +11,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Node {
-    /// Shows a request to clients that look on, before it runs. With `is_last` its own client looks on no more.
+    /// Sends a request to the monitoring clients before it runs. If `is_last` is set, the requesting client is leaving
+    /// monitor mode and is skipped.
     #[cold]
     pub(crate) fn show_request(&self, client: &Client, database: u16, args: Args<'_>, is_last: bool) {
         let port_label = if client.listener_kind == ListenerKind::Gateway { "" } else { "cluster:" };
         self.show_line(database, &format!("{port_label}{}", client.remote), args, is_last.then_some(client.id));
     }
 
-    /// The same for what a script asks for.
+    /// Sends a command called by a script to the monitoring clients.
     #[cold]
     pub(crate) fn show_script_request(&self, database: u16, args: Args<'_>) {
         if self.keyspace.events.has(WatchReason::MONITORED) {

@@ -1,9 +1,11 @@
-//! Who of this node's clients is subscribed to what. What other nodes' clients are subscribed to is in [`crate::notifications::interests`].
+//! The pub/sub subscriptions of this node's clients. Subscriptions on other nodes are summarized in
+//! [`crate::notifications::interests`].
 //!
-//! Three kinds apart, as in Redis: channels, patterns of channels, and shard channels, which live in a slot. A client's own list
-//! is with the client; here is who gets a message. A message is encoded once for all its receivers.
+//! As in Redis, there are three separate kinds: channels, channel patterns, and shard channels, which belong to a slot.
+//! Each client stores its own list of subscriptions, and this module maps names to subscribers. A message is encoded
+//! once for all subscribers of a name.
 //!
-//! LOCK: a client's list, then the tables, then a client's pushes.
+//! LOCK: a client's subscription list first, then the tables, then a client's push queue.
 
 use crate::clients::Client;
 use crate::clients::listener_kind::ListenerKind;
@@ -16,12 +18,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Subscriptions of all clients together.
+/// Maximum total number of subscriptions on a node.
 const SUBSCRIPTIONS_MAX: usize = 1 << 20;
 
 type Receivers = BTreeMap<u64, Arc<Client>>;
 
-/// Who is subscribed, by name.
+/// The subscribers of each channel, pattern and shard channel.
 #[derive(Debug, Default)]
 pub(crate) struct Subscriptions {
     tables: RwLock<SubscriptionTables>,
@@ -33,14 +35,14 @@ struct SubscriptionTables {
     count: usize,
 }
 
-/// What came of a change of a subscription.
+/// The result of subscribing or unsubscribing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum SubscriptionChange {
     No,
     Yes,
-    /// It is the first, or was the last, of this name on this node.
+    /// The name gained its first subscriber on this node, or lost its last one.
     Name,
-    /// There are too many.
+    /// The node has reached its subscription limit.
     Refused,
 }
 
@@ -80,7 +82,7 @@ impl Subscriptions {
         SubscriptionChange::Yes
     }
 
-    /// Hands a message to every subscriber through `post`; answers how many there are.
+    /// Passes a message to `post` for each matching subscription, and returns the number of deliveries.
     pub fn deliver(
         &self,
         kind: SubscriptionKind,
@@ -113,7 +115,7 @@ impl Subscriptions {
         count
     }
 
-    /// Names with subscribers that match a pattern.
+    /// Returns the names that have subscribers and match `pattern`.
     pub fn names(&self, kind: SubscriptionKind, pattern: Option<&[u8]>) -> Vec<Box<[u8]>> {
         let tables = self.tables.read();
         let is_requested = |name: &[u8]| pattern.is_none_or(|pattern| glob::matches(pattern, name, Case::Sensitive));
@@ -124,12 +126,13 @@ impl Subscriptions {
         self.tables.read().by_name[kind as usize].get(name).map_or(0, BTreeMap::len)
     }
 
-    /// Different names.
+    /// Returns the number of distinct names that have subscribers.
     pub fn count_names(&self, kind: SubscriptionKind) -> usize {
         self.tables.read().by_name[kind as usize].len()
     }
 
-    /// Clients of the cluster door with shard channels that `goes` names, and these channels.
+    /// Returns the cluster port clients that are subscribed to a shard channel matching `goes`, each paired with the
+    /// channel.
     pub fn shards_where(&self, goes: &dyn Fn(&[u8]) -> bool) -> Vec<(Arc<Client>, Box<[u8]>)> {
         let tables = self.tables.read();
         let lost = tables.by_name[SubscriptionKind::Shard as usize].iter().filter(|(name, _)| goes(name));
@@ -141,7 +144,7 @@ impl Subscriptions {
     }
 }
 
-/// A RESP3 push of these strings.
+/// Encodes `args` as a RESP3 push of bulk strings.
 pub(crate) fn push(args: &[&[u8]]) -> Arc<[u8]> {
     let mut bytes = Vec::with_capacity(args.iter().map(|arg| arg.len() + 16).sum());
     let mut reply = Reply::new(&mut bytes, Version::Resp3);
@@ -150,7 +153,7 @@ pub(crate) fn push(args: &[&[u8]]) -> Arc<[u8]> {
     bytes.into()
 }
 
-/// A RESP3 push that confirms a change of a subscription.
+/// Writes the push that confirms a subscribe or unsubscribe.
 pub(crate) fn confirmation(arg: &str, name: Option<&[u8]>, count: usize, reply: &mut Reply<'_>) {
     reply.push(3);
     reply.bulk(arg);

@@ -1,17 +1,17 @@
-//! News for cluster-aware clients that they cannot learn by asking: slots of a node that is down are served elsewhere.
+//! Pushes that notify cluster-aware clients when the slots of a failed node have moved.
 //!
-//! A client learns from `MOVED` that a slot has moved, and a node that is gone sends none. What is left is that the client
-//! looks for itself, and some take their time: node-redis asks for the topology 5 s after it lost a node. Redis has a push
-//! for this, which a client asks for on each connection with `CLIENT MAINT_NOTIFICATIONS ON`; here every node that lives
-//! sends it, after all replies so far, to its clients of the cluster door that speak RESP3:
+//! A client normally learns of a move from `MOVED`, but a failed node cannot send that. The client must then refresh
+//! the topology itself, which can be slow: node-redis waits 5 s after losing a node. Redis defines a push for this
+//! case, which a client enables per connection with `CLIENT MAINT_NOTIFICATIONS ON`. Every live node sends it to its
+//! RESP3 clients on the cluster port, after any pending replies:
 //!
 //! ```text
-//! >3 SMIGRATED <epoch> *n ─► *3 <address of the node that is down> <address of the new owner> <slots: 0-15,32-47>
+//! >3 SMIGRATED <epoch> *n ─► *3 <address of the failed node> <address of the new owner> <slots: 0-15,32-47>
 //! ```
 //!
-//! It is encoded once, when the view changes; a session remembers the number of the last it has sent. A client is told by
-//! every node it is connected to and knows by the epoch that it is the same. What a living node hands over is no news: that
-//! node says `MOVED`.
+//! The push is encoded once, when the view changes, and each session remembers the number of the last push that it
+//! sent. A client receives the push from every node that it is connected to, and can deduplicate by epoch. No push is
+//! sent when a live node gives up slots, because that node replies with `MOVED`.
 
 use crate::view::{Owner, View, ViewNode};
 use dcache_protocol::resp::reply::{Reply, Version};
@@ -21,13 +21,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Acquire, Ordering::Release};
 
-/// News kept for clients that are slow to read; a client that missed more finds out as those do that never asked.
+/// Number of pushes kept for slow clients. A client that misses more must refresh the topology itself.
 const KEPT_MAX: usize = 16;
 
-/// The last news of this node.
+/// This node's most recent topology pushes.
 #[derive(Debug, Default)]
 pub(crate) struct TopologyPushes {
-    /// How many there were ever; written after `kept`.
+    /// Total number of pushes ever added. Written after `kept`.
     count: AtomicU64,
     kept: Mutex<VecDeque<Arc<[u8]>>>,
 }
@@ -46,7 +46,8 @@ impl TopologyPushes {
         self.count.fetch_add(1, Release);
     }
 
-    /// Appends all after the first `sent`; answers how many there were ever.
+    /// Appends the retained pushes that follow the first `sent` to `out`, and returns the total number of pushes ever
+    /// added.
     pub fn after(&self, sent: u64, out: &mut Vec<u8>) -> u64 {
         let kept = self.kept.lock();
         let count = self.count();
@@ -56,7 +57,7 @@ impl TopologyPushes {
     }
 }
 
-/// The push that tells how `next` differs from `before`, if any slot of a node that is down has a new owner.
+/// Returns the push for the change from `before` to `next`, if any slot of a node that is down has a new owner.
 pub(crate) fn between(before: &View, next: &View) -> Option<Vec<u8>> {
     if next.nodes().iter().all(|node| node.is_up) {
         return None;
@@ -105,7 +106,8 @@ mod tests {
 
     const ON: &str = "CLIENT MAINT_NOTIFICATIONS ON moving-endpoint-type internal-ip";
 
-    /// Node 1 is gone, or well; of its partitions the first went to node 0 and the others to node 2.
+    /// Returns metadata in which node 1 has `state`, its first partition has moved to node 0, and its other partitions
+    /// to node 2.
     fn after_node_1(state: NodeState) -> Metadata {
         let mut metadata = fixture::metadata(3);
         metadata.epoch = Epoch(metadata.epoch.0 + 1);

@@ -1,10 +1,12 @@
-//! Client-side caching: which clients are told that a key they keep a copy of has changed.
+//! Client-side caching: determines which clients receive an invalidation when a key changes.
 //!
-//! A client that tracks is remembered with the keys it reads, at the node it is connected to, wherever those keys live; or, when it
-//! broadcasts, with the prefixes it named. A key is remembered before it is read, so that no change behind that is missed; the
-//! telling stands behind the reply of the read in the client's stream. What changes at other nodes comes from there
-//! ([`crate::notifications::interests`]). The table is bounded as Redis's: a key that has to go from it is told to have changed.
-//! (<https://redis.io/docs/latest/develop/reference/client-side-caching/>)
+//! The node that a tracking client is connected to records the keys that the client reads, wherever those keys are
+//! stored. In broadcast mode, it records the client's prefixes instead. A key is recorded before it is read, so that no
+//! later change is missed, and the invalidation follows the read's reply in the client's output. Other nodes report
+//! their changes through [`crate::notifications::interests`]. As in Redis, the table is bounded, and a key that is
+//! evicted from it is reported as changed.
+//!
+//! See <https://redis.io/docs/latest/develop/reference/client-side-caching/>.
 
 use crate::clients::Client;
 use crate::clients::push::Push;
@@ -13,19 +15,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Keys remembered at most: Redis's `tracking-table-max-keys`.
+/// Maximum number of tracked keys, equivalent to Redis's `tracking-table-max-keys`.
 pub(crate) const KEYS_MAX: usize = 1_000_000;
 
-/// Prefixes one client may name.
+/// Maximum number of broadcast prefixes per client.
 pub(crate) const PREFIXES_MAX: usize = 1024;
 
-/// Numbers that name a writer on all nodes begin here, above all ids of clients.
+/// The lowest cluster-wide writer id. Writer ids are above all client ids.
 pub(crate) const WRITER_MIN: u64 = 1 << 63;
 
-/// The channel on which a client that speaks RESP2 hears of changes.
+/// The channel on which RESP2 clients receive invalidations.
 const CHANNEL: &[u8] = b"__redis__:invalidate";
 
-/// How a client tracks; what it said to `CLIENT TRACKING ON`.
+/// A client's tracking options, from `CLIENT TRACKING ON`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Mode {
     pub redirect: Option<u64>,
@@ -36,12 +38,12 @@ pub(crate) struct Mode {
     pub no_loop: bool,
     /// See [`dcache_protocol::peer::DataHeader::writer`].
     pub writer: u64,
-    /// What `CLIENT CACHING` said about the next request.
+    /// The `CLIENT CACHING` setting for the next request.
     pub caching: Option<bool>,
 }
 
 impl Mode {
-    /// Whether the keys of the request at hand are to be remembered.
+    /// Returns `true` if the keys of the current request should be tracked.
     pub fn remembers(&self) -> bool {
         !self.broadcasts
             && match self.caching {
@@ -51,11 +53,11 @@ impl Mode {
     }
 }
 
-/// Who tracks, and what.
+/// The tracking clients and their tracked keys.
 #[derive(Debug, Default)]
 pub(crate) struct Tracking {
     clients: BTreeMap<u64, Tracker>,
-    /// Clients by the keys they read.
+    /// The ids of the clients that have read each key.
     keys: BTreeMap<Box<[u8]>, BTreeSet<u64>>,
 }
 
@@ -69,10 +71,10 @@ struct Tracker {
     writer: u64,
 }
 
-/// What is to be told to whom.
+/// Pushes to deliver, each paired with its recipient.
 pub(crate) type Notices = Vec<(Arc<Client>, Push)>;
 
-/// What changed.
+/// The subject of an invalidation message.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Invalidated<'a> {
     Keys(&'a [&'a [u8]]),
@@ -84,7 +86,7 @@ impl Tracking {
         self.clients.len()
     }
 
-    /// Keys, and clients remembered with one, each pair once.
+    /// Returns the number of tracked keys and the number of distinct key and client pairs.
     pub fn size(&self) -> (usize, usize) {
         (self.keys.len(), self.keys.values().map(BTreeSet::len).sum())
     }
@@ -105,7 +107,7 @@ impl Tracking {
         self.clients.insert(client.id, tracker);
     }
 
-    /// Its keys are forgotten as they change.
+    /// Turns off tracking for a client. Its keys are removed lazily, when they change.
     pub fn end(&mut self, id: u64) {
         self.clients.remove(&id);
         if self.clients.is_empty() {
@@ -113,7 +115,7 @@ impl Tracking {
         }
     }
 
-    /// The client has read these, or is about to.
+    /// Tracks `keys` for client `id`. Returns the invalidations for any keys evicted from the table.
     pub fn remember<'k>(&mut self, id: u64, keys: impl Iterator<Item = &'k [u8]>, find: FindClient<'_>) -> Notices {
         let mut notices = Notices::new();
         for key in keys {
@@ -130,8 +132,8 @@ impl Tracking {
         notices
     }
 
-    /// Keys have changed, each by the client with that id or writer's number; 0: not known. A client that broadcasts hears of all
-    /// keys with one of its prefixes in one message, as from Redis.
+    /// Returns the invalidations for changed keys. Each key is paired with the client id or writer id that changed it,
+    /// or 0 if unknown. As in Redis, a broadcast client gets one message for all keys that match one of its prefixes.
     pub fn changed(&mut self, keys: &[(&[u8], u64)], find: FindClient<'_>) -> Notices {
         let mut notices: Notices = keys.iter().flat_map(|(key, by)| self.forget(key, *by, find)).collect();
         for tracker in self.clients.values().filter(|tracker| tracker.broadcasts) {
@@ -150,13 +152,14 @@ impl Tracking {
         notices
     }
 
-    /// Tells those who read a key that it has changed, and not those who hear of changes by their prefixes.
+    /// Stops tracking `key` and returns the invalidations for the clients that read it. Broadcast clients are not
+    /// included.
     pub fn forget(&mut self, key: &[u8], by: u64, find: FindClient<'_>) -> Notices {
         let readers = self.keys.remove(key).unwrap_or_default();
         let mut notices = Notices::new();
         for tracker in readers.iter().filter_map(|id| self.clients.get(id)).filter(|tracker| !tracker.broadcasts) {
             if tracker.passes_over(by) {
-                // The client may have read the key again since it wrote it.
+                // Keep tracking the key for its `NOLOOP` writer, which may have read it again since the write.
                 self.keys.insert(key.into(), BTreeSet::from([tracker.client.id]));
             } else {
                 notices.extend(tracker.notify(Invalidated::Keys(&[key]), find));
@@ -165,17 +168,17 @@ impl Tracking {
         notices
     }
 
-    /// All keys may have changed.
+    /// Clears the table and returns an invalidation of all keys for every tracking client.
     pub fn changed_all(&mut self, find: FindClient<'_>) -> Notices {
         self.keys.clear();
         self.clients.values().filter_map(|tracker| tracker.notify(Invalidated::Everything, find)).collect()
     }
 
-    /// Keys that `is_stale` names may have changed.
+    /// Returns the invalidations for the tracked keys that match `is_stale`.
     pub fn changed_where(&mut self, is_stale: &dyn Fn(&[u8]) -> bool, find: FindClient<'_>) -> Notices {
         let stale: Vec<Box<[u8]>> = self.keys.keys().filter(|key| is_stale(key)).cloned().collect();
         let notices: Notices = stale.iter().flat_map(|key| self.forget(key, 0, find)).collect();
-        // Of these nobody knows which keys they have.
+        // The keys cached by broadcast clients are unknown, so invalidate all of them.
         let broadcasts = self.clients.values().filter(|tracker| tracker.broadcasts);
         notices
             .into_iter()
@@ -184,11 +187,11 @@ impl Tracking {
     }
 }
 
-/// Finds an open client by its id.
+/// Looks up a connected client by id.
 pub(crate) type FindClient<'a> = &'a dyn Fn(u64) -> Option<Arc<Client>>;
 
 impl Tracker {
-    /// Whether a change is the client's own, and it wants to hear of none of these.
+    /// Returns `true` if the client uses `NOLOOP` and made the change itself.
     fn passes_over(&self, by: u64) -> bool {
         self.no_loop && by != 0 && (by == self.client.id || by == self.writer)
     }
@@ -196,7 +199,7 @@ impl Tracker {
     fn notify(&self, stale: Invalidated<'_>, find: FindClient<'_>) -> Option<(Arc<Client>, Push)> {
         let is_resp3 = |client: &Client| client.resp.load(Relaxed) == 3;
         let Some(id) = self.redirect else {
-            // Without a redirection, RESP2 has no way to say it.
+            // A RESP2 client cannot receive invalidations without a redirect.
             return is_resp3(&self.client).then(|| (Arc::clone(&self.client), Push::Versioned(invalidate(stale))));
         };
         let Some(target) = find(id).filter(|target| !target.is_killed()) else {
@@ -231,7 +234,7 @@ fn invalidate(stale: Invalidated<'_>) -> Arc<[u8]> {
     bytes.into()
 }
 
-/// For a client that speaks RESP2.
+/// Encodes an invalidation as a pub/sub message for a RESP2 client.
 fn invalidate_message(stale: Invalidated<'_>) -> Arc<[u8]> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Version::Resp2);
@@ -242,7 +245,7 @@ fn invalidate_message(stale: Invalidated<'_>) -> Arc<[u8]> {
     bytes.into()
 }
 
-/// Whoever was to be told in the client's place is gone.
+/// Encodes the push that reports that the redirect target `id` has disconnected.
 fn broken(id: u64) -> Arc<[u8]> {
     let mut bytes = Vec::new();
     let mut reply = Reply::new(&mut bytes, Version::Resp3);

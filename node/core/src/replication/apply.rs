@@ -1,8 +1,8 @@
-//! What other copies did goes into this node's store, and what this store has goes to copies that are built: the way between
-//! the replication machines' outputs and the engine.
+//! Moves data between the replication state machines and the engine: applies replicated effects, and reads chunks for
+//! full syncs and moves.
 //!
-//! Keys are called near before they are needed, of many messages at a time: a copied write would otherwise wait for memory at
-//! each step. Left out: when something is due, which the machines say.
+//! Keys are prefetched for many messages at a time, because each replicated write would otherwise stall on cache
+//! misses. The state machines decide when an effect or chunk is due.
 
 use super::comparing::Inventory;
 use super::staging::Stagings;
@@ -19,41 +19,41 @@ use effect::Effect;
 use parking_lot::MutexGuard;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Bytes of entries in one piece of a full sync, about.
+/// Approximate size of the entries in one full-sync chunk.
 pub(super) const CHUNK_BYTES: usize = 64 << 10;
 
-/// Pieces of full syncs read in one go.
+/// Maximum number of full-sync chunks read in one call.
 const CHUNKS_PER_STEP: usize = 4;
 
-/// Keys called near at a time, and messages looked ahead at for them.
+/// Maximum number of keys per prefetch, and number of messages scanned ahead to find them.
 const PREFETCH_MAX: usize = 64;
 const FRAMES_AHEAD: usize = 32;
 
-/// Where effects of other copies are done, and when.
+/// The context for applying effects to one partition.
 pub(super) struct Applier<'a> {
     pub engine: &'a Engine,
     pub view: &'a View,
     pub now_ms: u64,
     pub partition: &'a Partition,
     pub me: NodeId,
-    /// The partition's values that are not whole yet.
+    /// The partition's partially received values.
     pub stagings: MutexGuard<'a, Stagings>,
 }
 
 impl Applier<'_> {
-    /// Calls near what a run of effects is about, so that memory is waited for once and not once an effect.
+    /// Prefetches the keys of a run of effects, so that their cache misses overlap.
     fn prefetch(&self, effects: &[Bytes]) {
         let mut keys = Vec::with_capacity(effects.len());
         keys.extend(effects.iter().filter_map(|effect| place_of(self.engine, effect)));
         self.engine.prefetch(&keys);
     }
 
-    /// Does what another copy did, from its bytes. False: there was no room for something that other copies have.
+    /// Decodes and applies an effect. Returns `false` if a replicated value did not fit in memory.
     fn apply_bytes(&mut self, bytes: &[u8]) -> bool {
         let (addressee, bytes) = effect::addressed(bytes);
         match effect::decode_tagged(bytes) {
             Some(tagged) if addressee.is_none() => self.apply(tagged),
-            // Nobody else has it: what finds no room is gone, as if it had been evicted before.
+            // This key is unreplicated, so if it does not fit, it can be treated as evicted.
             Some(tagged) if addressee == Some(self.me) => {
                 self.apply(tagged);
                 true
@@ -62,7 +62,7 @@ impl Applier<'_> {
         }
     }
 
-    /// Does what another copy did. False: there was no room, and the key has no value here now.
+    /// Applies an effect. Returns `false` if the value did not fit in memory, in which case the key has been removed.
     pub fn apply(&mut self, (tags, effect): (Tags<'_>, Effect<'_>)) -> bool {
         let Applier { engine, view, now_ms, partition, .. } = *self;
         if effect.place().is_some_and(|(_, slot, _)| !partition.slots().contains(&slot)) {
@@ -81,7 +81,7 @@ impl Applier<'_> {
                 let has_capacity = self.stagings.edit(database, key, ops, engine, now_ms);
                 let done = engine.lock(slot).repeat(database, key, ops, now_ms).is_ok();
                 if !done {
-                    // What is there is older.
+                    // The edit failed, so the stored value is out of date.
                     let _ = engine.lock(slot).remove(database, key, now_ms);
                 }
                 has_capacity && done
@@ -91,17 +91,18 @@ impl Applier<'_> {
                 self.splice((database, slot, key), at, bytes)
             }
             Effect::Tags { database, slot, key, tags } => {
-                // As below.
+                // The key may be missing, because an effect can be replayed on data that already reflects later
+                // changes.
                 let _ = engine.lock(slot).set_tags_as(database, key, tags, now_ms);
                 true
             }
             Effect::Remove { database, slot, key } => {
-                // There may be none: an effect is also done on what has it already.
+                // The key may be missing, because an effect can be replayed on data that already reflects it.
                 let _ = engine.lock(slot).remove(database, key, now_ms);
                 true
             }
             Effect::Expiry { database, slot, key, expires_at_ms } => {
-                // As above.
+                // The key may be missing, as for `Remove`.
                 let _ = engine.lock(slot).set_expiry(database, key, expires_at_ms, now_ms);
                 true
             }
@@ -132,7 +133,7 @@ impl Applier<'_> {
             guard.set(database, key, value, expires_at_ms, namespace, now_ms).is_ok()
         });
         if !stored {
-            // An older value must not stay in its place.
+            // The write failed, so remove the outdated value.
             let _ = engine.lock(slot).remove(database, key, now_ms);
         }
         stored
@@ -153,29 +154,29 @@ impl Applier<'_> {
             };
         }
         if spliced.is_err() {
-            // What is there is older.
+            // The splice failed, so the stored value is out of date.
             let _ = engine.lock(slot).remove(database, key, now_ms);
         }
         spliced.is_ok()
     }
 }
 
-/// Slot and hash of what an effect changes.
+/// Returns the slot and key hash of the entry that an encoded effect changes.
 fn place_of(engine: &Engine, effect: &[u8]) -> Option<(u16, u64)> {
     let (database, slot, key) = effect::decode_tagged(effect::addressed(effect).1)?.1.place()?;
     Some((slot, engine.hash(database, key)))
 }
 
-/// What a machine is once its changes are in the store.
+/// The state machine's state once its pending changes have been applied to the engine.
 #[derive(Clone, Copy)]
 pub(super) struct After {
-    /// Of the last entry in it.
+    /// The term of the last applied entry.
     pub term: u64,
     pub has_data: bool,
 }
 
 impl Node {
-    /// False: there was no room for something.
+    /// Applies the state machine's `changes` to the engine. Returns `false` if any value did not fit in memory.
     pub(super) fn carry_out(
         &self,
         partition: &Partition,
@@ -197,7 +198,7 @@ impl Node {
                     if partition.has_stale.load(Relaxed) && is_reported() {
                         self.drop_all_stale(partition);
                     }
-                    // The first ones were called near when their messages came.
+                    // The first run was prefetched when its message arrived.
                     for (index, run) in effects.chunks(PREFETCH_MAX).enumerate() {
                         if index > 0 {
                             applier.prefetch(run);
@@ -216,7 +217,8 @@ impl Node {
         all_fit
     }
 
-    /// Messages of another node, as its queue framed them. False: one of them is not one.
+    /// Processes replication messages from another node, as framed by its queue. Returns `false` if a frame is
+    /// malformed.
     pub fn receive_replication_frames(&self, from: Member, frames: &[&[u8]]) -> bool {
         self.mark_active();
         let mut keys = Vec::new();
@@ -226,14 +228,14 @@ impl Node {
             keys.clear();
             frames.iter().all(|frame| self.receive_replication_frame(from, frame))
         }) && {
-            // What came may ask for more.
+            // The messages may have requested more chunks.
             self.read_chunks();
             self.read_unreplicated_chunks();
             true
         }
     }
 
-    /// Finds out what a message will have done to the store, at most [`PREFETCH_MAX`] keys.
+    /// Collects up to [`PREFETCH_MAX`] keys that will be changed when the message in `frame` is processed.
     fn expect(&self, frame: &[u8], keys: &mut Vec<(u16, u64)>) {
         let Some((number, commit)) = wire::commit_of(frame) else { return };
         let Some(partition) = self.replication.of(number) else { return };
@@ -242,7 +244,7 @@ impl Node {
         keys.extend(due.filter_map(|effect| place_of(self.engine(), effect)));
     }
 
-    /// Reads what full syncs wait for, as far as their nodes take it.
+    /// Reads pending full-sync chunks, as long as their destinations can accept more.
     pub fn read_chunks(&self) {
         for _ in 0..CHUNKS_PER_STEP {
             let Some(chunk) = self.replication.chunks.lock().pop_front() else { return };
@@ -254,16 +256,17 @@ impl Node {
         }
     }
 
-    /// Whether there is something to read for a node now: it takes more, and the pace of moves allows it.
+    /// Returns `true` if a chunk may be read for node `to` now: its queue has room, and the move rate limit allows it.
     fn may_read(&self, number: PartitionId, to: NodeId) -> bool {
         let is_moving = self.replication.of(number).is_some_and(|partition| partition.is_moving.load(Relaxed));
         let is_open = || !is_moving || self.replication.throttle.is_open(self.now());
-        // A node that was away may lack marks that end its entries here, and would not end them there.
+        // Without a lease, this node may be missing invalidation records. It could then send invalidated entries that
+        // would be treated as valid at the destination.
         let has_invalidations = || !self.engine().invalidations().are_used() || self.has_lease(self.now());
         !self.replication.queues.of(to).is_busy() && is_open() && has_invalidations()
     }
 
-    /// Notes how far a walk over a partition's entries is, and what it read for a move.
+    /// Updates a moving partition's progress, and charges `bytes` to the move rate limit.
     fn note_read(&self, partition: &Partition, next: Option<u64>, bytes: usize, half: u64) {
         if !partition.is_moving.load(Relaxed) {
             return;
@@ -271,15 +274,15 @@ impl Node {
         self.replication.throttle.spend(bytes);
         let slots = partition.slots;
         let (first, end) = (Engine::cursor_of(slots.first.number()), Engine::cursor_of(slots.last.number() + 1));
-        // Above the place of an entry is that of a part of it.
+        // The cursor's upper bits locate a part within an entry, so mask them off.
         let place = |cursor: u64| cursor & ((1 << 38) - 1);
         let read = next.map_or(100, |next| place(next).saturating_sub(first) * 100 / (end - first).max(1));
-        // What is not copied is read after all else.
+        // Unreplicated keys are read in a second pass, which makes up the second half of the progress.
         let percent = if self.replication.has_uncopied() { 50 * half + read / 2 } else { read };
         partition.progress.fetch_max(percent.min(99) as u8, Relaxed);
     }
 
-    /// Tells the logs of partitions that move what is in no other copy, as far as their nodes take it.
+    /// Appends the unreplicated keys of moving partitions to their logs, as long as the destinations can accept more.
     pub fn read_unreplicated_chunks(&self) {
         for _ in 0..CHUNKS_PER_STEP {
             let Some(rest) = self.replication.unreplicated.lock().pop_front() else { return };
@@ -311,7 +314,8 @@ impl Node {
             })
         });
         if !is_reported {
-            // It is not written to for a moment. From the beginning then: a part that is told twice ends its value.
+            // The partition is briefly not accepting writes. Restart from the beginning, because the receiver discards
+            // a value if one of its parts is repeated.
             self.replication.unreplicated.lock().push_back(UnreplicatedChunk { cursor: None, ..rest });
             return;
         }
@@ -323,7 +327,7 @@ impl Node {
         let Some(partition) = self.replication.of(chunk.partition) else { return };
         let begins = |replica: &mut Replica| replica.begin_chunk(chunk.to, chunk.attempt);
         {
-            // Not while the partition is being emptied: that is in the log already, and not done.
+            // Wait for any flush in progress, which is already in the log but has not been applied.
             let _order = partition.order.lock();
             if !partition.state.lock().replica.as_mut().is_some_and(begins) {
                 return;
@@ -332,11 +336,12 @@ impl Node {
         let cursor = chunk.cursor.unwrap_or_else(|| Engine::cursor_of(partition.slots.first.number()));
         let end_slot = partition.slots.last.number() + 1;
         let wanted = |namespace| self.replication.is_replicated(namespace);
-        // LOCK: it is taken out, since the stripes come before the state.
+        // LOCK: take the comparison out of `state`, because the stripe locks must be taken before `state`.
         let mut comparison = partition.state.lock().comparing.take_for(&chunk);
         let mut bytes = Vec::new();
         let next = walk::walk(self.engine(), cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
-            // A dead entry might live there: its era may be above the mark's, if this node was away when that was put.
+            // Skip invalidated entries. If this node was unreachable during the invalidation, an entry's invalidation
+            // time may be later than the record's, and the replica would treat the entry as valid.
             if !is_dead && !comparison.as_mut().is_some_and(|comparison| comparison.keeps(tagged)) {
                 effect::push_to_chunk(tagged, &mut bytes);
             }

@@ -1,48 +1,55 @@
-//! What a reply waits for: in a strong namespace nothing is told that could turn out not to be so.
+//! Holds replies until their log entries are committed, so that a strong namespace never exposes a result that a
+//! failover could undo.
 
 use super::Replication;
 use crate::clients::Wake;
 use crate::monitoring::held::HeldRequest;
 use dcache_protocol::PartitionId;
 
-/// A reply that may not go out before an entry of a partition's log is committed.
+/// A reply's dependency on a log entry, which must be committed before the reply is sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommitWait {
+    /// The partition whose log contains the entry.
     pub partition: PartitionId,
-    /// The term it was recorded in.
+    /// The term in which the entry was recorded or read.
     pub term: u64,
+    /// The entry's sequence number.
     pub seq: u64,
-    /// Where the reply is in the buffer it was written to.
+    /// The offset at which the reply starts in its output buffer.
     pub start: usize,
+    /// The offset at which the reply ends (exclusive).
     pub end: usize,
-    /// The reply tells what was read, and changed nothing.
+    /// `true` if the request only read data and changed nothing.
     pub is_read: bool,
 }
 
-/// How it stands with a [`CommitWait`].
+/// The state of a [`CommitWait`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommitState {
-    /// It is committed.
+    /// The entry is committed.
     Ready,
-    /// Until this seq is committed.
+    /// The reply must wait until this sequence number is committed.
     Waiting(u64),
-    /// Another term began before; whether it happened is not known here.
+    /// The term ended before the entry was committed. This node cannot know whether the entry survived.
     Lost,
 }
 
-/// What a client is told in place of a reply that cannot be confirmed: of a write, and of a read.
+/// The error that replaces a write's reply if the write cannot be confirmed.
 pub const NOT_CONFIRMED: &[u8] =
     b"-TIMEOUT the write is not confirmed by all copies in sync: it may have happened or may still happen\r\n";
+/// The error that replaces a read's reply if the value cannot be confirmed.
 pub const NOT_CONFIRMED_READ: &[u8] =
     b"-TIMEOUT the value is not confirmed by all copies in sync: nothing was changed, read it again\r\n";
 
-/// Replies in a buffer that wait, in order.
+/// A buffer of replies, in request order, that is held until their log entries are committed.
 pub struct HeldReplies {
+    /// The encoded replies.
     pub bytes: Vec<u8>,
     commit_waits: Vec<CommitWait>,
-    /// How many of the holds are settled, from the first on.
+    /// Number of leading `commit_waits` that are resolved.
     settled: usize,
-    /// Called when it stands otherwise with `awaited`, which is the last hold at first: mostly all are ready then.
+    /// Called when `awaited` is committed or lost. Initially `awaited` is the last wait, because all others are usually
+    /// committed by then.
     wake: Wake,
     awaited: Option<CommitWait>,
     requests: Vec<HeldRequest>,
@@ -58,24 +65,24 @@ impl std::fmt::Debug for HeldReplies {
 }
 
 impl HeldReplies {
-    /// `wake` is called whenever [`HeldReplies::settle`] may have another answer.
+    /// Holds the replies in `bytes`. `wake` is called whenever the result of [`HeldReplies::settle`] may have changed.
     pub fn new(bytes: Vec<u8>, commit_waits: Vec<CommitWait>, replication: &Replication, wake: &Wake) -> HeldReplies {
         let awaited = commit_waits.last().copied();
         awaited.iter().for_each(|wait| replication.wait_for(wait, wake.clone()));
         HeldReplies { bytes, commit_waits, settled: 0, wake: wake.clone(), awaited, requests: Vec::new() }
     }
 
-    /// Also keeps the requests that are answered by these replies.
+    /// Attaches the requests that these replies belong to.
     pub fn of(self, requests: Vec<HeldRequest>) -> HeldReplies {
         HeldReplies { requests, ..self }
     }
 
-    /// The requests, for [`crate::Node::completed`] once the replies may go.
+    /// Takes the attached requests, to pass to [`crate::Node::on_requests_completed`] once the replies are released.
     pub fn take_requests(&mut self) -> Vec<HeldRequest> {
         std::mem::take(&mut self.requests)
     }
 
-    /// Whether every reply may go out. Those that never will are replaced by what is known of them.
+    /// Returns `true` if all replies can be sent. A reply whose entry was lost is replaced by a `TIMEOUT` error.
     pub fn settle(&mut self, replication: &Replication) -> bool {
         while let Some(wait) = self.commit_waits.get(self.settled).copied() {
             match replication.commit_state(&wait) {
@@ -90,7 +97,7 @@ impl HeldReplies {
         true
     }
 
-    /// Makes sure to be woken about a hold that is not settled.
+    /// Ensures that a wakeup is registered while `wait` is unresolved.
     fn wait_for(&mut self, wait: CommitWait, replication: &Replication) {
         let is_awaited = |awaited: &CommitWait| matches!(replication.commit_state(awaited), CommitState::Waiting(_));
         if !self.awaited.as_ref().is_some_and(is_awaited) {
@@ -99,7 +106,7 @@ impl HeldReplies {
         }
     }
 
-    /// It took too long: what is not confirmed now is said to be so.
+    /// Replaces all unresolved replies with a `TIMEOUT` error. Called when the wait has taken too long.
     pub fn give_up(&mut self) {
         while let Some(wait) = self.commit_waits.get(self.settled).copied() {
             self.replace(wait);
@@ -118,7 +125,7 @@ impl HeldReplies {
             }
             request.replies.end = shift(request.replies.end);
         }
-        // One reply may wait for several entries; it is replaced once.
+        // A reply may wait for several entries, but must be replaced only once.
         let rest = self.commit_waits[self.settled..].iter().filter(|other| other.start != wait.start);
         let rest: Vec<CommitWait> =
             rest.map(|other| CommitWait { start: shift(other.start), end: shift(other.end), ..*other }).collect();

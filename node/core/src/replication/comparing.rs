@@ -1,20 +1,24 @@
-//! A full sync that leaves out what the learner has already: for a copy that was read from disk and cannot go on by the primary's log.
+//! Differential sync: a full sync that skips the entries that the learner already has.
+//!
+//! It is used for a replica that was loaded from disk but cannot catch up from the primary's log.
 //!
 //! ```text
-//!  learner                                   primary
-//!  inventory: 8 bytes for each entry   ─►    walks its store as in any full sync
-//!  loads what comes, over what it has  ◄─    pieces without the entries that are in the inventory
-//!  drops all that is neither kept      ◄─    with the last piece: one bit for each entry, set if it is kept
-//!  nor was written since the first piece
+//!  learner                                    primary
+//!  sends an inventory: 8 bytes per entry ─►   scans its store as in any full sync
+//!  loads the chunks over its own data    ◄─   chunks without the entries listed in the inventory
+//!  drops entries that are neither kept   ◄─   with the last chunk: one bit per inventory entry, set if it is kept
+//!  nor written since the first chunk
 //! ```
 //!
-//! The machines know nothing of this. To them a kept entry is one that was loaded with the first piece, which a full sync allows for
-//! any value that the primary has later on. Without an inventory the sync is a plain one. Links come and go just after a start, so until
-//! the first piece has come, the inventory is sent again after each failure of its link and for each new attempt.
+//! The state machines are unaware of this. To them, a kept entry was loaded with the first chunk, which a full sync
+//! allows for any value that the primary has at a later point. Without an inventory, the sync is an ordinary full sync.
+//! Peer connections are unstable just after startup, so until the first chunk arrives, the inventory is resent after
+//! each connection failure and for each new attempt.
 //!
-//! A fingerprint covers key, value, expiry and tags, and is seeded by the learner's incarnation. Eras are left out, since each node
-//! renews them by itself; so an entry is kept only if the primary's is not newer than the learner's file. Values that a walk tells in
-//! parts have no fingerprint and are always sent.
+//! A fingerprint covers the key, value, expiry and tags, and is seeded with the learner's incarnation. It excludes the
+//! invalidation time, which each node refreshes independently. An entry is therefore kept only if its invalidation time
+//! on the primary is not later than that of the learner's file. Values that are sent in several parts have no
+//! fingerprint and are always sent.
 
 use super::apply::{Applier, CHUNK_BYTES};
 use super::effect::{self, Effect};
@@ -29,10 +33,11 @@ use std::collections::BTreeSet;
 use std::hash::Hasher;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// A partition with more entries gets a plain sync: what is left over goes in one step of a worker.
+/// A partition with more entries gets an ordinary full sync, because a worker drops all leftover entries in a single
+/// step.
 pub(super) const ENTRIES_MAX: usize = 1 << 17;
 
-/// Begins a piece that leaves entries out. No effect of a plain piece has this length.
+/// The prefix of a differential chunk. An ordinary chunk starts with an effect length, which never has this value.
 const COMPARED: [u8; 4] = [0xff; 4];
 
 #[derive(Debug)]
@@ -46,7 +51,7 @@ impl Fingerprinter {
         Fingerprinter { seed: learner.incarnation.0, bytes: Vec::new() }
     }
 
-    /// None: the effect is only a part of its entry.
+    /// Returns an entry's fingerprint, or `None` if the effect does not contain a whole entry.
     fn of(&mut self, (tags, effect): (Tags<'_>, Effect<'_>)) -> Option<u64> {
         let (Effect::Set { .. } | Effect::Block { .. } | Effect::Elements { is_first: true, is_last: true, .. }) =
             effect
@@ -63,31 +68,32 @@ impl Fingerprinter {
     }
 }
 
-/// What a learner has in its store from its own disk.
+/// The fingerprints of the entries that a learner loaded from its own disk.
 #[derive(Debug)]
 pub(super) struct Inventory {
-    /// The era in which its file was begun.
+    /// The invalidation time at which the learner's file was started.
     logical_time: u64,
-    /// Ascending; empty once the first piece has come.
+    /// Sorted in ascending order. Emptied when the first chunk arrives.
     pub fingerprints: Vec<u64>,
     sent: Option<InventorySent>,
-    /// The engine's hashes of the keys, in the order of the fingerprints.
+    /// The engine's key hashes, in the same order as `fingerprints`.
     keys: Vec<u64>,
-    /// Hashes of the keys that were written or removed since the first piece; none: that has not come.
+    /// Hashes of the keys written or removed since the first chunk, or `None` until that chunk arrives.
     written: Option<BTreeSet<u64>>,
 }
 
-/// When an inventory was sent last.
+/// The destination and sync attempt for which an inventory was last sent.
 #[derive(Debug, PartialEq, Eq)]
 struct InventorySent {
     to: Member,
     attempt: u64,
-    /// Of the queue that took it.
+    /// The queue's clear count at that time.
     clearings: u64,
 }
 
 impl Inventory {
-    /// Walks the whole partition, so it is not for a worker. None: there is nothing to compare, or too much.
+    /// Builds the inventory by scanning the whole partition, so it must not run on a worker. Returns `None` if there
+    /// are no entries to compare, or too many.
     pub(super) fn take(engine: &Engine, partition: &Partition, me: Member, logical_time: u64) -> Option<Inventory> {
         let (mut fingerprinter, mut entries) = (Fingerprinter::new(me), Vec::new());
         if partition.slots().map(|slot| engine.count_in_slot_of_all(slot)).sum::<u64>() > ENTRIES_MAX as u64 {
@@ -110,12 +116,13 @@ impl Inventory {
         16 * self.keys.len() as u64
     }
 
-    /// Sends it for an attempt, unless it is on its way already. Returns the bytes of the fingerprints that went.
+    /// Sends the inventory for `attempt`, unless it is already in transit. Returns the number of fingerprint bytes
+    /// sent.
     pub(super) fn send(&mut self, queue: &ReplicationQueue, number: PartitionId, to: Member, attempt: u64) -> u64 {
         let now = || Some(InventorySent { to, attempt, clearings: queue.clearings() });
         let mut bytes = 0;
         if self.written.is_none() && self.sent != now() {
-            // A full queue does not call this.
+            // The closure does not run if the queue is full.
             queue.push(|out| {
                 wire::encode_inventory(number, self.logical_time, &self.fingerprints, out);
                 (self.sent, bytes) = (now(), 8 * self.fingerprints.len() as u64);
@@ -124,12 +131,13 @@ impl Inventory {
         bytes
     }
 
-    /// Whether a change loads a piece that leaves entries out.
+    /// Returns `true` if `change` loads a differential chunk.
     pub(super) fn is_needed_by(change: &ReplicaOutput) -> bool {
         matches!(change, ReplicaOutput::Load(chunk) if split(chunk).is_some())
     }
 
-    /// Follows what a machine asks of the store, and returns what is to be done in its place.
+    /// Updates the inventory for a change requested by the state machine. Returns the change to apply, or `None` for
+    /// the `Clear` that starts a differential sync.
     pub(super) fn follow(
         inventory: &mut Option<Inventory>,
         engine: &Engine,
@@ -150,13 +158,14 @@ impl Inventory {
                 let tagged = effect::decode_chunk(split(chunk).map_or(&[], |(_, effects)| effects));
                 written.extend(tagged.filter_map(|(_, effect)| replaced_key(engine, effect)));
             }
-            // The log goes on from the file after all, or a plain sync begins.
+            // The inventory is obsolete: either the replica is catching up from the log after all, or an ordinary full
+            // sync is starting.
             _ => *inventory = None,
         }
         Some(change)
     }
 
-    /// Drops the entries that the primary does not have. `kept`: the bits of the last piece.
+    /// Drops the entries that the primary does not have. `kept` is the bitmap from the last chunk.
     fn drop_left_over(self, kept: &[u8], applier: &mut Applier<'_>) {
         let mut stays = Vec::from_iter(self.written.unwrap_or_default());
         let is_kept = |index: usize| kept.get(index / 8).is_some_and(|bits| bits & 1 << (index % 8) != 0);
@@ -174,7 +183,7 @@ impl Inventory {
 }
 
 impl Applier<'_> {
-    /// Puts a piece of either kind into the store. False: the store lacks something now that the primary has.
+    /// Loads an ordinary or differential chunk. Returns `false` if this replica now lacks data that the primary has.
     pub(super) fn load(&mut self, chunk: &[u8], inventory: &mut Option<Inventory>) -> bool {
         let compared = split(chunk);
         let (kept, effects) = compared.unwrap_or((&[], chunk));
@@ -188,11 +197,11 @@ impl Applier<'_> {
 }
 
 impl Partition {
-    /// Whether a message may go to the machine. A piece that does not fit what the store holds is passed over as if it were lost; the
-    /// primary then begins a plain sync.
+    /// Returns `true` if a message may be passed to the state machine. A chunk that does not match the inventory's
+    /// state is ignored as if it had been lost, and the primary then starts an ordinary full sync.
     pub(super) fn admits(&self, body: &Body) -> bool {
         let Body::Chunk { index, state: chunk, .. } = body else { return true };
-        // LOCK: a step that is under way has the inventory.
+        // LOCK: a step in progress takes the inventory out of `state`, so wait for the step to finish.
         let _order = self.order.lock();
         let state = self.state.lock();
         let has_begun = state.comparing.inventory.as_ref().map(|inventory| inventory.written.is_some());
@@ -205,7 +214,7 @@ impl Partition {
     }
 }
 
-/// The hash of a key of which nothing old is left after this effect.
+/// Returns the key's hash if the effect completely replaces or removes the key's previous value.
 fn replaced_key(engine: &Engine, effect: Effect<'_>) -> Option<u64> {
     let replaces = match effect {
         Effect::Set { .. } | Effect::Block { .. } | Effect::Remove { .. } => true,
@@ -216,16 +225,16 @@ fn replaced_key(engine: &Engine, effect: Effect<'_>) -> Option<u64> {
     effect.place().filter(|_| replaces).map(|(database, _, key)| engine.hash(database, key))
 }
 
-/// A learner's inventory at the primary.
+/// A learner's inventory as held by the primary.
 #[derive(Debug)]
 pub(super) struct Comparison {
     pub learner: Member,
     logical_time: u64,
     fingerprinter: Fingerprinter,
     fingerprints: Vec<u64>,
-    /// One bit for each fingerprint.
+    /// One bit per fingerprint, set if the primary has the same entry.
     kept: Vec<u8>,
-    /// The sync that it serves; none: no piece was read yet.
+    /// The sync attempt that this comparison belongs to, or `None` until the first chunk is read.
     attempt: Option<u64>,
 }
 
@@ -235,7 +244,7 @@ impl Comparison {
         Comparison { learner, logical_time, fingerprinter, fingerprints, kept, attempt: None }
     }
 
-    /// Whether the learner has this entry already.
+    /// Returns `true` if the learner already has this entry, and marks the entry as kept.
     pub(super) fn keeps(&mut self, tagged: (Tags<'_>, Effect<'_>)) -> bool {
         let may_be_kept = tagged.0.logical_time().is_none_or(|logical_time| logical_time <= self.logical_time);
         let fingerprint = may_be_kept.then(|| self.fingerprinter.of(tagged)).flatten();
@@ -243,20 +252,21 @@ impl Comparison {
         index.inspect(|index| self.kept[index / 8] |= 1 << (index % 8)).is_some()
     }
 
-    /// Makes a piece of the effects that were not kept.
+    /// Builds a differential chunk from the effects for the entries that were not kept.
     pub(super) fn chunk(&self, effects: &[u8], is_last: bool) -> Vec<u8> {
         let kept: &[u8] = if is_last { &self.kept } else { &[] };
         [&COMPARED, &(kept.len() as u32).to_le_bytes(), kept, effects].concat()
     }
 }
 
-/// The bits and the effects of a piece that leaves entries out; only the last one has bits. None: it is a plain piece.
+/// Splits a differential chunk into its bitmap and its effects. Only the last chunk has a bitmap. Returns `None` for an
+/// ordinary chunk.
 pub(super) fn split(chunk: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = chunk.strip_prefix(&COMPARED)?.split_first_chunk::<4>()?;
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
 }
 
-/// Both sides of a partition's comparing on this node.
+/// A partition's differential sync state on this node, both as a learner and as a primary.
 #[derive(Debug, Default)]
 pub(super) struct Comparing {
     pub inventory: Option<Inventory>,
@@ -264,7 +274,7 @@ pub(super) struct Comparing {
 }
 
 impl Comparing {
-    /// Takes a learner's inventory for its next sync. One that is sent again must not disturb a sync that runs.
+    /// Stores a learner's inventory for its next sync. A resent inventory is ignored if the sync is already running.
     pub(super) fn accept(&mut self, replica: &Replica, comparison: Comparison) {
         let state = replica.lag(comparison.learner).map(|lag| lag.sync_state);
         if state == Some(SyncState::Learner) {
@@ -273,7 +283,8 @@ impl Comparing {
         }
     }
 
-    /// The comparison by which a piece is read. It serves one sync only, and that from its first piece on.
+    /// Takes the comparison to use for reading `chunk`. A comparison is valid for only one sync, and only if it was
+    /// used from the first chunk.
     pub(super) fn take_for(&mut self, chunk: &WantedChunk) -> Option<Comparison> {
         let index = self.comparisons.iter().position(|comparison| comparison.learner == chunk.to)?;
         let mut comparison = self.comparisons.swap_remove(index);
@@ -283,8 +294,8 @@ impl Comparing {
         (comparison.attempt == Some(chunk.attempt)).then_some(comparison)
     }
 
-    /// After a step of the machine and before its messages go out: sends the inventory ahead of the word that the copy is behind,
-    /// and forgets what is of no use any more.
+    /// Drops obsolete comparisons, and sends the inventory ahead of any `Behind` message. Called after each step of the
+    /// state machine, before its messages are queued.
     pub(super) fn tend(
         &mut self,
         replication: &Replication,

@@ -1,12 +1,15 @@
-//! A partition read from this node's disk, after all copies were gone: piece by piece into the store, before anybody serves it.
+//! Recovers a partition from this node's disk after its whole replica set was lost. The file is loaded chunk by chunk
+//! before the partition is served.
 //!
 //! ```text
-//!  agreed: this process reads it ─► its slots are emptied ─► pieces ─► the host proposes that it serves ─► agreed: it does
+//!  committed: this process recovers ─► clear the slots ─► load chunks ─► propose to serve ─► committed: serving
 //! ```
 //!
-//! In a strong namespace an older value must not be seen, so its keys are passed over unless the file is complete. Marks that were put
-//! after the file was begun end its entries: each gets the era of that moment, unless its own is newer. Left out: which node reads
-//! (`revival` in `cluster`), and files.
+//! A strong namespace must never expose an old value, so its keys are skipped unless the file is complete.
+//! Invalidations issued after the file was started must apply to its entries. Each entry therefore gets the
+//! invalidation time at which the file was started, unless its own is later.
+//!
+//! [`dcache_cluster::disk_recovery`] chooses the node that recovers a partition, and the caller reads the files.
 
 use super::apply::Applier;
 use super::{SAVED, STRONG, effect};
@@ -18,7 +21,7 @@ use effect::Effect;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 impl Node {
-    /// Partitions that this process is to read and has not read yet.
+    /// Returns the partitions that this process has been chosen to recover and has not loaded yet.
     pub fn pending_disk_recoveries(&self) -> Vec<(PartitionId, DiskRecovery)> {
         let (view, me) = (self.view(), self.config.member());
         let disk_recovery = |number: PartitionId| view.metadata.table[number.index()].disk_recovery;
@@ -27,12 +30,12 @@ impl Node {
         own.filter(|(number, _)| !self.has_recovered(*number)).collect()
     }
 
-    /// Whether this process has read a partition from its disk and does not serve it yet.
+    /// Returns `true` if this process has loaded the partition from disk but is not serving it yet.
     pub fn has_recovered(&self, number: PartitionId) -> bool {
         self.replication.of(number).is_some_and(|partition| partition.is_recovered.load(Acquire))
     }
 
-    /// Empties the partition, for its first piece.
+    /// Clears the partition in preparation for its first chunk.
     pub fn begin_disk_recovery(&self, number: PartitionId) {
         if let Some(partition) = self.replication.of(number) {
             let _order = partition.order.lock();
@@ -40,7 +43,8 @@ impl Node {
         }
     }
 
-    /// Puts a piece into the store that [`Node::save_on`] told once. `logical_time`: of marks, when that began.
+    /// Loads a chunk that was written by [`Node::save_on`]. `logical_time` is the invalidation time at which the file
+    /// was started.
     pub fn load_recovered_chunk(&self, number: PartitionId, is_complete: bool, logical_time: u64, chunk: &[u8]) {
         let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return };
         let _order = partition.order.lock();
@@ -55,16 +59,17 @@ impl Node {
                 kind & SAVED != 0 && (is_complete || kind & STRONG == 0) && !invalidations.is_forgotten(tags)
             };
             if effect.place().is_none_or(is_wanted) {
-                // What finds no room is gone, as if it had been evicted.
+                // An entry that does not fit in memory is treated as evicted.
                 applier.apply((tags, effect));
             } else if let Some((database, slot, key)) = effect.place() {
-                // Nor may an older value stay that was told before.
+                // Also remove any older value that was loaded earlier from the same file.
                 applier.apply((Tags::NONE, Effect::Remove { database, slot, key }));
             }
         }
     }
 
-    /// All of it is read, or it cannot be, and what was read goes.
+    /// Finishes recovering a partition. If the file could not be read completely (`is_whole` is `false`), the loaded
+    /// entries are dropped.
     pub fn end_disk_recovery(&self, number: PartitionId, is_whole: bool) {
         let Some(partition) = self.replication.of(number) else { return };
         partition.stagings.lock().clear();

@@ -1,4 +1,4 @@
-//! What writes did, as bytes: the entries of a partition's log and of a full sync.
+//! The encoding of effects: the results of writes, as stored in a partition's log and sent in a full sync.
 //!
 //! ```text
 //!  set      1 │ database u16 │ slot u16 │ expires at ms u64, 0 never │ key length u32 │ key │ value
@@ -6,115 +6,169 @@
 //!  expiry   3 │ database u16 │ slot u16 │ expires at ms u64, 0 never │ key
 //!  clear    4 │ database u16, 0xffff all
 //!  part     5 │ database u16 │ slot u16 │ expires at ms u64, 0 never │ total u64 │ offset u64 │ key length u32 │ key │ bytes
-//!  for      6 │ node u64 │ one of the others
-//!  block    7 │ as set; the value is a collection's packed block
+//!  for      6 │ node u64 │ any other effect
+//!  block    7 │ same as set; the value is a collection's packed block
 //!  elements 8 │ database u16 │ slot u16 │ expires at ms u64, 0 never │ kind u8 │ which u8 │ key length u32 │ key │ operations
 //!  edit     9 │ database u16 │ slot u16 │ key length u32 │ key │ operations
 //!  splice  10 │ database u16 │ slot u16 │ at u64 │ key length u32 │ key │ bytes
-//!  tagged  11 │ length u16 │ tags │ one of those that write a value
+//!  tagged  11 │ length u16 │ tags │ an effect that writes a value
 //!  tags    12 │ database u16 │ slot u16 │ key length u32 │ key │ tags
 //! ```
 //!
-//! Integers are little-endian. The slot is the key's, said so that nobody computes it again. Every effect is absolute: done twice,
-//! or after what it already contains, it changes nothing more. Which namespace a key is in is not said: that follows from the key
-//! wherever it arrives. Parts change nothing until the last of them has come (`staging.rs`). So do elements, of which some come
-//! at a time: bit 0 of `which` says that these are the first ones, bit 1 that they are the last ones. Operations are the engine's
-//! (`dcache_engine::Op`), on a collection that is there. A splice writes bytes
-//! into a string from a place on that it has, or ends at; where there is no such string, another effect says all of it later.
-//! Tags are as the engine has them, with an era. A value that is written without any has none; one that comes in parts has those that the
-//! last part says. Those from 7 on are of level 2, those from 10 on of level 3. What is for one node is nothing to all
-//! others, and may be tagged: entries of namespaces without copies go along with a partition that moves, and into no backup.
+//! Integers are little-endian. The key's slot is included so that the receiver need not recompute it. The namespace is
+//! not included, because the receiver derives it from the key. Every effect is idempotent: applying it twice, or to
+//! data that already reflects it, changes nothing further. Types 7 to 9 require protocol level 2, and types 10 and
+//! above require level 3.
+//!
+//! - `part` and `elements` carry a large value in several effects, and change nothing until the last one arrives
+//!   (`staging.rs`). In `which`, bit 0 marks the first elements and bit 1 the last.
+//! - `edit` applies engine operations (`dcache_engine::Op`) to an existing collection.
+//! - `splice` writes bytes into a string, at an offset within the string or at its end. If there is no such string, a
+//!   later effect carries the whole value.
+//! - `tagged` and `tags` carry tags in the engine's format, which includes the invalidation time. A value written
+//!   without `tagged` has no tags. A value sent in parts gets the tags of its last part.
+//! - `for` addresses an effect, which may be tagged, to one node; all other nodes ignore it. It carries the entries of
+//!   unreplicated namespaces to the destination of a moving partition without storing them on the replicas.
 
 use bytes::BufMut;
 use dcache_engine::{Kind, Tags, ValueRef};
 use dcache_protocol::NodeId;
 
-/// All databases, in [`Effect::Clear`].
+/// The database number that encodes "all databases" in [`Effect::Clear`].
 const ALL: u16 = u16::MAX;
 
-/// Never, as an expiry.
+/// The expiry time that encodes "no expiry".
 const NEVER: u64 = 0;
 
-/// One effect, borrowed from its bytes.
+/// A change to the stored data, borrowing from its encoded form.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum Effect<'a> {
+    /// Sets a key to a string value.
     Set {
+        /// The key's database.
         database: u16,
+        /// The key's hash slot.
         slot: u16,
+        /// The key.
         key: &'a [u8],
+        /// The new value.
         value: &'a [u8],
+        /// The expiry time, or `None` if the key does not expire.
         expires_at_ms: Option<u64>,
     },
-    /// The same of a collection that is one block.
+    /// Sets a key to a collection that is stored as one packed block.
     Block {
+        /// The key's database.
         database: u16,
+        /// The key's hash slot.
         slot: u16,
+        /// The key.
         key: &'a [u8],
+        /// The packed collection.
         block: &'a [u8],
+        /// The expiry time, or `None` if the key does not expire.
         expires_at_ms: Option<u64>,
     },
-    /// Operations that make some elements of a collection, which is told whole with as many effects as it takes.
+    /// Carries some elements of a collection that is sent in full, using as many effects as needed.
     Elements {
+        /// The key's database.
         database: u16,
+        /// The key's hash slot.
         slot: u16,
+        /// The key.
         key: &'a [u8],
+        /// The expiry time, or `None` if the key does not expire.
         expires_at_ms: Option<u64>,
+        /// The collection's type, as an engine kind number.
         kind: u8,
+        /// `true` if this effect starts the collection.
         is_first: bool,
+        /// `true` if this effect completes the collection.
         is_last: bool,
+        /// The encoded operations that add the elements.
         ops: &'a [u8],
     },
-    /// Operations on a collection.
+    /// Applies operations to an existing collection.
     Edit {
+        /// The key's database.
         database: u16,
+        /// The key's hash slot.
         slot: u16,
+        /// The key.
         key: &'a [u8],
+        /// The encoded operations.
         ops: &'a [u8],
     },
-    /// Bytes written into a string.
+    /// Overwrites or appends bytes in a string.
     Splice {
+        /// The key's database.
         database: u16,
+        /// The key's hash slot.
         slot: u16,
+        /// The key.
         key: &'a [u8],
+        /// The byte offset at which to write.
         at: u64,
+        /// The bytes to write.
         bytes: &'a [u8],
     },
-    /// The entry has these tags now.
+    /// Replaces an entry's tags.
     Tags {
+        /// The key's database.
         database: u16,
+        /// The key's hash slot.
         slot: u16,
+        /// The key.
         key: &'a [u8],
+        /// The new tags.
         tags: Tags<'a>,
     },
+    /// Removes a key.
     Remove {
+        /// The key's database.
         database: u16,
+        /// The key's hash slot.
         slot: u16,
+        /// The key.
         key: &'a [u8],
     },
+    /// Sets or clears a key's expiry time.
     Expiry {
+        /// The key's database.
         database: u16,
+        /// The key's hash slot.
         slot: u16,
+        /// The key.
         key: &'a [u8],
+        /// The new expiry time, or `None` if the key no longer expires.
         expires_at_ms: Option<u64>,
     },
-    /// Everything of the partition goes, or of one database in it.
+    /// Removes all keys in the partition, or those of one database.
     Clear {
+        /// The database to clear, or `None` for all databases.
         database: Option<u16>,
     },
-    /// Bytes of a value that is too long to be told at once: from `offset` on, of `total`. The last of them completes it.
+    /// Carries one part of a string that is too long to send at once. The last part completes the value.
     Part {
+        /// The key's database.
         database: u16,
+        /// The key's hash slot.
         slot: u16,
+        /// The key.
         key: &'a [u8],
+        /// The expiry time when this part was read, or `None` if the key does not expire.
         expires_at_ms: Option<u64>,
+        /// The length of the whole value in bytes.
         total: u64,
+        /// The offset of this part within the value.
         offset: u64,
+        /// The bytes of this part.
         bytes: &'a [u8],
     },
 }
 
 impl<'a> Effect<'a> {
-    /// `ops`: room for the operations of a large collection.
+    /// Builds the effect that sets `key` to `value`. `ops` is a buffer for the operations of a large collection.
     pub fn set(
         (database, slot): (u16, u16),
         key: &'a [u8],
@@ -133,7 +187,7 @@ impl<'a> Effect<'a> {
         }
     }
 
-    /// Database, slot and key of what is changed, if it is one entry.
+    /// Returns the database, slot and key that the effect changes, or `None` for [`Effect::Clear`].
     pub fn place(&self) -> Option<(u16, u16, &'a [u8])> {
         match *self {
             Effect::Set { database, slot, key, .. }
@@ -149,7 +203,7 @@ impl<'a> Effect<'a> {
         }
     }
 
-    /// Bytes of it encoded, at most.
+    /// Returns an upper bound on the encoded length.
     pub fn len_max(&self) -> usize {
         match self {
             Effect::Set { key, value, .. } => 17 + key.len() + value.len(),
@@ -164,6 +218,7 @@ impl<'a> Effect<'a> {
         }
     }
 
+    /// Appends the encoded effect to `out`.
     pub fn encode(&self, out: &mut impl BufMut) {
         let expiry = |at: &Option<u64>| at.unwrap_or(NEVER);
         match self {
@@ -252,7 +307,7 @@ impl<'a> Effect<'a> {
         }
     }
 
-    /// None: these are not the bytes of an effect.
+    /// Decodes an effect that has no `for` or `tagged` prefix. Returns `None` if the bytes are malformed.
     pub fn decode(bytes: &'a [u8]) -> Option<Effect<'a>> {
         let (kind, rest) = bytes.split_first()?;
         let (database, rest) = rest.split_first_chunk::<2>()?;
@@ -325,7 +380,7 @@ impl<'a> Effect<'a> {
 
 const TAGGED: u8 = 11;
 
-/// Has the value that is written by what is encoded after it have these tags.
+/// Writes the prefix that attaches `tags` to the value in the following effect. Writes nothing if there are no tags.
 pub fn put_tags(tags: Tags<'_>, out: &mut impl BufMut) {
     if tags != Tags::NONE {
         out.put_u8(TAGGED);
@@ -334,12 +389,13 @@ pub fn put_tags(tags: Tags<'_>, out: &mut impl BufMut) {
     }
 }
 
-/// Bytes that [`put_tags`] writes.
+/// Returns the number of bytes that [`put_tags`] writes.
 pub fn tags_len(tags: Tags<'_>) -> usize {
     if tags == Tags::NONE { 0 } else { 3 + tags.bytes().len() }
 }
 
-/// An effect that is not for one node alone, and the tags of what it writes. None: these are not the bytes of one.
+/// Decodes an effect and its optional `tagged` prefix. Returns `None` if the bytes are malformed or start with a `for`
+/// prefix.
 pub fn decode_tagged(bytes: &[u8]) -> Option<(Tags<'_>, Effect<'_>)> {
     let Some(([TAGGED, length @ ..], rest)) = bytes.split_first_chunk::<3>() else {
         return Some((Tags::NONE, Effect::decode(bytes)?));
@@ -348,27 +404,27 @@ pub fn decode_tagged(bytes: &[u8]) -> Option<(Tags<'_>, Effect<'_>)> {
     Some((Tags::decode(tags)?, Effect::decode(effect)?))
 }
 
-/// Bytes before an effect that is for one node alone.
+/// Length of the `for` prefix, which addresses an effect to one node.
 const FOR_BYTES: usize = 9;
 const FOR: u8 = 6;
 
-/// Has what is written after it be for one node alone.
+/// Writes the prefix that addresses the following effect to `node` only.
 pub fn put_addressee(node: NodeId, out: &mut impl BufMut) {
     out.put_u8(FOR);
     out.put_u64_le(node.0);
 }
 
-/// Bytes that [`put_addressee`] writes.
+/// Returns the number of bytes that [`put_addressee`] writes.
 pub const fn addressee_len() -> usize {
     FOR_BYTES
 }
 
-/// Whether the bytes of an effect empty a partition.
+/// Returns `true` if the encoded effect is an [`Effect::Clear`].
 pub fn is_clear(bytes: &[u8]) -> bool {
     bytes.first() == Some(&4)
 }
 
-/// For whom an effect is, if not for all, and the effect.
+/// Splits an encoded effect into its addressee, if it has one, and the remaining bytes.
 pub fn addressed(bytes: &[u8]) -> (Option<NodeId>, &[u8]) {
     match bytes.split_first_chunk::<FOR_BYTES>() {
         Some(([FOR, node @ ..], rest)) => (Some(NodeId(u64::from_le_bytes(*node))), rest),
@@ -391,7 +447,7 @@ fn expiry_of(bytes: &[u8]) -> Option<(Option<u64>, &[u8])> {
     Some((Some(u64::from_le_bytes(*at)).filter(|at| *at != NEVER), rest))
 }
 
-/// Appends an effect to a piece of a full sync, and the tags of what it writes.
+/// Appends a length-prefixed effect and its tags to a full-sync chunk.
 pub fn push_to_chunk((tags, effect): (Tags<'_>, Effect<'_>), chunk: &mut Vec<u8>) {
     let start = chunk.len();
     chunk.reserve(4 + tags_len(tags) + effect.len_max());
@@ -402,7 +458,7 @@ pub fn push_to_chunk((tags, effect): (Tags<'_>, Effect<'_>), chunk: &mut Vec<u8>
     chunk[start..start + 4].copy_from_slice(&length.to_le_bytes());
 }
 
-/// The effects of a piece, as far as they are whole.
+/// Iterates over the effects in a chunk, stopping at the first truncated or malformed one.
 pub fn decode_chunk(mut chunk: &[u8]) -> impl Iterator<Item = (Tags<'_>, Effect<'_>)> {
     std::iter::from_fn(move || {
         let (length, rest) = chunk.split_first_chunk::<4>()?;

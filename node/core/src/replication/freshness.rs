@@ -1,16 +1,16 @@
-//! How old what this node's copies hold may be, so that they can answer reads that allow for some age.
+//! Bounds the staleness of this node's replicas, so that they can serve reads that tolerate some lag.
 //!
 //! ```text
-//!  node of a copy  ── asked at t1, by its own clock ──►  primary's node, under its lease
-//!                  ◄── what each log ends with ────────
-//!  all of that is in the copy's store: it is as new as the primary was at t1, or newer
+//!  replica's node  ── query sent at t1, by its own clock ──►  primary's node, holding its lease
+//!                  ◄── the last position of each log ───────
+//!  once the replica has applied that position, it is at least as fresh as the primary was at t1
 //! ```
 //!
-//! No two clocks are compared, and an answer that comes late makes a copy older, never newer. Nodes are asked only while
-//! somebody reads from copies here. A copy that is emptied, that lacks something, or whose primary is another one now, is of no
-//! known age.
+//! Clocks are never compared between nodes, and a delayed response can only make a replica appear staler. Other nodes
+//! are polled only while clients are reading from replicas on this node. A replica's staleness becomes unknown when it
+//! is cleared, loses an entry, or gets a new primary.
 //!
-//! Left out: which reads allow for what age (`session`), and how far behind copies are in entries (`Node::replication_stats`).
+//! `session` decides how much staleness a read tolerates, and `Node::replication_stats` reports replica lag in entries.
 
 use super::{BACKUP, Partition};
 use crate::node::Node;
@@ -22,24 +22,24 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// How often a node is asked.
+/// Interval between freshness queries to each node.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// An answer that does not come for so long was lost.
+/// A query is considered lost if it gets no response within this time.
 const RESPONSE_TIMEOUT: Duration = Duration::from_millis(100);
 
-/// Nodes are asked for so long after the last read from a copy.
+/// Polling continues for this long after the last replica read.
 const WANTED_FOR: Duration = Duration::from_secs(5);
 
 #[derive(Debug, Default)]
 pub(super) struct ReplicaFreshness {
-    /// When a read from a copy was asked for last, in microseconds, and 1.
+    /// Time of the last attempted replica read, encoded by [`micros`].
     wanted_at: AtomicU64,
-    /// When each node was asked last, and whether it answered.
+    /// For each node, the time of the last query and whether it has been answered.
     last_queries: Mutex<BTreeMap<NodeId, (Duration, bool)>>,
 }
 
-/// What one partition's log ended with at its primary.
+/// The last position of a partition's log on its primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Level {
     pub partition: PartitionId,
@@ -47,20 +47,21 @@ pub(super) struct Level {
     pub seq: u64,
 }
 
-/// A moment as an atomic holds it; 0: none.
+/// Encodes a time as microseconds plus one, so that an atomic can use 0 for "none".
 pub(super) fn micros(moment: Duration) -> u64 {
     u64::try_from(moment.as_micros()).unwrap_or(u64::MAX).saturating_add(1)
 }
 
 impl Partition {
-    /// The store has everything that its primary's had at a moment, unless it has lost some of it since.
+    /// Records that this replica has everything that the primary had at `requested_at`.
     pub(super) fn note_fresh(&self, requested_at: u64) {
         self.fresh_at.fetch_max(requested_at, Relaxed);
     }
 }
 
 impl Node {
-    /// Whether a copy here is known to be as new as its primary was so long ago.
+    /// Returns `true` if the local replica is known to be at most `max_lag` behind its primary. Also keeps freshness
+    /// polling active.
     pub(crate) fn is_fresh(&self, number: PartitionId, max_lag: Duration, now: Duration) -> bool {
         let Some(partition) = self.replication.of(number) else { return false };
         if partition.role.load(Relaxed) != BACKUP {
@@ -74,7 +75,7 @@ impl Node {
         fresh_at != 0 && fresh_at >= micros(now.saturating_sub(max_lag))
     }
 
-    /// Asks the nodes whose answers are due. Whether somebody wants to know.
+    /// Sends the freshness queries that are due. Returns `true` while polling is active.
     pub(super) fn query_freshness(&self) -> bool {
         let (freshness, now) = (&self.replication.freshness, self.now());
         let wanted_at = freshness.wanted_at.load(Relaxed);
@@ -96,9 +97,11 @@ impl Node {
         true
     }
 
-    /// Tells another node what the logs of this node's partitions end with of which it has a copy in sync.
+    /// Responds to a freshness query with the last log position of each partition that this node serves and for which
+    /// `from` is an in-sync replica.
     pub(super) fn report_freshness(&self, from: Member, requested_at: u64) {
-        // Looked at after the question came: nobody else had taken over before.
+        // The serving state and the lease are checked after the query arrived, which proves that no other node had been
+        // promoted when it was sent.
         let Some(partitions) = self.replication.partitions.get() else { return };
         let mut levels = Vec::new();
         for (number, partition) in partitions.list.iter().enumerate() {
@@ -118,10 +121,10 @@ impl Node {
         }
     }
 
-    /// What another node answered to a question of this one.
+    /// Processes the response to a freshness query.
     pub(super) fn receive_freshness(&self, from: Member, requested_at: u64, levels: &[Level]) {
         if let Some((at, has_response)) = self.replication.freshness.last_queries.lock().get_mut(&from.node) {
-            // Of a life before this one it may be anything.
+            // A timestamp later than the last query comes from an earlier incarnation of this node, and is meaningless.
             if requested_at > micros(*at) {
                 return;
             }
@@ -139,7 +142,7 @@ impl Node {
                 continue;
             }
             if replica.applied().seq < level.seq {
-                // The first one that is waited for is reached first.
+                // Keep an existing target, because it will be reached first.
                 state.awaited_level.get_or_insert((requested_at, level.seq));
             } else if !partition.is_applying.load(Relaxed) {
                 partition.note_fresh(requested_at);

@@ -1,16 +1,20 @@
-//! What holds for one command on copied partitions, before it runs and after.
+//! The consistency checks that surround each command on a replicated partition.
 //!
-//! *Before*: this node must serve what is asked for. Strong namespaces and all writes rest on its lease, since another node may
-//! take over when it ends. *After*: what was read in a strong namespace must have been this node's to tell at some moment after
-//! it was read, and the reply waits until everything it says is committed; so does the reply of what was recorded.
+//! *Before* the command runs, this node must be serving its partitions. Writes and all access to strong namespaces also
+//! require the lease, because another node may be promoted once it expires.
 //!
-//! Tagged entries are hidden while there is no lease. A strong request that may have missed one for that reason is run again.
+//! *After* a read in a strong namespace, this node must still have been the primary at some point following the read,
+//! and the reply is held until every value in it is committed. The reply to a write is held until its log entries are
+//! committed. In a namespace with confirmed reads, a read also waits for all in-sync replicas to confirm that this node
+//! was still the primary after the read.
 //!
-//! Where reads are confirmed, they also wait for all copies in sync to say that this node still was the primary after it read.
+//! Tagged entries are hidden while there is no lease. A strong request that may have missed an entry for that reason is
+//! run again.
 //!
-//! Reads of eventual namespaces go on without a lease: they promise nothing about the newest write; where a bound is promised,
-//! they go on for that long. Writes do where the namespace says so. But where this node is not the primary any more nothing is
-//! read, before or after: what no copy has is thrown away then, and a miss would say that it never was.
+//! Reads in eventual namespaces continue without a lease, because they do not promise the latest write. If the
+//! namespace bounds staleness, they continue only within that bound. Writes continue without a lease if the namespace
+//! allows minority writes. However, a read fails if this node is not the primary both before and after it: a former
+//! primary discards its unreplicated keys, so a miss would be wrong.
 
 use super::commit_wait::{CommitState, CommitWait};
 use super::{ANY_REPLICA, CONFIRM, MINORITY, Replication, STRONG};
@@ -25,14 +29,15 @@ use dcache_protocol::resp::parse::Args;
 use std::ops::Range;
 use std::time::Duration;
 
-/// A command's keys in strong namespaces, and the terms in which their partitions were served when it began.
+/// A command's keys in strong namespaces, with the terms in which their partitions were served when it started.
 #[derive(Debug, Default)]
 pub(crate) struct StrongKeys {
     first: Option<GuardedKey>,
     more: Vec<GuardedKey>,
-    /// Tagged entries were shown when it began, see [`dcache_engine::Invalidations::shown_since`].
+    /// Identifies the period during which tagged entries were visible when the command started. See
+    /// [`dcache_engine::Invalidations::shown_since`].
     shown_since: Option<u64>,
-    /// Partitions of what it reads in other namespaces.
+    /// The partitions that the command reads in eventual namespaces.
     read: Option<PartitionId>,
     more_read: Vec<PartitionId>,
 }
@@ -45,22 +50,22 @@ struct GuardedKey {
     is_confirmed: bool,
 }
 
-/// A request about to run here: what is known of it.
+/// A request that is about to run on this node.
 #[derive(Clone, Copy)]
 pub(crate) struct GuardedRequest<'a> {
     pub node: &'a Node,
     pub view: &'a View,
-    /// When it came, or later: not after it began.
+    /// A time between the request's arrival and the start of its execution.
     pub now: Duration,
     pub command: &'static Command,
     pub args: Args<'a>,
     pub database: u16,
-    /// Of the first key.
+    /// The location of the request's first key.
     pub place: Option<KeyPlace>,
 }
 
 impl GuardedRequest<'_> {
-    /// Whether it may run. To be called just before, on the same thread.
+    /// Checks whether the request may run. Must be called immediately before it runs, on the same thread.
     pub fn begin(&self) -> Result<StrongKeys, WireError> {
         Replication::begin_command();
         let mut begun = StrongKeys::default();
@@ -88,7 +93,8 @@ impl GuardedRequest<'_> {
         let kind = self.node.replication().kind(namespace);
         let is_strong = kind & STRONG != 0;
         if !is_strong && !self.command.is_write() {
-            // What any copy may answer is never older than that; another node may serve it since the lease ended.
+            // This namespace bounds staleness. Another node may have been serving since the lease expired, so the lease
+            // must have been valid within that bound.
             let spec = || self.view.namespace(namespace);
             if kind & (ANY_REPLICA | MINORITY) == ANY_REPLICA
                 && !self.node.has_lease(self.now.saturating_sub(spec().max_staleness()))
@@ -119,7 +125,7 @@ impl GuardedRequest<'_> {
         }
         if is_strong {
             if begun.first.is_none() && !is_broken(Rule::ServesUnderLease) {
-                // The lease may have come back since the batch began, or ended since the request came.
+                // The lease may have been renewed since the batch began, or may have expired since the request arrived.
                 self.node.check_lease(self.now);
                 begun.shown_since = Some(self.node.engine().invalidations().shown_since().ok_or(WireError::NoLease)?);
             }
@@ -133,8 +139,10 @@ impl GuardedRequest<'_> {
         Ok(())
     }
 
-    /// What came of it; its reply is at `range`, or that of an error takes its place: then the holds are to be given where that is.
-    /// An error [`WireError::NotServing`] says that it may be run again as a whole.
+    /// Validates the request's result, and adds the commit waits for its reply at `range`.
+    ///
+    /// If an error replaces the reply, the caller must point the waits at the error instead. [`WireError::NotServing`]
+    /// means that the whole request can safely be run again.
     pub fn end(
         &self,
         begun: &StrongKeys,
@@ -150,13 +158,14 @@ impl GuardedRequest<'_> {
                 return Err(WireError::TryAgain { reason: reason.into() });
             }
             Err(WireError::NotServing | WireError::NoLease) => return result,
-            // Any other error tells what was read as a reply does.
+            // Any other error can reveal what was read, just like a successful reply.
             Err(_) | Ok(()) => {}
         }
         if !begun.read.iter().chain(&begun.more_read).all(|partition| replication.is_primary(*partition)) {
             return Err(WireError::NotServing);
         }
-        // A write that took a hidden entry for missing has replaced it, as after an eviction. A miss alone would be taken back later.
+        // Retry if tagged entries were hidden during a read, because the miss could later turn into a hit. A write that
+        // treated a hidden entry as missing has replaced it, which is equivalent to an eviction.
         if !has_recorded
             && begun.shown_since.is_some()
             && begun.shown_since != self.node.engine().invalidations().shown_since()
@@ -166,7 +175,8 @@ impl GuardedRequest<'_> {
         for key in begun.first.iter().chain(&begun.more) {
             let state = match key.is_confirmed {
                 false => replication.key_commit_state(key.partition, key.term, key.hash),
-                // After what it read was written, whatever of that is not committed.
+                // The confirming entry is at or after the writes that were read, so its commit also covers any of them
+                // that are uncommitted.
                 true => replication.confirm(key.partition, key.term).map_or(CommitState::Lost, CommitState::Waiting),
             };
             match state {
@@ -180,7 +190,7 @@ impl GuardedRequest<'_> {
                         end: range.end,
                         is_read: !has_recorded,
                     };
-                    // Those of this reply are the last ones.
+                    // This reply's waits are at the end of the list.
                     if !commit_waits
                         .iter()
                         .rev()
@@ -190,7 +200,7 @@ impl GuardedRequest<'_> {
                         commit_waits.push(wait);
                     }
                 }
-                // What was recorded says itself how it stands.
+                // The waits for the recorded entries already determine the outcome.
                 CommitState::Lost if has_recorded => {}
                 CommitState::Lost => return Err(WireError::NotServing),
             }

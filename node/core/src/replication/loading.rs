@@ -1,7 +1,8 @@
-//! Files of a snapshot, read into a node that is there for nothing else: its owner asks it for what they have, as a client asks any node.
+//! Loads snapshot files into a private node, so that the caller can read their contents with ordinary commands.
 //!
-//! It stands alone, evicts nothing, and its clock stands still at a moment before all expiries. So keys are told with theirs, and whoever asks
-//! decides which of them have expired. Pieces are those that [`Node::save_on`] tells. Left out: files.
+//! The node is standalone and never evicts, and its clock is frozen at a time before any expiry. Keys are therefore
+//! returned with their expiry times, and the caller decides which of them have expired. Chunks have the format written
+//! by [`Node::save_on`]. The caller reads the files.
 
 use super::apply::Applier;
 use super::effect;
@@ -13,11 +14,11 @@ use dcache_protocol::{Eviction, Incarnation, NamespaceSpec, NodeId, NodeRecord, 
 use std::sync::Arc;
 use std::time::Duration;
 
-/// When it is on such a node.
+/// The frozen clock of a snapshot-reading node.
 const CLOCK: Clock = Clock { monotonic: || Duration::from_secs(1), unix_ms: || 1000 };
 
 impl Node {
-    /// A node for files of that many partitions, in which keys belong to these namespaces.
+    /// Creates a node for reading a snapshot that has `partitions` partitions and the given namespaces.
     pub fn for_files(partitions: u16, namespaces: &[NamespaceSpec], memory_bytes: u64) -> Arc<Node> {
         let config = Config {
             id: NodeId(1),
@@ -52,7 +53,8 @@ impl Node {
         node
     }
 
-    /// Puts a piece into the store, but for keys of other namespaces than `only`. False: there was no room.
+    /// Loads a chunk. If `only` is set, keys in other namespaces are skipped. Returns `false` if the data did not fit
+    /// in memory.
     pub fn load(&self, number: PartitionId, chunk: &[u8], only: Option<&str>) -> bool {
         let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return false };
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
@@ -69,7 +71,7 @@ impl Node {
         has_capacity
     }
 
-    /// Empties the partition again.
+    /// Removes all of a partition's entries.
     pub fn unload(&self, number: PartitionId) {
         if let Some(partition) = self.replication.of(number) {
             partition.stagings.lock().clear();
@@ -77,7 +79,7 @@ impl Node {
         }
     }
 
-    /// Hashes of a key's tags, as [`dcache_keyspace::dump`] takes them back.
+    /// Returns the hashes of a key's tags, in the form that [`dcache_keyspace::dump`] accepts.
     pub fn tags_of(&self, database: u16, key: &[u8]) -> Vec<u32> {
         let view = self.view();
         let database = view.database(database);

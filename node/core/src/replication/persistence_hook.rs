@@ -1,4 +1,4 @@
-//! Whoever keeps keys on disk is told at once of what ends them.
+//! The hook that immediately notifies the persistence layer of flushes and invalidations.
 
 #[cfg(test)]
 mod tests;
@@ -8,12 +8,13 @@ use dcache_cluster::replication::Body;
 use dcache_protocol::PartitionId;
 use std::sync::OnceLock;
 
-/// Who keeps files, and is told at once of what ends keys in them: what was flushed or invalidated must not come back.
+/// Receives flushes and invalidations as they happen, so that the affected keys do not reappear from disk after a
+/// restart.
 pub trait PersistenceHook: Send + Sync {
-    /// The file of a partition is void, or all are.
+    /// Marks the file of one partition as invalid, or all files if `partition` is `None`.
     fn discard(&self, partition: Option<PartitionId>);
 
-    /// Marks were put: a record for [`Node::load_persisted_invalidations`].
+    /// Persists new invalidations. `record` is later passed to [`Node::load_persisted_invalidations`].
     fn record_invalidation(&self, record: &[u8]);
 }
 
@@ -27,9 +28,9 @@ impl std::fmt::Debug for PersistenceHookSlot {
 }
 
 impl Replication {
-    /// Tells that one from now on; once in the node's life.
+    /// Installs the persistence hook. Only the first call takes effect.
     pub fn keep(&self, persistence_hook: Box<dyn PersistenceHook>) {
-        // There is no second one.
+        // A node has only one persistence layer.
         let _ = self.persistence_hook.0.set(persistence_hook);
     }
 
@@ -41,18 +42,19 @@ impl Replication {
             .for_each(|persistence_hook| persistence_hook.record_invalidation(record));
     }
 
-    /// What the disk has of a partition, or of all, is not to be read any more.
+    /// Marks the file of one partition, or all files, as invalid so that they are never loaded.
     pub(crate) fn discard(&self, partition: Option<PartitionId>) {
         self.persistence_hook.0.get().into_iter().for_each(|persistence_hook| persistence_hook.discard(partition));
     }
 }
 
-/// Whether a copy's file is void once this message has come.
+/// Returns `true` if receiving this message invalidates the replica's file.
 pub(super) fn discards_file(body: &Body) -> bool {
     match body {
-        // The flush is answered as soon as it is acknowledged, which is before the copy carries it out.
+        // The client gets the flush's reply once replicas acknowledge it, which is before they apply it.
         Body::Append { entries, .. } => entries.iter().any(|entry| effect::is_clear(&entry.effect)),
-        // This node is in sync next, and then its file counts. But what was flushed before the sync began is in no entry that came here.
+        // The replica is about to be in sync, which makes its file eligible for recovery. That file may contain keys
+        // that were flushed before the sync began, by a log entry that this node never received.
         Body::Chunk { end, .. } => end.is_some(),
         _ => false,
     }

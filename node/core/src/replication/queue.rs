@@ -1,9 +1,10 @@
-//! What is to go to each other node, as bytes in order. A thread that has something for a node appends it here, under the lock
-//! of the partition it is about, so each partition's messages stay in order whichever threads they come from; the node crate
-//! takes the bytes to the socket.
+//! The outgoing replication queues, one byte buffer per peer.
 //!
-//! A queue that its node does not drain is bounded: what does not fit is lost, and the machines send it again as they do with
-//! what the network lost.
+//! A thread appends a message while holding the partition's lock, so each partition's messages stay in order even if
+//! they come from different threads. The I/O layer moves the bytes to the socket.
+//!
+//! Each queue is bounded. A message that does not fit is dropped, and the state machine retransmits it as it would
+//! after a network loss.
 
 use dcache_protocol::NodeId;
 use parking_lot::{Mutex, RwLock};
@@ -11,25 +12,26 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 
-/// Bytes that may wait for one node: a sixteenth of the memory within these.
+/// The range to which a queue's size limit, 1/16 of the node's memory, is clamped.
 const BYTES_MAX: std::ops::RangeInclusive<u64> = 4 << 20..=16 << 20;
 
-/// A larger buffer is given back once it is empty.
+/// A buffer with a larger capacity is freed when it is emptied.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 
-/// What waits for one node.
+/// The replication messages waiting to be sent to one node.
 #[derive(Debug)]
 pub struct ReplicationQueue {
     bytes: Mutex<Vec<u8>>,
     bytes_max: usize,
-    /// Something was added since it was drained last.
+    /// Set if a message has been added since the queue was last drained.
     is_filled: AtomicBool,
     lost: AtomicU64,
     clearings: AtomicU64,
 }
 
 impl ReplicationQueue {
-    /// Adds one frame: `write` appends its content.
+    /// Appends a length-prefixed frame whose content `write` produces. If the queue is full, the frame is dropped and
+    /// `write` is not called.
     pub(crate) fn push(&self, write: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = self.bytes.lock();
         if bytes.len() > self.bytes_max {
@@ -44,7 +46,7 @@ impl ReplicationQueue {
         self.is_filled.store(true, Relaxed);
     }
 
-    /// Moves all that waits to the end of `out`.
+    /// Moves all queued bytes to the end of `out`.
     pub fn drain_into(&self, out: &mut Vec<u8>) {
         if !self.is_filled.load(Relaxed) {
             return;
@@ -59,11 +61,12 @@ impl ReplicationQueue {
         empty(&mut bytes);
     }
 
+    /// Returns `true` if the queue contains messages.
     pub fn is_filled(&self) -> bool {
         self.is_filled.load(Relaxed)
     }
 
-    /// Drops what waits: whoever it was for is not there.
+    /// Drops all queued messages. Called when the peer is unreachable.
     pub fn clear(&self) {
         let mut bytes = self.bytes.lock();
         empty(&mut bytes);
@@ -71,28 +74,29 @@ impl ReplicationQueue {
         self.clearings.fetch_add(1, Relaxed);
     }
 
-    /// How often it was cleared. While this stays the same, the link has not failed, and what was added is on its way or has arrived.
+    /// Returns the number of times that the queue has been cleared. While it is unchanged, the connection has not
+    /// failed, so queued messages are in transit or delivered.
     pub(crate) fn clearings(&self) -> u64 {
         self.clearings.load(Relaxed)
     }
 
-    /// Whether nothing is to be added that can wait: pieces of full syncs.
+    /// Returns `true` if the queue is too full for low-priority data such as full-sync chunks.
     pub(crate) fn is_busy(&self) -> bool {
         self.bytes.lock().len() > self.bytes_max / 4
     }
 
-    /// Messages that did not fit.
+    /// Returns the number of messages dropped because the queue was full.
     pub fn lost(&self) -> u64 {
         self.lost.load(Relaxed)
     }
 }
 
-/// Empties a buffer, and gives its memory back if that is much.
+/// Clears a buffer, and frees its memory if it is large.
 pub fn empty(bytes: &mut Vec<u8>) {
     if bytes.capacity() > SPARE_BYTES_MAX { *bytes = Vec::new() } else { bytes.clear() }
 }
 
-/// The queues of all other nodes.
+/// The outgoing queues for all other nodes.
 #[derive(Debug)]
 pub struct Queues {
     all: RwLock<BTreeMap<NodeId, Arc<ReplicationQueue>>>,
@@ -105,6 +109,7 @@ impl Queues {
         Queues { all: RwLock::default(), bytes_max }
     }
 
+    /// Returns the queue for `node`, creating it if necessary.
     pub fn of(&self, node: NodeId) -> Arc<ReplicationQueue> {
         if let Some(queue) = self.all.read().get(&node) {
             return Arc::clone(queue);
@@ -116,12 +121,12 @@ impl Queues {
         Arc::clone(self.all.write().entry(node).or_insert_with(empty))
     }
 
-    /// Messages that did not fit, of all nodes.
+    /// Returns the total number of messages dropped because a queue was full.
     pub fn lost(&self) -> u64 {
         self.all.read().values().map(|queue| queue.lost()).sum()
     }
 
-    /// Nodes for which something waits, with their queues.
+    /// Returns the non-empty queues and their nodes.
     pub fn filled(&self) -> Vec<(NodeId, Arc<ReplicationQueue>)> {
         let queues = self.all.read();
         let filled = queues.iter().filter(|(_, queue)| queue.is_filled());

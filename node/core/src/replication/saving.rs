@@ -1,14 +1,16 @@
-//! A partition told as bytes for a file, while it is written to.
+//! Serializes a partition for a file while it continues to accept writes.
 //!
 //! ```text
-//!  begin ─► what changed │ a piece of the store │ what changed │ a piece │ … │ what changed ─► the partition as it then is
+//!  begin ─► changes │ chunk of the store │ changes │ chunk │ … │ changes ─► the partition as of the last step
 //! ```
 //!
-//! As in a full sync, each piece is read after the changes before it were told, and effects are absolute: done in this order they
-//! lead to the store at the last moment. What changes meanwhile is kept in memory until it is taken (the *tap*), within a bound: when
-//! whoever writes the file is too slow, the partition is to be begun anew.
+//! As in a full sync, each chunk is read after the preceding changes have been emitted, and effects are idempotent.
+//! Replaying the output in order therefore reproduces the partition as of the last step. Concurrent changes are
+//! buffered in memory (the *tap*) until they are emitted. The tap is bounded: if the file is written too slowly, the
+//! save must start again from scratch.
 //!
-//! Only namespaces whose keys go to disk are told; for a snapshot all are. Left out: files, and how often they are written.
+//! Only namespaces with persistence enabled are included, except that a snapshot includes all namespaces. The caller
+//! writes the files and decides how often to save.
 
 use super::apply::CHUNK_BYTES;
 use super::{NOTHING, Partition, Replication, SAVED, SAVED_WHILE_RUNNING, effect, walk};
@@ -21,53 +23,57 @@ use dcache_protocol::{PartitionId, SLOTS};
 use effect::Effect;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// Bytes of changes that wait to be taken, at most.
+/// Maximum size of the changes buffered in a tap.
 const TAP_BYTES_MAX: usize = 8 << 20;
 
-/// Memory beside the bytes of each change.
+/// Memory overhead of each buffered change.
 const TAPPED_BYTES: usize = size_of::<Bytes>() + 32;
 
-/// Changes of a partition since they were last taken, in order.
+/// The changes to a partition since the last save step, in order.
 #[derive(Debug, Default)]
 pub(super) struct Tap {
     changes: Vec<Bytes>,
     bytes: usize,
 }
 
-/// A partition that can be written to a file.
+/// A partition that this node can save to a file.
 #[derive(Clone, Copy, Debug)]
 pub struct Savable {
+    /// The partition's id.
     pub partition: PartitionId,
-    /// Up to where the store has its log; seq 0: it has none.
+    /// The last log position applied to the store. The sequence number is 0 if the partition has no log.
     pub position: Position,
+    /// Number of entries in the partition.
     pub items: u64,
+    /// Memory used by the partition's entries.
     pub bytes: u64,
 }
 
-/// A partition on its way into a file. To be ended by [`Node::end_saving`].
+/// A save of one partition in progress. The caller must finish it with [`Node::end_saving`].
 #[derive(Debug)]
 pub struct Saving {
     number: PartitionId,
     generation: u64,
-    /// Nothing changes any more, and all that was acknowledged is to be in the file.
+    /// `true` for the save at shutdown: the data no longer changes, and the file must include every acknowledged entry.
     is_final: bool,
-    /// Namespaces that are told have this bit; none: all are.
+    /// The flag that a namespace must have to be saved, or `None` to save all namespaces.
     wanted: Option<u8>,
     cursor: Option<u64>,
 }
 
-/// What one step of it came to.
+/// The result of one save step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SavingStep {
+    /// More steps are needed.
     More,
-    /// The file has everything up to there; seq 0: of no log.
+    /// The save is complete up to this log position. The sequence number is 0 if the partition has no log.
     All(Position),
-    /// The partition was given up or emptied, or the file is written too slowly.
+    /// The save was abandoned, because the partition was dropped or cleared, or the file was written too slowly.
     Discarded,
 }
 
 impl Tap {
-    /// False: it is full.
+    /// Buffers a change. Returns `false` if the tap has overflowed.
     fn push(&mut self, change: Bytes) -> bool {
         self.bytes += change.len() + TAPPED_BYTES;
         self.changes.push(change);
@@ -76,7 +82,8 @@ impl Tap {
 }
 
 impl Partition {
-    /// Keeps changes for the file that is being written, if one is. To be called with the lock of the state, in their order.
+    /// Buffers changes for the save in progress, if any, and closes the tap if it overflows. Must be called in change
+    /// order while holding the `state` lock.
     pub(super) fn tap<'c>(tap: &mut Option<Tap>, changes: impl Iterator<Item = &'c Bytes>) {
         if let Some(open) = tap
             && !changes.cloned().all(|change| open.push(change))
@@ -85,7 +92,7 @@ impl Partition {
         }
     }
 
-    /// The same of a change that is in no log.
+    /// Buffers a change that is not in the log for the save in progress, if any.
     pub(super) fn tap_unlogged(&self, (tags, effect): (Tags<'_>, Effect<'_>)) {
         if self.is_tapped.load(Acquire) {
             let mut bytes = Vec::with_capacity(effect.len_max() + effect::tags_len(tags));
@@ -100,7 +107,7 @@ impl Partition {
         self.state.lock().tap = Some(Tap::default());
         self.is_tapped.store(true, Release);
         if self.role.load(Relaxed) == NOTHING {
-            // The engine tells nobody of these otherwise.
+            // The engine does not otherwise report changes to the slots of a partition without replicas.
             self.slots().for_each(|slot| engine.set_role(slot, SlotRole::Journaled));
         }
     }
@@ -115,24 +122,24 @@ impl Partition {
 }
 
 impl Replication {
-    /// Whether keys of a namespace go to disk, of any or of those that do so while the node runs.
+    /// Returns `true` if the namespace has the flag `bit`, or if `bit` is `None`.
     fn is_saved(&self, namespace: NamespaceId, bit: Option<u8>) -> bool {
         bit.is_none_or(|bit| self.kind(namespace) & bit != 0)
     }
 
-    /// Ends all that is on its way into files.
+    /// Aborts the saves in progress for `partitions`.
     pub(super) fn close_taps<'p>(&self, engine: &Engine, partitions: impl Iterator<Item = &'p Partition>) {
         partitions.for_each(|partition| partition.close_tap(engine));
     }
 }
 
 impl Node {
-    /// The present era of marks.
+    /// Returns the current value of the invalidation clock.
     pub fn invalidation_clock(&self) -> u64 {
         self.engine().invalidations().clock()
     }
 
-    /// Partitions of which this node has all data, whoever serves them.
+    /// Returns the partitions for which this node has complete data, as either primary or replica.
     pub fn savable(&self) -> Vec<Savable> {
         let view = self.view();
         let mut held = vec![(0, 0); usize::from(view.metadata.partitions)];
@@ -147,17 +154,19 @@ impl Node {
         (0..).zip(held).filter_map(savable).collect()
     }
 
-    /// The end of a partition's log, once this node does not serve any more; none: it has not all of it.
+    /// Returns the last position of a partition's log, for use after this node has stopped serving. Returns `None` if
+    /// this node's data is incomplete.
     pub fn last_position(&self, number: PartitionId) -> Option<Position> {
         self.position_of(&self.view().metadata, number, true)
     }
 
-    /// Up to where the store has all entries, or the log, whose end may be acknowledged.
+    /// Returns the last applied log position, or the last logged one if `is_final`, because unapplied entries may have
+    /// been acknowledged. Returns `None` if this node's data is incomplete.
     fn position_of(&self, metadata: &Metadata, number: PartitionId, is_final: bool) -> Option<Position> {
         let (partition, config) = (self.replication.of(number)?, metadata.table.get(number.index())?);
         let me = self.config.member();
         if !config.is_replicated() {
-            // It has no log; and what it was the only one to have is its own also when it is taken for down.
+            // An unreplicated partition has no log. Its only holder still owns the data while it is marked down.
             return (config.in_sync == [me]).then_some(Position { term: config.term, seq: 0 });
         }
         let state = partition.state.lock();
@@ -166,12 +175,14 @@ impl Node {
         (replica.configuration().generation == config.generation).then(position)
     }
 
-    /// Begins to tell a partition. `is_final`: this node does not serve any more, and nothing else runs here. None: it has not all of it.
+    /// Starts saving a partition. `is_final` means that this node has stopped serving and nothing else is running.
+    /// Returns `None` if this node's data is incomplete.
     pub fn begin_saving(&self, number: PartitionId, is_final: bool) -> Option<Saving> {
         self.begin_save(number, is_final, Some(if is_final { SAVED } else { SAVED_WHILE_RUNNING }))
     }
 
-    /// The same with all namespaces, while this node serves. One at a time: a partition is told for one file.
+    /// Starts saving all namespaces of a partition while this node is running. A partition supports only one save at a
+    /// time.
     pub fn begin_saving_all(&self, number: PartitionId) -> Option<Saving> {
         self.begin_save(number, false, None)
     }
@@ -188,7 +199,7 @@ impl Node {
         Some(Saving { number, generation, is_final, wanted, cursor })
     }
 
-    /// Tells the next part, as a piece of a full sync.
+    /// Appends the next part of the save to `out`, in the format of a full-sync chunk.
     pub fn save_on(&self, saving: &mut Saving, out: &mut Vec<u8>) -> SavingStep {
         let (view, Some(partition)) = (self.view(), self.replication.of(saving.number)) else {
             return SavingStep::Discarded;
@@ -198,12 +209,14 @@ impl Node {
             return SavingStep::Discarded;
         }
         let (position, changes) = {
-            // What was told is in the store by then, so that no piece that is read later is older.
+            // Holding `order` ensures that the tapped changes have been applied, so no chunk that is read later is
+            // older than them.
             let _order = partition.order.lock();
             let position = self.position_of(&view.metadata, saving.number, saving.is_final);
             let Some(position) = position else { return SavingStep::Discarded };
             let mut state = partition.state.lock();
-            // A flush that is acknowledged and not done yet may have been answered: its keys must not be in a file again.
+            // The client may already have the reply to a flush that is acknowledged but not yet applied, so its keys
+            // must not be written to a file.
             let awaits_flush = |replica: &Replica| replica.due(u64::MAX).any(|change| effect::is_clear(change));
             if !saving.is_final && saving.cursor.is_none() && state.replica.as_ref().is_some_and(awaits_flush) {
                 return SavingStep::Discarded;
@@ -211,7 +224,8 @@ impl Node {
             match (&mut state.tap, saving.is_final) {
                 (Some(tap), false) => (position, std::mem::take(tap).changes),
                 (None, false) => return SavingStep::Discarded,
-                // Acknowledged, perhaps, and to be done once it is known to be committed.
+                // Include the unapplied log entries. They may have been acknowledged, and are only waiting for notice
+                // of their commit.
                 (_, true) if saving.cursor.is_none() => {
                     let replica = state.replica.as_ref();
                     (position, replica.iter().flat_map(|replica| replica.due(u64::MAX)).cloned().collect())
@@ -233,7 +247,7 @@ impl Node {
         let end_slot = partition.slots.last.number() + 1;
         let wanted = |namespace| self.replication.is_saved(namespace, saving.wanted);
         saving.cursor = walk::walk(self.engine(), cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
-            // When it is read again it would pass for one that lived until then.
+            // Skip invalidated entries, which would be treated as valid when the file is loaded.
             if !is_dead {
                 effect::push_to_chunk(tagged, out);
             }
@@ -241,6 +255,7 @@ impl Node {
         SavingStep::More
     }
 
+    /// Ends a save and stops buffering changes for it.
     pub fn end_saving(&self, saving: &Saving) {
         if let Some(partition) = self.replication.of(saving.number).filter(|_| !saving.is_final) {
             partition.close_tap(self.engine());

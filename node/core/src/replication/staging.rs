@@ -1,46 +1,53 @@
-//! Values that come in parts ([`Effect::Part`]) and are not whole yet: kept beside the store, entered when they are.
+//! Staging for large values that arrive in parts ([`Effect::Part`]). A value is assembled outside the store and
+//! inserted when it is complete.
 //!
-//! Why what is entered is what the teller has, once all is done that was told. A part is read under its stripe's lock, and a
-//! change of the value is recorded in the partition's log under the same lock. So a change between two parts of a value
-//! either comes to this copy between them, and ends the staging; or it comes after the value was entered, perhaps as a mixture of two, and then overwrites it: in a log the order is that of the locks, and a piece of a full
-//! sync is never older than what the copy has applied, while the copy counts as whole only when everything up to the last piece
-//! is applied. Whatever the change was, it is in the log: eviction and expiry are told too. Another expiry leaves the bytes as
-//! they are and ends nothing: each part says the expiry as it was when it was read, and the last one's is the newest told so
-//! far, for the same reasons.
+//! The receiver ends up with the sender's value once it has applied all effects, even if the value changes during the
+//! transfer. Each part is read under the stripe lock, and every change to the value, including eviction and expiry, is
+//! logged under the same lock. A change made between two parts therefore does one of two things:
 //!
-//! Bytes that are written into a string ([`Effect::Splice`]) say nothing of the others either. They are written into what has come,
-//! and the parts that come later have them. The string may have become longer by them: the next part says how long it is now, and
-//! the staging goes on with that. If it was another value that came in between, the mixture is overwritten as above.
+//! - It reaches the replica between those parts, and cancels the staging.
+//! - It arrives after the value was inserted, possibly as a mix of two versions, and overwrites it.
 //!
-//! A part that does not go on where the staging is belongs to a value that has changed meanwhile, and the change says the rest:
-//! it is left out, and the staging with it. `offset` 0 begins anew.
+//! This holds because the log's order is the lock order, a full-sync chunk is never older than what the replica has
+//! applied, and the replica counts as complete only after it has applied the log up to the last chunk.
 //!
-//! A large collection comes by its elements instead ([`Effect::Elements`]), and a change of it says nothing of those it leaves
-//! alone. So a change ([`Effect::Edit`]) between two parts is done to what has come, and ends nothing. That is right since every
-//! operation is absolute, and an element's last one in the log is what it is: one that is told before its part comes is told
-//! again there or changed on the way, one that is told after is newer than the part; and the part has what never changed.
+//! Three kinds of change do not cancel the staging:
 //!
-//! Of a namespace whose policy or rules change meanwhile the value is where its key says when the next part comes. Left out:
-//! memory for what is not whole (`staged.rs` in the engine).
+//! - A new expiry time does not affect the bytes. Each part carries the expiry at the time it was read, so by the same
+//!   argument the last part has the latest one.
+//! - A splice ([`Effect::Splice`]) does not carry the rest of the string, so it is applied to the parts received so
+//!   far, and later parts already include it. If it made the string longer, the next part carries the new length and
+//!   the staging is resized. If the value was replaced in between, the mix is overwritten as above.
+//! - An edit ([`Effect::Edit`]) of a large collection, which arrives as [`Effect::Elements`], is applied to the
+//!   elements received so far. Operations are idempotent, and an element's last operation in the log determines its
+//!   state. An element edited before its part arrives is either sent again in that part or changed by a later edit. An
+//!   edit that follows the part is newer than it, and the parts supply all unedited elements.
+//!
+//! A part that does not continue at the staged offset belongs to a value that has since changed. The part and the
+//! staging are dropped, because the change carries the new value. A part with `offset` 0 restarts the staging.
+//!
+//! If namespace settings change during a transfer, the value moves to its key's namespace when the next part arrives.
+//! The engine manages the memory of staged values (`staged.rs`).
 
 use super::effect::Effect;
 use crate::view::View;
 use dcache_engine::{Engine, Kind, OutOfMemory, Staged, StagedCollection, Tags};
 
-/// One partition's values that are not whole.
+/// One partition's partially received values.
 #[derive(Debug, Default)]
 pub(super) struct Stagings {
     collections: Vec<(StagedCollection, u64)>,
-    /// Few: of one walk those whose hashes agree, and what walks left behind that were not finished.
+    /// Partially received strings. The list is short: it holds only keys with equal hashes from the current scan, and
+    /// leftovers from unfinished scans.
     list: Vec<Staging>,
-    /// Of the last entry applied.
+    /// The term of the last applied entry.
     term: u64,
 }
 
 #[derive(Debug)]
 struct Staging {
     staged: Staged,
-    /// [`Stagings::term`] when it began.
+    /// The value of [`Stagings::term`] when this staging started.
     term: u64,
 }
 
@@ -61,8 +68,8 @@ impl Stagings {
         self.list.is_empty() && self.collections.is_empty()
     }
 
-    /// An effect is about to be done of this term or an earlier one. What began two terms before was left behind by a walk of
-    /// which nothing comes any more.
+    /// Records that effects of `term` or earlier are about to be applied. Drops stagings that started before the
+    /// previous term, because their scan was abandoned.
     pub fn note_term(&mut self, term: u64) {
         if term > self.term {
             let before = std::mem::replace(&mut self.term, term);
@@ -71,7 +78,7 @@ impl Stagings {
         }
     }
 
-    /// What an effect other than a part does to values that are not whole.
+    /// Cancels the stagings that `effect` supersedes.
     pub fn note(&mut self, effect: &Effect<'_>) {
         if self.list.is_empty() && self.collections.is_empty() {
             return;
@@ -99,13 +106,14 @@ impl Stagings {
         }
     }
 
-    /// Writes bytes into what has come of a value that is not whole.
+    /// Applies a splice to the received parts of a staged string.
     pub fn splice(&mut self, database: u16, key: &[u8], at: u64, bytes: &[u8]) {
         let staging = self.list.iter_mut().find(|staging| staging.is_of(database, key));
         staging.into_iter().for_each(|staging| staging.staged.splice(at, bytes));
     }
 
-    /// Does operations on a collection that is not whole. False: there was no room, and nothing has come of it.
+    /// Applies operations to a staged collection. Returns `false` if memory ran out, in which case the staging is
+    /// dropped.
     pub fn edit(&mut self, database: u16, key: &[u8], ops: &[u8], engine: &Engine, now_ms: u64) -> bool {
         let is_of = |(staged, _): &(StagedCollection, u64)| staged.database() == database && staged.key() == key;
         let Some(index) = self.collections.iter().position(is_of) else { return true };
@@ -128,7 +136,7 @@ impl Stagings {
         };
         let is_of = |(staged, _): &(StagedCollection, u64)| staged.database() == database && staged.key() == key;
         let begun = self.collections.iter().position(is_of);
-        // Taken out: whatever goes wrong below ends it.
+        // Take the staging out of the list, so that any failure below drops it.
         let begun = begun.map(|index| self.collections.swap_remove(index).0);
         let namespace = view.namespace_of(database, key);
         let mut staged = match (begun, Kind::of_number(kind)) {
@@ -146,13 +154,14 @@ impl Stagings {
             Err(OutOfMemory) => false,
         };
         if !stored {
-            // An older value must not stay in its place.
+            // The write failed, so remove the outdated value.
             let _ = engine.lock(slot).remove(database, key, now_ms);
         }
         stored
     }
 
-    /// Adds a part, and enters the value when it is whole. False: there was no room, and the key has no value here now.
+    /// Adds a part, and inserts the value once it is complete. Returns `false` if memory ran out, in which case the key
+    /// has been removed.
     pub fn apply(&mut self, tagged: (Tags<'_>, Effect<'_>), engine: &Engine, view: &View, now_ms: u64) -> bool {
         let (tags, effect) = tagged;
         if let Effect::Elements { .. } = effect {
@@ -160,7 +169,7 @@ impl Stagings {
         }
         let Effect::Part { database, slot, key, expires_at_ms, total, offset, bytes } = effect else { return true };
         let begun = self.list.iter().position(|staging| staging.is_of(database, key));
-        // Taken out: whatever goes wrong below ends it.
+        // Take the staging out of the list, so that any failure below drops it.
         let begun = begun.map(|index| self.list.swap_remove(index));
         let namespace = view.namespace_of(database, key);
         let staged = match begun {
@@ -187,7 +196,7 @@ impl Stagings {
             Err(OutOfMemory) => false,
         };
         if !stored {
-            // An older value must not stay in its place.
+            // The write failed, so remove the outdated value.
             let _ = engine.lock(slot).remove(database, key, now_ms);
         }
         stored

@@ -1,12 +1,12 @@
-//! What a copy holds that is not to stay: dropped in steps, so that neither a worker nor the control thread is kept by one partition.
+//! Drops a replica's stale entries incrementally, so that one partition never stalls a worker or the control thread.
 //!
 //! ```text
-//! it stops serving           ─► what was never copied goes: it is not what whoever serves now has
-//! its machine begins empty   ─► all goes, while the machine waits for a full sync, whose first piece is passed over until it has gone
+//! the node becomes a replica    ─► unreplicated keys are dropped, because they do not match the new primary's
+//! the state machine is cleared  ─► all keys are dropped; the full sync's first chunk is ignored until they are gone
 //! ```
 //!
-//! The machine sends again what it is not answered, so a piece that is passed over is one that the network lost. Left out: slots that
-//! this node gives up altogether (`upkeep.rs`).
+//! The state machine retransmits unacknowledged messages, so ignoring a chunk is equivalent to a network loss. Slots
+//! that this node no longer holds at all are dropped in `upkeep.rs`.
 
 use super::{Partition, comparing};
 use crate::node::Node;
@@ -14,19 +14,19 @@ use dcache_cluster::replication::{Body, Replica};
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Duration;
 
-/// How long a worker drops what is stale with one tick.
+/// Maximum time that a worker spends dropping stale entries in one tick.
 const TICK_MAX: Duration = Duration::from_millis(1);
 
-/// A partition that holds no more than this is emptied at once.
+/// A partition with at most this many entries is cleared in a single step.
 const FEW: u64 = 1024;
 
-/// How far dropping is.
+/// The progress of a sweep that drops stale entries.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct StaleSweep {
     slot: u16,
-    /// Where it goes on in the slot.
+    /// The position within `slot` at which the sweep resumes.
     from: u8,
-    /// Copied entries too.
+    /// `true` to drop all entries, and `false` to drop only unreplicated ones.
     is_all: bool,
 }
 
@@ -35,7 +35,7 @@ impl Partition {
         let mut stale = self.stale.lock();
         let is_all = is_all || stale.is_some_and(|stale| stale.is_all);
         *stale = Some(StaleSweep { slot: self.slots.first.number(), from: 0, is_all });
-        // Under the lock, or a step that ends meanwhile is contradicted.
+        // Set the flag under the lock, or it could race with a step that is finishing the sweep.
         self.has_stale.store(true, Release);
     }
 
@@ -43,20 +43,22 @@ impl Partition {
         self.has_stale.load(Acquire) && self.stale.lock().is_some_and(|stale| stale.is_all)
     }
 
-    /// Its machine has given up what it held and waits for all of it. Once the first piece is here, what is here is to stay.
+    /// Returns `true` if the state machine has discarded its data and is waiting for a full sync. After the first chunk
+    /// arrives, the stored entries must be kept.
     fn awaits_all(&self) -> bool {
         self.state.lock().replica.as_ref().is_some_and(Replica::holds_nothing)
     }
 }
 
 impl Node {
-    /// What was never copied is not what whoever serves now has. Dropped a little with each tick, and all of it before this node
-    /// serves again or is told of such entries.
+    /// Starts dropping the partition's unreplicated keys, which do not match the current primary's. The sweep advances
+    /// on each tick, and is completed before this node serves again or receives unreplicated keys.
     pub(super) fn drop_unreplicated(&self, partition: &Partition) {
         partition.begin_dropping(false);
     }
 
-    /// The machine begins empty. `is_awaited`: with a full sync, so that there is time.
+    /// Drops all of the partition's entries. `is_awaited` means that a full sync is still pending, so a large partition
+    /// can be cleared incrementally.
     pub(super) fn drop_everything(&self, partition: &Partition, is_awaited: bool) {
         if is_awaited && self.has_many(partition) {
             partition.begin_dropping(true);
@@ -76,7 +78,8 @@ impl Node {
         })
     }
 
-    /// Whether a message is to be passed over: a full sync begins, and what was here before has not gone, or the marks have not come.
+    /// Returns `true` if a message must be ignored because a full sync cannot start yet: the old entries have not all
+    /// been dropped, or the invalidation records have not arrived.
     pub(super) fn is_too_early(&self, partition: &Partition, body: &Body) -> bool {
         if self.awaits_first_invalidations() && partition.awaits_all() {
             return true;
@@ -91,7 +94,7 @@ impl Node {
         partition.drops_all()
     }
 
-    /// For a tick of a worker's partitions.
+    /// Advances the sweeps of a worker's partitions for one tick. Returns `true` if any partition had stale entries.
     pub(super) fn drop_some_stale<'p>(&self, partitions: impl Iterator<Item = &'p Partition>) -> bool {
         let begun = self.now();
         let mut had_some = false;
@@ -101,10 +104,10 @@ impl Node {
                 if self.now().saturating_sub(begun) >= TICK_MAX {
                     return true;
                 }
-                // Who holds it may be about to make this copy one that counts.
+                // The lock holder may be about to load data that must be kept.
                 let Some(_order) = partition.order.try_lock() else { break };
                 if partition.drops_all() && !partition.awaits_all() {
-                    // Given up: then upkeep drops its slots.
+                    // Cancel the sweep. If this node has given up the partition, background upkeep drops its slots.
                     let mut stale = partition.stale.lock();
                     *stale = None;
                     partition.has_stale.store(false, Release);
@@ -116,7 +119,7 @@ impl Node {
         had_some
     }
 
-    /// To be called under `order`.
+    /// Runs the partition's sweep to completion. The caller must hold the `order` lock.
     pub(super) fn drop_all_stale(&self, partition: &Partition) {
         while partition.has_stale.load(Acquire) {
             self.drop_step(partition);
@@ -148,7 +151,7 @@ mod tests {
     use dcache_protocol::{PartitionId, Slot, slot_of};
     use std::sync::Arc;
 
-    /// Node 1, which is to have a copy of node 0's partition 0.
+    /// Returns node 1, which is assigned a replica of node 0's partition 0.
     fn copying() -> Arc<Node> {
         let mut metadata = metadata(2);
         metadata.table[0].replicas = vec![id(0), id(1)];
@@ -157,7 +160,7 @@ mod tests {
         node
     }
 
-    /// What node 1 is told, and says of it.
+    /// Delivers a message from node 0 to `node`, and returns the response, if any.
     fn deliver(node: &Arc<Node>, body: Body) -> Option<Message> {
         let message = Message { from: member(0), generation: 1, term: 1, body };
         let mut bytes = Vec::new();
@@ -205,7 +208,7 @@ mod tests {
         while held(&node) > 0 {
             let before = held(&node);
             pass(Duration::ZERO);
-            // The clock stands still, so a tick does all; its length is the engine's matter.
+            // The clock is frozen, so one tick does all the work. The engine determines the size of each step.
             node.tick_replicas(0, 1);
             assert!(held(&node) < before);
             steps += 1;
@@ -246,7 +249,7 @@ mod tests {
 
     #[test]
     fn the_only_copy_keeps_its_keys_while_its_node_is_taken_for_down() {
-        // Further copies are asked for never, while it is down, or as it comes back.
+        // Add a replica never, while the node is down, or as it comes back.
         for replicated_from in [3, 1, 2] {
             let mut metadata = metadata(2);
             let node = node(0, &metadata);

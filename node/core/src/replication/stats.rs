@@ -1,4 +1,4 @@
-//! What is told of copies: how far each is behind, in entries and in time, and one number for all that a copy holds.
+//! Replication statistics: each replica's lag in entries and in time, and a digest of a partition's data.
 
 use super::apply::CHUNK_BYTES;
 use super::walk::walk;
@@ -15,16 +15,16 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// How exactly the age of what is not copied yet is known, and how many moments are remembered a partition.
+/// Resolution of the replication lag measurement, and maximum number of checkpoints per partition.
 const CHECKPOINT_INTERVAL: Duration = Duration::from_millis(10);
 const CHECKPOINTS_MAX: usize = 256;
 
-/// Full syncs that built copies on this node.
+/// Counters for the full syncs that this node has received.
 #[derive(Debug, Default)]
 pub(super) struct Syncs {
     compared: AtomicU64,
     copied: AtomicU64,
-    /// Of pieces that came and of inventories that went.
+    /// Bytes of chunks received and inventories sent.
     pub bytes: AtomicU64,
 }
 
@@ -36,7 +36,8 @@ impl Syncs {
     }
 }
 
-/// Remembers when what is recorded was.
+/// Records the current time for the end of the log, and drops the checkpoints that all in-sync replicas have
+/// acknowledged.
 pub(super) fn add_checkpoint(checkpoints: &mut VecDeque<(Duration, u64)>, now: Duration, replica: &Replica) {
     let had = replica.lags().filter(|lag| lag.sync_state == SyncState::InSync).map(|lag| lag.unacknowledged).max();
     let reached = replica.last().seq - had.unwrap_or(0);
@@ -52,7 +53,7 @@ pub(super) fn add_checkpoint(checkpoints: &mut VecDeque<(Duration, u64)>, now: D
 }
 
 impl Node {
-    /// How far the partitions are that go from here to other nodes.
+    /// Returns the progress of the partitions that are moving from this node to other nodes.
     pub fn move_progress(&self) -> Vec<MoveProgress> {
         let partitions = self.replication.partitions.get().into_iter().flat_map(|all| &all.list).enumerate();
         let moving = partitions.filter(|(_, partition)| {
@@ -65,7 +66,7 @@ impl Node {
         moving.map(progress).collect()
     }
 
-    /// Copies of the partitions this node serves, and what came of those it held.
+    /// Returns the replica lag of the partitions that this node serves, and this node's promotion and sync counters.
     pub fn replication_stats(&self) -> ReplicationStats {
         let replication = &self.replication;
         let (view, now) = (self.view(), self.now());
@@ -123,8 +124,8 @@ impl Node {
         stats
     }
 
-    /// One number for all that this node's copy of a partition holds, for comparison with other copies; none: it has no copy, or
-    /// not all of its data.
+    /// Returns a digest of this node's replicated data for a partition, for comparison with the other holders. Returns
+    /// `None` if this node does not hold the partition or its data is incomplete.
     pub fn digest(&self, number: PartitionId) -> Option<u64> {
         let partition = self.replication.of(number)?;
         let _order = partition.order.lock();
@@ -138,7 +139,7 @@ impl Node {
             next = walk(self.engine(), cursor, end, CHUNK_BYTES, &wanted, &mut |_, (tags, effect)| {
                 let mut hasher = DefaultHasher::new();
                 effect.hash(&mut hasher);
-                // Eras are renewed by each node for itself.
+                // Hash only the tags, because each node refreshes invalidation times independently.
                 tags.hashes().for_each(|tag| tag.hash(&mut hasher));
                 digest ^= hasher.finish();
             });

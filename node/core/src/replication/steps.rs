@@ -1,5 +1,7 @@
-//! What a node does about its copies, which reaches into the engine: it acts on what the cluster agreed, steps the machines of its
-//! partitions, takes what other nodes send, hands over, and gives up what it holds no more.
+//! Drives the replication state machines against the engine.
+//!
+//! This module applies committed configurations, steps each partition's state machine, processes messages from other
+//! nodes, starts switchovers, and drops partitions that this node no longer holds.
 
 use super::apply::{After, Applier};
 use super::comparing::{Comparing, Comparison, Inventory};
@@ -22,9 +24,9 @@ use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
 
-/// Steps that reach into the engine.
+/// Replication operations that need access to the engine.
 impl Node {
-    /// What the cluster agreed on about copies, before workers act on it.
+    /// Applies the replication configuration in `view`. Called before the view is published to the workers.
     pub(crate) fn configure_replication(&self, view: &View) {
         let metadata = &view.metadata;
         for id in 0..=u8::MAX {
@@ -65,7 +67,7 @@ impl Node {
         });
         let registry = metadata.registry();
         let mut configured = self.replication.configured.lock();
-        // Who is alive decides about learners of partitions that have not changed themselves.
+        // Node liveness determines the learners, so a liveness change requires reconfiguring unchanged partitions too.
         let before = configured.as_ref().filter(|before| before.registry() == registry);
         for (number, (partition, config)) in partitions.list.iter().zip(&metadata.table).enumerate() {
             if before.is_none_or(|before| !before.table.is_same(&metadata.table, number)) {
@@ -87,7 +89,7 @@ impl Node {
             return;
         }
         if config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == me) {
-            // What is here is what the disk has, and no other copy's.
+            // The data is being recovered from disk rather than from another node.
             self.drop_replica(partition);
             return;
         }
@@ -99,7 +101,7 @@ impl Node {
         let is_alone = is_recovered || partition.alone.load(Relaxed) == config.generation;
         let is_alone = is_alone && config.in_sync == [me] && config.primary.is_none_or(|primary| primary == me);
         if !config.is_replicated() && is_alone {
-            // This node is taken for down, and the cluster waits for it: its store stays the data.
+            // This node is marked down and the cluster is waiting for it. Keep its data, which remains authoritative.
             partition.serving.store(0, Release);
             return;
         }
@@ -111,14 +113,14 @@ impl Node {
             let mut state = partition.state.lock();
             if state.replica.is_none() {
                 let mut replica = if is_alone {
-                    // Its store is the data, and it never ceases to serve.
+                    // The local data is authoritative, so continue serving without interruption.
                     partition.serving.store(if config.primary.is_some() { config.term } else { 0 }, Release);
                     Replica::alone(me, config)
                 } else {
                     partition.serving.store(0, Release);
                     Replica::new(me, config.clone(), 1)
                 };
-                // The lease is looked at by whoever asks this node for something, not by each partition.
+                // The lease is checked per request, not by each partition's state machine.
                 replica.renew(Duration::MAX);
                 replica.set_failure_timeout(self.failure_timeout());
                 let role = if replica.is_primary() { PRIMARY } else { BACKUP };
@@ -134,7 +136,7 @@ impl Node {
             let left = before.iter().find(|member| **member != me && !config.in_sync.contains(member)).copied();
             replica.configure(now, config, config.learners(registry), out);
             if let Some(left) = left.filter(|_| replica.commit() > committed) {
-                // It was waited for until now.
+                // The commit was waiting for the replica that just left the in-sync set.
                 partition.committed_by.store(left.node.0, Relaxed);
             }
         });
@@ -142,20 +144,20 @@ impl Node {
             partition.is_goal.store(true, Relaxed);
         }
         if was_kept && partition.role.load(Relaxed) == BACKUP {
-            // It was on its way here and is not any more.
+            // The partition is no longer moving to this node.
             self.drop_unreplicated(partition);
         }
     }
 
-    /// There are no other copies, any more or ever: nothing is recorded.
+    /// Serves a partition that has no replicas, and therefore needs no log.
     fn serve_alone(&self, number: PartitionId, partition: &Partition, config: &Configuration) {
-        // What waits for a commit is committed now, or will never be known to be.
+        // Resolve the pending commit waits: each entry is either committed now or can never be confirmed.
         self.step(number, partition, |replica, now, out| replica.configure(now, config, Vec::new(), out));
         let _order = partition.order.lock();
         self.drop_all_stale(partition);
         partition.is_goal.store(false, Relaxed);
         partition.alone.store(config.generation, Release);
-        // From here on nothing is appended.
+        // Nothing is appended to the log after this point.
         self.set_role(partition, NOTHING);
         let mut state = partition.state.lock();
         if let Some(replica) = state.replica.take() {
@@ -201,7 +203,8 @@ impl Node {
         }
     }
 
-    /// One step of a partition's machine, and everything that follows from it.
+    /// Runs one step of a partition's state machine and carries out its outputs. Returns `None` if the partition has no
+    /// state machine.
     pub(super) fn step<R>(
         &self,
         number: PartitionId,
@@ -221,7 +224,8 @@ impl Node {
         let serves = replica.serves(Duration::ZERO);
         let is_same = before.0 == term && before.1 == replica.is_primary();
         if !is_same || !serves {
-            // From here on nothing is recorded; what was is in the log, and above in what the machine did.
+            // Stop recording changes. Everything recorded so far is in the log, and the step above has taken it into
+            // account.
             if partition.serving.load(Relaxed) != 0 {
                 let now = u64::try_from(self.now().as_nanos()).unwrap_or(u64::MAX);
                 partition.ceased_at.store(now, Relaxed);
@@ -273,7 +277,8 @@ impl Node {
         }
         partition.is_applying.store(true, Relaxed);
         let mut inventory = comparing.inventory.take();
-        // The machine takes the store for emptied, but what it lost stays in the inventory.
+        // The state machine assumes that the store was cleared, but the inventory still lists the entries that were
+        // evicted.
         let keeps_loss = was_lossy && inventory.is_some() && changes.iter().any(Inventory::is_needed_by);
         drop(state);
         if is_new_role && role == BACKUP {
@@ -288,15 +293,16 @@ impl Node {
             let clears = applied.flatten().any(|effect| super::effect::is_clear(effect));
             lossy = !self.carry_out(partition, changes, after, &mut inventory) || keeps_loss;
             if clears {
-                // A file may have been begun since the entry came.
+                // A save may have started since the flush entry arrived.
                 self.replication.discard(Some(number));
             }
         }
         if is_new_role && role == PRIMARY {
-            // Whoever told the rest of these does not any more, and this node tells the others all anew.
+            // The old primary will not send the remaining parts, and this node sends whole values to the other replicas
+            // from scratch.
             partition.stagings.lock().clear();
             self.drop_all_stale(partition);
-            // The first term of all is nobody's before.
+            // Term 1 has no previous primary, so it is not a promotion.
             self.replication.taken_over.fetch_add(u64::from(term > 1), Relaxed);
             self.set_role(partition, PRIMARY);
         }
@@ -338,13 +344,15 @@ impl Node {
         let wanted = self.replication.of(number).filter(is_wanted);
         let stepped = wanted.and_then(|partition| {
             self.step(number, partition, |replica, now, out| {
-                // Within the step, so that no file is finished between this and the message, and before it is acknowledged.
+                // Discard the file inside the step, so that it happens before the acknowledgement and no save can
+                // finish in between.
                 if discards_file {
                     self.replication.discard(Some(number));
                 }
                 let committed = replica.commit();
                 replica.receive(now, message, out);
-                // Writes that wait go on before the step returns, and their slow log names this copy.
+                // Record this now: waiting writes resume before the step returns, and their slow log entries name this
+                // replica.
                 if replica.commit() > committed {
                     partition.committed_by.store(from.node.0, Relaxed);
                 }
@@ -369,13 +377,14 @@ impl Node {
         true
     }
 
-    /// The copy that was waited for last, of those with this key.
+    /// Returns the replica whose acknowledgement last advanced the commit position of the partition that contains
+    /// `slot`.
     pub(crate) fn slowest_replica_of(&self, slot: Slot) -> Option<NodeId> {
         let partition = self.replication.of(PartitionId::of(slot, self.view().metadata.partitions))?;
         Some(NodeId(partition.committed_by.load(Relaxed))).filter(|node| node.0 != 0)
     }
 
-    /// Time passes for this worker's share of the partitions. Whether one of them waits for something.
+    /// Ticks the state machines of this worker's partitions. Returns `true` if any work is pending.
     pub(crate) fn tick_replicas(&self, worker: usize, workers: usize) -> bool {
         let Some(partitions) = self.replication.partitions.get() else { return false };
         let mut is_busy = false;
@@ -393,13 +402,13 @@ impl Node {
         is_busy
     }
 
-    /// Lets another copy in sync take a partition over, if there is one: it stops being written to, and once all of it is
-    /// committed the other one serves it.
+    /// Starts a switchover to an in-sync replica, if a suitable one exists. The partition stops accepting writes, and
+    /// the replica is promoted once the whole log is committed.
     pub fn hand_over(&self, number: PartitionId) {
         let Some(partition) = self.replication.of(number) else { return };
         self.mark_active();
         let (me, view) = (self.config.member(), self.view());
-        // Who is about to stop, or to give up what it has, would only hand it on.
+        // Avoid nodes that are stopping, draining or in maintenance, because they would only have to switch over again.
         let reluctance = |member: &Member| {
             view.metadata.nodes.get(&member.node).map(|node| {
                 let leaves = node.share == Share::Drained || node.maintenance_until_unix_ms > 0;
@@ -416,8 +425,8 @@ impl Node {
         });
     }
 
-    /// Empties the copied partitions this node serves, of one database or of all, here and on their other copies. While one is
-    /// being emptied nothing else is written to it.
+    /// Clears one database, or all of them, in the replicated partitions that this node serves and on their replicas. A
+    /// partition accepts no other writes while it is being cleared.
     pub(crate) fn clear_replicated(&self, view: &View, database: Option<u16>) -> Result<(), WireError> {
         for number in view.metadata.partitions_of(self.config.id).filter(|number| view.is_replicated(*number)) {
             let Some(partition) = self.replication.of(number) else { continue };

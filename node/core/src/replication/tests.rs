@@ -1,6 +1,7 @@
-//! Long values and collections between copies: what staging makes of parts, one rule at a time, and that a target which was told
-//! by a walk and a log has what the source has, whatever was written, changed, removed, evicted and expired on the source
-//! meanwhile.
+//! Tests the replication of large values and collections.
+//!
+//! The first tests check the staging rules one at a time. The randomized tests check that a target fed by a scan and a
+//! log ends up equal to the source, despite concurrent writes, edits, removals, evictions and expiry.
 
 use super::apply::Applier;
 use super::comparing::{Comparison, Inventory};
@@ -24,7 +25,7 @@ const SLOTS: u16 = 4;
 const PART: usize = 4000;
 const NS: NamespaceId = NamespaceId::DEFAULT;
 
-/// Value, expiry and tags by database and key.
+/// The value, expiry and tags of each entry, by database and key.
 type Items = BTreeMap<(u16, Vec<u8>), (Vec<u8>, Option<u64>, Vec<u8>)>;
 
 fn slot_of(_: u16, key: &[u8]) -> u16 {
@@ -44,7 +45,7 @@ fn items(engine: &Engine) -> Items {
     items
 }
 
-/// A string's bytes; of a collection its elements, in their order if they have one.
+/// Returns a value in comparable form: a string's bytes, or a collection's elements, sorted unless their order matters.
 fn content(value: ValueRef<'_>) -> Vec<u8> {
     if let Some(text) = value.as_string() {
         return text.to_vec();
@@ -52,10 +53,10 @@ fn content(value: ValueRef<'_>) -> Vec<u8> {
     let mut elements: Vec<Vec<u8>> = Vec::new();
     value.each_op(&mut |op| {
         let mut bytes = Vec::new();
-        // What number an item has is nobody's business, as long as they follow each other.
+        // List item numbers may differ between nodes; only the order matters.
         let op = match op {
             Op::At { item, .. } => Op::Add { member: item },
-            // Nor in which node of a stream an entry is.
+            // The division of a stream's entries into nodes may differ too.
             Op::Entry { id, fields, .. } => Op::Entry { id, begins: false, added: None, fields },
             op => op,
         };
@@ -72,7 +73,7 @@ fn value(length: usize, seed: u64) -> Vec<u8> {
     (0..length as u64).map(|at| ((at / 13) ^ at ^ seed.wrapping_mul(41)) as u8).collect()
 }
 
-/// A copy that is told.
+/// A replica that receives effects.
 struct Target {
     engine: Engine,
     partition: Partition,
@@ -102,7 +103,7 @@ impl Target {
         run(&mut Applier { engine, view, now_ms: 0, partition, stagings, me: dcache_protocol::NodeId(1) })
     }
 
-    /// What a machine asks of the store, as a node carries it out.
+    /// Applies state machine outputs to the store in the same way as a node.
     fn carry_out(&self, changes: Vec<ReplicaOutput>, inventory: &mut Option<Inventory>) {
         for (change, next) in changes.iter().zip(changes.iter().skip(1).map(Some).chain([None])) {
             match Inventory::follow(inventory, &self.engine, change.clone(), next) {
@@ -119,7 +120,7 @@ impl Target {
         }
     }
 
-    /// Bytes from `offset` on of a value of ten.
+    /// Applies the part at `offset` of a ten-byte value.
     fn part(&self, key: &[u8], offset: u64, bytes: &[u8]) -> bool {
         self.apply(Effect::Part {
             database: 0,
@@ -151,7 +152,7 @@ fn parts_in_order_make_a_value_and_until_then_the_old_one_stays() {
         assert!(target.part(KEY, offset, bytes));
         assert_eq!(target.get(KEY), Some((b"old".to_vec(), None)));
     }
-    // Another's do not disturb, nor does another database's.
+    // Parts of another key, and clearing another database, do not affect the staging.
     assert!(target.part(b"other", 0, b"abcde"));
     assert!(target.apply(Effect::Clear { database: Some(3) }));
     assert!(target.apply(Effect::Expiry { database: 0, slot: slot_of(0, KEY), key: KEY, expires_at_ms: Some(77) }));
@@ -183,7 +184,7 @@ fn what_changes_the_value_ends_the_staging_and_what_does_not_go_on_is_left_out()
         assert_eq!(items(&target.engine), after, "{number}");
         assert_eq!(after.len(), usize::from(number == 0));
         assert!(target.partition.stagings.lock().is_empty());
-        // From the beginning it can come again, and anew before it was whole.
+        // A part at offset 0 restarts the transfer, even if the previous one is incomplete.
         assert!(target.part(KEY, 0, b"012345") && target.part(KEY, 0, b"xx") && target.part(KEY, 2, b"23456789"));
         assert_eq!(target.get(KEY).map(|item| item.0), Some(b"xx23456789".to_vec()));
     }
@@ -212,14 +213,14 @@ fn what_no_walk_goes_on_with_goes_two_terms_later() {
     let target = Target::new(16 << 20);
     target.partition.stagings.lock().note_term(3);
     target.part(KEY, 0, b"0123");
-    // Entries of the term in which it began may still come with the first of the next one.
+    // Entries from the staging's own term may still arrive together with the first entry of the next term.
     target.partition.stagings.lock().note_term(4);
     assert!(!target.partition.stagings.lock().is_empty());
     target.partition.stagings.lock().note_term(6);
     assert!(target.partition.stagings.lock().is_empty());
 }
 
-/// Everything the source did, as a partition's log has it.
+/// Records all of the source's changes, like a partition's log.
 #[derive(Debug, Default)]
 struct Log(Mutex<Vec<Vec<u8>>>);
 
@@ -257,7 +258,7 @@ impl Journal for Log {
     }
 }
 
-/// Elements of a set, and which they are of it.
+/// Applies an `Elements` effect that adds `numbers` to a set.
 fn members(numbers: std::ops::Range<u64>, is_first: bool, is_last: bool, apply: &dyn Fn(Effect<'_>) -> bool) {
     let mut ops = Vec::new();
     numbers.for_each(|number| Op::Add { member: &number.to_be_bytes() }.encode(&mut ops));
@@ -275,7 +276,7 @@ fn a_change_of_a_collection_that_is_not_whole_is_done_to_what_has_come() {
         op.encode(&mut ops);
         assert!(target.apply(Effect::Edit { database: 0, slot: slot_of(0, KEY), key: KEY, ops: &ops }));
     };
-    // Nothing is there that could be changed.
+    // An edit has no effect if the collection does not exist.
     edit(Op::Add { member: b"early" });
     assert_eq!(target.get(KEY), None);
     target.apply(set(b"old"));
@@ -298,7 +299,7 @@ fn a_change_of_a_collection_that_is_not_whole_is_done_to_what_has_come() {
         [vec![Kind::Set.number()], ops.concat()].concat()
     };
     assert_eq!(target.get(KEY).map(|item| item.0), Some(set_of(&[0, 1, 2, 4, 5, 6, 7, 8, 9, 10, 11])));
-    // It was begun and its key went: what comes then is of nothing.
+    // If the key is removed during a transfer, the remaining elements are ignored.
     members(20..30, true, false, &apply);
     assert!(target.apply(Effect::Remove { database: 0, slot: slot_of(0, KEY), key: KEY }));
     members(30..40, false, true, &apply);
@@ -322,7 +323,7 @@ struct Source {
 }
 
 impl Source {
-    /// With so little memory that long values cost others theirs.
+    /// Creates a source with so little memory that large values cause evictions.
     fn new(seed: u64) -> Source {
         let engine = engine(1 << 20);
         let log = Arc::new(Log::default());
@@ -331,7 +332,7 @@ impl Source {
         Source { engine, log, random: Random(seed ^ 0x9e37_79b9), now_ms: 1000 }
     }
 
-    /// Changes of a collection: of few elements or of many, now and then at once.
+    /// Applies a random batch of between 1 and 300 operations to a collection.
     fn change(&mut self) {
         let Source { engine, random, now_ms, .. } = self;
         let (database, key) = (random.below(2) as u16, vec![random.below(8) as u8, 100 + random.below(10) as u8]);
@@ -341,7 +342,7 @@ impl Source {
         let reserve = count as usize * 100;
         let Ok(mut guard) = engine.reserve_and_lock(slot_of(0, &key), NS, reserve as u64, *now_ms) else { return };
         let mut random = Random(seed);
-        // Without room nothing happens.
+        // The edit is skipped if memory runs out.
         let _ = guard.edit((database, &key), kind, NS, expires_at_ms, reserve, *now_ms, |edit| {
             for _ in 0..count {
                 change_one(edit, kind, &mut random);
@@ -349,7 +350,7 @@ impl Source {
         });
     }
 
-    /// Writes, removals, expiries, and time that passes; seldom all at once.
+    /// Performs one random operation: a write, removal, expiry change, invalidation, clock advance or, rarely, a flush.
     fn live(&mut self) {
         if self.random.below(3) == 0 {
             return self.change();
@@ -376,7 +377,7 @@ impl Source {
             8..11 => drop(engine.lock(slot).remove(database, &key, *now_ms).expect("taken")),
             11..15 => drop(engine.lock(slot).set_expiry(database, &key, expires_at_ms, *now_ms).expect("taken")),
             15 => {
-                // Appended, or written over something; where there is no room it stays as it was.
+                // Append or overwrite. The value is unchanged if memory runs out.
                 let length = engine.lock(slot).peek(database, &key, *now_ms).map_or(0, |found| found.value().bytes());
                 let at = if random.below(2) == 0 { length } else { random.below(length + 1) } as usize;
                 let patch = value([3, PART, 4 * PART][random.below(3) as usize], random.below(1 << 20));
@@ -498,7 +499,7 @@ fn a_walk_that_is_part_of_the_log_brings_what_the_source_has() {
     for seed in 0..seeds(60) {
         let mut source = Source::new(seed);
         source.live_for(300);
-        // What came before the walk is nobody's to tell.
+        // The target does not receive the changes made before the scan.
         source.log.0.lock().clear();
         let mut cursor = Some(Engine::cursor_of(0));
         while let Some(at) = cursor {
@@ -518,7 +519,8 @@ fn a_walk_that_is_part_of_the_log_brings_what_the_source_has() {
     assert!(evicted > 100 * seeds(60) / 60, "{evicted}");
 }
 
-/// A full sync while the source lives on; with an inventory, of that era, it leaves out what the target has. Returns how often it did.
+/// Runs a full sync while the source keeps changing. Given an inventory and its invalidation time, skips the entries
+/// that the target already has. Returns the number of entries skipped.
 fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)>) -> usize {
     let mut comparison = inventory
         .as_ref()
@@ -533,7 +535,7 @@ fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)
         *applied = to.max(*applied);
         vec![ReplicaOutput::Apply(effects.into_iter().map(Into::into).collect())]
     };
-    // Pieces are on their way for a while, and so is the log; none is loaded that is older than what is applied.
+    // Delay chunks and log entries randomly, but never load a chunk that is older than the applied log.
     while cursor.is_some() || !chunks.is_empty() {
         if let Some(at) = cursor.filter(|_| chunks.len() < 4) {
             let (mut chunk, as_of) = (Vec::new(), source.log.len());
@@ -580,7 +582,7 @@ fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
     for seed in 0..seeds(200) {
         let mut source = Source::new(seed);
         source.live_for(300);
-        // As from a file.
+        // Populate the target as if from a file.
         let (target, logical_time) = (Target::new(64 << 20), source.engine.invalidations().clock());
         walk::walk(
             &source.engine,

@@ -1,19 +1,20 @@
-//! How fast this node sends what partitions on their way to other nodes hold: a bucket of bytes that fills at the rate the operation
-//! allows. A piece goes as long as there is anything in it and may overdraw it, so the rate holds over time whatever the pieces'
-//! sizes are.
+//! A token bucket that limits the rate at which this node sends moving partitions.
 //!
-//! Left out: copies that are rebuilt or come back, which nothing holds up but their nodes' queues.
+//! The bucket fills at the rate configured for the operation. A chunk may be sent whenever the balance is positive and
+//! may overdraw it, so the average rate holds regardless of chunk sizes.
+//!
+//! Replicas that are being rebuilt or are catching up are not throttled; only their queues limit them.
 
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// What may be saved up while nothing is sent.
+/// The bucket's capacity, expressed as the time taken to fill it.
 const SAVED_MAX: Duration = Duration::from_millis(20);
 
 #[derive(Debug, Default)]
 pub(super) struct Throttle {
-    /// Bytes a second; 0: as many as there are.
+    /// The rate in bytes per second, or 0 for no limit.
     rate: AtomicU64,
     bucket: Mutex<TokenBucket>,
 }
@@ -29,7 +30,7 @@ impl Throttle {
         self.rate.store(bytes_a_second, Relaxed);
     }
 
-    /// Whether a piece may go now.
+    /// Returns `true` if a chunk may be sent now.
     pub fn is_open(&self, now: Duration) -> bool {
         let rate = self.rate.load(Relaxed) as f64;
         if rate == 0.0 {

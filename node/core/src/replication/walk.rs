@@ -1,19 +1,24 @@
-//! A partition's store told as effects, step by step: for full syncs, and for whoever else brings it to another node.
+//! An incremental scan that emits a partition's entries as effects, for full syncs, moves and saves.
 //!
-//! A value that is longer than [`PART_BYTES`] is told in parts of as many, in several steps, so that no step holds a stripe's
-//! lock or fills a message for longer than one part takes; so is a large collection, by its elements. What keeps the parts of one value together is in `staging.rs`. How
-//! far the walk is stands in its cursor alone (`scan.rs` in the engine). Left out: where the effects go.
+//! A string longer than [`PART_BYTES`] is emitted in parts of that size over several steps, and a large collection is
+//! emitted in batches of elements. No step therefore holds a stripe lock or fills a message for longer than one part
+//! takes. `staging.rs` reassembles the parts. The scan's only state is its cursor (`scan.rs` in the engine), and the
+//! caller decides where the effects go.
 
 use super::effect::Effect;
 use dcache_engine::{Engine, EntryPart, NamespaceId, Tags, ValueRef};
 
-/// Bytes of a value that are told at once, at most.
+/// Maximum number of bytes of a value in one effect.
 pub(super) const PART_BYTES: usize = 256 << 10;
 
-/// One step of a walk over the slots from `cursor` on and below `end_slot`: tells entries of namespaces that are `wanted`, until
-/// they have `bytes_max` bytes of keys and values together, and one entry or part more. Returns the cursor for the next step;
-/// none after the last. `emit` hears first whether marks have ended the entry, runs under the lock of the entry's stripe, and must not
-/// call the engine; what it records is in order with all other changes of the entry.
+/// Runs one step of a scan from `cursor` up to, but excluding, `end_slot`. Returns the cursor for the next step, or
+/// `None` after the last step.
+///
+/// The step emits entries in `wanted` namespaces until their keys and values total `bytes_max` bytes, and may exceed
+/// that by one entry or part.
+///
+/// The first argument of `emit` is `true` if the entry has been invalidated. `emit` runs under the entry's stripe lock
+/// and must not call the engine. Anything that it logs is therefore ordered correctly with the entry's other changes.
 pub(super) fn walk(
     engine: &Engine,
     cursor: u64,
@@ -25,7 +30,7 @@ pub(super) fn walk(
     in_parts_of(PART_BYTES, engine, (cursor, end_slot), bytes_max, wanted, emit)
 }
 
-/// The same with parts of another length, for tests: of a few bytes there are many.
+/// Like [`walk`], but with a custom part size, so that tests can split small values into many parts.
 pub(super) fn in_parts_of(
     part_bytes: usize,
     engine: &Engine,

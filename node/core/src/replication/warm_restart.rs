@@ -1,13 +1,16 @@
-//! Copies that a node had before it started again, and has on its disk: each is read into the store before its machine begins, and then
-//! goes on by the primary's log, or is compared with the primary's store (`comparing.rs`).
+//! Warm restart: reloads a node's replicas from its disk after a restart.
+//!
+//! Each file is loaded before the partition's state machine starts. The replica then catches up from the primary's log,
+//! or by a differential sync (`comparing.rs`).
 //!
 //! ```text
-//!  files are known ─► agreed: others serve the partition ─► pieces ─► a machine with data ─► what the log has since, or what differs
+//!  files registered ─► committed: another node is primary ─► load chunks ─► state machine starts ─► log or differences
 //! ```
 //!
-//! No machine begins for such a partition while its file is awaited, so the primary sends it nothing. What was read goes when something
-//! else is agreed on meanwhile, or when there is no room for all of it: a copy that lacks entries must not pass for a whole one. Left out:
-//! which files have all keys of a partition, which the host knows.
+//! While a file is pending, the partition has no state machine, so the primary sends it no data. The loaded entries are
+//! dropped if a conflicting configuration is committed in the meantime, or if they do not all fit in memory: a replica
+//! that lacks entries must not be mistaken for a complete one. The caller knows which files contain all keys of a
+//! partition.
 
 use super::apply::Applier;
 use super::comparing::Inventory;
@@ -22,18 +25,19 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering::{Acquire, Release};
 use std::time::Duration;
 
-/// Inventories that wait for their primaries take at most one byte in so many of the node's memory.
+/// Loading pauses while the pending inventories use more than 1/64 of the node's memory.
 const INVENTORY_SHARE: u64 = 64;
 
-/// What is awaited from the disk.
+/// The state of a partition whose file has not finished loading.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct AwaitedFromDisk {
     generation: u64,
-    /// The store had no room for all of it.
+    /// Set if the file's entries did not all fit in memory.
     is_spoilt: bool,
-    /// Marks that are newer than the file may be forgotten, so only the primary can tell which entries live.
+    /// Set if invalidation records newer than the file may have been discarded, so that only the primary knows which
+    /// entries are valid.
     lacks_invalidations: bool,
-    /// Who sent something for the copy.
+    /// The node that last sent a replication message for this partition.
     called_by: Option<Member>,
 }
 
@@ -53,14 +57,14 @@ impl Partitions {
 }
 
 impl Partition {
-    /// Its primary is up and waits for an answer.
+    /// Records that `from` sent a message for this partition, which shows that it is up and waiting for a response.
     pub(super) fn note_call(&self, from: Member) {
         if let Some(awaited) = self.awaited.lock().as_mut() {
             awaited.called_by = Some(from);
         }
     }
 
-    /// An entry was evicted before the machine began that would have to know.
+    /// Records that an entry was evicted while loading, before there was a state machine to notify.
     pub(super) fn spoil_awaited(&self) {
         if let Some(awaited) = self.awaited.lock().as_mut() {
             awaited.is_spoilt = true;
@@ -69,12 +73,14 @@ impl Partition {
 }
 
 impl Node {
-    /// Tells which partitions the disk has, and of which generations. To be called before the cluster is known.
+    /// Registers the partition files on disk and their generations. Must be called before the cluster's metadata is
+    /// applied.
     pub fn await_files(&self, files: impl Iterator<Item = (PartitionId, u64)>) {
         self.replication.files.lock().extend(files);
     }
 
-    /// Partitions with such a file that others serve: after all were down at once, what is agreed may still name a process that is gone.
+    /// Returns the partitions whose files are ready to load because their primary has made contact. The metadata alone
+    /// is not enough: after a full outage, it may name a primary that no longer exists.
     pub fn to_return(&self) -> Vec<PartitionId> {
         let view = self.view();
         let numbers = (0..view.metadata.partitions).map(PartitionId);
@@ -86,8 +92,8 @@ impl Node {
         numbers.filter(is_due).collect()
     }
 
-    /// Whether another file may be read now. Without a lease the marks of others are not here yet, and copies that wait to be compared hold
-    /// memory besides their entries.
+    /// Returns `true` if another file may be loaded now. This requires a lease, which implies that the other nodes'
+    /// invalidation records have arrived, and that the pending inventories are within their memory budget.
     pub fn may_return_more(&self) -> bool {
         let partitions = self.replication.partitions.get().into_iter().flat_map(|all| &all.list);
         let bytes = partitions
@@ -95,14 +101,14 @@ impl Node {
         self.has_lease(self.now()) && bytes.sum::<u64>() <= self.config.memory_bytes / INVENTORY_SHARE
     }
 
-    /// Puts a piece into the store that [`Node::save_on`] told once. False: the rest of the file is of no use.
+    /// Loads a chunk that was written by [`Node::save_on`]. Returns `false` if the rest of the file should be skipped.
     pub fn load_persisted_chunk(&self, number: PartitionId, logical_time: u64, chunk: &[u8]) -> bool {
         let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return false };
         let _order = partition.order.lock();
         if partition.awaited.lock().is_none_or(|awaited| awaited.is_spoilt) {
             return false;
         }
-        // What is evicted from now on is told.
+        // The replica role makes the engine report evictions.
         self.set_role(partition, BACKUP);
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
@@ -119,7 +125,10 @@ impl Node {
         })
     }
 
-    /// The copy begins: with what was read from a file of that era, or with nothing. `as_of`: the file had all keys as of this entry.
+    /// Finishes loading and starts the replica, either with the loaded entries or empty.
+    ///
+    /// `logical_time` is the file's invalidation time, if a file was loaded. `as_of` is set if the file contained all
+    /// keys as of that log position.
     pub fn end_returning(&self, number: PartitionId, logical_time: Option<u64>, as_of: Option<Position>) {
         let Some(partition) = self.replication.of(number) else { return };
         let compared = logical_time.filter(|_| self.view().metadata.level >= COMPARES);
@@ -130,7 +139,7 @@ impl Node {
         let config = &metadata.table[number.index()];
         {
             let _order = partition.order.lock();
-            // None: something else was agreed on, and what was read has gone.
+            // `None` means that a conflicting configuration was committed, and the loaded entries were dropped.
             let Some(awaited) = partition.awaited.lock().take() else { return };
             partition.stagings.lock().clear();
             let as_of = as_of.filter(|_| !awaited.lacks_invalidations);
@@ -149,7 +158,8 @@ impl Node {
         self.configure_replica(number, partition, config, &metadata.registry());
     }
 
-    /// Whether a partition waits for its file. What was read of it goes if something else is agreed on.
+    /// Returns `true` if the partition is still waiting for its file. If `config` makes the file unusable, drops the
+    /// entries loaded so far.
     pub(super) fn awaits_file(&self, partition: &Partition, config: &Configuration) -> bool {
         let Some(awaited) = *partition.awaited.lock() else { return false };
         let me = self.config.member();

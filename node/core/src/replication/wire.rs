@@ -1,35 +1,35 @@
-//! Messages between copies, as bytes.
+//! The wire format of replication messages.
 //!
 //! ```text
 //!  every message   partition u16 │ kind u8 │ generation u64 │ term u64 │ then by kind:
 //!  append    1     previous: term u64, seq u64 │ commit u64 │ term start u64 │ entries: count u32, each term u64, length u32, effect
-//!  ack       2     seq u64 │ applied u64 │ attempt u64 │ has data u8 │ agreed: u64, or nothing
+//!  ack       2     seq u64 │ applied u64 │ attempt u64 │ has data u8 │ config version u64, optional
 //!  behind    3     attempt u64 │ known: u8 0 or 1, term u64, seq u64
 //!  chunk     4     attempt u64 │ index u64 │ start: term u64, seq u64 │ as of u64 │ end: u8 0 or 1, u64 │ effects
 //!  loaded    5     attempt u64 │ index u64
 //!  newer     6
 //!  given up  7     attempt u64
-//!  append   10     era u64 │ as above
+//!  append   10     invalidation time u64 │ same as kind 1
 //! ```
 //!
-//! An inventory (`comparing.rs`) is for the host and not for a machine:
+//! Once tags are in use, an append carries the sender's invalidation clock (`dcache_engine::Invalidations`). The clock
+//! of a node that has acknowledged an entry is therefore never behind the time at which that entry was written.
+//!
+//! An inventory (`comparing.rs`) is handled by the node rather than by a state machine:
 //!
 //! ```text
-//!  inventory       partition u16 │ 11 │ era u64 │ fingerprints, u64 each
+//!  inventory       partition u16 │ 11 │ invalidation time u64 │ fingerprints, u64 each
 //! ```
 //!
-//! An append names its sender's era (`dcache_engine::Invalidations`) once there are tags: whoever has acknowledged an entry is not behind the era in
-//! which it was written.
-//!
-//! With 0xffff in place of a partition, a message is about all of them:
+//! A message with the partition number 0xffff applies to all partitions:
 //!
 //! ```text
-//!  ask       8     asked at u64
-//!  levels    9     asked at u64 │ count u32, each partition u16, term u64, seq u64
+//!  query     8     requested at u64
+//!  levels    9     requested at u64 │ count u32, each partition u16, term u64, seq u64
 //! ```
 //!
-//! Integers are little-endian. Entries of one message follow each other, so only the first one's seq is said, by what is before
-//! it. Who sends is known from the link.
+//! Integers are little-endian. The entries in an append are consecutive, so their sequence numbers follow from
+//! `previous`. The sender is identified by the peer connection.
 
 use super::comparing::ENTRIES_MAX;
 use super::freshness::Level;
@@ -38,10 +38,10 @@ use dcache_cluster::replication::{Body, EffectBytes, Entry, Message, Position};
 use dcache_protocol::PartitionId;
 use dcache_protocol::level::ACKS_CONFIG_VERSION;
 
-/// In place of a partition: about all.
+/// The partition number of a message that applies to all partitions.
 const ALL: u16 = u16::MAX;
 
-/// A message about all partitions between two nodes.
+/// A message between two nodes that applies to all partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeMessage {
     FreshnessQuery { requested_at: u64 },
@@ -66,7 +66,7 @@ pub fn encode_levels(requested_at: u64, levels: &[Level], out: &mut Vec<u8>) {
     }
 }
 
-/// None: these are not the bytes of a message about all partitions.
+/// Decodes a [`NodeMessage`]. Returns `None` if the bytes are not a valid one.
 pub fn decode_of_all(bytes: &[u8]) -> Option<NodeMessage> {
     let mut rest = UnreadEffect(bytes);
     if u16::from_le_bytes(rest.take()?) != ALL {
@@ -77,7 +77,7 @@ pub fn decode_of_all(bytes: &[u8]) -> Option<NodeMessage> {
         8 => NodeMessage::FreshnessQuery { requested_at },
         9 => {
             let count = u32::from_le_bytes(rest.take()?) as usize;
-            // Each takes 18 bytes: no memory for what is not there.
+            // Each level takes 18 bytes. Cap the allocation by the input length, in case the count is wrong.
             let mut levels = Vec::with_capacity(count.min(rest.0.len() / 18));
             for _ in 0..count {
                 let partition = PartitionId(u16::from_le_bytes(rest.take()?));
@@ -96,7 +96,8 @@ pub fn encode_inventory(partition: PartitionId, logical_time: u64, fingerprints:
     out.extend([logical_time].iter().chain(fingerprints).flat_map(|number| number.to_le_bytes()));
 }
 
-/// The partition, the era and the fingerprints; none: these are not the bytes of an inventory.
+/// Decodes an inventory into its partition, invalidation time and fingerprints. Returns `None` if the bytes are not a
+/// valid inventory.
 pub fn decode_inventory(bytes: &[u8]) -> Option<(PartitionId, u64, Vec<u64>)> {
     let mut rest = UnreadEffect(bytes);
     let (partition, [INVENTORY], logical_time) = (u16::from_le_bytes(rest.take()?), rest.take()?, rest.number()?)
@@ -108,7 +109,8 @@ pub fn decode_inventory(bytes: &[u8]) -> Option<(PartitionId, u64, Vec<u64>)> {
     (fingerprints.len() <= ENTRIES_MAX).then(|| (PartitionId(partition), logical_time, parse()))
 }
 
-/// `level`: the cluster's ([`dcache_protocol::level`]); `logical_time`: this node's, if there are tags.
+/// Encodes a message for the cluster's protocol `level` ([`dcache_protocol::level`]). `logical_time` is this node's
+/// invalidation clock, if tags are in use.
 pub fn encode(partition: PartitionId, message: &Message, level: u16, logical_time: Option<u64>, out: &mut Vec<u8>) {
     let mut put = |bytes: &[u8]| out.extend_from_slice(bytes);
     put(&partition.0.to_le_bytes());
@@ -177,7 +179,7 @@ const APPEND: u8 = 1;
 const APPEND_WITH_CLOCK: u8 = 10;
 const INVENTORY: u8 = 11;
 
-/// The era of an append's sender; none: it says none.
+/// Returns the sender's invalidation clock, if the message is an append that carries one.
 pub fn logical_time_of(bytes: &[u8]) -> Option<u64> {
     let mut rest = UnreadEffect(bytes);
     let ([_, _, APPEND_WITH_CLOCK], _generation, _term) = (rest.take()?, rest.number()?, rest.number()?) else {
@@ -186,7 +188,7 @@ pub fn logical_time_of(bytes: &[u8]) -> Option<u64> {
     rest.number()
 }
 
-/// How far an append says that all is committed; none: it is none.
+/// Returns the partition and commit position of an append, or `None` for any other message.
 pub fn commit_of(bytes: &[u8]) -> Option<(PartitionId, u64)> {
     let mut rest = UnreadEffect(bytes);
     let partition = PartitionId(u16::from_le_bytes(rest.take()?));
@@ -199,7 +201,7 @@ pub fn commit_of(bytes: &[u8]) -> Option<(PartitionId, u64)> {
     matches!(kind, APPEND | APPEND_WITH_CLOCK).then_some((partition, commit))
 }
 
-/// None: these are not the bytes of a message.
+/// Decodes a message for one partition. Returns `None` if the bytes are not a valid one.
 pub fn decode(from: Member, bytes: &[u8]) -> Option<(PartitionId, Message)> {
     let mut rest = UnreadEffect(bytes);
     let partition = PartitionId(u16::from_le_bytes(rest.take()?));
@@ -213,9 +215,9 @@ pub fn decode(from: Member, bytes: &[u8]) -> Option<(PartitionId, Message)> {
             let previous = rest.position()?;
             let (commit, term_start) = (rest.number()?, rest.number()?);
             let count = u32::from_le_bytes(rest.take()?) as usize;
-            // Each takes 12 bytes at least: no memory for what is not there.
+            // Each entry takes at least 12 bytes. Cap the allocation by the input length, in case the count is wrong.
             let mut entries = Vec::with_capacity(count.min(rest.0.len() / 12));
-            // All effects share one copy of the message.
+            // Copy the message once, and let all effects share that allocation.
             let all = EffectBytes::copy_from_slice(rest.0);
             for index in 0..count as u64 {
                 let term = rest.number()?;
@@ -255,7 +257,7 @@ pub fn decode(from: Member, bytes: &[u8]) -> Option<(PartitionId, Message)> {
     rest.0.is_empty().then_some((partition, Message { from, generation, term, body }))
 }
 
-/// What is not read yet.
+/// A cursor over the bytes that have not been decoded yet.
 struct UnreadEffect<'a>(&'a [u8]);
 
 impl<'a> UnreadEffect<'a> {
@@ -336,7 +338,8 @@ mod tests {
                 _ => None,
             };
             assert_eq!(commit_of(&bytes), commit);
-            // A chunk has whatever follows, and an acknowledgement may end before its last field.
+            // A chunk's payload has no length prefix and an ack's last field is optional, so those truncations are
+            // valid.
             let whole = if matches!(message.body, Body::Chunk { .. }) { bytes.len() - 5 } else { bytes.len() };
             let shorter = if let Body::Ack { config_version: Some(_), .. } = message.body { whole - 8 } else { whole };
             for length in (0..whole).filter(|length| *length != shorter) {

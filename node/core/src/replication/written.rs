@@ -1,8 +1,8 @@
-//! Which partitions a client wrote to: `WAIT` is about their copies.
+//! Tracks the partitions that a client has written to, so that `WAIT` knows which replicas to wait for.
 
 use dcache_protocol::PartitionId;
 
-/// Partitions a client wrote to.
+/// A bitmap of the partitions that a client has written to.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct WrittenPartitions(Vec<u64>);
 

@@ -1,10 +1,10 @@
-//! What a view answers to clients that ask for the topology, kept encoded. How it is written: `handlers/cluster.rs`.
+//! Cached, encoded topology replies for a view. The encoding is in `handlers/cluster.rs`.
 
 use dcache_protocol::resp::reply::{Reply, Version};
 use std::sync::OnceLock;
 
-/// The three topology answers of one view, each encoded when it is first asked for: while partitions move there are many views,
-/// and few that anybody asks.
+/// One view's replies to `CLUSTER SLOTS`, `CLUSTER SHARDS` and `CLUSTER NODES`. Each is encoded on first use, because
+/// moving partitions creates many views and few of them are queried.
 #[derive(Debug, Default)]
 pub(crate) struct Topology {
     pub slots: Both,
@@ -12,7 +12,7 @@ pub(crate) struct Topology {
     pub nodes: OnceLock<String>,
 }
 
-/// The same answer in both protocol versions.
+/// One reply, encoded in both RESP versions.
 #[derive(Debug, Default)]
 pub(crate) struct Both {
     resp2: OnceLock<Vec<u8>>,

@@ -1,4 +1,4 @@
-//! Values that were computed before an invalidation and are written after it.
+//! Tests the fill guard, which handles values that are computed before an invalidation and written after it.
 
 use super::leased;
 use crate::clients::listener_kind::ListenerKind;
@@ -29,7 +29,7 @@ fn a_value_is_as_old_as_its_miss() {
     for (fills_ms, left) in [(Some(30_000), "$-1|"), (None, "$3|old|")] {
         for (owner, end) in (0..3).flat_map(|owner| ends.map(|end| (owner, end))) {
             let (cluster, key) = (cluster(fills_ms, None), key_of(owner, 3, 0));
-            // Connections of a pool, each at another node.
+            // Simulate a connection pool with each connection on a different node.
             let [mut reader, mut other, mut writer] = [0, 1, 2].map(|node| cluster.client(node, ListenerKind::Gateway));
             assert_eq!(reader.request(&format!("GET {key}")), "$-1|");
             assert!(!other.request(&end.replace('$', &key)).starts_with('-'));

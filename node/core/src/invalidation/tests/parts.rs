@@ -1,4 +1,4 @@
-//! Tags that go from one key to another, on one node and between several.
+//! Tests the copying of tags from one key to another, on one node and across nodes.
 
 use super::leased;
 use crate::clients::listener_kind::ListenerKind;
@@ -35,7 +35,7 @@ fn a_page_ends_with_any_tag_of_any_part() {
         );
         let mut client = cluster.client(gateway, ListenerKind::Gateway);
         play(&mut client, &transcript);
-        // Requests of one shape in a row, and in a transaction.
+        // Also run consecutive `SET` requests as a pipeline and in a transaction.
         let pipeline = format!("SET {page} a TAGS 1 t\r\nSET {page} a TAGSOF 1 {product}\r\nTAG HAS {page} p42");
         assert_eq!(client.request(&pipeline), "+OK|+OK|:1|");
         assert!(client.request(&format!("MULTI\r\n{pipeline}\r\nEXEC")).ends_with("*3|+OK|+OK|:1|"));
@@ -69,7 +69,7 @@ fn a_dump_is_as_old_as_the_look_at_its_key() {
     cluster.nodes[2].engine().invalidations().raise(100);
     client.request(&format!("SET {part} v TAGS 1 t"));
     let dump = client.request(&format!("TAG DUMP {part}")).split('|').nth(1).expect("a text").to_owned();
-    // The first round of an invalidation by a node whose era is behind.
+    // Simulate the first round of an invalidation from a node whose clock is behind.
     assert_eq!(cluster.nodes[2].apply_invalidations(&[InvalidationTarget::Tag(TagHash::of(b"t"))], 2, false), Ok(101));
     assert_eq!(client.request(&format!("TAG DUMP {part}")), "$-1|");
     play(&mut client, &format!("INVALIDATE TAG t => +OK\nSET page v TAGDUMP {dump} => $-1"));

@@ -1,4 +1,4 @@
-//! Which requests have spans, and that a parent is read as W3C Trace Context defines it.
+//! Tests which requests get spans, and that `traceparent` is parsed according to W3C Trace Context.
 
 use super::*;
 use crate::clients::listener_kind::ListenerKind;
@@ -11,7 +11,7 @@ const PARENT: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
 
 type RecordedSpans = Arc<Mutex<Vec<(&'static str, bool, Option<String>)>>>;
 
-/// What a node tells of: commands, whether they have a parent, and errors.
+/// Records each span that `node` emits as its command, whether it has a parent, and its error code.
 fn listen(node: &Node) -> RecordedSpans {
     let recorded = RecordedSpans::default();
     let spans = recorded.clone();
@@ -27,7 +27,7 @@ fn a_parent_is_read_as_it_is_defined() {
     assert_eq!((parent.trace[0], parent.trace[15], parent.span[0], parent.span[7]), (0x0a, 0x9c, 0xb7, 0x31));
     assert!(parent.is_sampled);
     assert!(!TraceParent::parse(PARENT.replace("-01", "-00").as_bytes()).expect("valid").is_sampled);
-    // Of a later version, which may say more.
+    // A later version may have additional fields.
     let later = PARENT.replacen("00", "01", 1) + "-more";
     assert_eq!(TraceParent::parse(later.as_bytes()), Ok(parent));
     let wrong = [
@@ -61,7 +61,7 @@ fn the_next_request_has_a_span_wherever_it_runs() {
     let failed = Some("ERR".into());
     assert_eq!(spans, [("set", true, None), ("incr", true, failed), ("set", true, None), ("mget", true, None)]);
 
-    // A transaction is one request, and a trace that nobody records has no spans.
+    // A transaction gets a single span, and an unsampled trace gets none.
     client.run(&format!("{parent}MULTI\r\nSET {here} 1\r\nINCR {here}\r\nEXEC\r\nGET {here}"));
     client.run(&format!("{}GET {here}", parent.replace("-01", "-00")));
     assert_eq!(std::mem::take(&mut *recorded.lock()), [("exec", true, None)]);

@@ -1,6 +1,7 @@
-//! What more memory, less memory or a longer time to live would bring: sentences for the operator, each with what to type.
+//! Suggests more memory, less memory or a longer TTL for each namespace, with the command that applies the change.
 //!
-//! Nothing is said that could be chance: a gain has to be three times its standard error. Of what is not known it is said what is missing.
+//! To rule out chance, a gain must be at least three times its standard error. If there is not enough data, the report
+//! says what is missing.
 
 use super::curve::{self, SAMPLED_MIN};
 use super::misses;
@@ -10,22 +11,24 @@ use dcache_protocol::namespace::NamespaceSpec;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::sort::ColdSort;
 
-/// A gain must be so many times the error that is shown, which is that of 95 of 100 cases.
+/// A gain must be this many times its displayed error, which is a 95% confidence interval.
 const SURE: f64 = 1.5;
 
-/// The part of the misses that must be saved for a sentence, and that may be added by giving memory away.
+/// The minimum fraction of misses that a suggestion must save, and the maximum fraction that a memory reduction may
+/// add.
 const WORTH: f64 = 0.02;
 const HARMLESS: f64 = 0.01;
 
-/// What advice is about.
+/// The cluster configuration that the advice applies to.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterSetup<'a> {
+    /// The configuration of each namespace.
     pub namespaces: &'a [&'a NamespaceSpec],
-    /// Memory limits of the nodes.
+    /// The memory limit of each node.
     pub node_bytes: &'a [u64],
 }
 
-/// Goes by what nodes counted.
+/// Derives suggestions from the nodes' miss statistics.
 pub fn advise(nodes: Vec<NodeMisses>, missing: Vec<String>, setting: ClusterSetup<'_>) -> Advice {
     let mut curves = curve::curves(&nodes);
     let misses = misses::merge(nodes, Vec::new()).items;
@@ -84,7 +87,7 @@ fn more_memory(curve: &NamespaceCurve, spec: &NamespaceSpec, setting: ClusterSet
     );
     let smallest = setting.node_bytes.iter().min().copied().unwrap_or_default();
     let command = match spec.memory_max_bytes {
-        // Its own maximum is in the way, unless the nodes are full.
+        // Raise the namespace's limit if the doubled limit fits on every node. Otherwise the nodes need more memory.
         Some(max) if max * 2 <= smallest => namespace_memory(&curve.namespace, max * 2),
         _ => format!("dcache node start --memory {}", argument(smallest * 2)),
     };
@@ -101,7 +104,7 @@ fn less_memory(curve: &NamespaceCurve, setting: ClusterSetup<'_>) -> Option<(f64
         format_size(enough.memory_bytes),
         format_size(curve.memory_bytes)
     );
-    // A maximum is of each node, and also holds what entries leave unused.
+    // The limit applies per node, and must also cover memory that entries leave unused.
     let of_node = enough.memory_bytes / setting.node_bytes.len().max(1) as u64;
     let command = namespace_memory(&curve.namespace, of_node + of_node / 8);
     Some((0.0, suggestion("MEM-A2", &curve.namespace, message, Some(command))))
@@ -152,7 +155,7 @@ fn namespace_memory(name: &str, bytes: u64) -> String {
     format!("dcache namespace set {name} --memory-max {}", argument(bytes))
 }
 
-/// In whole MiB, so that it can be typed again.
+/// Formats a size as a command-line argument, rounded up to whole MiB.
 fn argument(bytes: u64) -> String {
     format!("{}MiB", bytes.div_ceil(1 << 20).max(1))
 }
@@ -168,7 +171,8 @@ mod tests {
         spec
     }
 
-    /// A namespace of which one node counted 100 misses a second, whose misses at each size are these parts of the present ones.
+    /// Builds one node's stats for a namespace with 100 misses per second. Each element of `sizes` is a memory size in
+    /// quarters of the current size, and the misses at that size relative to the current misses.
     fn counted(name: &str, recent: MissCounts, sizes: &[(u64, f64)]) -> SampledMisses {
         let point = |(quarters, misses): &(u64, f64)| SampledPoint {
             quarters: *quarters,

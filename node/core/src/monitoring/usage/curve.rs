@@ -1,14 +1,15 @@
-//! How a namespace's misses depend on its memory in the whole cluster, from the curves of its nodes (`engine/src/policy/curve.rs`).
+//! Merges the nodes' miss ratio curves (`engine/src/policy/curve.rs`) into a cluster-wide curve for each namespace.
 //!
-//! A node says what other sizes miss beside the present one, of sampled keys. That quotient holds for the misses it counted in the same
-//! time, so nodes are added up by those. One that evicts nothing of the namespace, or does not know yet, is taken to miss what it misses now.
+//! Using sampled keys, each node estimates its misses at other memory sizes relative to its misses at the current size.
+//! That ratio applies to the misses that the node counted in the same period, so nodes are weighted by their miss
+//! counts. If a node evicts nothing from the namespace or has no curve yet, its misses are assumed not to change.
 //!
-//! An estimate is off for three reasons, and the error has them all:
+//! The reported error combines three sources:
 //!
-//! - other keys would have other misses: parts of the sampled keys tell by how much;
-//! - the sampled keys are larger or smaller than others, so their stores stand for other amounts of memory than they should. That matters as
-//!   much as the curve is steep there;
-//! - a store is a model. What a policy that learns would learn with other memory is not what it learnt: [`MODEL`].
+//! - Other keys would have other misses. This error is estimated from subsets of the sampled keys.
+//! - The sampled keys may be larger or smaller than average, so the simulated caches represent the wrong amount of
+//!   memory. This error grows with the slope of the curve.
+//! - A simulated cache is only a model, and an adaptive policy would learn differently at another size. See [`MODEL`].
 
 use super::misses::{ERRORS, with_error};
 use dcache_protocol::advice::{CurvePoint, NamespaceCurve};
@@ -17,19 +18,20 @@ use dcache_protocol::sort::ColdSort;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// Sampled misses below which nothing is said.
+/// Minimum number of sampled misses for a curve to be reported.
 pub const SAMPLED_MIN: u64 = dcache_engine::CURVE_MISSES_MIN;
 
-/// The standard error of what the stores say of a change, in parts of the change, as replayed traces have shown (`tests/bench/miss_curve.py`).
+/// Standard error of a simulated change in misses, as a fraction of that change. Measured by replaying traces
+/// (`tests/bench/miss_curve.py`).
 const MODEL: f64 = 0.1;
 
-/// Quarters of the present size.
+/// The current memory size, in the unit used for curve points: quarters of the current size.
 const PRESENT: u64 = 4;
 
-/// Misses by part of the sampled keys, and those at present on the same keys.
+/// For each subset of the sampled keys, the misses at another size and the misses at the current size.
 type PartialMisses = Vec<(f64, f64)>;
 
-/// All namespaces of which some node knows a curve.
+/// Returns the merged curve of every namespace for which at least one node has a curve.
 pub fn curves(nodes: &[NodeMisses]) -> Vec<NamespaceCurve> {
     let mut by_name: BTreeMap<&str, Vec<&SampledMisses>> = BTreeMap::new();
     for namespace in nodes.iter().flat_map(|node| &node.namespaces) {
@@ -59,7 +61,7 @@ fn curve(name: &str, of_nodes: &[&SampledMisses], seconds: f64) -> Option<Namesp
     };
     let point = |quarters: u64| {
         let (ratio, of_keys) = estimate(quarters)?;
-        // Sizes double, and the next towards the present one tells how steep the curve is.
+        // Successive sizes double. Estimate the slope from the neighbouring point on the side of the current size.
         let next = match quarters.cmp(&PRESENT) {
             Ordering::Less => quarters * 2,
             Ordering::Equal => quarters,
@@ -90,7 +92,8 @@ fn curve(name: &str, of_nodes: &[&SampledMisses], seconds: f64) -> Option<Namesp
     })
 }
 
-/// What a node misses of the reads it counted lately. While a cache fills it misses more, so what the curve is about goes before.
+/// Returns a node's misses among its recent reads. Prefers the curve's miss ratio, because the raw count is inflated
+/// while the cache warms up.
 fn misses_of(node: &SampledMisses) -> f64 {
     match &node.curve {
         Some(curve) if curve.reads > 0 => (node.hits + node.misses) as f64 * curve.misses as f64 / curve.reads as f64,
@@ -98,7 +101,8 @@ fn misses_of(node: &SampledMisses) -> f64 {
     }
 }
 
-/// None: less than half of the misses are of nodes that know this size.
+/// Sums the nodes' per-subset misses at size `quarters`. Returns `None` if the nodes with an estimate for that size
+/// account for less than half of all misses.
 fn parts(of_nodes: &[&SampledMisses], quarters: u64) -> Option<PartialMisses> {
     let mut sums = PartialMisses::new();
     let (mut known, mut all) = (0.0, 0.0);
@@ -148,7 +152,7 @@ mod tests {
         let curve = &curves[0];
         assert_eq!((curve.miss_ratio, curve.memory_bytes, curve.sampled), (0.2, 2 << 20, 3200));
         let twice = curve.points.last().expect("it has points");
-        // 150 of 300, and 90 of 100.
+        // Doubling the memory leaves 150 of 300 misses on one node and 90 of 100 on the other.
         assert!((twice.misses.share - 0.6).abs() < 1e-9 && (twice.miss_ratio.share - 0.12).abs() < 1e-9, "{twice:?}");
         assert_eq!((twice.times, twice.memory_bytes), (2.0, 4 << 20));
     }

@@ -1,7 +1,7 @@
-//! Errors that clients are answered, by kind, command and client: counted one by one where the client is connected.
+//! Exact counts of error replies by error code, command and client, kept on the node that the client is connected to.
 //!
-//! Each worker has a table of its own, with a bound. When it is full, the row that was silent the longest goes into the one for all others:
-//! what happens now is told apart, whatever happened before.
+//! Each worker has its own bounded table. When a table is full, its least recently updated row is folded into a
+//! catch-all row, so current errors always get rows of their own.
 
 use crate::clients::Client;
 use crate::command::Command;
@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-/// Kind, command and client.
+/// The error code, command and client.
 type ErrorKey = (String, String, String);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,7 +25,7 @@ struct Occurrences {
 #[derive(Debug, Default)]
 pub(crate) struct ErrorTable(BTreeMap<ErrorKey, Occurrences>);
 
-/// One table a worker.
+/// One error table per worker.
 #[derive(Debug)]
 pub(crate) struct ErrorTables(Box<[Mutex<ErrorTable>]>);
 
@@ -53,7 +53,7 @@ impl ErrorTable {
         }
     }
 
-    /// The most frequent first, and behind them one row for all others.
+    /// Returns the `most` most frequent rows in descending order, followed by a catch-all row for the rest.
     fn into_rows(mut self, most: usize) -> Vec<ErrorRow> {
         let others = self.0.remove(&other());
         let mut rows: Vec<(ErrorKey, Occurrences)> = std::mem::take(&mut self.0).into_iter().collect();
@@ -84,14 +84,14 @@ impl FromIterator<ErrorRow> for ErrorTable {
 }
 
 impl ErrorTables {
-    /// Counts an error by its reply's line. `command`: none where the request named none that there is.
+    /// Counts the error reply `reply`. `command` is `None` if the command is unknown.
     pub fn note(&self, worker: usize, reply: &[u8], command: Option<&Command>, client: Option<&Client>, at_ms: u64) {
         let command = command.map_or("", |command| command.name);
         let key = (error_kind(reply).into(), command.into(), client.map(Client::label).unwrap_or_default().into());
         self.0[worker.min(self.0.len() - 1)].lock().note(key, at_ms);
     }
 
-    /// Those of all workers together.
+    /// Merges the tables of all workers.
     pub fn sum(&self) -> ClientErrors {
         let mut sum = ErrorTable::default();
         for table in &self.0 {
@@ -105,7 +105,7 @@ impl ErrorTables {
     }
 }
 
-/// The cluster's answer from those of its nodes.
+/// Merges the nodes' error counts into a cluster-wide report.
 pub fn merge(nodes: Vec<ClientErrors>, missing: Vec<String>, most: usize) -> ClientErrors {
     let table: ErrorTable = nodes.into_iter().flat_map(|node| node.items).collect();
     ClientErrors { items: table.into_rows(most), missing }

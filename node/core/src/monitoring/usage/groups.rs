@@ -1,4 +1,6 @@
-//! Groups of keys, found without a list of patterns: keys are cut into parts, and a part that differs from key to key becomes `*`.
+//! Groups keys by name without configured patterns.
+//!
+//! Each key is split into segments, and a segment that varies from key to key is replaced by `*`.
 //!
 //! ```text
 //! user:4711:profile  user:4712:profile  sess:0d3f9a11c2  ──►  user:*:profile  sess:*
@@ -6,19 +8,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// What stands between parts.
+/// The characters that separate segments.
 const BETWEEN: [char; 8] = [':', '/', '.', '-', '_', '|', '{', '}'];
 
-/// Parts that may follow the same beginning and still be names.
+/// Maximum number of distinct segments after the same prefix that are still treated as literal names.
 const NAMES_MAX: usize = 20;
 
-/// Parts of a key that are looked at; the rest is one.
+/// Maximum number of segments per key. The last segment holds the remainder of the key.
 const PARTS_MAX: usize = 12;
 
-/// Hexadecimal digits from which on a part is no word.
+/// A hexadecimal segment of at least this length is treated as an id rather than a word.
 const HEX_MIN: usize = 8;
 
-/// The group of each of these names, which are all different.
+/// Returns the group of each name. The names must be distinct.
 pub fn groups(names: &[&str]) -> Vec<String> {
     let mut groups = vec![String::new(); names.len()];
     let mut rests: Vec<Option<&str>> = names.iter().map(|name| Some(*name)).collect();
@@ -34,7 +36,7 @@ pub fn groups(names: &[&str]) -> Vec<String> {
                 }
             }
         }
-        // Of names that are many, those that end in a number may be of one kind.
+        // If there are too many distinct segments, those that end in a number may still share a stem.
         let is_many = |seen: &BTreeMap<&str, BTreeSet<&str>>, group: &str| {
             seen.get(group).is_some_and(|parts| parts.len() > NAMES_MAX)
         };
@@ -61,7 +63,7 @@ pub fn groups(names: &[&str]) -> Vec<String> {
             .collect();
         for (((group, part), written), rest) in groups.iter_mut().zip(parts).zip(written).zip(&mut rests) {
             let (Some((_, after)), Some(written)) = (part, written) else { continue };
-            // A UUID or a date is one thing, whatever stands between its parts.
+            // Collapse a UUID or a date into a single `*`, despite its internal separators.
             let is_one = written == "*" && (group.ends_with("*-") || group.ends_with("*_"));
             if is_one {
                 group.pop();
@@ -81,13 +83,14 @@ pub fn groups(names: &[&str]) -> Vec<String> {
     groups
 }
 
-/// What is shown of a name that may be a person's: the word before its first colon. Groups would not do, since a rare name is its own.
+/// Redacts a key that may contain personal data, keeping only the word before its first colon. The key's group would
+/// not be safe to show, because a rare key forms its own group.
 pub fn hidden(name: &str) -> String {
     let is_word = |word: &&str| word.bytes().all(|byte| byte.is_ascii_alphabetic() || byte == b'_' || byte == b'-');
     name.split_once(':').map(|(word, _)| word).filter(is_word).map_or_else(|| "*".into(), |word| format!("{word}:*"))
 }
 
-/// The first part, and what follows it with what stands between.
+/// Splits off the first segment. The remainder starts with the separator.
 fn cut(rest: &str, is_last: bool) -> (&str, &str) {
     match rest.find(BETWEEN).filter(|_| !is_last) {
         Some(at) => rest.split_at(at),
@@ -95,16 +98,17 @@ fn cut(rest: &str, is_last: bool) -> (&str, &str) {
     }
 }
 
-/// What stands for one thing among many: digits, or hexadecimal ones that no word has. `group`: what precedes it.
+/// Returns `true` if `part` looks like an id: all decimal digits, or hexadecimal digits that are unlikely to be a word.
+/// `group` is the pattern that precedes it.
 fn is_number(group: &str, part: &str) -> bool {
     let is_hex = part.bytes().all(|byte| byte.is_ascii_hexdigit());
-    // The middle of a UUID is short, and may be all letters.
+    // The middle segments of a UUID are short and may consist only of letters.
     let is_in_uuid = || part.len() == 4 && group.ends_with("*-");
     !part.is_empty()
         && (part.bytes().all(|byte| byte.is_ascii_digit()) || is_hex && (part.len() >= HEX_MIN || is_in_uuid()))
 }
 
-/// Without digits at its end.
+/// Strips trailing digits.
 fn stem(part: &str) -> &str {
     part.trim_end_matches(|c: char| c.is_ascii_digit())
 }

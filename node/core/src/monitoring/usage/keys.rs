@@ -1,10 +1,10 @@
-//! Which keys are stored, from those that nodes look at when somebody asks: the largest, and a random sample.
+//! Cluster-wide reports on stored keys, merged from the largest keys and random samples that nodes collect on request.
 
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::usage::{KeySample, LargestKeys, NamespaceSample, SampledKeys, StoredKey};
 use std::collections::BTreeMap;
 
-/// The cluster's largest keys from those of its nodes, each with its name.
+/// Merges the nodes' largest keys into the cluster's `count` largest. Each element of `nodes` includes the node's name.
 pub fn largest(
     nodes: Vec<(String, LargestKeys)>,
     missing: Vec<String>,
@@ -25,7 +25,7 @@ pub fn largest(
     all
 }
 
-/// Sampled keys, and how many each stands for.
+/// Pairs each sampled key with its weight, the number of stored keys that it represents.
 pub(super) fn weighted(nodes: Vec<SampledKeys>) -> impl Iterator<Item = (StoredKey, f64)> {
     nodes.into_iter().flat_map(|node| {
         let weight = node.items as f64 / node.keys.len().max(1) as f64;
@@ -33,7 +33,7 @@ pub(super) fn weighted(nodes: Vec<SampledKeys>) -> impl Iterator<Item = (StoredK
     })
 }
 
-/// What the keys of each namespace are like, from the samples of all nodes.
+/// Summarizes the sizes, TTLs and types of each namespace's keys from the samples of all nodes.
 pub fn summary(nodes: Vec<SampledKeys>, missing: Vec<String>) -> KeySample {
     let mut namespaces: BTreeMap<String, Vec<(StoredKey, f64)>> = BTreeMap::new();
     for (key, weight) in weighted(nodes) {
@@ -65,7 +65,7 @@ fn summary_of(namespace: String, keys: &[(StoredKey, f64)]) -> NamespaceSample {
     }
 }
 
-/// The number that a share `quantile` of them, by weight, does not exceed; none without any.
+/// Returns the weighted `quantile` of `numbers`, or `None` if there are no numbers.
 pub(super) fn quantile(numbers: impl Iterator<Item = (u64, f64)>, quantile: f64) -> Option<u64> {
     let mut sorted: Vec<(u64, f64)> = numbers.collect();
     sorted.cold_sort_by_key(|(number, _)| *number);

@@ -1,16 +1,18 @@
-//! Why reads miss, from what nodes count of sampled keys (`engine/src/stripe/miss_causes.rs`), and how far off that may be.
+//! Estimates the causes of misses, with error bounds, from the nodes' counts for sampled keys
+//! (`engine/src/stripe/miss_causes.rs`).
 //!
-//! Misses of one key are alike, so their number says little of the error: a single key may have most of them. Nodes count by parts of the
-//! sampled keys. How much an estimate changes when one part is left out, for each part, gives its error (the jackknife).
+//! Misses for the same key are correlated, and a single key may account for most of them, so the number of misses says
+//! little about the error. Nodes therefore count separately for subsets of the sampled keys. The error is derived from
+//! how much the estimate changes when each subset in turn is omitted (the jackknife method).
 
 use dcache_protocol::misses::{Fraction, MissCounts, Misses, NamespaceMisses, NodeMisses, SampledMisses};
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 
-/// Within so many standard errors an estimate is right in 95 of 100 cases, where 16 parts give the error (Student's t).
+/// Number of standard errors in a 95% confidence interval estimated from 16 subsets (Student's t).
 pub const ERRORS: f64 = 2.13;
 
-/// An estimate from all parts, and within what it is right in 95 of 100 cases.
+/// Returns the estimate over all `parts` and the half-width of its 95% confidence interval.
 pub fn with_error<P>(parts: &[P], estimate: impl Fn(&mut dyn Iterator<Item = &P>) -> f64) -> (f64, f64) {
     let count = parts.len() as f64;
     let without = |left_out: usize| {
@@ -23,7 +25,7 @@ pub fn with_error<P>(parts: &[P], estimate: impl Fn(&mut dyn Iterator<Item = &P>
     (estimate(&mut parts.iter()), ERRORS * (spread * (count - 1.0).max(0.0) / count.max(1.0)).sqrt())
 }
 
-/// The cluster's answer from those of its nodes.
+/// Merges the nodes' miss counts into a cluster-wide report.
 pub fn merge(nodes: Vec<NodeMisses>, missing: Vec<String>) -> Misses {
     let window_ms = nodes.iter().map(|node| node.window_ms).max().unwrap_or_default();
     let mut by_name: BTreeMap<String, SampledMisses> = BTreeMap::new();
@@ -40,20 +42,20 @@ pub fn merge(nodes: Vec<NodeMisses>, missing: Vec<String>) -> Misses {
     Misses { window_ms, items, missing }
 }
 
-/// None: nothing was missed.
+/// Summarizes one namespace's miss causes. Returns `None` if it had no misses.
 fn summary(namespace: String, sampled: &SampledMisses, seconds: f64) -> Option<NamespaceMisses> {
     let misses: u64 = sampled.recent.iter().map(MissCounts::misses).sum();
     if misses == 0 {
         return None;
     }
-    // What was looked at is sure: where that is everything, there is no error.
+    // Finite population correction: if every miss was sampled, there is no sampling error.
     let unseen = (1.0 - sampled.sampled as f64 / misses as f64).max(0.0).sqrt();
     let share = |part: fn(&MissCounts) -> u64, whole: fn(&MissCounts) -> u64| {
         let (share, error) = with_error(&sampled.recent, |parts| {
             let (part, whole) = parts.fold((0, 0), |sum, counts| (sum.0 + part(counts), sum.1 + whole(counts)));
             part as f64 / whole.max(1) as f64
         });
-        // Part and whole are estimated apart, where the sample changed between them.
+        // Cap the share at 1. If the sample changed, the numerator and denominator were estimated from different keys.
         Fraction { share: share.min(1.0), error: error * unseen }
     };
     let is_any = |whole: fn(&MissCounts) -> u64| sampled.recent.iter().any(|counts| whole(counts) > 0);

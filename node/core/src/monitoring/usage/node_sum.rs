@@ -1,7 +1,8 @@
-//! Adds up one node's sample to a bounded number of rows, without copying the sample.
+//! Aggregates one node's request sample into a bounded number of rows, without copying the sample.
 //!
-//! Hot keys and clients are the rows with the most requests. Groups need the rare keys too, which together may be most of the traffic: keys
-//! that follow each other by name are joined into one row, so no request is left out. (Systematic sampling: W. G. Madow, 1949.)
+//! For hot keys and clients, only the rows with the most requests are kept. Key groups also need the rare keys, which
+//! together may account for most of the traffic. Rare keys that are adjacent in name order are therefore merged into
+//! one row, so that no request is omitted. (Systematic sampling: W. G. Madow, 1949.)
 
 use super::sampler::{LookupResult, SampledRequest, WINDOW};
 use dcache_protocol::sort::ColdSort;
@@ -10,16 +11,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Clients that are told apart in one row.
+/// Maximum number of clients tracked per row.
 const CLIENTS_OF_A_ROW: usize = 8;
 
-/// Rows that a node tells of, however many nodes there are.
+/// Lower bound on the per-node row limit, regardless of cluster size.
 const ROWS_MIN: usize = 256;
 
-/// Requests for one key, or of one client.
+/// The sampled requests for one key or from one client.
 type SameSubject<'s> = &'s [Arc<SampledRequest>];
 
-/// The node that asks keeps the rows of all nodes in memory, so they share one bound.
+/// Returns the row limit for each node. The nodes share one budget, because the requesting node holds all their rows in
+/// memory.
 pub(crate) fn rows_of_a_node(nodes: usize) -> usize {
     (ROWS_MAX / nodes.max(1)).max(ROWS_MIN)
 }
@@ -45,7 +47,8 @@ pub(crate) fn sum(mut sample: Vec<Arc<SampledRequest>>, by: UsageBy, uptime: Dur
     usage
 }
 
-/// Makes about `rows` rows of runs in the order of their names. The key that fills a row gives it its name.
+/// Merges `runs`, which are in name order, into about `rows` rows. Each merged row is named after the key that fills
+/// it.
 fn join_neighbours(runs: &[SameSubject<'_>], rows: usize, usage: &mut SampledUsage) {
     let step = runs.iter().map(|run| requests(run)).sum::<u64>().div_ceil(rows as u64);
     let (frequent, rare): (Vec<SameSubject<'_>>, Vec<SameSubject<'_>>) =
@@ -58,7 +61,8 @@ fn join_neighbours(runs: &[SameSubject<'_>], rows: usize, usage: &mut SampledUsa
             squares += (requests(run) as f64).powi(2);
             filled += requests(run);
             if filled >= step || index + 1 == of_namespace.len() {
-                // Neighbours may belong to other groups: the row is as uncertain as one sampled request of its weight.
+                // Adjacent keys may belong to different groups, so the row has the variance of a single sampled request
+                // of its total weight.
                 usage.variance += counts.requests.powi(2) - squares;
                 usage.rows.push(SampledRow { counts, ..row(run, UsageBy::Groups) });
                 (counts, squares, filled) = (RequestCounts::default(), 0.0, filled % step);
@@ -88,7 +92,7 @@ fn row(run: SameSubject<'_>, by: UsageBy) -> SampledRow {
 }
 
 impl SampledRequest {
-    /// The namespace and name of the row that this request counts in.
+    /// Returns the namespace and name of the row that this request counts towards.
     fn subject(&self, by: UsageBy) -> (&str, &str) {
         match &self.key {
             Some(key) if by != UsageBy::Clients => (&key.namespace, &key.name),

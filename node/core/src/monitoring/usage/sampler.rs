@@ -1,8 +1,8 @@
-//! A random sample of clients' requests: the last minute's.
+//! A random sample of the client requests of the last minute.
 //!
-//! A worker counts down to the next request that it samples. The gaps are random, of a mean that follows the node's load, so that about
-//! [`A_SECOND`] are sampled whatever its clients do: what this costs has a ceiling. Each request has the same chance as those around it, so
-//! the next gap may be chosen anew at any time.
+//! Each worker counts down to its next sampled request. The gaps are random, and their mean follows the node's load so
+//! that about [`A_SECOND`] requests are sampled per second. This bounds the cost of sampling under any workload. Every
+//! request has the same probability as its neighbours, so the current gap can be redrawn at any time.
 
 use crate::command::Command;
 use dcache_keyspace::SplitMix;
@@ -12,68 +12,81 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::time::Duration;
 
-/// Requests that a node samples a second.
+/// Target number of sampled requests per second for the node.
 const A_SECOND: u32 = 500;
 
-/// How far back they are kept.
+/// Time for which sampled requests are kept.
 pub const WINDOW: Duration = Duration::from_secs(60);
 
-/// Requests that a worker keeps, whatever happens.
+/// Maximum number of sampled requests that a worker keeps.
 const KEPT_MAX: usize = A_SECOND as usize * WINDOW.as_secs() as usize * 2;
 
-/// The mean gap changes by at most so much a second: one quiet second says little.
+/// The mean gap shrinks by at most this factor per second, because a single quiet second is weak evidence.
 const STEP_MAX: u32 = 8;
 
-/// What a request found, as far as its reply tells.
+/// The outcome of a request, as inferred from its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LookupResult {
+    /// The read found a value.
     Hit,
+    /// The read found no value.
     Miss,
+    /// The request failed.
     Error,
-    /// It read no value, or its reply is a mere number.
+    /// The request did not read a value, or its reply is only a number.
     Unknown,
 }
 
+/// A request in the sample.
 #[derive(Clone, Debug)]
 pub struct SampledRequest {
+    /// Monotonic time at which the request was sampled.
     pub at: Duration,
-    /// How many requests it stands for, itself included.
+    /// Number of requests that this one represents, including itself.
     pub weight: u32,
-    /// Its first one.
+    /// The request's first key.
     pub key: Option<SampledKey>,
-    /// What the client calls itself, or its address.
+    /// The client's name, or its host if it has no name.
     pub client: Box<str>,
+    /// Size of the request in bytes.
     pub bytes_in: u32,
+    /// Size of the reply in bytes.
     pub bytes_out: u32,
+    /// The outcome of the request.
     pub found: LookupResult,
 }
 
+/// The key of a sampled request.
 #[derive(Clone, Debug)]
 pub struct SampledKey {
+    /// The key as printable text.
     pub name: Box<str>,
+    /// The name of the key's namespace.
     pub namespace: Box<str>,
+    /// The key's partition.
     pub partition: u16,
 }
 
-/// A node's sample, by worker.
+/// A node's request sampler, with separate state for each worker.
 #[derive(Debug)]
 pub struct Sampler(Box<[WorkerSampler]>);
 
-/// Aligned so that two workers never share a cache line.
+/// One worker's sampler. Aligned so that two workers never share a cache line.
 #[derive(Debug)]
 #[repr(align(128))]
 pub struct WorkerSampler {
-    /// Requests until the next one is sampled.
+    /// Number of requests to skip before the next sample.
     left: AtomicU32,
-    /// The mean of gaps, and so the weight.
+    /// The mean gap between samples, which is also each sample's weight.
     mean: AtomicU32,
-    /// Sampled since the mean was last looked at.
+    /// Number of requests sampled since the last [`Sampler::follow_load`].
     sampled: AtomicU32,
     random: SplitMix,
     kept: Mutex<VecDeque<Arc<SampledRequest>>>,
 }
 
 impl Sampler {
+    /// Creates a sampler that samples every request until it has adapted to the load.
     pub fn new(workers: usize, seed: u64) -> Sampler {
         let worker = |number: u64| WorkerSampler {
             left: AtomicU32::new(0),
@@ -85,12 +98,13 @@ impl Sampler {
         Sampler((0..workers.max(1) as u64).map(worker).collect())
     }
 
+    /// Returns one worker's sampler. An out-of-range `worker` maps to the last worker.
     #[inline]
     pub fn worker(&self, worker: usize) -> &WorkerSampler {
         &self.0[worker.min(self.0.len() - 1)]
     }
 
-    /// Has gaps follow the load. Once a second.
+    /// Adapts the mean gap to the current load. Called once per second.
     pub fn follow_load(&self) {
         let requests =
             |worker: &WorkerSampler| u64::from(worker.mean.load(Relaxed)) * u64::from(worker.sampled.swap(0, Relaxed));
@@ -99,6 +113,7 @@ impl Sampler {
         self.0.iter().for_each(|worker| worker.follow(fitting));
     }
 
+    /// Returns all requests sampled at or after the monotonic time `from`.
     pub fn since(&self, from: Duration) -> Vec<Arc<SampledRequest>> {
         let mut sample = Vec::new();
         for worker in &self.0 {
@@ -109,7 +124,7 @@ impl Sampler {
 }
 
 impl WorkerSampler {
-    /// A request has passed: its weight, if it is sampled. Only the worker itself may call this.
+    /// Counts a request, and returns its weight if it should be sampled. Only the owning worker may call this.
     #[inline]
     pub fn sample(&self) -> Option<u32> {
         let left = self.left.load(Relaxed);
@@ -125,7 +140,7 @@ impl WorkerSampler {
         let mean = self.mean.load(Relaxed);
         let sampled = self.sampled.load(Relaxed) + 1;
         self.sampled.store(sampled, Relaxed);
-        // A second is long where many requests begin at once.
+        // Halve the sampling rate during a burst, instead of waiting up to a second for `follow_load`.
         if sampled.is_multiple_of(A_SECOND * 2) {
             self.mean.store(mean.saturating_mul(2), Relaxed);
         }
@@ -133,7 +148,7 @@ impl WorkerSampler {
         mean
     }
 
-    /// Geometrically distributed, as if a die were thrown for each request.
+    /// Draws the next gap from a geometric distribution, which is equivalent to sampling each request independently.
     fn choose_gap(&self) {
         let mean = f64::from(self.mean.load(Relaxed));
         let chance = (self.random.draw() >> 11) as f64 / (1u64 << 53) as f64;
@@ -150,6 +165,7 @@ impl WorkerSampler {
         }
     }
 
+    /// Adds `request` to the sample, discarding requests that are too old or exceed the size limit.
     pub fn keep(&self, request: SampledRequest) {
         let mut kept = self.kept.lock();
         while kept.front().is_some_and(|first| first.at + WINDOW < request.at) || kept.len() >= KEPT_MAX {
@@ -160,11 +176,12 @@ impl WorkerSampler {
 }
 
 impl SampledRequest {
+    /// Fills in the reply size and the outcome from `reply`.
     pub fn on_reply(self, command: &Command, reply: &[u8]) -> SampledRequest {
         let found = match reply {
             [b'-', ..] => LookupResult::Error,
             _ if !command.is_read() || self.key.is_none() => LookupResult::Unknown,
-            // As memcached's clients are answered.
+            // Replies in the memcached protocol.
             [b'V', b'A', ..] | [b'H', b'D', ..] => LookupResult::Hit,
             [b'E', b'N', ..] => LookupResult::Miss,
             [b'$' | b'*', b'-', ..] | [b'_', ..] | [b'*' | b'%' | b'~', b'0', ..] => LookupResult::Miss,

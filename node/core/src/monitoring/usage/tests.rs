@@ -1,4 +1,4 @@
-//! Estimates against what was asked for, and what groups are made of.
+//! Tests usage estimates against known workloads, and the composition of key groups.
 
 use super::sampler::{LookupResult, SampledKey, SampledRequest, Sampler};
 use super::*;
@@ -18,13 +18,13 @@ fn one(key: &str, weight: u32) -> SampledRequest {
     }
 }
 
-/// Samples `counts[n]` requests a second for each key, over a minute, with one worker.
+/// Samples one minute of traffic on one worker, with `counts[n]` requests per second for key `n`.
 fn sampled(counts: &[u32]) -> SampledUsage {
     let requests = Sampler::new(1, 7);
     let all: u32 = counts.iter().sum();
     for second in 0..60u64 {
         for number in 0..all {
-            // Spread evenly, as far as whole numbers go.
+            // Interleave the keys as evenly as integer arithmetic allows.
             let mut at = (u64::from(number) * 7919 % u64::from(all)) as u32;
             let key = counts.iter().position(|count| {
                 let is_it = at < *count;
@@ -56,7 +56,7 @@ fn shares_are_right_within_their_error() {
     for (number, count) in counts.iter().enumerate() {
         let row = usage.items.iter().find(|row| row.name == format!("key:{number}")).expect("each is asked for often");
         let share = f64::from(*count) / f64::from(all);
-        // Twice what 95 of 100 keep: this is one seed of many.
+        // Allow twice the 95% confidence interval, because the seed is arbitrary.
         assert!((row.share - share).abs() <= 2.0 * row.share_error, "{number}: {share} is shown as {row:?}");
         assert!(row.share_error < 0.01 && row.hit_ratio == Some(1.0) && row.node.as_deref() == Some("n1"), "{row:?}");
     }
@@ -75,7 +75,7 @@ fn a_sudden_load_is_not_sampled_whole() {
     let requests = Sampler::new(1, 7);
     let sampled = (0..1_000_000).filter(|_| requests.worker(0).sample().is_some()).count();
     assert!((1000..20_000).contains(&sampled), "{sampled}");
-    // And quiet ones after it are seen again soon.
+    // The sampling rate recovers soon after the burst ends.
     (0..10).for_each(|_| requests.follow_load());
     assert_eq!((0..100).filter(|_| requests.worker(0).sample().is_some()).count(), 100);
 }

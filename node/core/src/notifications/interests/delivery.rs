@@ -1,5 +1,7 @@
-//! What clients are told of messages, events and changed keys: those of this node at once, and those of others with what waits for their
-//! nodes (`peer.rs`). Also what ends when a client is to be told nothing more.
+//! Delivers pub/sub messages, keyspace events and tracking invalidations.
+//!
+//! Local clients receive them immediately. Notifications for clients of other nodes are queued per peer (`peer.rs`).
+//! This module also removes a client's subscriptions and tracking state when the client disconnects or resets.
 
 use super::interest::bucket_of;
 use super::peer::Peer;
@@ -19,7 +21,7 @@ use dcache_protocol::resp::reply::Reply;
 use std::sync::atomic::Ordering::Relaxed;
 
 impl Node {
-    /// Puts something into a client's queue of pushes.
+    /// Queues a push for `client`, and disconnects the client if it exceeds its output buffer limit.
     pub(crate) fn post(&self, client: &Client, push: Push) {
         match client.pushes.put(push, self.now(), self.interests.limits.of(client.is_subscriber())) {
             PushOutcome::First => client.wake(),
@@ -35,7 +37,8 @@ impl Node {
         notices.iter().for_each(|(client, push)| self.post(client, push.clone()));
     }
 
-    /// Hands a message to this node's subscribers; answers how many there are, and what to send to other nodes that may have some.
+    /// Delivers a message to local subscribers. Returns their number, and the requests for the other nodes that may
+    /// have subscribers.
     pub(crate) fn publish_message(
         &self,
         view: &View,
@@ -52,7 +55,8 @@ impl Node {
         (count, others(view).filter(may_want).map(|id| (id, request())).collect())
     }
 
-    /// A script's `PUBLISH`: other nodes hear of it in time. How many here were told.
+    /// Publishes a message from a script. Other nodes receive it asynchronously. Returns the number of local
+    /// subscribers that received it.
     pub(crate) fn publish_soon(&self, channel: &[u8], message: &[u8]) -> usize {
         let count = self.spread(channel, message);
         self.wake_if_waiting();
@@ -63,8 +67,8 @@ impl Node {
         self.interests.subscriptions.deliver(kind, channel, message, &|client, push| self.post(client, push))
     }
 
-    /// An event of another node's key. A client of the cluster door asks every node for its own, as it does with Redis: told of
-    /// it here too, it would hear everything as many times as there are nodes.
+    /// Delivers a keyspace event from another node. Clients on the cluster port are skipped: as with Redis Cluster,
+    /// they subscribe on every node, and would otherwise receive each event once per node.
     pub(super) fn deliver_event(&self, channel: &[u8], message: &[u8]) {
         self.interests.subscriptions.deliver(SubscriptionKind::Channel, channel, message, &|client, push| {
             if client.listener_kind != ListenerKind::Cluster {
@@ -73,14 +77,14 @@ impl Node {
         });
     }
 
-    /// Names with subscribers here that match a pattern.
+    /// Writes the names that have local subscribers and match `pattern`.
     pub(crate) fn subscribed_names(&self, kind: SubscriptionKind, pattern: Option<&[u8]>, reply: &mut Reply<'_>) {
         let names = self.interests.subscriptions.names(kind, pattern);
         reply.array(names.len());
         names.iter().for_each(|name| reply.bulk(name));
     }
 
-    /// Names, each with how many subscribers it has here.
+    /// Writes each name followed by its number of local subscribers.
     pub(crate) fn subscribed_counts<'a>(
         &self,
         kind: SubscriptionKind,
@@ -94,14 +98,15 @@ impl Node {
         }
     }
 
-    /// A client that tracks is about to read these keys.
+    /// Tracks the keys of a request that a tracking client is about to run.
     pub(crate) fn remember(&self, client: u64, command: &'static Command, args: Args<'_>) {
         let notices =
             self.interests.tracking.lock().remember(client, keys_of(command, args), &|id| self.clients().find(id));
         self.post_all(notices);
     }
 
-    /// A command has run, and somebody wants to know what happens to keys: now, or with what runs next, if that is not too much.
+    /// Reports a finished command's key changes while something is watching keys. Events are published after the last
+    /// command of a batch, or earlier if many have accumulated.
     #[cold]
     pub(crate) fn after_command(&self, command: &'static Command, args: Args<'_>, is_last: bool) {
         if command.is_write() && !command.reports_own_changes() && self.keyspace.events.has(WatchReason::TRACKED) {
@@ -112,7 +117,7 @@ impl Node {
         }
     }
 
-    /// Tells what happened to keys since this was called last.
+    /// Publishes the keyspace events and tracking invalidations recorded since the last call.
     #[cold]
     pub(crate) fn publish_key_events(&self) {
         let _delivery = self.interests.delivery.lock();
@@ -147,7 +152,8 @@ impl Node {
         }
     }
 
-    /// A message for this node's subscribers, and in time for those of others.
+    /// Delivers a message to local subscribers and queues it for interested peers. Returns the number of local
+    /// subscribers.
     fn spread(&self, channel: &[u8], message: &[u8]) -> usize {
         let count = self.deliver(SubscriptionKind::Channel, channel, message);
         let bucket = bucket_of(SubscriptionKind::Channel, channel);
@@ -158,7 +164,8 @@ impl Node {
         count
     }
 
-    /// Keys have changed, each by the client that is named with it: tells those that keep copies, and in time those of other nodes.
+    /// Invalidates changed keys for local tracking clients, and queues the changes for peers that have tracking
+    /// clients. Each key is paired with the id of its writer.
     fn stale(&self, keys: &[(&[u8], u64)]) {
         self.stale_here(keys);
         for peer in self.interests.peers.lock().values_mut().filter(|peer| peer.tracks()) {
@@ -169,7 +176,7 @@ impl Node {
         }
     }
 
-    /// All keys may have changed.
+    /// Invalidates all keys for the tracking clients of this node and its peers.
     fn all_stale(&self) {
         self.all_stale_here();
         self.interests
@@ -180,12 +187,13 @@ impl Node {
             .for_each(|peer| peer.put([b"f", b"", b""]));
     }
 
-    /// Whether clients of this node keep copies of keys.
+    /// Returns `true` if any local client uses tracking.
     pub(crate) fn has_trackers(&self) -> bool {
         self.keyspace.events.has(WatchReason::TRACKED) && self.interests.tracking.lock().count() > 0
     }
 
-    /// Another node has written a key for a client of this one. It tells so itself, only later than it answers.
+    /// Invalidates a key that another node has written for a local client. That node also reports the change, but only
+    /// after its reply.
     pub(crate) fn written_elsewhere(&self, key: &[u8], by: u64) {
         let notices = self.interests.tracking.lock().forget(key, by, &|id| self.clients.find(id));
         self.post_all(notices);
@@ -204,7 +212,7 @@ impl Node {
         self.post_all(notices);
     }
 
-    /// All keys have gone at once.
+    /// Invalidates all keys for all tracking clients after a flush.
     pub(crate) fn stale_all(&self) {
         if self.keyspace.events.has(WatchReason::TRACKED) {
             self.all_stale();
@@ -221,7 +229,8 @@ impl Node {
         }
     }
 
-    /// The client is gone, or begins anew: it is subscribed to nothing, tracks nothing and looks on at nothing.
+    /// Removes a client's subscriptions and turns off its tracking and `MONITOR`. Called when the client disconnects or
+    /// resets.
     #[cold]
     pub(crate) fn forget_client(&self, client: &Client) {
         for kind in SubscriptionKind::ALL {

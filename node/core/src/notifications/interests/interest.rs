@@ -1,5 +1,5 @@
-//! What clients of a node are interested in: what this node says of its own, and what it knows of another's. How that is told is in
-//! [`crate::notifications::interests`].
+//! A node's interest: a compact summary of its clients' subscriptions and tracking. [`crate::notifications::interests`]
+//! exchanges interests between nodes.
 
 use crate::clients::subscribed::SubscriptionKind;
 use dcache_keyspace::events::EventFilter;
@@ -7,24 +7,24 @@ use std::collections::{BTreeMap, BTreeSet};
 
 pub(super) const BUCKETS: usize = 1 << 16;
 
-/// Beginnings of patterns told apart; with more, every message is of interest.
+/// Maximum number of distinct pattern prefixes in an interest. With more, the node asks for all messages.
 pub(super) const PREFIXES_MAX: usize = 64;
 const PREFIX_BYTES_MAX: usize = 64;
 
-/// This node's own interest.
+/// This node's own interest, with the reference counts needed to maintain it.
 #[derive(Debug, Default)]
 pub(super) struct Own {
-    /// Grows with each change.
+    /// Incremented on every change.
     pub(super) generation: u64,
-    /// Names by bucket; empty while there were none yet.
+    /// Number of subscribed names in each bucket. Empty until the first subscription.
     counts: Vec<i32>,
     prefixes: BTreeMap<Box<[u8]>, i32>,
     pub(super) tracks: bool,
-    /// When the events wanted were set, in Unix milliseconds.
+    /// Time at which `notify-keyspace-events` was last set, in Unix milliseconds.
     pub(super) wanted_at_ms: u64,
 }
 
-/// An addition to an interest.
+/// An incremental addition to a node's interest.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Addition {
     Bucket(u16),
@@ -33,16 +33,16 @@ pub(crate) enum Addition {
     Wanted(EventFilter, u64),
 }
 
-/// What another node is interested in.
+/// A node's interest, as advertised to its peers.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Interest {
-    /// Empty: no bucket.
+    /// One bit per bucket. Empty if no bucket is set.
     pub(super) bits: Vec<u8>,
     pub(super) prefixes: BTreeSet<Box<[u8]>>,
     pub(super) tracks: bool,
 }
 
-/// FNV-1a, the same on every node.
+/// Hashes a channel name to its bucket with FNV-1a. The result must be the same on every node.
 pub(super) fn bucket_of(kind: SubscriptionKind, name: &[u8]) -> u16 {
     let salt = [kind as u8];
     let hash = salt
@@ -52,14 +52,15 @@ pub(super) fn bucket_of(kind: SubscriptionKind, name: &[u8]) -> u16 {
     (hash ^ hash >> 32) as u16
 }
 
-/// What every channel that matches the pattern begins with.
+/// Returns a literal prefix shared by all channels that match `pattern`.
 fn prefix_of(pattern: &[u8]) -> &[u8] {
     let end = pattern.iter().position(|byte| b"*?[\\".contains(byte)).unwrap_or(pattern.len());
     &pattern[..end.min(PREFIX_BYTES_MAX)]
 }
 
 impl Own {
-    /// A name has its first subscriber here, or its last one is gone. The addition, if others do not know of it.
+    /// Records that `name` has gained its first local subscriber (`on`) or lost its last one. Returns the addition to
+    /// announce, if the interest has grown.
     pub(super) fn note(&mut self, kind: SubscriptionKind, name: &[u8], on: bool) -> Option<Addition> {
         let by = if on { 1 } else { -1 };
         if kind == SubscriptionKind::Pattern {

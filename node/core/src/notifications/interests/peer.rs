@@ -1,5 +1,6 @@
-//! Another node as this one talks to it: what it is interested in, what waits for it, and what it has confirmed. Interests themselves
-//! are in `interest.rs`, who sends what waits in [`crate::notifications::interests`].
+//! The notification state for one peer: its interest, its queue of pending notifications, and what it has acknowledged.
+//!
+//! `interest.rs` defines interests, and [`crate::notifications::interests`] sends the queued notifications.
 
 use super::interest::{Addition, Interest};
 use crate::clients::subscribed::SubscriptionKind;
@@ -7,34 +8,34 @@ use dcache_protocol::Incarnation;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Additions to an interest that may come before the whole they are not in.
+/// Maximum number of additions kept while waiting for a whole interest that includes them.
 const LATE_MAX: usize = 4096;
 
-/// What may wait for one node.
+/// Maximum size of the notifications queued for one peer.
 const WAITING_BYTES_MAX: usize = 16 << 20;
 
-/// What is sent to one node at once, about.
+/// Approximate size of one batch of notifications.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Another node.
+/// The notification state for another node.
 #[derive(Debug, Default)]
 pub(super) struct Peer {
-    /// Of the process that told its interest.
+    /// The incarnation of the process that advertised `interest`.
     incarnation: u64,
     generation: u64,
-    /// None: not told yet.
+    /// The peer's interest, or `None` if it has not been advertised yet.
     pub(super) interest: Option<Interest>,
-    /// Additions with their generations, newest last; those that the whole interest has are gone.
+    /// Additions that are newer than the last whole interest, with their generations, oldest first.
     late: Vec<(u64, Addition)>,
-    /// What it has confirmed of this node's interest, and as which process.
+    /// The peer's incarnation and the generation of this node's interest that it has acknowledged.
     pub(super) confirmed: Option<(Incarnation, u64)>,
     pub(super) sending: Option<Sending>,
-    /// Kind, subject, message.
+    /// Queued notifications, each consisting of a kind, a subject and a message.
     pub(super) waiting: Vec<[Box<[u8]>; 3]>,
     waiting_bytes: usize,
-    /// Something did not fit, or did not arrive.
+    /// Set if a notification was lost because the queue overflowed or a send failed.
     pub(super) has_lost: bool,
-    /// It has not flushed yet what memcached's clients had flushed later.
+    /// Set until the peer has run a delayed memcached `flush_all`.
     pub(super) must_flush: bool,
     pub(super) not_before: Duration,
 }
@@ -43,17 +44,17 @@ pub(super) struct Peer {
 pub(super) enum Sending {
     Interest(Incarnation, u64),
     Batch,
-    /// It is asked for its marks.
+    /// A request for the peer's invalidation records.
     Invalidations,
-    /// Another node's marks for it.
+    /// An invalidation relayed on behalf of a third node.
     Relay(Box<[u8]>),
-    /// Whose clients wait at that node.
+    /// The list of this node's clients that are blocked on the peer's keys.
     Waiters,
     Flush,
 }
 
 impl Peer {
-    /// Whether a message may have a receiver there.
+    /// Returns `true` if the peer may have a subscriber for `channel`.
     pub(super) fn may_want(&self, kind: SubscriptionKind, bucket: u16, channel: &[u8]) -> bool {
         self.interest.as_ref().is_none_or(|interest| interest.has(kind, bucket, channel))
     }
@@ -80,7 +81,8 @@ impl Peer {
 
     pub(super) fn add(&mut self, incarnation: u64, generation: u64, addition: Addition) {
         if self.incarnation != incarnation || self.late.len() >= LATE_MAX {
-            // What the rest is it will say itself; what waited was for the process before.
+            // Forget the interest until the peer sends all of it again. If the peer has restarted, the queued
+            // notifications were meant for its previous process.
             if self.incarnation != incarnation {
                 self.forget_waiting();
             }
@@ -93,7 +95,8 @@ impl Peer {
             self.late.push((generation, addition));
         }
         if self.interest.is_none() && self.late.iter().any(|(_, late)| *late == Addition::Tracks) {
-            // Of changes of keys it must not miss one; that it may get messages it has no use for does no harm.
+            // A tracking peer must not miss any key change, so assume an interest in everything. Unwanted messages are
+            // harmless.
             let mut interest = Interest { prefixes: BTreeSet::from([Box::default()]), ..Interest::default() };
             self.late.iter().for_each(|(_, late)| interest.add(late));
             self.interest = Some(interest);

@@ -1,4 +1,4 @@
-//! A copy acknowledges a flush before it carries it out. Its disk must not keep the flushed keys in between.
+//! Tests that a replica does not save flushed keys between acknowledging a flush and applying it.
 
 use super::PersistenceHook;
 use crate::node::Node;
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 const PARTITION: PartitionId = PartitionId(0);
 
-/// Counts how often the partition's file became void.
+/// Counts the times that the partition's file is discarded.
 struct DiscardCounter(Arc<AtomicUsize>);
 
 impl PersistenceHook for DiscardCounter {
@@ -25,7 +25,7 @@ impl PersistenceHook for DiscardCounter {
     fn record_invalidation(&self, _: &[u8]) {}
 }
 
-/// The primary sends entries, and says that all before them is committed.
+/// Delivers an append from the primary that carries `entries` and commits everything before them.
 fn receive(replica: &Node, previous: Position, entries: Vec<Entry>) {
     let body = Body::Append { previous, entries, commit: previous.seq, term_start: 0 };
     let mut frame = Vec::new();
