@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_listed_until_it_goes() {
+    fn client_is_listed_until_unregistered() {
         let (clients, wake, _) = clients_of(2);
         let register = |remote: &str| {
             clients.register(
@@ -401,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn the_line_is_redis_s() {
+    fn client_list_line_matches_redis_format() {
         let (clients, wake, _) = clients_of(1);
         let client = clients.register(
             "1.2.3.4:5".into(),
@@ -423,7 +423,7 @@ mod tests {
     }
 
     #[test]
-    fn killing_wakes_the_connection() {
+    fn kill_wakes_connection() {
         let (clients, wake, woken) = clients_of(1);
         let client = clients.register(String::new(), String::new(), ListenerKind::Cluster, Duration::ZERO, wake);
         assert!(!client.is_killed());

@@ -503,7 +503,7 @@ mod answer_tests {
     use super::*;
 
     #[test]
-    fn marks_read_back_and_no_part_of_them_is_all() {
+    fn invalidations_reply_round_trips_and_rejects_truncation() {
         let invalidations = vec![
             (InvalidationTarget::Tag(TagHash(7)), 3),
             (InvalidationTarget::Prefix(0x103, b"page:"[..].into()), u64::MAX),

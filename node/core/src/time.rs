@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_minute_to_live_is_a_minute_whatever_happens_to_the_wall_clock() {
+    fn ttl_is_unaffected_by_wall_clock_changes() {
         for ahead_ms in [HOUR_MS, -HOUR_MS, HOUR_MS * 24 * 365, 30] {
             let cluster = Cluster::new(1);
             let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_those_of_the_clock_as_it_is_now() {
+    fn absolute_times_follow_current_wall_clock() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let start = UNIX_MS as i64;
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_requests_are_told_the_same_time() {
+    fn time_command_returns_unique_timestamps() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let replies = client.send("TIME\r\n".repeat(2000).as_bytes());
@@ -322,7 +322,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wall_clock_that_leaps_ahead_costs_the_lease_and_all_that_were_asked_for_before() {
+    fn forward_clock_jump_revokes_current_and_pending_leases() {
         let cluster = Cluster::new(1);
         let node = &cluster.nodes[0];
         let started = node.monotonic();
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_a_cluster_agree_on_the_time_though_one_clock_is_off() {
+    fn nodes_agree_on_time_despite_one_wrong_clock() {
         for wrong in 0..3 {
             for by_ms in [HOUR_MS, -HOUR_MS] {
                 let mut ahead_ms = [0, 3, -4];
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_just_started_follows_those_who_kept_the_time() {
+    fn restarted_leader_adopts_cluster_time() {
         let mut clocks = Clocks::new(&[0, 0, 0]);
         clocks.beat(0, 50);
         let expires_at_ms = clocks.nodes[1].0.entry_ms((fixture::clock().monotonic)()) + 60_000;
@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_set_in_a_running_cluster_is_followed_where_users_see_it_and_by_no_entry() {
+    fn wall_clock_change_moves_only_unix_time() {
         let mut clocks = Clocks::new(&[0, 0, 0]);
         clocks.beat(0, 10);
         let offset = |clocks: &Clocks| clocks.nodes[2].0.offset_ms.load(Relaxed);

@@ -605,7 +605,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_prefix_wins_then_the_database_then_default() {
+    fn longest_prefix_wins_then_database_then_default() {
         let view = view_with(&[
             spec("s", Match::Prefix("session:".into())),
             spec("sa", Match::Prefix("session:a".into())),
@@ -633,7 +633,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn prefixes_match_as_a_plain_search_does(
+        fn prefix_lookup_matches_linear_search(
             prefixes in proptest::collection::btree_set("[ab]{1,5}", 0..12),
             keys in proptest::collection::vec("[abc]{0,7}", 1..20),
         ) {
@@ -648,7 +648,7 @@ mod tests {
     }
 
     #[test]
-    fn names_keep_their_ids_and_ids_rest_before_they_are_used_again() {
+    fn namespace_ids_are_stable_and_reused_only_after_settling() {
         let names = |list: &[&str]| list.iter().map(ToString::to_string).collect::<Vec<String>>();
         let mut ids = NamespaceIds::new();
         let first = ids.assign(names(&["default", "a", "b"]).iter()).clone();
@@ -660,7 +660,7 @@ mod tests {
     }
 
     #[test]
-    fn every_namespace_the_metadata_allows_gets_an_id() {
+    fn maximum_number_of_namespaces_all_get_ids() {
         let mut ids = NamespaceIds::new();
         let many: Vec<String> = std::iter::once("default".to_string())
             .chain((1..namespace::NAMESPACES_MAX).map(|n| format!("n{n}")))
@@ -674,7 +674,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_lead_to_their_owners() {
+    fn slots_map_to_their_owners() {
         let mut metadata = fixture::metadata(3);
         let down = fixture::id(2);
         metadata.nodes.get_mut(&down).expect("third").state = NodeState::Down;
@@ -697,7 +697,7 @@ mod tests {
     }
 
     #[test]
-    fn before_the_first_entry_nobody_owns_anything() {
+    fn empty_metadata_leaves_all_slots_unassigned() {
         let ids = NamespaceIds::new().assign(std::iter::empty()).clone();
         let view = View::new(Arc::new(Metadata::empty()), None, fixture::member(0), &ids, None);
         assert!(Slot::all().all(|slot| view.owner(slot) == Owner::Unassigned && !view.is_mine(slot)));
@@ -705,7 +705,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_are_unique_and_do_not_depend_on_the_asker() {
+    fn node_tags_are_unique_and_in_range() {
         let ids: Vec<NodeId> = (0..2000).map(|n| NodeId(n * 31)).collect();
         let tags = tags(ids.iter().copied());
         assert_eq!(tags.values().collect::<BTreeSet<_>>().len(), ids.len());
@@ -713,7 +713,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_split_at_the_last_colon() {
+    fn addresses_split_at_last_colon() {
         assert_eq!(split_address("127.0.0.1:7400"), ("127.0.0.1", 7400));
         assert_eq!(split_address("[::1]:7400"), ("::1", 7400));
         assert_eq!(split_address("cache.example:1"), ("cache.example", 1));

@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_follow_the_last_rule_that_names_them() {
+    fn last_matching_command_rule_wins() {
         for (rules, allowed, denied) in [
             ("~* +@all -client +client|id", "CLIENT ID", "CLIENT LIST"),
             ("~* +@all -config|set", "CONFIG GET x", "CONFIG SET x 1"),
@@ -569,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_read_and_written_by_patterns_of_their_own() {
+    fn read_and_write_key_patterns_are_independent() {
         let one = permissions("%R~r* %W~w* ~rw* +@all");
         for line in [
             "GET r",
@@ -608,7 +608,7 @@ mod tests {
     }
 
     #[test]
-    fn one_selector_must_allow_all_of_a_request() {
+    fn single_selector_must_allow_whole_request() {
         let one = permissions("+mget ~key (~key ~other +mget) (%R~read* +@all) (%W~write* +@all)");
         assert_eq!(check_line(&one, "MGET key other"), Ok(()));
         assert_eq!(check_line(&one, "MGET key other third"), Err(Denied::Key(3)));
@@ -616,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn channels_are_matched_and_patterns_have_to_be_given_as_they_are() {
+    fn channels_match_globs_and_patterns_match_literally() {
         let one = permissions("+@all &news:* &one");
         for line in
             ["PUBLISH news:a x", "SUBSCRIBE one news:b", "PSUBSCRIBE news:*", "SUNSUBSCRIBE x", "SPUBLISH one x"]
@@ -629,7 +629,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_name_what_there_is() {
+    fn rules_must_name_known_commands() {
         use RuleError::{ArgumentOfSubcommand, Syntax, UnknownCommand};
         for (allows, name, result) in [
             (true, "get", Ok(())),

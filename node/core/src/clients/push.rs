@@ -164,7 +164,7 @@ mod tests {
     const NONE: OutputLimit = OutputLimit { hard_bytes: 0, soft_bytes: 0, soft_seconds: 0 };
 
     #[test]
-    fn letters_come_out_in_order_and_as_the_client_reads_them() {
+    fn pushes_are_ordered_and_use_client_resp_version() {
         let queue = PushQueue::default();
         assert_eq!(queue.put(push(b">1\r\n+a\r\n"), Duration::ZERO, NONE), PushOutcome::First);
         assert_eq!(queue.put(Push::Plain(b"+>\r\n"[..].into()), Duration::ZERO, NONE), PushOutcome::More);
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn too_much_ends_it_at_once_or_after_a_while() {
+    fn queue_closes_at_hard_or_sustained_soft_limit() {
         let limit = OutputLimit { hard_bytes: 200, soft_bytes: 60, soft_seconds: 10 };
         let queue = PushQueue::default();
         assert_eq!(queue.put(push(&[0; 100]), Duration::ZERO, limit), PushOutcome::First);

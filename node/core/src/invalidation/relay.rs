@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_request_is_sent_once_and_its_answer_told_once() {
+    fn request_is_sent_once_and_reply_returned_once() {
         let (relays, to) = (Relays::default(), NodeId(3));
         let at = Duration::from_secs;
         assert_eq!(relays.request(to, b"a", at(1)), None);

@@ -25,7 +25,7 @@ fn renew(cluster: &Cluster, nodes: std::ops::Range<usize>) {
 }
 
 #[test]
-fn what_is_invalidated_at_one_node_is_gone_at_all() {
+fn invalidation_applies_on_all_nodes() {
     let cluster = leased(3);
     let mut clients: Vec<_> = (0..3).map(|number| cluster.client(number, ListenerKind::Gateway)).collect();
     for key in ["a", "b", "c", "d", "e", "f"] {
@@ -45,7 +45,7 @@ fn what_is_invalidated_at_one_node_is_gone_at_all() {
 }
 
 #[test]
-fn a_primary_that_is_ahead_has_the_marks_put_again() {
+fn higher_clock_on_primary_triggers_second_round() {
     let cluster = leased(3);
     let mut clients: Vec<_> = (0..3).map(|number| cluster.client(number, ListenerKind::Gateway)).collect();
     let keys: Vec<String> = (0..40).map(|number| format!("k{number}")).collect();
@@ -62,7 +62,7 @@ fn a_primary_that_is_ahead_has_the_marks_put_again() {
 }
 
 #[test]
-fn a_node_that_does_not_answer_is_waited_for_until_it_is_down() {
+fn invalidation_waits_for_unresponsive_node_until_down() {
     let cluster = leased(3);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     cluster.broken.borrow_mut().insert(id(2), ForwardError::TimedOut);
@@ -77,7 +77,7 @@ fn a_node_that_does_not_answer_is_waited_for_until_it_is_down() {
 }
 
 #[test]
-fn a_node_without_a_lease_invalidates_nothing_and_shows_nothing_that_has_tags() {
+fn leaseless_node_rejects_invalidations_and_hides_tagged_entries() {
     let cluster = leased(2);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mine = (0..100).map(|n| format!("k{n}")).find(|key| {
@@ -99,7 +99,7 @@ fn a_node_without_a_lease_invalidates_nothing_and_shows_nothing_that_has_tags() 
 }
 
 #[test]
-fn a_node_that_was_away_gets_the_marks_before_its_lease_counts() {
+fn returning_node_fetches_invalidations_before_using_lease() {
     let cluster = leased(3);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(2, ListenerKind::Gateway);
@@ -123,7 +123,7 @@ fn a_node_that_was_away_gets_the_marks_before_its_lease_counts() {
 }
 
 #[test]
-fn what_cannot_be_invalidated_is_said() {
+fn invalid_invalidate_requests_return_errors() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.run("INVALIDATE TAG t"), "+OK\r\n");
@@ -137,7 +137,7 @@ fn what_cannot_be_invalidated_is_said() {
 }
 
 #[test]
-fn a_cluster_with_a_node_of_an_earlier_release_has_no_tags() {
+fn tags_are_rejected_at_older_protocol_level() {
     let cluster = Cluster::new(3);
     let mut metadata = fixture::metadata(3);
     (metadata.level, metadata.epoch.0) = (2, metadata.epoch.0 + 1);
@@ -158,7 +158,7 @@ fn a_cluster_with_a_node_of_an_earlier_release_has_no_tags() {
 }
 
 #[test]
-fn an_event_that_has_an_id_is_done_once() {
+fn invalidation_with_id_runs_once() {
     let cluster = leased(3);
     let mut clients: Vec<_> = (0..2).map(|number| cluster.client(number, ListenerKind::Gateway)).collect();
     clients[0].run("SET a 1 TAGS 1 t");
@@ -174,7 +174,7 @@ fn an_event_that_has_an_id_is_done_once() {
 
 /// Any key can carry a tag, so a user without access to all keys may invalidate only permitted keys and prefixes.
 #[test]
-fn who_may_invalidate_what() {
+fn acl_restricts_invalidation_targets() {
     let cluster = leased(1);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(admin.run("ACL SETUSER ana on nopass +@all ~carts:*"), "+OK\r\n");
@@ -199,7 +199,7 @@ fn who_may_invalidate_what() {
 
 /// A lease token records when the value was requested. The value is rejected if it was invalidated after that time.
 #[test]
-fn a_value_is_as_old_as_the_lease_that_it_was_made_for() {
+fn write_is_rejected_if_invalidated_after_lease_token() {
     let cluster = leased(1);
     let mut clients: Vec<_> = (0..2).map(|_| cluster.client(0, ListenerKind::Gateway)).collect();
     let token =
@@ -218,7 +218,7 @@ fn a_value_is_as_old_as_the_lease_that_it_was_made_for() {
 
 /// The surviving node keeps serving, because no other node could have invalidation records for it.
 #[test]
-fn a_node_whose_others_are_all_down_has_a_lease() {
+fn node_keeps_lease_when_all_peers_are_down() {
     let cluster = Cluster::new(2);
     let mut metadata = fixture::metadata(2);
     metadata.epoch.0 += 1;
@@ -232,7 +232,7 @@ fn a_node_whose_others_are_all_down_has_a_lease() {
 }
 
 #[test]
-fn the_last_node_of_a_cluster_drops_what_it_cannot_vouch_for_and_shows_new_values() {
+fn last_node_without_lease_drops_only_old_tagged_values() {
     let cluster = leased(2);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let old = fixture::key_of(0, 2, 0);
@@ -247,7 +247,7 @@ fn the_last_node_of_a_cluster_drops_what_it_cannot_vouch_for_and_shows_new_value
 }
 
 #[test]
-fn a_cluster_that_shrinks_to_one_node_in_order_keeps_its_tagged_values() {
+fn graceful_shrink_to_one_node_keeps_tagged_values() {
     let cluster = leased(2);
     let (mut client, key) = (cluster.client(0, ListenerKind::Gateway), fixture::key_of(0, 2, 0));
     client.run(&format!("SET {key} 1 TAGS 1 t"));
@@ -258,7 +258,7 @@ fn a_cluster_that_shrinks_to_one_node_in_order_keeps_its_tagged_values() {
 }
 
 #[test]
-fn an_invalidation_is_answered_when_the_last_other_node_goes_between_its_rounds() {
+fn invalidation_completes_if_last_peer_fails_between_rounds() {
     let cluster = leased(2);
     cluster.nodes[1].engine().invalidations().raise(100);
     let (mut client, mut out) = (cluster.client(0, ListenerKind::Gateway), Vec::new());

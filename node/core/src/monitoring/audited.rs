@@ -113,7 +113,7 @@ mod tests {
     use dcache_protocol::resp::value::encode_request;
 
     #[test]
-    fn events_name_what_was_changed_and_no_secret() {
+    fn events_name_target_without_secrets() {
         for (args, event, target) in [
             (&["CONFIG", "SET", "requirepass", "secret"][..], "config.set", "requirepass"),
             (&["ACL", "SETUSER", "ana", ">secret"], "user.set", "ana"),

@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_are_differences_over_real_time() {
+    fn rates_are_differences_over_elapsed_time() {
         let stats = Stats::new(1, 1);
         let mut history = History::new(at(0), 1);
         assert_eq!(history.windows()[0].ops_per_second, 0.0, "no division by no time");
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_passed_on_counts_where_it_is_answered() {
+    fn forwarded_requests_count_on_serving_node() {
         let stats = Stats::new(1, 1);
         let served = |totals: CounterTotals| {
             let mut history = History::new(at(0), 1);
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missed_second_lengthens_the_span_and_keeps_the_rate() {
+    fn missed_samples_lengthen_window_without_changing_rate() {
         let stats = Stats::new(1, 1);
         let mut history = History::new(at(0), 1);
         for second in [1, 2, 9, 10] {
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_needs_a_day_and_memory_stays_bounded() {
+    fn full_day_fills_all_windows_in_bounded_memory() {
         let stats = Stats::new(1, 1);
         let mut history = History::new(at(0), 1);
         for second in 1..=(24 * 3600 + 200) {
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn latencies_forget_after_ten_samples() {
+    fn latencies_expire_after_ten_samples() {
         let stats = Stats::new(1, 2);
         let mut history = History::new(at(0), 2);
         stats.worker(0).record(0, Duration::from_micros(100), CommandOutcome::Replied, 1);

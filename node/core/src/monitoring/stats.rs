@@ -459,7 +459,7 @@ mod tests {
     use proptest::prelude::*;
 
     #[test]
-    fn buckets_tile_the_line() {
+    fn buckets_are_contiguous() {
         let mut expected = 0;
         for bucket in 0..BUCKETS {
             let (first, end) = bounds_of(bucket);
@@ -473,7 +473,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_bucket_is_within_five_percent(nanoseconds in 128u64..60_000_000_000) {
+        fn bucket_midpoint_is_within_five_percent(nanoseconds in 128u64..60_000_000_000) {
             let middle = middle_us(bucket_of(nanoseconds)) * 1000.0;
             let error = (middle - nanoseconds as f64).abs() / nanoseconds as f64;
             prop_assert!(error <= 0.05, "{nanoseconds} ns shown as {middle}");
@@ -481,7 +481,7 @@ mod tests {
     }
 
     #[test]
-    fn quantiles_are_those_of_the_sample() {
+    fn quantiles_match_recorded_latencies() {
         let stats = Stats::new(2, 1);
         for us in 1..=1000u64 {
             stats.worker((us % 2) as usize).record(0, Duration::from_micros(us), CommandOutcome::Replied, 1);
@@ -497,7 +497,7 @@ mod tests {
     }
 
     #[test]
-    fn workers_are_summed_and_rejections_kept_apart() {
+    fn workers_are_summed_and_rejections_counted_separately() {
         let stats = Stats::new(2, 3);
         stats.worker(0).record(1, Duration::from_micros(5), CommandOutcome::Replied, 1);
         stats.worker(1).record(1, Duration::from_micros(7), CommandOutcome::Failed, 1);
@@ -512,7 +512,7 @@ mod tests {
     }
 
     #[test]
-    fn error_words_are_bounded() {
+    fn distinct_error_codes_are_bounded() {
         let stats = Stats::new(1, 1);
         stats.worker(0).record_error(b"-MOVED 1 a:1\r\n");
         stats.worker(0).record_error(b"MOVED 2 b:1");

@@ -141,7 +141,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn a_trace_has_what_fits_wherever_it_ran_and_ends_by_itself() {
+    fn trace_captures_matching_requests_and_expires() {
         let cluster = Cluster::new(2);
         let node = &cluster.nodes[0];
         let (mut client, mut other) =

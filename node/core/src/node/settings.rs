@@ -549,7 +549,7 @@ mod tests {
     use crate::tests::fixture::Cluster;
 
     #[test]
-    fn rows_are_in_order_and_tell_what_a_new_node_has() {
+    fn rows_are_sorted_and_defaults_match_new_node() {
         assert!(ROWS.is_sorted_by_key(|row| row.name));
         let cluster = Cluster::new(1);
         for setting in cluster.nodes[0].settings().items {
@@ -558,7 +558,7 @@ mod tests {
     }
 
     #[test]
-    fn values_are_taken_as_people_write_them() {
+    fn typed_values_are_normalized_or_rejected() {
         let cluster = Cluster::new(1);
         let text = |name: &str, typed: &str| {
             let values = cluster.nodes[0].understood(&SettingValues::from([(name.into(), Some(typed.into()))]))?;

@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_left_out() {
+    fn values_are_redacted() {
         let text =
             |args: &[&str]| without_values(&args.iter().map(|arg| arg.as_bytes().to_vec()).collect::<Vec<_>>(), false);
         assert_eq!(text(&["set", "cart:81", "secret", "PX", "600"]), "SET cart:81 <11 B>");

@@ -25,7 +25,7 @@ fn namespace(name: &str, matches: Match) -> NamespaceSpec {
 }
 
 #[test]
-fn a_node_drops_what_it_lost_and_keeps_what_it_has() {
+fn node_drops_lost_slots_and_keeps_the_rest() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -47,7 +47,7 @@ fn a_node_drops_what_it_lost_and_keeps_what_it_has() {
 }
 
 #[test]
-fn a_slot_that_comes_back_begins_empty() {
+fn regained_slot_starts_empty() {
     let cluster = Cluster::new(2);
     let node = &cluster.nodes[0];
     let key = key_of(0, 2, 0);
@@ -65,7 +65,7 @@ fn a_slot_that_comes_back_begins_empty() {
 }
 
 #[test]
-fn strays_in_lost_slots_are_found() {
+fn stray_entries_in_lost_slots_are_dropped() {
     let cluster = Cluster::new(2);
     let node = &cluster.nodes[0];
     let other = key_of(1, 2, 0);
@@ -82,7 +82,7 @@ fn strays_in_lost_slots_are_found() {
 }
 
 #[test]
-fn keys_move_to_the_namespaces_they_belong_to() {
+fn keys_are_reclassified_when_namespaces_change() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -112,7 +112,7 @@ fn keys_move_to_the_namespaces_they_belong_to() {
 }
 
 #[test]
-fn a_lowered_maximum_is_reached_without_a_write() {
+fn lowered_memory_limit_is_enforced_without_writes() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -131,7 +131,7 @@ fn a_lowered_maximum_is_reached_without_a_write() {
 }
 
 #[test]
-fn what_auto_does_in_a_namespace_is_told_with_the_reason() {
+fn auto_policy_reports_choice_and_reason() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let choice = |namespace: &str| {
@@ -162,7 +162,7 @@ fn what_auto_does_in_a_namespace_is_told_with_the_reason() {
 }
 
 #[test]
-fn namespaces_may_limit_how_long_keys_live() {
+fn namespace_applies_default_and_maximum_ttl() {
     let cluster = Cluster::new(1);
     let mut metadata = fixture::metadata(1);
     let short = NamespaceSpec {
@@ -186,7 +186,7 @@ fn namespaces_may_limit_how_long_keys_live() {
 }
 
 #[test]
-fn expired_entries_go_without_being_asked_for() {
+fn expired_entries_are_removed_in_background() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -205,7 +205,7 @@ fn expired_entries_go_without_being_asked_for() {
 }
 
 #[test]
-fn a_node_rests_once_nobody_asks_and_looks_at_its_clocks_before_it_answers_again() {
+fn node_becomes_idle_and_checks_clocks_on_wakeup() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let woken = Arc::new(AtomicU64::new(0));
@@ -241,7 +241,7 @@ fn a_node_rests_once_nobody_asks_and_looks_at_its_clocks_before_it_answers_again
 }
 
 #[test]
-fn a_report_tells_what_happened() {
+fn report_reflects_traffic() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -270,7 +270,7 @@ fn a_report_tells_what_happened() {
 }
 
 #[test]
-fn latency_is_the_clock_s() {
+fn latency_is_measured_by_node_clock() {
     let cluster = Cluster::new(3);
     let node = &cluster.nodes[0];
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -294,7 +294,7 @@ fn latency_is_the_clock_s() {
 }
 
 #[test]
-fn partitions_count_anew_when_their_numbers_mean_other_slots() {
+fn partition_ops_reset_when_partition_count_changes() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     cluster.client(0, ListenerKind::Gateway).call(&["SET", "k", "v"]);
@@ -307,7 +307,7 @@ fn partitions_count_anew_when_their_numbers_mean_other_slots() {
 }
 
 #[test]
-fn a_node_taken_for_down_still_serves_its_own_slots() {
+fn node_marked_down_still_serves_own_slots() {
     let cluster = Cluster::new(2);
     let mut metadata = fixture::metadata(2);
     metadata.nodes.get_mut(&id(0)).expect("a member").state = NodeState::Down;
@@ -319,7 +319,7 @@ fn a_node_taken_for_down_still_serves_its_own_slots() {
 }
 
 #[test]
-fn clients_beyond_the_limit_are_not_admitted() {
+fn clients_beyond_limit_are_rejected() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let open = |n: usize| {
@@ -334,7 +334,7 @@ fn clients_beyond_the_limit_are_not_admitted() {
 }
 
 #[test]
-fn random_numbers_follow_from_the_seed() {
+fn random_numbers_are_determined_by_seed() {
     let node = |seed: u64| Node::new(Config { seed, ..fixture::config(0) }, Arc::new(fixture::metadata(1)));
     let three = |node: Node| [node.random(), node.random(), node.random()];
     assert_eq!(three(node(7)), three(node(7)));

@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asked_is_told_once_where_the_slots_of_a_lost_node_went() {
+    fn opted_in_client_gets_one_push_per_failover() {
         let cluster = Cluster::new(3);
         let node = cluster.nodes[0].clone();
         let mut client = cluster.client(0, ListenerKind::Cluster);
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_living_node_hands_over_is_no_news() {
+    fn switchover_from_live_node_sends_no_push() {
         let cluster = Cluster::new(3);
         let mut client = cluster.client(0, ListenerKind::Cluster);
         client.run("HELLO 3");
@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn news_are_for_resp3_at_the_cluster_door() {
+    fn pushes_require_resp3_on_cluster_port() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(client.run(ON), "-ERR CLIENT MAINT_NOTIFICATIONS needs RESP3: HELLO 3 first\r\n");
@@ -178,7 +178,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_that_is_slow_is_told_the_last_few() {
+    fn slow_client_gets_only_recent_pushes() {
         let pushes = TopologyPushes::default();
         (0..20_u8).for_each(|n| pushes.add(vec![n]));
         let mut out = Vec::new();

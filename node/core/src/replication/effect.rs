@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn effects_read_back_alone_and_in_pieces() {
+    fn effects_round_trip_individually_and_in_chunks() {
         let mut chunk = Vec::new();
         for effect in some() {
             let mut bytes = Vec::new();
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn an_effect_may_be_for_one_node_alone() {
+    fn effect_can_be_addressed_to_one_node() {
         for effect in some() {
             let (mut bytes, mut alone) = (Vec::new(), Vec::new());
             effect.encode(&mut bytes);
@@ -535,7 +535,7 @@ mod tests {
     }
 
     #[test]
-    fn other_bytes_are_no_effects() {
+    fn malformed_effects_are_rejected() {
         let mut bytes = Vec::new();
         some()[1].encode(&mut bytes);
         for bytes in [&b""[..], b"\x09\0\0", b"\x01\0", &bytes[..16], b"\x04\0\0\0"] {

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_out_in_order_and_only_so_many_wait() {
+    fn queue_preserves_order_and_is_bounded() {
         let queues = Queues::new(1 << 40);
         let queue = queues.of(NodeId(1));
         assert!(queues.filled().is_empty());

@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_sync_begins_once_what_was_here_has_gone_in_steps() {
+    fn full_sync_waits_until_old_entries_are_dropped() {
         let node = copying();
         let keys = (0..).map(|number| format!("{{here}}{number}"));
         let tag = (0..)
@@ -221,7 +221,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_piece_that_comes_late_costs_nothing_of_the_sync_that_runs() {
+    fn late_first_chunk_does_not_disturb_running_sync() {
         let node = copying();
         let start = Position { term: 1, seq: 7 };
         let append = Body::Append { previous: start, entries: Vec::new(), commit: 7, term_start: 0 };
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn the_only_copy_keeps_its_keys_while_its_node_is_taken_for_down() {
+    fn sole_holder_keeps_keys_while_marked_down() {
         // Add a replica never, while the node is down, or as it comes back.
         for replicated_from in [3, 1, 2] {
             let mut metadata = metadata(2);
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_few_entries_go_at_once() {
+    fn small_partition_is_cleared_immediately() {
         let node = copying();
         let partition = node.replication().of(PartitionId(0)).expect("there is one");
         let mut guard = node.engine().lock(3);

@@ -145,7 +145,7 @@ fn set(value: &'static [u8]) -> Effect<'static> {
 }
 
 #[test]
-fn parts_in_order_make_a_value_and_until_then_the_old_one_stays() {
+fn old_value_stays_until_last_part_arrives() {
     let target = Target::new(16 << 20);
     target.apply(set(b"old"));
     for (offset, bytes) in [(0, &b"0123"[..]), (4, b""), (4, b"45678")] {
@@ -163,7 +163,7 @@ fn parts_in_order_make_a_value_and_until_then_the_old_one_stays() {
 }
 
 #[test]
-fn what_changes_the_value_ends_the_staging_and_what_does_not_go_on_is_left_out() {
+fn overwrite_or_out_of_order_part_cancels_staging() {
     type Ends = fn(&Target) -> bool;
     let ends: [Ends; 6] = [
         |target| target.apply(set(b"new")),
@@ -191,7 +191,7 @@ fn what_changes_the_value_ends_the_staging_and_what_does_not_go_on_is_left_out()
 }
 
 #[test]
-fn a_value_without_room_is_given_up_with_what_was_there_before() {
+fn oversized_value_is_dropped_along_with_old_value() {
     let target = Target::new(1 << 20);
     target.apply(set(b"old"));
     let part = Effect::Part {
@@ -209,7 +209,7 @@ fn a_value_without_room_is_given_up_with_what_was_there_before() {
 }
 
 #[test]
-fn what_no_walk_goes_on_with_goes_two_terms_later() {
+fn abandoned_staging_is_dropped_after_two_terms() {
     let target = Target::new(16 << 20);
     target.partition.stagings.lock().note_term(3);
     target.part(KEY, 0, b"0123");
@@ -268,7 +268,7 @@ fn members(numbers: std::ops::Range<u64>, is_first: bool, is_last: bool, apply: 
 }
 
 #[test]
-fn a_change_of_a_collection_that_is_not_whole_is_done_to_what_has_come() {
+fn edits_apply_to_partially_received_collection() {
     let target = Target::new(16 << 20);
     let apply = |effect: Effect<'_>| target.apply(effect);
     let edit = |op: Op<'_>| {
@@ -494,7 +494,7 @@ fn seeds(all: u64) -> u64 {
 }
 
 #[test]
-fn a_walk_that_is_part_of_the_log_brings_what_the_source_has() {
+fn scan_interleaved_with_log_reproduces_source() {
     let mut evicted = 0;
     for seed in 0..seeds(60) {
         let mut source = Source::new(seed);
@@ -566,7 +566,7 @@ fn sync(source: &mut Source, target: &Target, inventory: Option<(Inventory, u64)
 }
 
 #[test]
-fn a_full_sync_and_the_log_from_its_start_bring_what_the_source_has() {
+fn full_sync_and_log_reproduce_source() {
     for seed in 0..seeds(60) {
         let mut source = Source::new(seed);
         source.live_for(300);
@@ -577,7 +577,7 @@ fn a_full_sync_and_the_log_from_its_start_bring_what_the_source_has() {
 }
 
 #[test]
-fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
+fn differential_sync_reproduces_source() {
     let mut kept = 0;
     for seed in 0..seeds(200) {
         let mut source = Source::new(seed);
@@ -620,7 +620,7 @@ fn a_sync_that_leaves_out_what_an_older_copy_has_brings_what_the_source_has() {
 }
 
 #[test]
-fn an_inventory_is_sent_again_when_it_may_be_lost_and_only_then() {
+fn inventory_is_resent_only_when_possibly_lost() {
     let target = Target::new(64 << 20);
     assert!(target.part(KEY, 0, b"0123456789"));
     let inventory = Inventory::take(&target.engine, &target.partition, member(1), 0);

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn over_time_it_lets_through_what_the_rate_allows() {
+    fn average_throughput_matches_rate() {
         let throttle = Throttle::default();
         assert!(throttle.is_open(Duration::ZERO), "without a rate all goes");
         throttle.set_rate(1_000_000);

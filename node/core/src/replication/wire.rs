@@ -319,7 +319,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_read_back_and_no_part_of_one_is_one() {
+    fn messages_round_trip_and_reject_truncation() {
         for message in some() {
             let mut with_clock = Vec::new();
             encode(PartitionId(513), &message, LEVEL, Some(77), &mut with_clock);
@@ -349,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_of_older_releases_get_acknowledgements_as_they_know_them() {
+    fn acks_omit_config_version_for_older_releases() {
         let from = some()[0].from;
         let body = |config_version| Body::Ack { seq: 1, applied: 2, attempt: 3, has_data: true, config_version };
         let [mut old, mut new] = [Vec::new(), Vec::new()];
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_about_all_read_back_and_no_part_of_one_is_one() {
+    fn node_messages_round_trip_and_reject_truncation() {
         let level = |partition, seq| Level { partition: PartitionId(partition), term: 3, seq };
         let levels = vec![level(0, 1), level(1023, u64::MAX)];
         let (mut request, mut response) = (Vec::new(), Vec::new());
@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn an_inventory_reads_back_and_is_bounded() {
+    fn inventory_round_trips_and_is_bounded() {
         let encoded = |fingerprints: &[u64]| {
             let mut bytes = Vec::new();
             encode_inventory(PartitionId(9), 4, fingerprints, &mut bytes);
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hostile_count_takes_no_memory() {
+    fn oversized_entry_count_is_rejected_without_allocation() {
         let mut bytes = Vec::new();
         encode(PartitionId(0), &some()[1], LEVEL, None, &mut bytes);
         let count = bytes.len() - 4;

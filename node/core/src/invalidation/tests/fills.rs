@@ -24,7 +24,7 @@ fn cluster(fills_ms: Option<u64>, settle_ms: Option<u64>) -> Cluster {
 }
 
 #[test]
-fn a_value_is_as_old_as_its_miss() {
+fn fill_is_dropped_if_invalidated_after_its_miss() {
     let ends = ["INVALIDATE TAG t", "INVALIDATE TAG named", "INVALIDATE PREFIX key", "INVALIDATE KEY $", "DEL $"];
     for (fills_ms, left) in [(Some(30_000), "$-1|"), (None, "$3|old|")] {
         for (owner, end) in (0..3).flat_map(|owner| ends.map(|end| (owner, end))) {
@@ -41,7 +41,7 @@ fn a_value_is_as_old_as_its_miss() {
 }
 
 #[test]
-fn every_way_to_write_a_string_is_judged() {
+fn fill_guard_covers_every_string_write() {
     let cluster = cluster(Some(30_000), None);
     let script = "EVAL \"return redis.call('set', KEYS[1], 'v')\" 1 k";
     let transaction = "MULTI\r\nSET k v\r\nEXEC";
@@ -63,7 +63,7 @@ fn every_way_to_write_a_string_is_judged() {
 }
 
 #[test]
-fn hosts_are_told_apart_and_what_is_in_doubt_lives_two_seconds() {
+fn fills_match_by_host_and_suspect_fills_expire_early() {
     let cluster = cluster(Some(30_000), None);
     let [mut slow, mut quick] =
         ["192.0.2.1", "192.0.2.2"].map(|host| cluster.client_of_host(host, 0, ListenerKind::Gateway));
@@ -96,7 +96,7 @@ fn hosts_are_told_apart_and_what_is_in_doubt_lives_two_seconds() {
 }
 
 #[test]
-fn a_collection_is_never_cut_short_and_may_be_deleted_before_it_is_written() {
+fn suspect_collection_gets_short_ttl_and_allows_prior_delete() {
     let cluster = cluster(Some(30_000), None);
     play(
         &mut cluster.client(0, ListenerKind::Gateway),
@@ -120,7 +120,7 @@ fn a_collection_is_never_cut_short_and_may_be_deleted_before_it_is_written() {
 }
 
 #[test]
-fn a_new_primary_doubts_writes_whose_miss_it_has_not_seen() {
+fn new_primary_limits_ttl_of_fills_without_known_miss() {
     let (cluster, key) = (cluster(Some(30_000), None), key_of(1, 3, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     play(&mut client, &format!("GET {key} => $-1\nDEL {key} => :0"));
@@ -135,7 +135,7 @@ fn a_new_primary_doubts_writes_whose_miss_it_has_not_seen() {
 }
 
 #[test]
-fn what_was_read_from_a_lagging_source_lives_as_long_as_the_lag() {
+fn fill_within_source_lag_window_expires_after_lag() {
     for (fills_ms, of_slow_write) in [(None, -1), (Some(30_000), 5000)] {
         for end in ["INVALIDATE TAG t => +OK", "DEL k slow => :0"] {
             let cluster = cluster(fills_ms, Some(5_000));

@@ -7,7 +7,7 @@ use crate::tests::fixture::key_of;
 use dcache_engine::{InvalidationTarget, TagHash};
 
 #[test]
-fn a_page_ends_with_any_tag_of_any_part() {
+fn page_is_invalidated_by_any_tag_of_its_parts() {
     let [page, nav, product] = [0, 1, 2].map(|owner| key_of(owner, 3, 0));
     for (nodes, gateway) in [(1, 0), (3, 0), (3, 1)] {
         let cluster = leased(nodes);
@@ -43,7 +43,7 @@ fn a_page_ends_with_any_tag_of_any_part() {
 }
 
 #[test]
-fn parts_are_keys_for_rights_slots_and_bounds() {
+fn tagsof_keys_obey_acl_slot_and_tag_limits() {
     let cluster = leased(1);
     let mut client = cluster.client(0, ListenerKind::Cluster);
     let tags = |from: usize| (from..from + 100).map(|tag| format!(" t{tag}")).collect::<String>();
@@ -63,7 +63,7 @@ fn parts_are_keys_for_rights_slots_and_bounds() {
 }
 
 #[test]
-fn a_dump_is_as_old_as_the_look_at_its_key() {
+fn tag_dump_is_rejected_after_later_invalidation() {
     let (cluster, part) = (leased(3), key_of(2, 3, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     cluster.nodes[2].engine().invalidations().raise(100);
@@ -76,7 +76,7 @@ fn a_dump_is_as_old_as_the_look_at_its_key() {
 }
 
 #[test]
-fn a_value_keeps_its_tags_on_its_way_to_another_node() {
+fn value_keeps_tags_when_moved_between_nodes() {
     let cluster = leased(3);
     let [a, b, c] = [0, 1, 2].map(|owner| key_of(owner, 3, 0));
     let transcript = format!(

@@ -22,7 +22,7 @@ fn listen(node: &Node) -> RecordedSpans {
 }
 
 #[test]
-fn a_parent_is_read_as_it_is_defined() {
+fn traceparent_parsing_follows_w3c_spec() {
     let parent = TraceParent::parse(PARENT.as_bytes()).expect("the example of the definition");
     assert_eq!((parent.trace[0], parent.trace[15], parent.span[0], parent.span[7]), (0x0a, 0x9c, 0xb7, 0x31));
     assert!(parent.is_sampled);
@@ -48,7 +48,7 @@ fn a_parent_is_read_as_it_is_defined() {
 }
 
 #[test]
-fn the_next_request_has_a_span_wherever_it_runs() {
+fn traceparent_applies_to_next_local_or_forwarded_request() {
     let cluster = Cluster::new(2);
     let recorded = listen(&cluster.nodes[0]);
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -69,7 +69,7 @@ fn the_next_request_has_a_span_wherever_it_runs() {
 }
 
 #[test]
-fn a_slow_request_has_a_span_and_not_two() {
+fn slow_request_gets_exactly_one_span() {
     let cluster = Cluster::new(2);
     let recorded = listen(&cluster.nodes[0]);
     let mut client = cluster.client(0, ListenerKind::Gateway);

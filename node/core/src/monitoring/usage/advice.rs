@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn each_of_three_namespaces_gets_its_sentence() {
+    fn each_namespace_gets_matching_suggestion() {
         let evicted = MissCounts { evicted: 100, evictions: 100, ..MissCounts::default() };
         let expired = MissCounts { expired: 80, new: 20, expired_soon: 40, ..MissCounts::default() };
         let steep = spec("steep", |spec| spec.memory_max_bytes = Some(80 << 20));
@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn with_too_little_to_go_by_it_says_what_is_missing() {
+    fn insufficient_data_is_reported() {
         let recent = MissCounts { evicted: 1, evictions: 2, ..MissCounts::default() };
         let mut few = counted("few", recent, &[(4, 0.1), (8, 0.05)]);
         few.curve.iter_mut().flat_map(|curve| &mut curve.points).for_each(|point| point.misses.truncate(2));

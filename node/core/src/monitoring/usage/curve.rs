@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_added_up_by_their_misses() {
+    fn nodes_are_weighted_by_their_misses() {
         let curves = curves(&[node(700, 300, Some(50.0)), node(900, 100, Some(90.0))]);
         let curve = &curves[0];
         assert_eq!((curve.miss_ratio, curve.memory_bytes, curve.sampled), (0.2, 2 << 20, 3200));
@@ -158,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn misses_of_the_time_when_the_cache_filled_are_left_out() {
+    fn warm_up_misses_are_excluded() {
         let mut filled = node(600, 400, Some(50.0));
         let curve = filled.namespaces[0].curve.as_mut().expect("it has one");
         (curve.reads, curve.misses) = (500, 100);
@@ -169,14 +169,14 @@ mod tests {
     }
 
     #[test]
-    fn the_error_grows_with_the_change() {
+    fn error_grows_with_predicted_change() {
         let error = |at_twice| curves(&[node(700, 300, Some(at_twice))])[0].points[1].misses.error;
         assert_eq!(error(100.0), 0.0, "nothing changes");
         assert!(error(50.0) > 2.0 * error(80.0) && error(80.0) > 0.04, "{} {}", error(50.0), error(80.0));
     }
 
     #[test]
-    fn a_node_that_does_not_know_goes_on_as_it_is() {
+    fn node_without_curve_keeps_current_misses() {
         let curves = curves(&[node(700, 300, Some(50.0)), node(900, 100, None)]);
         let twice = curves[0].points.last().expect("it has points");
         assert!((twice.misses.share - 0.625).abs() < 1e-9, "{twice:?}");

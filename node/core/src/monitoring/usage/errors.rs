@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_table_gives_up_the_row_that_was_silent_longest() {
+    fn full_table_evicts_least_recently_updated_row() {
         let mut table = ErrorTable::default();
         for number in 0..ROWS_MAX as u64 + 3 {
             table.note(key(&number.to_string()), number);
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_nodes_are_added_up_and_the_rarest_are_others() {
+    fn merge_sums_nodes_and_folds_rare_rows() {
         let row = |client: &str, count, first_unix_ms, last_unix_ms| ErrorRow {
             kind: "ERR".into(),
             command: "incr".into(),

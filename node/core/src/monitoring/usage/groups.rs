@@ -118,7 +118,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_differs_from_key_to_key_is_a_star() {
+    fn varying_segments_become_wildcards() {
         let mut names: Vec<String> = (0..50).map(|n| format!("user:{n}:profile")).collect();
         names.extend((0..50).map(|n| format!("user:{n}:cart")));
         names.extend(
@@ -138,13 +138,13 @@ mod tests {
     }
 
     #[test]
-    fn a_hidden_name_keeps_its_first_word_at_most() {
+    fn hidden_name_keeps_at_most_first_word() {
         let names = ["user:ada:cart", "ada", "ada@example.org:cart", "4711:cart", "{ada}:cart", "rate_limit:10.0.0.1"];
         assert_eq!(names.map(hidden), ["user:*", "*", "*", "*", "*", "rate_limit:*"]);
     }
 
     #[test]
-    fn any_text_has_a_group() {
+    fn every_name_gets_a_group() {
         let names = ["::::::::::::::::::::::::", "é:ü", "-", "a--b", "*", "1-2-3-4-5-6-7-8-9-10-11-12-13-14-x"];
         assert_eq!(groups(&names).len(), names.len());
         assert_eq!(groups(&["a--b", "1-2", "x"]), ["a--b", "*", "x"]);

@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_all_looked_at_has_no_error() {
+    fn fully_sampled_misses_have_no_error() {
         let parts = vec![MissCounts { new: 30, expired: 5, ..MissCounts::default() }, MissCounts::default()];
         let response = merge(vec![node(35, parts.clone()), node(35, parts)], Vec::new());
         let of_all = &response.items[0];
@@ -92,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_differ_make_an_error() {
+    fn error_grows_with_spread_between_subsets() {
         let parts = |spread: u64| {
             let part =
                 |number: u64| MissCounts { new: 100 + spread * (number % 2), evicted: 100, ..MissCounts::default() };

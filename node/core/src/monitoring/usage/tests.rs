@@ -46,7 +46,7 @@ fn query(by: UsageBy) -> Question {
 }
 
 #[test]
-fn shares_are_right_within_their_error() {
+fn estimated_shares_are_within_error_bounds() {
     let counts = [4000, 2000, 1000, 500, 500, 200, 100, 100, 50, 50];
     let all: u32 = counts.iter().sum();
     let usage = merge(&query(UsageBy::Keys), vec![sampled(&counts)], Vec::new(), Vec::new(), |_| Some("n1".into()));
@@ -63,7 +63,7 @@ fn shares_are_right_within_their_error() {
 }
 
 #[test]
-fn few_requests_are_all_counted() {
+fn low_load_is_sampled_completely() {
     let usage = merge(&query(UsageBy::Keys), vec![sampled(&[30, 10])], Vec::new(), Vec::new(), |_| None);
     assert_eq!((usage.sampled, usage.requests), (2400, 2400));
     let shares: Vec<(f64, f64)> = usage.items.iter().map(|row| (row.share, row.share_error)).collect();
@@ -71,7 +71,7 @@ fn few_requests_are_all_counted() {
 }
 
 #[test]
-fn a_sudden_load_is_not_sampled_whole() {
+fn sudden_burst_reduces_sampling_rate() {
     let requests = Sampler::new(1, 7);
     let sampled = (0..1_000_000).filter(|_| requests.worker(0).sample().is_some()).count();
     assert!((1000..20_000).contains(&sampled), "{sampled}");
@@ -81,7 +81,7 @@ fn a_sudden_load_is_not_sampled_whole() {
 }
 
 #[test]
-fn groups_have_what_is_asked_for_and_what_is_stored() {
+fn groups_include_requested_and_stored_keys() {
     let keys = (0..100).map(|n| one(&format!("user:{n}:profile"), 3)).chain([one("config", 100)]);
     let usage = sum(keys.map(Arc::new).collect(), UsageBy::Groups, Duration::from_secs(60), ROWS_MAX);
     let key = |name: String, bytes, ttl_ms| StoredKey {
@@ -109,7 +109,7 @@ fn groups_have_what_is_asked_for_and_what_is_stored() {
 }
 
 #[test]
-fn groups_of_rare_keys_keep_their_shares_when_there_are_more_keys_than_rows() {
+fn groups_keep_shares_when_keys_exceed_row_limit() {
     let random = dcache_keyspace::SplitMix::new(3);
     let key = |_| match (random.draw() % 10, random.draw() % 1_000_000) {
         (0, _) => "config".to_string(),

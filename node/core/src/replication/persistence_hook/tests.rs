@@ -41,7 +41,7 @@ fn save(replica: &Node) -> SavingStep {
 }
 
 #[test]
-fn a_copy_writes_no_file_between_a_flush_and_its_commit() {
+fn replica_saves_no_file_between_flush_and_commit() {
     let mut metadata = fixture::metadata(2);
     metadata.table.iter_mut().for_each(|partition| *partition = fixture::copied(0, 1));
     let (replica, discards) = (fixture::node(1, &metadata), Arc::new(AtomicUsize::new(0)));
