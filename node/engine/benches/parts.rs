@@ -109,15 +109,15 @@ fn show(what: &str, bytes: usize, moves: fn(&Engine, &Engine) -> (Duration, Dura
         let took = begun.elapsed();
         is_over.store(true, Relaxed);
         let (of_source, of_target) = (of_source.join().unwrap(), of_target.join().unwrap());
-        println!("{what}: {took:.1?} in all");
-        println!("  source: longest step {read:.1?} on the core; longest read of another key {of_source:.1?}");
-        println!("  target: longest step {stored:.1?} on the core; longest read of another key {of_target:.1?}");
+        println!("{what}: {took:.1?} in total");
+        println!("  source: longest step {read:.1?} of CPU time; slowest read of another key {of_source:.1?}");
+        println!("  target: longest step {stored:.1?} of CPU time; slowest read of another key {of_target:.1?}");
     });
     assert!(target.lock(0).peek(0, b"long", 0).unwrap().value().bytes() == bytes as u64);
     // Replacing the value would also free it in a single step.
     let mut dropped = Duration::ZERO;
     timed(&mut dropped, || source.lock(0).remove(0, b"long", 0)).unwrap();
-    println!("  source: removing it took {dropped:.1?}");
+    println!("  source: removing the value took {dropped:.1?}");
 }
 
 /// Copies a slot with `keys` small entries to another engine, then clears it on the source.
@@ -147,8 +147,8 @@ fn full_slot(keys: usize) {
     }
     assert_eq!(source.count(0), 0);
     println!(
-        "{keys} entries of a slot: longest step on the core: set {set_first:.1?}, read {read:.1?}, set at the target \
-              {stored:.1?}, drop {dropped:.1?}"
+        "{keys} entries in one slot: longest step in CPU time: set {set_first:.1?}, read {read:.1?}, set \
+             on the target {stored:.1?}, drop {dropped:.1?}"
     );
 }
 
@@ -163,5 +163,5 @@ fn main() {
         gap = gap.max(now - last);
         last = now;
     }
-    println!("the clock alone: {gap:.1?}");
+    println!("baseline clock jitter: {gap:.1?}");
 }

@@ -59,19 +59,19 @@ fn print(what: &str, rounds: &[Histogram], jitter: &Histogram) {
     let mut all = Histogram::default();
     rounds.iter().for_each(|round| all.join(round));
     println!("\n{what}: {} operations in {} rounds", all.counts.iter().sum::<u64>(), rounds.len());
-    println!("  {:>12}  {:>12}  {:>12}", "up to", "operations", "clock alone");
+    println!("  {:>12}  {:>12}  {:>12}", "up to", "operations", "clock jitter");
     for (power, (count, of_clock)) in all.counts.iter().zip(jitter.counts).enumerate() {
         if *count > 0 || of_clock > 0 {
             println!("  {:>12}  {count:>12}  {of_clock:>12}", format!("{:?}", Duration::from_nanos(2 << power)));
         }
     }
-    println!("  slowest by the clock {:?}; of the clock alone {:?}", all.longest, jitter.longest);
+    println!("  slowest in wall time {:?}; longest clock jitter {:?}", all.longest, jitter.longest);
     let slowest: Vec<Duration> = rounds.iter().filter_map(|round| round.on_core.values().max().copied()).collect();
-    println!("  slowest on the core, of those of {LONG:?} and more, by round: {slowest:?}");
+    println!("  slowest in CPU time per round, among operations of {LONG:?} or more: {slowest:?}");
     // An operation counts as slow only if it was slow in every round.
     let least = |number| rounds.iter().map(|round| round.on_core.get(number).copied()).min().flatten();
     let slowest = rounds[0].on_core.keys().filter_map(least).max();
-    println!("  slowest on the core in each of the rounds: {:?}", slowest.unwrap_or(LONG));
+    println!("  slowest in CPU time, taking each operation's best round: {:?}", slowest.unwrap_or(LONG));
 }
 
 /// Records the gaps between consecutive clock reads for the duration `span`.
@@ -170,6 +170,6 @@ fn main() {
     let named: Vec<Policy> = std::env::args().skip(1).filter_map(|arg| arg.parse().ok()).collect();
     let is_wanted = |policy: &Policy| *policy != Policy::None && (named.is_empty() || named.contains(policy));
     for policy in Policy::ALL.into_iter().filter(is_wanted) {
-        show(&format!("evicting, {policy}: writes, a quarter of them reads"), || evict(policy, entries));
+        show(&format!("evicting with {policy}: 75% writes, 25% reads"), || evict(policy, entries));
     }
 }

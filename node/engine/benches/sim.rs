@@ -15,12 +15,12 @@ use std::process::ExitCode;
 use std::str::FromStr;
 
 const USAGE: &str = "usage: cargo bench -p dcache-engine --bench sim -- [OPTIONS] FILE...
-  FILE                       a trace, time_s,key_id,key_size,value_size,op,ttl_s a line, plain or .gz
-  --shapes SEED,SEED         also generated traces: loops, scans, bursts, phases
-  --shares PART,PART         sizes of the cache, of the footprint; default: 0.001,0.01,0.1,0.25
-  --policies NAME,NAME       default: all but none
-  --gets                     take sets as gets
-  --seed N                   hash keys otherwise
+  FILE                       CSV trace (time_s,key_id,key_size,value_size,op,ttl_s), optionally .gz
+  --shapes SEED,SEED         also replay generated traces: loops, scans, bursts, phases
+  --shares PART,PART         cache sizes as fractions of the footprint; default: 0.001,0.01,0.1,0.25
+  --policies NAME,NAME       policies to compare; default: all except none
+  --gets                     treat sets as gets
+  --seed N                   seed for hashing keys
   --requests-per-tick N      default: 1";
 
 #[derive(Debug, Default)]

@@ -211,7 +211,7 @@ impl Budget {
     pub fn give(&self, namespace: NamespaceId, stripe: usize, bytes: u64) {
         let account = self.of(namespace);
         let before = account.bytes.fetch_sub(bytes, Relaxed);
-        debug_assert!(before >= bytes, "{bytes} bytes were given back to an account of {before}");
+        debug_assert!(before >= bytes, "released {bytes} bytes from an account of {before}");
         account.shares[stripe].fetch_sub(bytes, Relaxed);
     }
 

@@ -306,7 +306,7 @@ impl<'a> Guard<'a> {
             }
             self.stripe.touch(hash, &mut found, tick_of(now_ms));
             let is_done = self.stripe.splice(self.slot, &found, at, patch);
-            debug_assert!(is_done, "it was looked at before");
+            debug_assert!(is_done, "the patch was checked to fit");
             self.stripe.stats_of(namespace).sets += self.counts();
             return Ok(Spliced::Done);
         }

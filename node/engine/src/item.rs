@@ -476,7 +476,7 @@ mod tests {
         let tagged = Draft { tags, ..plain };
         let header = [0b100_0000, 3, 5, 1, 2, 3, 4, 0, 0x80, 1, 2, 3, 4, 5, 1, 0x0a, 0x0b, 0x0c, 0x0d];
         assert_eq!(written(tagged), [&header[..], b"key", b"value"].concat());
-        let untagged = Draft { tags: Tags::decode(&[0; 6]).expect("an era alone"), ..everything };
+        let untagged = Draft { tags: Tags::decode(&[0; 6]).expect("an invalidation time without tags"), ..everything };
         assert_eq!(untagged.head().len(), HEADER_MAX);
         let collection = Draft { is_collection: true, ..plain };
         assert_eq!(written(collection), [&[0x80, 3, 5, 1, 2, 3, 4][..], b"key", b"value"].concat());

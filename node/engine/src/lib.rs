@@ -182,7 +182,7 @@ pub struct NamespaceConfig {
 
 /// Error returned when a write does not fit: it exceeds the memory limit, or too little can be evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no room for the write within the memory limit and nothing left that may be evicted")]
+#[error("the write does not fit within the memory limit, and nothing more can be evicted")]
 pub struct OutOfMemory;
 
 /// The reason why a change to an entry was rejected.
@@ -192,7 +192,7 @@ pub enum Refused {
     #[error(transparent)]
     OutOfMemory(#[from] OutOfMemory),
     /// The [`Journal`] rejected the change.
-    #[error("the journal does not take changes of this slot now")]
+    #[error("the journal is not accepting changes to this slot")]
     Journal,
 }
 
@@ -346,7 +346,7 @@ impl Engine {
     pub fn set_journal(&self, journal: Arc<dyn Journal>) {
         // A second journal is ignored, because only the first has seen the earlier changes.
         let is_first = self.watch.journal.set(journal).is_ok();
-        debug_assert!(is_first, "an engine has one journal");
+        debug_assert!(is_first, "the journal is already set");
     }
 
     /// Returns the records of invalidated tags and key prefixes.
@@ -664,7 +664,7 @@ impl Engine {
 
     #[inline]
     fn stripe_of(&self, slot: u16) -> usize {
-        assert!(slot < self.slots, "slot {slot} is not below {}", self.slots);
+        assert!(slot < self.slots, "slot {slot} is out of range for {} slots", self.slots);
         // The number of stripes is a power of two.
         usize::from(slot) & (self.stripes.len() - 1)
     }

@@ -111,7 +111,7 @@ impl Mapping {
         let (start, bytes) = (self.address(first), bytes_of(pages));
         assert!(
             start.as_ptr().addr().is_multiple_of(self.page_bytes),
-            "memory goes back by whole pages of the kernel's"
+            "a purged range must be aligned to the kernel's page size"
         );
         // The kernel rounds the length up to its page size. Do the same for an emulated page size.
         let bytes = bytes.next_multiple_of(self.page_bytes);
@@ -133,7 +133,7 @@ impl Drop for Mapping {
 #[cfg(miri)]
 impl Mapping {
     fn layout(bytes: usize) -> std::alloc::Layout {
-        std::alloc::Layout::from_size_align(bytes, 64 << 10).expect("a page is a power of two")
+        std::alloc::Layout::from_size_align(bytes, 64 << 10).expect("the alignment is a power of two")
     }
 
     fn reserve(bytes: usize, page_bytes: usize) -> Option<Mapping> {
@@ -244,7 +244,7 @@ impl Arena {
         let mapping = (1..=if cfg!(miri) { 2 } else { ADDRESSES_PER_PAGE }).rev().find_map(|factor| {
             Mapping::reserve(usize::try_from(limit_pages * factor).ok()?.checked_mul(PAGE)?, page_bytes)
         });
-        let mapping = mapping.expect("the system grants addresses for the memory limit");
+        let mapping = mapping.expect("cannot reserve address space for the memory limit");
         let mut holes = Holes::default();
         holes.add_clean(0, pages_for(mapping.bytes));
         Arc::new(Arena {
@@ -624,7 +624,7 @@ mod tests {
         assert_eq!((arena.granted_bytes(), arena.resident_bytes()), (0, 210 * PAGE as u64));
         while arena.purge_step(1) {}
         assert_eq!(arena.resident_bytes(), 0);
-        assert_eq!(arena.holes.lock().clean.len(), 1, "holes joined again");
+        assert_eq!(arena.holes.lock().clean.len(), 1, "free ranges are merged again");
     }
 
     #[test]
@@ -698,7 +698,7 @@ mod tests {
     fn unused_addresses_are_uncommitted_and_huge_pages_disabled() {
         let arena = Arena::new(1 << 30, 0, PAGE);
         let run = arena.take(1, Need::Write).expect("room");
-        let maps = std::fs::read_to_string("/proc/self/smaps").expect("the system tells");
+        let maps = std::fs::read_to_string("/proc/self/smaps").expect("smaps is readable");
         // Each mapping starts with a line of addresses and permissions, followed by statistics and finally its flags.
         let mut of_arena = Vec::new();
         let mut is_within = false;
@@ -712,12 +712,12 @@ mod tests {
                     of_arena.push((to - from, line.contains("rw-p"), false));
                 }
             } else if is_within && line.starts_with("VmFlags:") {
-                of_arena.last_mut().expect("its first line came").2 = line.contains(" nh");
+                of_arena.last_mut().expect("the mapping's header line came first").2 = line.contains(" nh");
             }
         }
         assert!(of_arena.iter().all(|(.., is_without_huge_pages)| *is_without_huge_pages), "{of_arena:?}");
         let usable: usize = of_arena.iter().filter(|(_, is_usable, _)| *is_usable).map(|(bytes, ..)| bytes).sum();
-        assert!(usable >= run.len() && usable <= 64 << 20, "{usable} bytes can be written");
+        assert!(usable >= run.len() && usable <= 64 << 20, "{usable} bytes are writable");
     }
 
     #[test]
@@ -726,12 +726,15 @@ mod tests {
         let run = arena.take(100, Need::Write).expect("room");
         drop(arena.take(100, Need::Write));
         arena.set_outside_bytes(80 * PAGE as u64);
-        assert!(arena.resident_bytes() <= MIB - 80 * PAGE as u64, "kept pages went");
+        assert!(arena.resident_bytes() <= MIB - 80 * PAGE as u64, "kept pages were released");
         assert!(arena.take(77, Need::Write).is_none() && arena.take(76, Need::Write).is_some());
-        assert!(arena.take(77, Need::Reclaim).is_some(), "for a moment");
+        assert!(arena.take(77, Need::Reclaim).is_some(), "reclamation may exceed the reduced limit");
         arena.set_outside_bytes(u64::MAX);
         drop(run);
-        assert!(arena.take(65, Need::Write).is_none() && arena.take(64, Need::Write).is_some(), "a quarter stays");
+        assert!(
+            arena.take(65, Need::Write).is_none() && arena.take(64, Need::Write).is_some(),
+            "a quarter of the limit remains"
+        );
         arena.set_outside_bytes(0);
         assert!(arena.take(256, Need::Write).is_some());
     }
@@ -740,11 +743,11 @@ mod tests {
     fn heap_charges_count_against_the_limit() {
         let arena = Arena::new(10 * PAGE as u64, 0, PAGE);
         drop(arena.take(6, Need::Write));
-        let charge = arena.charge(5 * PAGE - 100).expect("there is room");
+        let charge = arena.charge(5 * PAGE - 100).expect("enough free pages");
         assert_eq!(
             (arena.granted_bytes(), arena.resident_bytes()),
             (5 * PAGE as u64, 5 * PAGE as u64),
-            "kept pages gave way"
+            "kept pages were released"
         );
         assert!(arena.take(6, Need::Write).is_none() && arena.charge(6 * PAGE).is_none());
         drop(charge);
@@ -757,12 +760,12 @@ mod tests {
         let mut run = arena.reserve(100).expect("addresses");
         assert_eq!((run.len(), arena.granted_bytes()), (0, 0));
         let other = arena.take(200, Need::Write).expect("room");
-        assert!(run.grow(40, Need::Write) && !run.grow(1, Need::Write), "the rest is for reclaiming");
+        assert!(run.grow(40, Need::Write) && !run.grow(1, Need::Write), "the rest is reserved for reclamation");
         assert!(run.grow(16, Need::Reclaim) && !run.grow(1, Need::Reclaim));
         run.bytes_mut().fill(7);
         drop(other);
-        assert!(run.grow(44, Need::Write) && !run.grow(1, Need::Write), "no more addresses");
-        assert!(run.bytes()[..56 * PAGE].iter().all(|byte| *byte == 7), "it stayed where it was");
+        assert!(run.grow(44, Need::Write) && !run.grow(1, Need::Write), "the reservation is exhausted");
+        assert!(run.bytes()[..56 * PAGE].iter().all(|byte| *byte == 7), "growing preserves the contents");
         assert!(run.bytes()[56 * PAGE..].iter().all(|byte| *byte == 0));
         assert!(arena.resident_bytes() <= MIB);
         drop(run);
@@ -771,7 +774,7 @@ mod tests {
         drop(run);
         assert_eq!(arena.granted_bytes(), 0);
         while arena.purge_step(1) {}
-        assert_eq!(arena.holes.lock().clean.len(), 1, "holes joined again");
+        assert_eq!(arena.holes.lock().clean.len(), 1, "free ranges are merged again");
     }
 
     #[test]

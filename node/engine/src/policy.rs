@@ -118,7 +118,7 @@ impl fmt::Display for Policy {
 
 /// Error returned when parsing an unknown policy name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("not a policy: one of lru, lfu, fifo, s3-fifo, w-tinylfu, lhd, cost, random, none, auto")]
+#[error("unknown eviction policy; expected one of lru, lfu, fifo, s3-fifo, w-tinylfu, lhd, cost, random, none, auto")]
 pub struct UnknownPolicy;
 
 impl FromStr for Policy {

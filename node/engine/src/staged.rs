@@ -118,7 +118,7 @@ impl Staged {
 
     /// Transfers the pages to the account of `stripe` and returns them.
     pub(crate) fn settle(mut self, stripe: usize) -> PageRun {
-        let run = self.run.take().expect("taken here alone, of a value that is not kept");
+        let run = self.run.take().expect("the run is only taken here, which consumes the value");
         self.budget.settle(self.namespace, stripe, run.len() as u64);
         run
     }
@@ -186,7 +186,7 @@ impl Engine {
         kind: Kind,
     ) -> StagedCollection {
         self.budget.notice(namespace);
-        assert!(slot < self.slots, "slot {slot} is not below {}", self.slots);
+        assert!(slot < self.slots, "slot {slot} is out of range for {} slots", self.slots);
         let large = Some(Box::new(Large::empty(kind, self.hasher())));
         let budget = Arc::clone(&self.budget);
         StagedCollection { budget, large, namespace, slot, database, key: key.into(), pages: 0 }
@@ -299,7 +299,7 @@ impl Engine {
         tags: Tags<'_>,
         now_ms: u64,
     ) -> Result<(), Refused> {
-        assert!(staged.is_whole(), "{} of {} bytes have come", staged.filled, staged.value_len);
+        assert!(staged.is_whole(), "only {} of {} bytes have been received", staged.filled, staged.value_len);
         let tags = self.invalidations.admit(tags);
         let gap = staged.finish(expires_at_ms, Tags::of_own(&tags), now_ms);
         self.lock(staged.slot).set_staged(staged, gap, now_ms)

@@ -343,12 +343,12 @@ impl Stripe {
 
     #[inline]
     fn segment(&self, number: u32) -> &Segment {
-        self.segments[number as usize].as_ref().expect("words and queues name living segments only")
+        self.segments[number as usize].as_ref().expect("words and queues only refer to live segments")
     }
 
     #[inline]
     fn segment_mut(&mut self, number: u32) -> &mut Segment {
-        self.segments[number as usize].as_mut().expect("words and queues name living segments only")
+        self.segments[number as usize].as_mut().expect("words and queues only refer to live segments")
     }
 
     #[inline]
@@ -362,7 +362,7 @@ impl Stripe {
         if !matches!(self.spaces.get(index), Some(Some(_))) {
             return self.new_space(index);
         }
-        self.spaces[index].as_mut().expect("looked at just now")
+        self.spaces[index].as_mut().expect("checked above")
     }
 
     #[cold]

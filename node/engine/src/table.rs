@@ -739,7 +739,7 @@ mod tests {
         assert_eq!((word.tag(), word.uses(), word.segment(), word.offset()), (0xabcd, 0x12, 0x3_4567, 0x8_9abc));
         assert_eq!(word.with_uses(0xff).0, 0xabcd_ff34_5678_9abc);
         assert_eq!(std::mem::size_of::<[Word; BUCKET]>(), 64);
-        assert!(SIZES[SIZES.len() - 1] < 0xff * BUCKET as u16, "a hint has 8 bits for the buckets");
+        assert!(SIZES[SIZES.len() - 1] < 0xff * BUCKET as u16, "a hint has 8 bits for the bucket count");
     }
 
     /// Compares against a map while tables grow, shrink, split and move into each other's blocks.
@@ -794,7 +794,7 @@ mod tests {
             let (place, _) = find(&tables, slot, n).expect("held");
             tables.remove(slot, place);
         }
-        assert!(tables.bytes() <= 2 * CHUNK_BYTES, "{} bytes for nothing", tables.bytes());
+        assert!(tables.bytes() <= 2 * CHUNK_BYTES, "{} bytes remain with no entries", tables.bytes());
     }
 
     #[test]
@@ -813,7 +813,7 @@ mod tests {
                 }
             }
             let per_entry = tables.bytes() as f64 / n as f64;
-            assert!(per_entry < 11.0 || per_slot == 20, "{per_slot} a slot: {per_entry} bytes an entry");
+            assert!(per_entry < 11.0 || per_slot == 20, "{per_slot} entries per slot: {per_entry} bytes per entry");
         }
     }
 
@@ -831,7 +831,7 @@ mod tests {
             }
         }
         let per_slot = tables.bytes() as f64 / f64::from(slots);
-        assert!(per_slot < 40.0 || slots < 1000, "{per_slot} bytes a slot");
+        assert!(per_slot < 40.0 || slots < 1000, "{per_slot} bytes per slot");
     }
 
     #[test]

@@ -18,7 +18,7 @@ const HEAP_SLACK: u64 = 24 << 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Unedited {
     /// The key holds a value of a different type.
-    #[error("the value is of another type")]
+    #[error("the value has the wrong type")]
     WrongKind,
     /// The write was rejected.
     #[error(transparent)]
@@ -126,7 +126,8 @@ impl Guard<'_> {
             Draft { database, key, value: &value, is_collection: true, grows: false, expires_at_ms, used, tags };
         let stored = self.store(hash, found, &draft, namespace, now_ms);
         let Err(why) = stored else { return Ok(()) };
-        let large = self.stripe.take_large(handle, namespace, self.slot).expect("nobody else has its handle");
+        let large =
+            self.stripe.take_large(handle, namespace, self.slot).expect("nothing else holds the collection's handle");
         if is_journaled {
             self.roll_back(database, key, hash, namespace);
         }
@@ -224,7 +225,7 @@ impl Guard<'_> {
             let (mut is_refused, edit_is_changed) = (false, edit.is_changed());
             if edit.is_changed() && !is_empty && is_journaled {
                 let JournalNote::Ops(ops) = edit.journal_note() else {
-                    unreachable!("a large one is told by operations")
+                    unreachable!("edits of a large collection are journaled as operations")
                 };
                 let change = EntryChange::Edit { database, key, hash, ops, namespace: of_entry };
                 is_refused = !self.stripe.record(self.slot, change);
@@ -235,7 +236,9 @@ impl Guard<'_> {
             if is_refused {
                 edit.roll_back();
             }
-            let EditedCollection::Large(mut large) = edit.into_body() else { unreachable!("what was large stays so") };
+            let EditedCollection::Large(mut large) = edit.into_body() else {
+                unreachable!("a large collection stays large")
+            };
             if edit_is_changed {
                 self.stripe.stamp(&mut large);
             }

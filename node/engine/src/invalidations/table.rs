@@ -139,7 +139,7 @@ mod tests {
         for number in 0..10_000 {
             assert_eq!(table.put(hash_of(number), u64::from(number) + 1), Ok(()));
         }
-        assert_eq!(table.put(hash_of(7), 3), Ok(()), "an older one changes nothing");
+        assert_eq!(table.put(hash_of(7), 3), Ok(()), "an older record changes nothing");
         assert_eq!(table.put(hash_of(8), LOGICAL_TIME_END - 1), Ok(()));
         assert_eq!(table.put(hash_of(10_000), 1), Err(InvalidationsFull));
         let wanted = |number: u32| if number == 8 { LOGICAL_TIME_END - 1 } else { u64::from(number) + 1 };

@@ -46,7 +46,7 @@ impl Choice {
             sampled_entries: 0,
             sample_rate: 1.0,
             candidates: Vec::new(),
-            reason: "too few entries to tell policies apart".to_owned(),
+            reason: "too few entries to compare policies".to_owned(),
         }
     }
 }

@@ -192,7 +192,7 @@ mod tests {
             let changed: Vec<u64> = (0..1 << 16).filter(|n| cells.get(*n) != (n % 16).to_le_bytes()).collect();
             assert_eq!(changed, [40_005]);
         }
-        assert!(cells.memory() < 4 * CHUNK, "only what was written to is made");
+        assert!(cells.memory() < 4 * CHUNK, "only written chunks are allocated");
     }
 
     #[test]

@@ -421,7 +421,7 @@ mod tests {
         }
         assert!(store.request(&mut policy, key(99), 50, 100));
         assert!(!store.request(&mut policy, key(3), 50, 101));
-        assert!(store.entries.len() <= 22, "places of evicted entries are used again");
+        assert!(store.entries.len() <= 22, "positions of evicted entries are reused");
     }
 
     #[test]
@@ -456,7 +456,7 @@ mod tests {
         let held: Vec<u64> = (0..100).filter(|number| store.find(key(*number)).is_some()).collect();
         assert_eq!(held.len(), store.len());
         assert!(held.iter().all(|number| key(*number).is_multiple_of(2)));
-        assert_eq!(store.entries.len(), held.len(), "no place is left of the others");
+        assert_eq!(store.entries.len(), held.len(), "the other entries' positions are freed");
         // The remaining entries are evicted in insertion order.
         store.set_capacity(1000);
         store.request(&mut policy, key(1000), 50, 0);

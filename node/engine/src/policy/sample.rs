@@ -122,7 +122,7 @@ mod tests {
         let (mut first, mut second) = (sample.join(), sample.join());
         assert_eq!(sample.whole(), None);
         sample.report(&mut first, 100, 1000);
-        assert_eq!(sample.whole(), Some((200, 2000)), "the other is taken to be as large");
+        assert_eq!(sample.whole(), Some((200, 2000)), "the other stripe is assumed to be the same size");
         sample.report(&mut second, 50, 700);
         sample.report(&mut first, 80, 900);
         assert_eq!(sample.whole(), Some((130, 1600)));

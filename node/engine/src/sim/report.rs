@@ -84,8 +84,8 @@ impl ReplayReport {
             let (cells, closed, worst) = (cells.len(), 100.0 * closed / cells.len().max(1) as f64, 100.0 * worst);
             _ = writeln!(
                 lines,
-                "{policy:<10} closes {closed:>6.2} % of the gap from lru* to the optimum; worst against lru* {worst:>+6.2} % \
-                 ({cells} cells from 1 % and {HELD_MIN} objects up)"
+                "{policy:<10} closes {closed:>6.2} % of the gap from lru* to the optimum; worst against \
+                     lru* {worst:>+6.2} % ({cells} cells with at least 1 % and {HELD_MIN} objects)"
             );
         }
         for policy in [Policy::Lru, Policy::Fifo] {
@@ -98,7 +98,11 @@ impl ReplayReport {
                 let worst = off.fold(0.0, |worst: f64, off| if off.abs() > worst.abs() { off } else { worst });
                 let (name, to) =
                     (policy.name(), if most == usize::MAX { "up".to_owned() } else { format!("to {most}") });
-                _ = writeln!(lines, "{name:<10} is {:>+6.2} % from exact at most, {least} objects {to}", 100.0 * worst);
+                _ = writeln!(
+                    lines,
+                    "{name:<10} deviates from exact by at most {:>+6.2} %, from {least} objects {to}",
+                    100.0 * worst
+                );
             }
         }
         lines

@@ -46,7 +46,7 @@ impl Trace {
     /// Parses a CSV trace. If `all_get` is set, sets are treated as gets, as in other cache simulators.
     pub fn read(mut lines: impl BufRead, all_get: bool) -> io::Result<Trace> {
         let invalid =
-            |line: &str| io::Error::new(io::ErrorKind::InvalidData, format!("not of a trace: {}", line.trim_end()));
+            |line: &str| io::Error::new(io::ErrorKind::InvalidData, format!("invalid trace line: {}", line.trim_end()));
         let mut line = String::new();
         lines.read_line(&mut line)?;
         if line.trim_end() != HEADER {

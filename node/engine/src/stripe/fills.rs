@@ -193,6 +193,6 @@ mod tests {
         (100..100_000).for_each(|hash| log.note_deletion(hash, false, 2_000));
         assert!(log.deletions.young.capacity() + log.deletions.old.capacity() <= 2 << 10);
         assert!(!log.was_deleted_since(7, Stamp::at(999)) && log.may_be_deleted_since(0, 7, Stamp::at(999)));
-        assert!(!log.may_be_deleted_since(0, 7, Stamp::at(3_000)), "what came later is known");
+        assert!(!log.may_be_deleted_since(0, 7, Stamp::at(3_000)), "recent history is complete");
     }
 }

@@ -215,15 +215,23 @@ mod tests {
             assert_eq!(until(leases.acquire(7, &REFRESH, at_ms, false, 3)), Some(ends_ms));
             assert_eq!(leases.acquire(7, &REFRESH, ends_ms - 1, false, 3), LeaseRole::Other { until_ms: ends_ms });
         }
-        assert_eq!(until(leases.acquire(7, &REFRESH, 76_000, false, 3)), Some(136_000), "no longer than the grace");
-        assert_eq!(until(leases.acquire(7, &REFRESH, 500_000, false, 3)), Some(505_000), "long ago");
+        assert_eq!(
+            until(leases.acquire(7, &REFRESH, 76_000, false, 3)),
+            Some(136_000),
+            "capped at the stale-while-revalidate window"
+        );
+        assert_eq!(
+            until(leases.acquire(7, &REFRESH, 500_000, false, 3)),
+            Some(505_000),
+            "the backoff resets after a long gap"
+        );
     }
 
     #[test]
     fn token_is_valid_until_the_key_changes() {
         let mut leases = FillLeases::new(1 << 20);
         let LeaseRole::Refresher { token, .. } = leases.acquire(7, &REFRESH, 1_000, false, 3) else {
-            panic!("nobody else asks")
+            panic!("the first reader gets the lease")
         };
         assert!(
             leases.logical_time_of(7, token) == Some(3)
@@ -233,7 +241,7 @@ mod tests {
         );
         leases.end(7);
         assert_eq!(leases.logical_time_of(7, token), None);
-        assert_eq!(until(leases.acquire(7, &REFRESH, 1_001, true, 3)), None, "it was written a moment ago");
+        assert_eq!(until(leases.acquire(7, &REFRESH, 1_001, true, 3)), None, "the key was just written");
         assert_eq!(until(leases.acquire(7, &REFRESH, 1_001, false, 3)), Some(6_001));
     }
 

@@ -327,7 +327,7 @@ impl MissTracker {
             let before = std::mem::replace(&mut self.records, vec![RemovalRecord::default(); wanted]);
             for record in before.into_iter().filter(|record| record.bits & CAUSE_MASK != 0) {
                 let free = self.bucket(record.tag).iter_mut().find(|record| record.bits & CAUSE_MASK == 0);
-                *free.expect("a bucket's records go to two") = record;
+                *free.expect("each bucket is split into two") = record;
             }
             return;
         }

@@ -261,7 +261,7 @@ impl Stripe {
         done: &mut Reclaimed,
     ) -> bool {
         let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, offset) else {
-            debug_assert!(false, "a living entry has a word");
+            debug_assert!(false, "every live entry has a table word");
             return true;
         };
         let bytes = self.bytes_at(word);

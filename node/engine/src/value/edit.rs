@@ -186,7 +186,7 @@ impl Edit {
         }
         match &mut self.body {
             EditedCollection::Large(large) => large,
-            EditedCollection::Packed(_) => unreachable!("it is large since just now"),
+            EditedCollection::Packed(_) => unreachable!("the collection was just converted"),
         }
     }
 

@@ -176,7 +176,7 @@ impl TreeNode {
 
     /// Inserts into a full leaf by splitting it. Returns the new right sibling.
     fn insert_cutting(&mut self, index: usize, item: &[u8], heap: &mut usize) -> TreeNode {
-        let TreeNode::Leaf { bytes, count } = self else { unreachable!("only leaves have items") };
+        let TreeNode::Leaf { bytes, count } = self else { unreachable!("only leaves hold items") };
         let before = allocated(bytes.capacity());
         let mut cut = match index {
             _ if index == *count => *count,
@@ -388,7 +388,7 @@ fn join_at(children: &mut Vec<TreeNode>, at: usize, heap: &mut usize) {
             children.extend(more);
             *count += added;
         }
-        _ => unreachable!("all leaves are equally deep"),
+        _ => unreachable!("all leaves are at the same depth"),
     }
     *heap += children[at].own_heap();
 }
@@ -402,7 +402,7 @@ fn place(children: &[TreeNode], mut index: usize) -> (usize, usize) {
         }
         index -= count;
     }
-    unreachable!("an index is below the count")
+    unreachable!("the index is below the item count")
 }
 
 /// Returns the child and index at which to insert. At a boundary, prefers the end of a child to the start of the next.
@@ -414,7 +414,7 @@ fn place_to_insert(children: &[TreeNode], mut index: usize) -> (usize, usize) {
         }
         index -= count;
     }
-    unreachable!("an index is at most the count")
+    unreachable!("the index is at most the item count")
 }
 
 impl Sequence {

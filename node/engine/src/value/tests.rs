@@ -28,7 +28,7 @@ impl Pair {
     }
 
     fn value(&self) -> ValueRef<'_> {
-        self.body.as_ref().expect("no step is under way").value()
+        self.body.as_ref().expect("no step is in progress").value()
     }
 
     /// Applies `change` and replicates it. If `rolls_back` is set, first applies it and rolls it back.
@@ -41,12 +41,12 @@ impl Pair {
             edit.roll_back();
             edit = begin(edit.into_body());
             let again = change(&mut edit);
-            assert_eq!(again, result, "what was taken back is not there");
+            assert_eq!(again, result, "the rollback restored the previous state");
             result = again;
         }
         let replica = match edit.journal_note() {
             JournalNote::Ops(ops) => {
-                let mut replica = begin(self.replica.take().expect("what is large was told before"));
+                let mut replica = begin(self.replica.take().expect("a large collection has been replicated before"));
                 // Replay the journaled operations on the replica.
                 ops_in(ops).for_each(|op| replica.repeat(&op));
                 replica.into_body()
@@ -81,7 +81,7 @@ impl Pair {
 
     fn each_replica(&self, bytes: usize, check: impl Fn(ValueRef<'_>)) {
         check(self.value());
-        check(self.replica.as_ref().expect("it was told").value());
+        check(self.replica.as_ref().expect("the replica exists").value());
         if let Some(replica) = self.rebuilt_from_parts(bytes) {
             check(replica.value());
         }
@@ -100,7 +100,7 @@ fn fields_of(value: ValueRef<'_>) -> BTreeMap<Vec<u8>, (Vec<u8>, Option<u64>)> {
     let mut fields = BTreeMap::new();
     let hash = value.as_hash(0).expect("a hash");
     hash.each_whole(|field, value, at| {
-        assert!(fields.insert(field.to_vec(), (value.to_vec(), at)).is_none(), "a field is there twice");
+        assert!(fields.insert(field.to_vec(), (value.to_vec(), at)).is_none(), "duplicate field");
     });
     assert_eq!(hash.len(), fields.len());
     for (field, (value, at)) in &fields {
@@ -114,7 +114,7 @@ fn walked(walk: impl Fn(u64, &mut dyn FnMut(ScannedElement<'_>)) -> u64) -> BTre
     loop {
         cursor = walk(cursor, &mut |met| {
             let (ScannedElement::Field(key, _) | ScannedElement::Member(key) | ScannedElement::Scored(key, _)) = met;
-            assert!(seen.insert(key.to_vec()), "nothing changes, so nothing is met twice");
+            assert!(seen.insert(key.to_vec()), "a scan without changes returns no duplicates");
         });
         assert!(cursor < 1 << 48);
         if cursor == 0 {
@@ -328,7 +328,7 @@ fn large_collection_is_freed_incrementally() {
         let member = format!("member:{number:06}");
         large.apply(&Op::Score { member: member.as_bytes(), score: f64::from(number) });
     }
-    assert!(large.heap_bytes() < 100_000 * 80, "{} bytes an element", large.heap_bytes() / 100_000);
+    assert!(large.heap_bytes() < 100_000 * 80, "{} bytes per element", large.heap_bytes() / 100_000);
     let (all, mut freed, mut steps) = (large.heap_bytes(), 0, 0);
     while let Some(bytes) = large.free_step() {
         (freed, steps) = (freed + bytes, steps + 1);

@@ -105,7 +105,7 @@ fn eviction_removes_whole_collections_within_limit() {
                 _ => {
                     let now = members_of(&engine, &key, step);
                     let expected = model.get(&key).cloned().unwrap_or_default();
-                    assert!(now.is_none() || now == Some(expected), "a part of a collection is gone");
+                    assert!(now.is_none() || now == Some(expected), "the collection lost some of its members");
                     engine.free_step(0);
                 }
             }
@@ -131,10 +131,10 @@ fn large_collection_is_charged_and_freed_in_steps() {
     let taken = engine.used_bytes() - empty;
     let reported = engine.lock(slot_of(b"big")).peek(0, b"big", 0).unwrap().charged_bytes();
     assert!(taken >= reported && taken < reported + (256 << 10), "{taken} bytes for {reported}");
-    assert!(reported < 200_000 * 30, "{} bytes a member", reported / 200_000);
+    assert!(reported < 200_000 * 30, "{} bytes per member", reported / 200_000);
     assert_eq!(engine.slot_stats().iter().map(|slot| slot.2).sum::<u64>() / 1000, reported / 1000);
     assert!(engine.lock(slot_of(b"big")).remove(0, b"big", 0).unwrap());
-    assert!(engine.used_bytes() > taken / 2, "it is not freed under the lock that removed it");
+    assert!(engine.used_bytes() > taken / 2, "the removal does not free the collection at once");
     let steps = free_all(&engine);
     assert!(steps > 10, "{steps}");
     assert!(engine.used_bytes() <= empty + (64 << 10), "{} bytes are left", engine.used_bytes() - empty);
@@ -157,7 +157,7 @@ fn stream_and_groups_are_charged_and_freed_incrementally() {
         });
     }
     let entries = engine.used_bytes() - empty;
-    assert!(entries < 100_000 * 35, "{} bytes an entry", entries / 100_000);
+    assert!(entries < 100_000 * 35, "{} bytes per entry", entries / 100_000);
     change(100_000 * 100, &mut |edit| {
         edit.put_group(b"group", StreamId::MAX, None);
         (0..100_000).for_each(|n| edit.put_pending(b"group", StreamId::new(n / 1000, n % 1000 + 1), b"consumer", 1, 1));
@@ -165,7 +165,7 @@ fn stream_and_groups_are_charged_and_freed_incrementally() {
     let taken = engine.used_bytes() - empty;
     let reported = engine.lock(slot_of(b"log")).peek(0, b"log", 0).unwrap().charged_bytes();
     assert!(taken >= reported && taken < reported + (256 << 10), "{taken} bytes for {reported}");
-    assert!(taken > entries + 100_000 * 50, "what is pending is counted");
+    assert!(taken > entries + 100_000 * 50, "pending entries are counted");
     assert!(engine.lock(slot_of(b"log")).remove(0, b"log", 0).unwrap());
     let steps = free_all(&engine);
     assert!(steps > 10, "{steps}");
@@ -302,7 +302,7 @@ fn resized_lists_match_model() {
             (0..engine.stripes()).for_each(|stripe| while !engine.expire_step(stripe, now_ms + later_ms, 1000).1 {});
         }
         let living = model.values().filter(|(_, at)| at.is_none()).count() as u64;
-        assert_eq!(engine.count(0), living, "what had an expiry is gone unasked");
+        assert_eq!(engine.count(0), living, "the sweeper removed all entries with an expiry");
         engine.clear();
         assert_eq!((engine.stats()[0].stored_bytes, engine.slot_stats().len()), (0, 0));
     }

@@ -86,7 +86,7 @@ fn curve_predicts_misses_at_other_sizes() {
                 (settled(memory_bytes, policy, life_ms).0, now * clients.estimate(quarters).unwrap());
             // The tolerance allows for a single seed, and for a sample of 2,000 entries that represents 100 times as
             // many.
-            let why = format!("{policy} {quarters}: {now} now, {reported} said, {truth} true");
+            let why = format!("{policy} {quarters}: current {now}, predicted {reported}, actual {truth}");
             assert!((truth - reported).abs() < 0.025 && (truth - now).abs() > 0.04, "{why}");
         }
     }
@@ -101,5 +101,5 @@ fn no_curve_without_evictions() {
     clients.misses(300_000);
     assert!(clients.engine.curve(NS).is_some());
     clients.engine.clear_database(0);
-    assert_eq!(clients.engine.curve(NS), None, "what was learnt is of keys that are gone");
+    assert_eq!(clients.engine.curve(NS), None, "a flush resets the curve");
 }

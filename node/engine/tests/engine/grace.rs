@@ -85,7 +85,7 @@ fn one_reader_misses_per_lease_with_backoff() {
     let engine = new(REFRESH);
     set(&engine, b"k", b"old", 1_000, 0);
     assert_eq!(misses(&engine, 61_000, |_| ()), [1_000, 6_000, 16_000, 36_000]);
-    assert_eq!(misses(&engine, 61_100, |_| ()).len(), 10, "all of them once the grace is over");
+    assert_eq!(misses(&engine, 61_100, |_| ()).len(), 10, "all readers miss after the stale window ends");
     assert_eq!(engine.count(0), 0);
     let stats = engine.stats()[0];
     assert_eq!((stats.leases, stats.expirations), (4, 1));
@@ -124,7 +124,7 @@ fn only_reads_see_stale_value() {
     engine.scan(0, 100, 1_000, &mut |_| seen += 1);
     assert_eq!(seen, 0);
     assert!(engine.keys_in_slot(0, 0, 100, 1_000).is_empty());
-    assert_eq!(get(&engine, b"k", 1_001), Some(b"old".to_vec()), "looking changed nothing");
+    assert_eq!(get(&engine, b"k", 1_001), Some(b"old".to_vec()), "the other lookups changed nothing");
     // A write, even of another type, starts from scratch.
     let reserve = charge(1, 100);
     let added = engine.reserve_and_lock(0, NS0, reserve, 1_002).unwrap().edit(
@@ -144,7 +144,7 @@ fn only_reads_see_stale_value() {
 fn deleted_key_is_not_served_stale() {
     let engine = new(REFRESH);
     set(&engine, b"k", b"old", 1_000, 0);
-    assert_eq!(engine.lock(0).remove(0, b"k", 2_000), Ok(false), "it was gone already");
+    assert_eq!(engine.lock(0).remove(0, b"k", 2_000), Ok(false), "the key had already expired");
     assert!((0..3).all(|_| get(&engine, b"k", 2_000).is_none()));
 }
 
@@ -158,20 +158,20 @@ fn journal_reports_staleness_and_removal() {
     set(&engine, b"k", b"old", 1_000, 0);
     assert_eq!(recorder.take(), ["set k"]);
     engine.expire_step(0, 2_000, 100);
-    assert_eq!(recorder.take(), ["stale k"], "a client's own copy is old now");
+    assert_eq!(recorder.take(), ["stale k"], "clients must drop their cached value");
     engine.watch_removals(false);
     set(&engine, b"late", b"old", 4_000, 2_000);
     engine.watch_removals(true);
     engine.expire_step(0, 3_500, 100);
-    assert_eq!(recorder.take(), ["set late"], "nothing is told twice");
+    assert_eq!(recorder.take(), ["set late"], "nothing is reported twice");
     engine.expire_step(0, 5_000, 100);
-    assert_eq!(recorder.take(), ["stale late"], "of what was written before anybody wanted to know, too");
+    assert_eq!(recorder.take(), ["stale late"], "entries written before watching began are reported too");
     assert_eq!(engine.lock(0).remove(0, b"late", 5_000), Ok(false));
     assert_eq!(recorder.take(), ["remove Expired late", "gone Expired late"]);
     assert_eq!(get(&engine, b"k", 5_000), None);
     assert_eq!(recorder.take(), [""; 0]);
     assert!(get(&engine, b"k", 5_000).is_some());
-    assert_eq!(recorder.take(), ["stale k"], "who got the old value is not to keep it");
+    assert_eq!(recorder.take(), ["stale k"], "a client that read the stale value must not cache it");
     engine.expire_step(0, 61_000, 100);
     assert_eq!(recorder.take(), ["remove Expired k", "gone Expired k"]);
 }
@@ -198,7 +198,7 @@ fn replica_grants_its_own_leases() {
     set(&engine, b"k", b"new", 3_000, 2_000);
     assert_eq!((get(&engine, b"k", 3_000), get(&engine, b"k", 3_000)), (None, Some(b"new".to_vec())));
     assert!((0..3).all(|_| get(&engine, b"k", 63_000).is_none()));
-    assert_eq!(engine.count(0), 1, "it goes when the primary says so");
+    assert_eq!(engine.count(0), 1, "only the primary removes the entry");
 }
 
 #[test]
@@ -215,7 +215,7 @@ fn soft_invalidation_makes_entry_stale() {
     let engine = new(Refresh::default());
     set(&engine, b"k", b"old", 100_000, 0);
     assert_eq!(engine.lock(0).expire_now(0, b"k", 1_000), Ok(true));
-    assert_eq!((get(&engine, b"k", 1_000), engine.count(0)), (None, 0), "without a grace it is deleted");
+    assert_eq!((get(&engine, b"k", 1_000), engine.count(0)), (None, 0), "without a stale window the entry is deleted");
 }
 
 #[test]
@@ -224,7 +224,7 @@ fn refresh_ahead_triggers_before_expiry() {
     set(&engine, b"k", b"old", 10_000, 0);
     assert!(get(&engine, b"k", 7_999).is_some());
     assert_eq!((get(&engine, b"k", 8_000), get(&engine, b"k", 8_000)), (None, Some(b"old".to_vec())));
-    assert!(is_there(&engine, b"k", 9_999), "it lives until then");
+    assert!(is_there(&engine, b"k", 9_999), "the entry stays live until it expires");
     set(&engine, b"k", b"new", 18_500, 8_500);
     assert!(get(&engine, b"k", 16_499).is_some());
     assert!(get(&engine, b"k", 16_500).is_none());
@@ -246,17 +246,17 @@ fn lease_reports_freshness_and_grants_one_token() {
     let (value, freshness, first, until_ms) = request(0);
     assert_eq!((value, freshness, until_ms), (None, Freshness::Missing, Some(5_000)));
     assert_eq!(request(100), (None, Freshness::Missing, None, Some(5_000)));
-    let first = first.expect("nobody else has asked");
+    let first = first.expect("the first reader gets the lease");
     assert!(engine.lock(0).lease_logical_time(0, b"k", first).is_some());
     assert_eq!(engine.lock(0).remove(0, b"k", 200), Ok(false));
-    assert!(engine.lock(0).lease_logical_time(0, b"k", first).is_none(), "what it has read may be old");
+    assert!(engine.lock(0).lease_logical_time(0, b"k", first).is_none(), "the deletion cancels the lease");
     set(&engine, b"k", b"old", 1_000, 300);
     assert_eq!(request(400), (Some(b"old".to_vec()), Freshness::Fresh, None, Some(1_000)));
     let (value, freshness, second, until_ms) = request(1_000);
     assert_eq!((value, freshness, until_ms), (Some(b"old".to_vec()), Freshness::Stale, Some(6_000)));
     assert!(second.is_some_and(|second| second != first));
     assert_eq!(request(1_001), (Some(b"old".to_vec()), Freshness::Stale, None, Some(6_000)));
-    assert_eq!(get(&engine, b"k", 1_002), Some(b"old".to_vec()), "a plain read knows of the lease");
+    assert_eq!(get(&engine, b"k", 1_002), Some(b"old".to_vec()), "a plain read respects the lease");
 }
 
 #[test]
@@ -278,5 +278,5 @@ fn stale_entries_are_evicted_before_fresh_ones() {
         }
     }
     let [stale, fresh] = held();
-    assert!(stale < 100 && fresh > 300, "{stale} stale ones and {fresh} others are left");
+    assert!(stale < 100 && fresh > 300, "{stale} stale and {fresh} fresh entries are left");
 }

@@ -148,12 +148,12 @@ fn apply(engine: &Engine, model: &mut Model, op: &Op, is_roomy: bool) {
             }
             match spliced {
                 Ok(Spliced::Done) => {
-                    let value = &mut model.items.get_mut(&id).expect("something to write into").value;
+                    let value = &mut model.items.get_mut(&id).expect("the spliced key exists in the model").value;
                     value.resize(value.len().max(at + patch.len()), 0);
                     value[at..at + patch.len()].copy_from_slice(&patch);
                 }
                 Ok(other) => {
-                    assert_eq!(other, Spliced::Missing, "there was room");
+                    assert_eq!(other, Spliced::Missing, "enough space was reserved");
                     assert!(!is_roomy || !model.items.contains_key(&id));
                     model.forget(&id);
                 }

@@ -32,7 +32,7 @@ fn causes(engine: &Engine, now_ms: u64) -> ([u64; 4], MissCauseCounts) {
     let stats = engine.miss_stats(now_ms)[0];
     let mut recent = MissCauseCounts::default();
     stats.recent.iter().for_each(|group| recent.add(group));
-    assert_eq!(recent, stats.total, "all of it was lately");
+    assert_eq!(recent, stats.total, "all misses are recent");
     ([recent.new, recent.expired, recent.evicted, recent.deleted], recent)
 }
 
@@ -60,7 +60,7 @@ fn causes_are_exact_for_few_keys() {
     }
     let (shares, counts) = causes(&engine, now_ms);
     assert_eq!(shares, [100, 100, 0, 100]);
-    assert_eq!(counts.expired_soon, 100, "a second late, of five");
+    assert_eq!(counts.expired_soon, 100, "the reads were one second past a five-second TTL");
     assert_eq!(engine.miss_stats(now_ms)[0].sampled, 300);
 }
 

@@ -85,14 +85,18 @@ fn staged_memory_is_charged_incrementally_and_released() {
     set(&engine, b"a", b"small", None);
     let before = engine.used_bytes();
     let mut staged = engine.stage((1, 0, b"a"), NS0, 10 * MIB, 0).unwrap();
-    assert_eq!(engine.used_bytes() - before, PAGE, "its key alone");
+    assert_eq!(engine.used_bytes() - before, PAGE, "only the key's page is charged");
     let part = vec![7; 256 << 10];
     for count in 1..=20 {
         engine.fill(&mut staged, &part, 0).unwrap();
         assert_eq!(staged.filled_bytes(), count * (256 << 10));
         assert_eq!(engine.used_bytes() - before, count * (256 << 10) + PAGE);
     }
-    assert_eq!(get(&engine, 0, b"a"), Some((b"small".to_vec(), None)), "the old value stays until then");
+    assert_eq!(
+        get(&engine, 0, b"a"),
+        Some((b"small".to_vec(), None)),
+        "the old value stays until the new one is stored"
+    );
     drop(staged);
     assert_eq!(engine.used_bytes(), before);
     // Storing and removing the value also releases everything. Bytes beyond the declared length take no memory.
@@ -142,7 +146,7 @@ fn staging_evicts_incrementally_and_never_for_oversized_values() {
         engine.fill(&mut staged, &part, 0).unwrap();
         assert!(engine.used_bytes() <= engine.limit_bytes());
         let evicted = engine.stats()[0].evictions - before;
-        assert!(evicted < 2000, "{evicted} entries of 1 kB went for 256 KiB");
+        assert!(evicted < 2000, "{evicted} entries of 1 kB were evicted for 256 KiB");
     }
     engine.enter(staged, None, Tags::NONE, 0).unwrap();
     assert_eq!(get(&engine, 0, b"a").unwrap().0.len() as u64, 8 * MIB);
@@ -183,7 +187,7 @@ fn staged_value_can_change_namespace() {
     let stats = engine.stats();
     assert_eq!((stats[0].items, stats[1].items), (0, 1));
     engine.trim_step(1000, 0);
-    assert_eq!(engine.stats()[1].evictions, 1, "it is above its maximum, as after any change of the rules");
+    assert_eq!(engine.stats()[1].evictions, 1, "the namespace exceeded its maximum, as after any reclassification");
     assert_eq!(engine.stats().iter().map(|stats| stats.bytes).sum::<u64>(), 0);
 }
 

@@ -87,7 +87,7 @@ fn access_aware_policies_keep_hot_entries() {
         assert!(kept > 360, "{policy:?} keeps {kept} of 400");
     }
     assert!(kept_of_a_quarter_in_use(Policy::Random, 2) < 200);
-    assert_eq!(kept_of_a_quarter_in_use(Policy::Fifo, 2), 0, "however often it is read");
+    assert_eq!(kept_of_a_quarter_in_use(Policy::Fifo, 2), 0, "fifo ignores reads");
 }
 
 #[test]
@@ -197,19 +197,19 @@ fn trimming_frees_memory_for_outside_use() {
     assert!((1..10_000).contains(&steps), "{steps}");
     let used = engine.used_bytes();
     assert!((4 * MIB..=5 * MIB).contains(&used), "{used}");
-    assert_eq!(held(&engine, 0..500), 500, "what is never evicted stays");
+    assert_eq!(held(&engine, 0..500), 500, "a namespace that never evicts keeps its entries");
 }
 
 #[test]
 fn outside_memory_use_does_not_reject_writes() {
     let engine = engine(64 * MIB);
     for key in 0..600_000_u32 {
-        set_sized(&engine, NS0, &key.to_be_bytes(), &[0; 100], 0).expect("it evicts");
+        set_sized(&engine, NS0, &key.to_be_bytes(), &[0; 100], 0).expect("eviction makes space");
     }
     // Grow in steps of the size that a node uses.
     for step in 1..=16_u32 {
         engine.set_outside_bytes(u64::from(step) * MIB);
-        set_sized(&engine, NS0, &step.to_be_bytes(), &[0; 5000], 0).expect("it evicts");
+        set_sized(&engine, NS0, &step.to_be_bytes(), &[0; 5000], 0).expect("eviction makes space");
     }
     assert!((0..100_000).any(|_| engine.trim_step(1000, 0) == 0));
     assert!(engine.used_bytes() <= 48 * MIB, "{}", engine.used_bytes());
@@ -256,7 +256,7 @@ fn entries_expire_on_lookup_and_in_steps() {
     assert_eq!(engine.count_expiring(0), 500);
     let key = 2u32.to_be_bytes();
     assert_eq!(engine.lock(slot_of(&key)).get(0, &key, NS0, 2).unwrap().expires_at_ms(), Some(3));
-    assert!(engine.lock(slot_of(&key)).get(0, &key, NS0, 3).is_none(), "at its very millisecond");
+    assert!(engine.lock(slot_of(&key)).get(0, &key, NS0, 3).is_none(), "the entry expires at exactly its expiry time");
     let sweep = |now_ms: u64| {
         let mut dropped = 0;
         for stripe in 0..engine.stripes() {
@@ -280,7 +280,7 @@ fn entries_expire_on_lookup_and_in_steps() {
     }
     assert_eq!(sweep(20_000), 500);
     let left = engine.used_bytes();
-    assert!(left <= 16 << 10, "{left} bytes are still taken when everything has expired");
+    assert!(left <= 16 << 10, "{left} bytes are still used after everything has expired");
 }
 
 #[test]
@@ -453,7 +453,7 @@ fn slot_is_cleared_in_bounded_steps() {
             assert!(before - now <= 256, "{} entries in one step", before - now);
             (before, steps) = (now, steps + 1);
         }
-        assert_eq!(before, stays, "{goes} of {count} were to go");
+        assert_eq!(before, stays, "{goes} of {count} entries should have been removed");
         assert!(steps <= 2 + count / 256, "{steps} steps for {count}");
         let mut next = Some(0);
         while let Some(from) = next {

@@ -68,7 +68,7 @@ fn tag_invalidation_affects_only_earlier_writes() {
     invalidate(&engine, &[tag("a")], 0);
     assert_eq!(["both", "other", "plain"].map(|key| has(&engine, key)), [false, true, true]);
     set(&engine, "both", text, Some(&["a", "b"]));
-    assert!(has(&engine, "both"), "written after");
+    assert!(has(&engine, "both"), "written after the invalidation");
     invalidate(&engine, &[tag("b")], 0);
     assert_eq!(["both", "other", "plain"].map(|key| has(&engine, key)), [false, false, true]);
     assert_eq!(engine.stats()[0].invalidations, 3);
@@ -136,10 +136,10 @@ fn prefix_invalidation_affects_only_earlier_matching_keys() {
     );
     set(&engine, "page:new", text, None);
     assert_eq!(["page:1", "pages", "other", "page:new"].map(|key| has(&engine, key)), [false, true, true, true]);
-    assert_eq!(sweep(&engine, 1000), 1, "one went when it was looked at");
+    assert_eq!(sweep(&engine, 1000), 1, "the other entry was removed by its lookup");
     assert_eq!(engine.invalidations().count(), (0, 2));
     sweep(&engine, 200_000);
-    assert_eq!(engine.invalidations().count(), (0, 0), "nothing is left that it could end");
+    assert_eq!(engine.invalidations().count(), (0, 0), "the records are discarded once no entry can match");
     assert!(has(&engine, "page:new"));
 }
 
@@ -163,7 +163,7 @@ fn soft_invalidation_expires_entries() {
             assert_eq!([get(key), get(key), get(key)], values, "{key}");
             assert!(get("other") && !has(&engine, key));
             set(&engine, key, text, Some(&["t"]));
-            assert!(get(key) && has(&engine, key), "written after");
+            assert!(get(key) && has(&engine, key), "written after the invalidation");
         }
     }
 }
@@ -177,7 +177,7 @@ fn tagged_entries_hide_while_invalidations_may_be_missing() {
     engine.invalidations().hide(true);
     assert_eq!(["tagged", "plain"].map(|key| has(&engine, key)), [false, true]);
     engine.invalidations().hide(false);
-    assert!(has(&engine, "tagged"), "it was not dropped");
+    assert!(has(&engine, "tagged"), "hiding does not remove the entry");
     engine.invalidations().invalidate_all_tagged();
     assert_eq!(["tagged", "plain"].map(|key| has(&engine, key)), [false, true]);
 }
@@ -231,7 +231,7 @@ fn merged_records_invalidate_existing_entries() {
     set(&other, "here", text, Some(&["t"]));
     let known = other.invalidations().all();
     other.invalidations().merge(&one.invalidations().all(), 0).unwrap();
-    assert!(has(&other, "here"), "it has all of that: {known:?}");
+    assert!(has(&other, "here"), "the merged records were already known: {known:?}");
 }
 
 #[derive(Clone, Debug)]

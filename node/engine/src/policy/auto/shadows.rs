@@ -355,10 +355,10 @@ impl Shadows {
     fn reason(&self, candidates: &[(Policy, f64)]) -> String {
         let held = self.held();
         if candidates.is_empty() {
-            return "nothing had to go yet".to_owned();
+            return "no evictions yet".to_owned();
         }
         if held < HELD_MIN {
-            return format!("{held} sampled entries are too few to tell policies apart");
+            return format!("{held} sampled entries are too few to compare policies");
         }
         let other = candidates.iter().enumerate().filter(|(index, _)| *index != self.chosen).map(|(_, other)| other);
         let best = other.min_by(|a, b| a.1.total_cmp(&b.1)).copied().unwrap_or((Policy::Lru, 1.0));

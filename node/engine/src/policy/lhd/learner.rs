@@ -205,7 +205,7 @@ mod tests {
         let at = |uses: u8, age: u32| densities[Class::of(uses).index()][age_bucket(age)];
         assert!(at(often, 5) > 4.0 * at(seldom, 5), "{} {}", at(often, 5), at(seldom, 5));
         assert!(at(seldom, 1500) > at(0, 1500));
-        assert!(at(often, 10) > at(often, 1000), "what is overdue is worth less");
+        assert!(at(often, 10) > at(often, 1000), "an overdue entry has a lower density");
     }
 
     #[test]

@@ -160,7 +160,7 @@ impl Group {
         }
         let mut range =
             self.consumers.range_mut::<[u8], _>((std::ops::Bound::Included(name), std::ops::Bound::Unbounded));
-        range.next().expect("it is there since just now")
+        range.next().expect("the consumer exists or was just inserted")
     }
 
     pub(super) fn set_consumer(&mut self, name: &[u8], seen_ms: u64, active_ms: Option<u64>) {

@@ -191,7 +191,7 @@ fn ids_increase_when_the_clock_does_not() {
     }
     stream.delete(StreamId::new(3, 1));
     stream.set(StreamId::new(2, 1), None, Some(StreamId::MIN));
-    assert!(stream.append(StreamId::new(2, 5), &[(b"f", b"v")]), "below one that is deleted");
+    assert!(stream.append(StreamId::new(2, 5), &[(b"f", b"v")]), "an ID below a deleted one is accepted");
     assert_eq!(
         stream.range(StreamId::MIN..=StreamId::MAX).map(|entry| entry.id.sequence).collect::<Vec<_>>(),
         [1, 1, 5]
@@ -207,7 +207,7 @@ fn max_deleted_id_tracks_deletes_but_not_trims() {
         assert!(stream.append(StreamId::new(1, sequence), &[(b"name", b"value")]));
     }
     assert_eq!((stream.nodes(), stream.entries_added()), (3, 300));
-    assert!(stream.heap_bytes() < 300 * 16, "names are kept once in a node");
+    assert!(stream.heap_bytes() < 300 * 16, "field names are stored once per node");
     assert_eq!(stream.trim(Keep::Length(50), Precision::Exact), 250);
     assert_eq!(stream.max_deleted_id(), StreamId::MIN);
     assert!(stream.delete(StreamId::new(1, 260)));
@@ -276,7 +276,7 @@ fn edit_of(large: &Large) -> Edit {
 fn large_of(edit: Edit) -> Large {
     match edit.into_body() {
         EditedCollection::Large(large) => *large,
-        EditedCollection::Packed(_) => unreachable!("a stream is large"),
+        EditedCollection::Packed(_) => unreachable!("a stream is always large"),
     }
 }
 
