@@ -286,7 +286,7 @@ struct PartitionState {
 
 impl std::fmt::Debug for PartitionState {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("State").field("replica", &self.replica).finish_non_exhaustive()
+        f.debug_struct("PartitionState").field("replica", &self.replica).finish_non_exhaustive()
     }
 }
 
@@ -555,7 +555,7 @@ impl Replication {
             };
             replica.flush(now, outputs);
             stats::add_checkpoint(checkpoints, now, replica);
-            self.hand_out(number, outputs, |_| unreachable!("a flush only sends"));
+            self.hand_out(number, outputs, |_| unreachable!("flush only produces messages to send"));
             // If there is no in-sync replica, the flush has committed everything.
             partition.committed.store(replica.commit(), Release);
             wake_committed(waiters, replica.commit());

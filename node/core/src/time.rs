@@ -263,7 +263,11 @@ mod tests {
             pass(SECOND);
             assert_eq!(number(&mut client, "PTTL lock"), 59_000, "{ahead_ms}");
             assert_eq!(client.request("HPTTL hash FIELDS 1 f"), "*1|:59000|", "{ahead_ms}");
-            assert_eq!(client.request("XAUTOCLAIM jobs g other 30000 0 JUSTID"), "*3|$3|0-0|*0|*0|", "it works on it");
+            assert_eq!(
+                client.request("XAUTOCLAIM jobs g other 30000 0 JUSTID"),
+                "*3|$3|0-0|*0|*0|",
+                "the entry has not been idle long enough to claim"
+            );
             pass(SECOND * 58);
             cluster.nodes[0].maintain(0, 1);
             assert_eq!(client.request("GET lock"), "$1|v|", "{ahead_ms}");
@@ -288,7 +292,7 @@ mod tests {
         for ahead_ms in [HOUR_MS, -HOUR_MS] {
             set(&cluster, ahead_ms);
             let now = start + ahead_ms;
-            assert_eq!(number(&mut client, "PEXPIRETIME a"), now + 60_000, "it lives as long as before");
+            assert_eq!(number(&mut client, "PEXPIRETIME a"), now + 60_000, "the remaining TTL is unchanged");
             client.run(&format!("SET b v PXAT {}", now + 5000));
             client.run("SET c v");
             client.run(&format!("EXPIREAT c {}", (now + 5000) / 1000));
@@ -318,7 +322,7 @@ mod tests {
         let last_us: Vec<u64> = parts.as_chunks::<2>().0.iter().map(|[seconds, us]| seconds * 1_000_000 + us).collect();
         assert_eq!(last_us.len(), 2000);
         assert!(last_us.is_sorted_by(|a, b| a < b));
-        assert!(last_us[1999] - last_us[0] < 10_000, "and near the true one");
+        assert!(last_us[1999] - last_us[0] < 10_000, "timestamps stay close to the real time");
     }
 
     #[test]
@@ -332,12 +336,12 @@ mod tests {
         set(&cluster, 10_000);
         assert!(!node.has_lease(node.monotonic()));
         node.renew_lease(lease_end(started, node.failure_timeout()));
-        assert!(!node.has_lease(node.monotonic()), "an answer that was on its way");
+        assert!(!node.has_lease(node.monotonic()), "a grant requested before the jump is ignored");
         pass(Duration::from_millis(1));
         node.renew_lease(lease_end(node.monotonic(), node.failure_timeout()));
         assert!(node.has_lease(node.monotonic()));
         set(&cluster, 0);
-        assert!(node.has_lease(node.monotonic()), "nothing was missed");
+        assert!(node.has_lease(node.monotonic()), "a backward jump keeps the lease");
     }
 
     /// A set of nodes, each with its own wall clock offset in milliseconds.
@@ -396,10 +400,10 @@ mod tests {
                 let clocks = Clocks::new(&ahead_ms);
                 clocks.beat(0, 10);
                 let (spread, unix) = clocks.seen();
-                assert!(spread <= 20, "{spread} ms apart, the clock of {wrong} off by {by_ms}");
+                assert!(spread <= 20, "{spread} ms apart with the clock of node {wrong} off by {by_ms} ms");
                 assert!(unix.iter().all(|ahead| ahead.abs() <= 50), "{unix:?}");
                 let off = clocks.nodes[wrong].0.wall_ahead_ms();
-                assert!((off - by_ms).abs() <= 50, "{off} of {by_ms} ms are told of");
+                assert!((off - by_ms).abs() <= 50, "reported an offset of {off} ms, expected {by_ms} ms");
             }
         }
     }
@@ -415,7 +419,7 @@ mod tests {
         let now = (fixture::clock().monotonic)();
         for (time, _) in &clocks.nodes {
             let left = expires_at_ms as i64 - time.entry_ms(now) as i64;
-            assert!((left - 59_000).abs() < 100, "{left} ms of a minute are left after a second");
+            assert!((left - 59_000).abs() < 100, "a one-minute TTL has {left} ms left after one second");
         }
         assert!(clocks.seen().1.iter().all(|ahead| ahead.abs() <= 50), "{:?}", clocks.seen());
     }
@@ -428,12 +432,16 @@ mod tests {
         let before = offset(&clocks);
         clocks.nodes[0].1 = HOUR_MS;
         clocks.beat(0, 20);
-        assert!(clocks.seen().1.iter().all(|ahead| ahead.abs() <= 50), "one of three is wrong: {:?}", clocks.seen());
+        assert!(
+            clocks.seen().1.iter().all(|ahead| ahead.abs() <= 50),
+            "one clock in three is outvoted: {:?}",
+            clocks.seen()
+        );
         clocks.nodes[1].1 = HOUR_MS;
         clocks.beat(0, 20);
         assert!(
             clocks.seen().1.iter().all(|ahead| (ahead - HOUR_MS).abs() <= 50),
-            "two are right: {:?}",
+            "two clocks in three are a majority: {:?}",
             clocks.seen()
         );
         assert!((offset(&clocks) - before).abs() <= 20);

@@ -347,7 +347,7 @@ impl View {
     pub fn slots_served(&self) -> u16 {
         let count = |node: &ViewNode| node.slots.iter().map(SlotRange::len).sum::<usize>();
         let served: usize = self.nodes.iter().filter(|node| self.is_reachable(node)).map(count).sum();
-        u16::try_from(served).expect("at most SLOTS slots, each owned once")
+        u16::try_from(served).expect("each of the SLOTS slots has at most one owner")
     }
 
     /// Returns the table that maps keys to namespaces.
@@ -553,7 +553,7 @@ impl NamespaceIds {
         let gone: Vec<String> =
             self.used.keys().filter(|name| *name != namespace::DEFAULT && !names.contains(name)).cloned().collect();
         for name in gone {
-            let id = self.used.remove(&name).expect("listed just above");
+            let id = self.used.remove(&name).expect("the name was just read from this map");
             self.leaving.insert(id.0);
         }
         for name in names {
@@ -654,7 +654,7 @@ mod tests {
         let first = ids.assign(names(&["default", "a", "b"]).iter()).clone();
         assert_eq!((first["default"], first["a"], first["b"]), (NamespaceId(0), NamespaceId(1), NamespaceId(2)));
         let second = ids.assign(names(&["default", "b", "c"]).iter()).clone();
-        assert_eq!((second["b"], second["c"]), (NamespaceId(2), NamespaceId(3)), "1 is still on entries of `a`");
+        assert_eq!((second["b"], second["c"]), (NamespaceId(2), NamespaceId(3)), "entries of `a` may still carry id 1");
         ids.settle();
         assert_eq!(ids.assign(names(&["default", "b", "c", "d"]).iter())["d"], NamespaceId(1));
     }
@@ -686,7 +686,7 @@ mod tests {
                 Owner::Me => assert_eq!(primary, fixture::id(0)),
                 Owner::Other(node) => assert_eq!((primary, node.id), (fixture::id(1), fixture::id(1))),
                 Owner::Down(node) => assert_eq!((primary, node.id), (down, down)),
-                Owner::Unassigned => panic!("slot {slot} has an owner"),
+                Owner::Unassigned => panic!("slot {slot} should have an owner"),
             }
             assert_eq!(view.is_mine(slot), primary == fixture::id(0));
         }

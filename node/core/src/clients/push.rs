@@ -186,7 +186,7 @@ mod tests {
         assert_eq!(queue.put(push(&[0; 100]), Duration::ZERO, limit), PushOutcome::TooMuch);
         assert!(!queue.is_waiting());
         assert_eq!(queue.put(push(b"x"), Duration::ZERO, limit), PushOutcome::More);
-        assert_eq!(queue.size(), (0, 0), "nothing is kept for one that is ended");
+        assert_eq!(queue.size(), (0, 0), "a closed queue discards pushes");
         let queue = PushQueue::default();
         assert_eq!(queue.put(push(&[0; 50]), Duration::ZERO, limit), PushOutcome::First);
         assert_eq!(queue.put(push(b"x"), Duration::from_secs(9), limit), PushOutcome::More);

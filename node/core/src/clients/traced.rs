@@ -36,25 +36,25 @@ impl TraceParent {
     /// Parses a `traceparent` header value. The error describes why the value is invalid.
     pub fn parse(text: &[u8]) -> Result<TraceParent, &'static str> {
         let is_hex = |bytes: &[u8]| bytes.iter().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
-        let (version, rest) = text.split_at_checked(2).ok_or("it is too short")?;
+        let (version, rest) = text.split_at_checked(2).ok_or("value is too short")?;
         if !is_hex(version) || version == b"ff" {
-            return Err("its version is not 00");
+            return Err("unsupported version");
         }
         // Later versions may have additional fields after the flags.
         let is_whole = rest.len() == 53 || version != b"00" && rest.get(53) == Some(&b'-');
         if !is_whole || [0, 33, 50].iter().any(|dash| rest[*dash] != b'-') {
-            return Err("it is not four fields of 2, 32, 16 and 2 digits");
+            return Err("fields must have 2, 32, 16 and 2 digits");
         }
         let mut parent = TraceParent { trace: [0; 16], span: [0; 8], is_sampled: false };
         let mut flags = [0];
         let decode = |digits, bytes: &mut [u8]| {
-            HEXLOWER.decode_mut(digits, bytes).map_err(|_| "it has digits other than 0-9 and a-f")
+            HEXLOWER.decode_mut(digits, bytes).map_err(|_| "fields must be lowercase hexadecimal")
         };
         decode(&rest[1..33], &mut parent.trace)?;
         decode(&rest[34..50], &mut parent.span)?;
         decode(&rest[51..53], &mut flags)?;
         if parent.trace == [0; 16] || parent.span == [0; 8] {
-            return Err("an id is all zeros");
+            return Err("trace id or span id is all zeros");
         }
         Ok(TraceParent { is_sampled: flags[0] & 1 == 1, ..parent })
     }

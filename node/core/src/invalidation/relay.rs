@@ -84,7 +84,11 @@ mod tests {
         assert_eq!(relays.request(to, b"a", at(3)), None);
         relays.next(to);
         relays.on_reply(to, b"a"[..].into(), None);
-        assert_eq!((relays.request(to, b"a", at(4)), relays.next(to)), (None, Some(b"a"[..].into())), "once more");
+        assert_eq!(
+            (relays.request(to, b"a", at(4)), relays.next(to)),
+            (None, Some(b"a"[..].into())),
+            "a failed request is sent again"
+        );
         assert_eq!((relays.request(to, b"b", at(20)), relays.0.lock().len()), (None, 1));
     }
 }

@@ -38,7 +38,7 @@ fn invalidation_applies_on_all_nodes() {
     clients.iter_mut().for_each(|client| assert_eq!(client.run(all), left));
     clients[2].run("SET c 2 TAGS 1 all");
     assert_eq!(clients[0].run("INVALIDATE TAG c"), "+OK\r\n");
-    assert_eq!(clients[1].run("GET c"), "$1\r\n2\r\n", "it has not this tag any more");
+    assert_eq!(clients[1].run("GET c"), "$1\r\n2\r\n", "the new value does not have this tag");
     assert_eq!(clients[2].run("INVALIDATE TAG all"), "+OK\r\n");
     let none = format!("*7\r\n{}$1\r\n1\r\n", "$-1\r\n".repeat(6));
     clients.iter_mut().for_each(|client| assert_eq!(client.run(all), none));
@@ -84,7 +84,7 @@ fn leaseless_node_rejects_invalidations_and_hides_tagged_entries() {
         let slot = dcache_protocol::slot_of(key.as_bytes());
         cluster.nodes[0].view().is_mine(slot)
     });
-    let mine = mine.expect("one of a hundred");
+    let mine = mine.expect("node 0 owns one of 100 keys");
     client.run(&format!("SET {mine} 1 TAGS 1 t"));
     client.run(&format!("SET {mine}.plain 1"));
     assert_eq!(client.run(&format!("GET {mine}")), "$1\r\n1\r\n");
@@ -93,7 +93,7 @@ fn leaseless_node_rejects_invalidations_and_hides_tagged_entries() {
     assert!(client.run("INVALIDATE TAG t").starts_with("-CLUSTERDOWN"));
     pass(Duration::from_secs(10));
     renew(&cluster, 0..1);
-    assert_eq!(client.run(&format!("GET {mine}")), "$-1\r\n", "others may know more");
+    assert_eq!(client.run(&format!("GET {mine}")), "$-1\r\n", "the node has not caught up on invalidations yet");
     cluster.exchange_interests();
     assert_eq!(client.run(&format!("GET {mine}")), "$1\r\n1\r\n");
 }
@@ -151,7 +151,7 @@ fn tags_are_rejected_at_older_protocol_level() {
     for request in ["SET _ 1 EX 5 TAGS 1 t", "SET _ 1 TAGSOF 1 _", "TAG ADD _ t", "TAG HAS _ t"] {
         assert_eq!(client.run(&request.replace('_', &there)), refused);
     }
-    assert_eq!(cluster.carried.get(), carried, "the other node may not know what it is asked");
+    assert_eq!(cluster.carried.get(), carried, "nothing is forwarded to a node that may not support tags");
     let refused = "-ERR INVALIDATE works once all nodes of the cluster run this release\r\n";
     assert_eq!(client.run("INVALIDATE TAG t"), refused);
     assert_eq!(client.run("GET a"), "$1\r\n1\r\n");
@@ -263,7 +263,7 @@ fn invalidation_completes_if_last_peer_fails_between_rounds() {
     cluster.nodes[1].engine().invalidations().raise(100);
     let (mut client, mut out) = (cluster.client(0, ListenerKind::Gateway), Vec::new());
     let advance = client.session.advance(&client.node, b"INVALIDATE ID e TAG t\r\n", &mut out);
-    let crate::session::Step::Forward(fanout) = advance.step else { panic!("the other node is asked") };
+    let crate::session::Step::Forward(fanout) = advance.step else { panic!("expected a request to the other node") };
     let mut metadata = fixture::metadata(2);
     metadata.epoch.0 += 1;
     metadata.nodes.get_mut(&id(1)).expect("a node").state = NodeState::Down;

@@ -32,7 +32,7 @@ pub(crate) struct AuditListener(Arc<OnceLock<AuditCallback>>);
 
 impl fmt::Debug for AuditListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.0.get().is_some() { "listens" } else { "nobody listens" })
+        f.write_str(if self.0.get().is_some() { "set" } else { "not set" })
     }
 }
 

@@ -229,7 +229,7 @@ mod tests {
     fn rates_are_differences_over_elapsed_time() {
         let stats = Stats::new(1, 1);
         let mut history = History::new(at(0), 1);
-        assert_eq!(history.windows()[0].ops_per_second, 0.0, "no division by no time");
+        assert_eq!(history.windows()[0].ops_per_second, 0.0, "an empty window must not divide by zero");
         for second in 1..=70 {
             // 10 commands per second for a minute, then 100 per second.
             let commands = if second <= 60 { second * 10 } else { 600 + (second - 60) * 100 };
@@ -237,7 +237,7 @@ mod tests {
         }
         let windows = history.windows();
         let names: Vec<&str> = windows.iter().map(|w| w.name.as_str()).collect();
-        assert_eq!(names, ["now", "1m"], "longer ones than the uptime are left out");
+        assert_eq!(names, ["now", "1m"], "windows longer than the uptime are omitted");
         assert_eq!((windows[0].ops_per_second, windows[0].hits_per_second), (100.0, 50.0));
         assert_eq!((windows[1].seconds, windows[1].ops_per_second), (60.0, (50 * 10 + 10 * 100) as f64 / 60.0));
     }

@@ -43,7 +43,7 @@ pub(crate) struct SpanListener(OnceLock<SpanCallback>);
 
 impl fmt::Debug for SpanListener {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(if self.is_on() { "listens" } else { "nobody listens" })
+        f.write_str(if self.is_on() { "set" } else { "not set" })
     }
 }
 

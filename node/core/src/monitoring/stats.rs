@@ -467,7 +467,7 @@ mod tests {
             assert_eq!((bucket_of(first), bucket_of(end - 1)), (bucket, bucket));
             expected = end;
         }
-        assert!(expected > 60_000_000_000, "a minute fits");
+        assert!(expected > 60_000_000_000, "the histogram covers one minute");
         assert_eq!(bucket_of(u64::MAX), BUCKETS - 1);
     }
 

@@ -45,7 +45,7 @@ impl Idleness {
 
 impl std::fmt::Debug for Idleness {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Rest").field("is_resting", &self.is_idle).finish_non_exhaustive()
+        f.debug_struct("Idleness").field("is_idle", &self.is_idle).finish_non_exhaustive()
     }
 }
 

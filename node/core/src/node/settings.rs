@@ -107,11 +107,11 @@ pub(crate) const ROWS: &[SettingRow] = &[
         "acllog-max-len",
         "128",
         DefaultUnit::None,
-        "refused logins and requests that are kept",
+        "maximum entries in the ACL log",
         |node| node.acl_log.length_max().to_string(),
         |text| Ok(New::AclLog(within(text, crate::access::acl_log::LENGTH_MAX)?)),
     ),
-    of_cluster(AUTO_REBALANCE, "yes: nodes that join get their share by themselves", |metadata| {
+    of_cluster(AUTO_REBALANCE, "yes: assign partitions to new nodes automatically", |metadata| {
         yes(metadata.rebalances_itself())
     }),
     also(
@@ -119,7 +119,7 @@ pub(crate) const ROWS: &[SettingRow] = &[
             "busy-reply-threshold",
             "5000",
             DefaultUnit::Milliseconds,
-            "after so long others hear that a script is running",
+            "script run time before clients get BUSY",
             |node| node.scripts.busy_ms().to_string(),
             |text| Ok(New::BusyAfter(within(text, i64::MAX as u64)?)),
         ),
@@ -129,7 +129,7 @@ pub(crate) const ROWS: &[SettingRow] = &[
         "client-output-buffer-limit",
         "normal 67108864 0 0 slave 0 0 0 pubsub 33554432 8388608 60",
         DefaultUnit::None,
-        "replies that may wait for a client that does not read: class, hard, soft, seconds",
+        "output buffer limits for slow clients: class, hard, soft, seconds",
         |node| outputs(node, [None; 2]),
         parse_outputs,
     ),
@@ -137,7 +137,7 @@ pub(crate) const ROWS: &[SettingRow] = &[
         "commandlog-large-reply-max-len",
         "128",
         DefaultUnit::None,
-        "requests with large replies that a node keeps",
+        "maximum large-reply log entries per node",
         |node| node.slow.length_max(SlowLogKind::LargeReply).to_string(),
         |text| Ok(New::Length(SlowLogKind::LargeReply, within(text, LENGTH_MAX)?)),
     ),
@@ -145,7 +145,7 @@ pub(crate) const ROWS: &[SettingRow] = &[
         "commandlog-large-request-max-len",
         "128",
         DefaultUnit::None,
-        "large requests that a node keeps",
+        "maximum large-request log entries per node",
         |node| node.slow.length_max(SlowLogKind::LargeRequest).to_string(),
         |text| Ok(New::Length(SlowLogKind::LargeRequest, within(text, LENGTH_MAX)?)),
     ),
@@ -153,7 +153,7 @@ pub(crate) const ROWS: &[SettingRow] = &[
         "commandlog-reply-larger-than",
         "1048576",
         DefaultUnit::Bytes,
-        "from so many bytes a reply counts as large; -1: none",
+        "size threshold for the large-reply log; -1: off",
         |node| node.slow.bound(SlowLogKind::LargeReply).to_string(),
         |text| Ok(New::Bound(SlowLogKind::LargeReply, signed(text)?)),
     ),
@@ -161,35 +161,35 @@ pub(crate) const ROWS: &[SettingRow] = &[
         "commandlog-request-larger-than",
         "1048576",
         DefaultUnit::Bytes,
-        "from so many bytes a request counts as large; -1: none",
+        "size threshold for the large-request log; -1: off",
         |node| node.slow.bound(SlowLogKind::LargeRequest).to_string(),
         |text| Ok(New::Bound(SlowLogKind::LargeRequest, signed(text)?)),
     ),
-    of_cluster(FAILBACK, "yes: a node that comes back serves again what it served before", |metadata| {
+    of_cluster(FAILBACK, "yes: return partitions to their preferred primary", |metadata| {
         yes(metadata.is_failback_enabled())
     }),
     packing(
         "hash-max-listpack-entries",
         &["hash-max-ziplist-entries"],
         "128",
-        "a hash of up to so many fields is one block",
+        "maximum fields in a compact hash",
         Block::HashElements,
     ),
     packing(
         "hash-max-listpack-value",
         &["hash-max-ziplist-value"],
         "64",
-        "bytes of the longest field or value in such a hash",
+        "maximum field or value bytes in a compact hash",
         Block::HashBytes,
     ),
-    of_cluster(KEY_NAMES, "groups: operators see user:* in place of a key's name; or plain", |metadata| {
+    of_cluster(KEY_NAMES, "plain: show key names; groups: mask them, as in user:*", |metadata| {
         if metadata.hides_key_names() { "groups" } else { "plain" }.into()
     }),
     of_node(
         "latency-monitor-threshold",
         "0",
         DefaultUnit::Milliseconds,
-        "from so long on LATENCY keeps an event; 0: none",
+        "threshold for recording LATENCY events; 0: off",
         |node| node.slow.latency_bound_ms().to_string(),
         |text| Ok(New::LatencyBound(within(text, u64::MAX >> 1)?)),
     ),
@@ -197,43 +197,37 @@ pub(crate) const ROWS: &[SettingRow] = &[
         "list-max-listpack-size",
         &["list-max-ziplist-size"],
         "-2",
-        "items in a block of a list; -1 to -5: 4 to 64 KiB",
+        "items per list block; -1 to -5: 4 to 64 KiB",
         Block::List,
     ),
     of_node(
         EVENTS,
         "",
         DefaultUnit::None,
-        "which changes of keys are published, in Redis's letters; empty: none",
+        "keyspace events to publish, as Redis flags; empty: none",
         |node| node.keyspace.events.wanted().letters(),
         parse_events,
     ),
-    of_cluster(REBUILD_AFTER, "a node away for so long gets its copies built on others", |metadata| {
+    of_cluster(REBUILD_AFTER, "node downtime before its replicas are rebuilt", |metadata| {
         format_duration_ms(metadata.rebuild_after().as_millis() as u64)
     }),
     of_node(
         "script-time-max",
         "30000",
         DefaultUnit::Milliseconds,
-        "a script that takes longer is ended",
+        "script run time before termination",
         |node| node.scripts.time_max_ms().to_string(),
         |text| Ok(New::ScriptTime(within(text, 60_000)?)),
     ),
-    packing(
-        "set-max-intset-entries",
-        &[],
-        "512",
-        "a set of up to so many whole numbers is one block",
-        Block::SetIntegers,
-    ),
-    packing("set-max-listpack-entries", &[], "128", "a set of up to so many members is one block", Block::SetElements),
-    packing("set-max-listpack-value", &[], "64", "bytes of the longest member of such a set", Block::SetBytes),
+    packing("set-max-intset-entries", &[], "512", "maximum members in a compact integer set", Block::SetIntegers),
+    packing("set-max-listpack-entries", &[], "128", "maximum members in a compact set", Block::SetElements),
+    packing("set-max-listpack-value", &[], "64", "maximum member bytes in a compact set", Block::SetBytes),
     also(
         of_node(
             "slowlog-log-slower-than",
             "10000",
             DefaultUnit::Microseconds,
-            "from so long on a request counts as slow; -1: none",
+            "duration threshold for the slow log; -1: off",
             |node| node.slow.bound(SlowLogKind::Slow).to_string(),
             |text| Ok(New::Bound(SlowLogKind::Slow, signed(text)?)),
         ),
@@ -244,21 +238,21 @@ pub(crate) const ROWS: &[SettingRow] = &[
             "slowlog-max-len",
             "128",
             DefaultUnit::None,
-            "slow requests that a node keeps",
+            "slow log entries kept per node",
             |node| node.slow.length_max(SlowLogKind::Slow).to_string(),
             |text| Ok(New::Length(SlowLogKind::Slow, within(text, u64::MAX >> 1)?.min(LENGTH_MAX))),
         ),
         &["commandlog-slow-execution-max-len"],
     ),
-    of_cluster(SNAPSHOT_SCHEDULE, "how often a snapshot is made, how many stay, and where; or off", |metadata| {
+    of_cluster(SNAPSHOT_SCHEDULE, "snapshot interval, retention and directory; or off", |metadata| {
         metadata.snapshot_schedule().map_or_else(|| "off".into(), |schedule| schedule.to_string())
     }),
-    packing("stream-node-max-entries", &[], "100", "entries in a block of a stream", Block::NodeEntries),
+    packing("stream-node-max-entries", &[], "100", "entries per stream block", Block::NodeEntries),
     of_node(
         "timeout",
         "0",
         DefaultUnit::Seconds,
-        "a client that is idle for so long is ended; 0: never",
+        "idle time before a client is closed; 0: never",
         |node| node.idle_seconds_max.load(Relaxed).to_string(),
         |text| Ok(New::Timeout(within(text, i32::MAX as u64)?)),
     ),
@@ -266,14 +260,14 @@ pub(crate) const ROWS: &[SettingRow] = &[
         "zset-max-listpack-entries",
         &["zset-max-ziplist-entries"],
         "128",
-        "a sorted set of up to so many members is one block",
+        "maximum members in a compact sorted set",
         Block::SortedSetElements,
     ),
     packing(
         "zset-max-listpack-value",
         &["zset-max-ziplist-value"],
         "64",
-        "bytes of the longest member of such a set",
+        "maximum member bytes in a compact sorted set",
         Block::SortedSetBytes,
     ),
 ];
@@ -308,7 +302,7 @@ impl SettingRow {
         let text = match self.kind {
             SettingKind::Cluster(_) if self.name == REBUILD_AFTER => {
                 let ms = parse_duration_ms(typed).ok().filter(|ms| REBUILD_AFTER_MS.contains(ms));
-                format_duration_ms(ms.ok_or("it is a time from 1s to 7d")?)
+                format_duration_ms(ms.ok_or("expected a duration from 1s to 7d")?)
             }
             SettingKind::Cluster(_) if self.name == SNAPSHOT_SCHEDULE => match typed {
                 "off" => "off".into(),
@@ -316,12 +310,12 @@ impl SettingRow {
             },
             SettingKind::Cluster(_) if self.name == KEY_NAMES => match typed.to_ascii_lowercase().as_str() {
                 choice @ ("plain" | "groups") => choice.into(),
-                _ => return Err("it is plain or groups".into()),
+                _ => return Err("expected plain or groups".into()),
             },
             SettingKind::Cluster(_) => match typed.to_ascii_lowercase().as_str() {
                 "yes" | "true" | "on" => "yes".into(),
                 "no" | "false" | "off" => "no".into(),
-                _ => return Err("it is yes or no".into()),
+                _ => return Err("expected yes or no".into()),
             },
             _ => self.unit.number_in(typed).unwrap_or_else(|| typed.to_owned()),
         };
@@ -389,7 +383,7 @@ impl Node {
             return Err(format!("{FAILURE_TIMEOUT} is fixed at cluster init. To change it, create a new cluster"));
         }
         let understood = typed.iter().map(|(name, value)| {
-            let row = find(name).ok_or_else(|| format!("there is no setting {name:?}"))?;
+            let row = find(name).ok_or_else(|| format!("unknown setting {name:?}"))?;
             let failed = |typed: &str, why: String| format!("{} cannot be {typed:?}: {why}", row.name);
             let text = |typed: &String| row.text_of(self, typed).map_err(|why| failed(typed, why));
             Ok((row.name.to_owned(), value.as_ref().map(text).transpose()?))
@@ -397,7 +391,7 @@ impl Node {
         let values = understood.collect::<Result<SettingValues, String>>()?;
         match values.len() == typed.len() {
             true => Ok(values),
-            false => Err("one setting is there twice, under two of its names".into()),
+            false => Err("the same setting is given twice under different names".into()),
         }
     }
 
@@ -520,7 +514,9 @@ fn parse_outputs(value: &str) -> Result<New, String> {
             _ => return Err("Invalid client class specified in buffer limit configuration.".into()),
         };
         if hard_bytes == 0 || hard_bytes > 1 << 32 {
-            return Err("a hard limit is between 1 and 4 GiB here: no client may have memory without bound".into());
+            return Err("the hard limit must be between 1 byte and 4 GiB, because unlimited client buffers are not \
+                 supported"
+                .into());
         }
         *place = Some(limit);
     }
@@ -583,9 +579,9 @@ mod tests {
         }
         for (name, typed, why) in [
             ("timeout", "1500ms", "timeout cannot be \"1500ms\": argument couldn't be parsed into an integer"),
-            ("rebuild-after", "0", "rebuild-after cannot be \"0\": it is a time from 1s to 7d"),
-            ("give-back", "2", "give-back cannot be \"2\": it is yes or no"),
-            ("maxmemory", "1gb", "there is no setting \"maxmemory\""),
+            ("rebuild-after", "0", "rebuild-after cannot be \"0\": expected a duration from 1s to 7d"),
+            ("give-back", "2", "give-back cannot be \"2\": expected yes or no"),
+            ("maxmemory", "1gb", "unknown setting \"maxmemory\""),
         ] {
             assert_eq!(text(name, typed), Err(why.into()));
         }

@@ -17,7 +17,7 @@ fn settle(node: &Node) {
             return;
         }
     }
-    panic!("background work does not end");
+    panic!("background work did not finish");
 }
 
 fn namespace(name: &str, matches: Match) -> NamespaceSpec {
@@ -38,7 +38,7 @@ fn node_drops_lost_slots_and_keeps_the_rest() {
     assert_eq!(
         node.partition_stats().items.iter().sum::<u64>(),
         kept,
-        "what is lost is not shown even before it is gone"
+        "lost entries are not counted, even before they are dropped"
     );
     settle(node);
     assert_eq!(node.items(), kept);
@@ -108,7 +108,7 @@ fn keys_are_reclassified_when_namespaces_change() {
     assert_eq!(items(), [("default".into(), 69), ("users".into(), 11)]);
     metadata.epoch = Epoch(50);
     node.publish(Arc::new(metadata), None);
-    assert!(node.upkeep.is_idle(), "nothing to sort when no namespace matches other keys");
+    assert!(node.upkeep.is_idle(), "unchanged namespaces need no reclassification");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn lowered_memory_limit_is_enforced_without_writes() {
         client.call(&["SET", &format!("k{n}"), &"x".repeat(10_000)]);
     }
     let mut metadata = fixture::metadata(1);
-    metadata.namespaces.get_mut("default").expect("always there").memory_max_bytes = Some(400_000);
+    metadata.namespaces.get_mut("default").expect("the default namespace exists").memory_max_bytes = Some(400_000);
     node.publish(Arc::new(metadata), None);
     for _ in 0..10 {
         node.maintain(0, 1);
@@ -136,7 +136,7 @@ fn auto_policy_reports_choice_and_reason() {
     let node = &cluster.nodes[0];
     let choice = |namespace: &str| {
         let all = node.namespace_stats();
-        all.into_iter().find(|stats| stats.name == namespace).expect("it is there").chosen
+        all.into_iter().find(|stats| stats.name == namespace).expect("the namespace exists").chosen
     };
     let [first] = &choice("default")[..] else { panic!("auto is the default") };
     assert_eq!((&*first.node, first.policy, first.since_ms), ("n1", Eviction::Lru, None));
@@ -152,13 +152,13 @@ fn auto_policy_reports_choice_and_reason() {
             client.call(&["SET", &key, if state >> 40 & 1 == 0 { &small } else { &large }]);
         }
     }
-    let [now] = &choice("default")[..] else { panic!("one node, one choice") };
+    let [now] = &choice("default")[..] else { panic!("expected one choice from the only node") };
     assert!(now.sampled_entries > 500 && now.sample_rate <= 1.0 && now.candidates.len() == 4, "{now:?}");
     assert!(now.candidates.iter().any(|candidate| candidate.policy == now.policy), "{now:?}");
     let mut metadata = fixture::metadata(1);
-    metadata.namespaces.get_mut("default").expect("always there").eviction = Eviction::Lfu;
+    metadata.namespaces.get_mut("default").expect("the default namespace exists").eviction = Eviction::Lfu;
     node.publish(Arc::new(metadata), None);
-    assert!(choice("default").is_empty(), "nothing is chosen for lfu");
+    assert!(choice("default").is_empty(), "a fixed policy reports no choice");
 }
 
 #[test]
@@ -196,7 +196,7 @@ fn expired_entries_are_removed_in_background() {
     client.run("SET stays v");
     assert_eq!(client.run("GET k1"), "$1\r\nv\r\n");
     pass(Duration::from_millis(101));
-    assert_eq!(client.run("GET k1"), "$-1\r\n", "the clock of a batch is read anew");
+    assert_eq!(client.run("GET k1"), "$-1\r\n", "each batch reads the clock again");
     for worker in 0..3 {
         (0..50).for_each(|_| node.maintain(worker, 3));
     }
@@ -276,7 +276,7 @@ fn latency_is_measured_by_node_clock() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.call(&["SET", &key_of(1, 3, 0), "v"]);
     node.sample();
-    assert_eq!(node.report(0, 0).latency.max_us, 0.004, "a clock that stands still: the first bucket's middle");
+    assert_eq!(node.report(0, 0).latency.max_us, 0.004, "a stopped clock gives the midpoint of the first bucket");
     let mut request = Vec::new();
     let key = key_of(1, 3, 0);
     dcache_protocol::resp::value::encode_request(&["GET", &key], &mut request);
@@ -288,7 +288,7 @@ fn latency_is_measured_by_node_clock() {
     let get = node.command_stats().into_iter().find(|stats| stats.name == "get").expect("called");
     assert!(
         (get.latency.max_us - 3000.0).abs() < 150.0,
-        "a forward counts until its answer is here: {}",
+        "a forwarded request is timed until its reply arrives: {}",
         get.latency.max_us
     );
 }

@@ -355,7 +355,7 @@ impl Node {
 
     /// Handles a [`PeerCommand::PubSub`] request from another node.
     pub(crate) fn handle_pubsub(&self, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
-        let malformed = || WireError::Other("ERR malformed talk of a node".into());
+        let malformed = || WireError::Other("ERR malformed pub/sub request from another node".into());
         let arg = |index: usize| args.get(index).unwrap_or_default();
         let text = |index: usize| std::str::from_utf8(arg(index)).unwrap_or_default();
         let number = |index: usize| parse_integer(arg(index)).and_then(|n| u64::try_from(n).ok()).ok_or_else(malformed);

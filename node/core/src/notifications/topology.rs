@@ -146,7 +146,7 @@ mod tests {
         let mut late = cluster.client(0, ListenerKind::Cluster);
         late.run("HELLO 3");
         late.run(ON);
-        assert_eq!(read_pushes(&mut late, &node), "", "it has seen the topology since");
+        assert_eq!(read_pushes(&mut late, &node), "", "a later client already sees the new topology");
         client.run("CLIENT MAINT_NOTIFICATIONS OFF");
         cluster.publish(&fixture::metadata(3));
         cluster.publish(&after_node_1(NodeState::Down));

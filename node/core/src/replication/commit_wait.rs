@@ -36,10 +36,11 @@ pub enum CommitState {
 
 /// The error that replaces a write's reply if the write cannot be confirmed.
 pub const NOT_CONFIRMED: &[u8] =
-    b"-TIMEOUT the write is not confirmed by all copies in sync: it may have happened or may still happen\r\n";
+    b"-TIMEOUT the write is not confirmed by all in-sync replicas: it may have been applied or may still be \
+         applied\r\n";
 /// The error that replaces a read's reply if the value cannot be confirmed.
 pub const NOT_CONFIRMED_READ: &[u8] =
-    b"-TIMEOUT the value is not confirmed by all copies in sync: nothing was changed, read it again\r\n";
+    b"-TIMEOUT the value is not confirmed by all in-sync replicas: nothing was changed, retry the read\r\n";
 
 /// A buffer of replies, in request order, that is held until their log entries are committed.
 pub struct HeldReplies {
@@ -57,8 +58,8 @@ pub struct HeldReplies {
 
 impl std::fmt::Debug for HeldReplies {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Held")
-            .field("holds", &self.commit_waits)
+        f.debug_struct("HeldReplies")
+            .field("commit_waits", &self.commit_waits)
             .field("settled", &self.settled)
             .finish_non_exhaustive()
     }

@@ -530,7 +530,7 @@ mod tests {
             effect.encode(&mut alone);
             assert_eq!(alone.len(), addressee_len() + bytes.len());
             assert_eq!(addressed(&alone), (Some(NodeId(7)), &bytes[..]));
-            assert_eq!(Effect::decode(&alone), None, "whoever does not look whom it is for does nothing");
+            assert_eq!(Effect::decode(&alone), None, "an addressed effect must not decode as an ordinary effect");
         }
     }
 
@@ -545,7 +545,7 @@ mod tests {
         let block = Effect::Block { database: 0, slot: 1, key: b"k", block: b"\x04\x02\0\x01m", expires_at_ms: None };
         bytes.clear();
         block.encode(&mut bytes);
-        assert_eq!(Effect::decode(&bytes), None, "it has one member less than it says");
+        assert_eq!(Effect::decode(&bytes), None, "the block has one member fewer than it declares");
         for beyond in [part(5, 3, b"mid"), part(u64::MAX, u64::MAX, b"x"), part(0, 1, b"")] {
             let mut bytes = Vec::new();
             beyond.encode(&mut bytes);

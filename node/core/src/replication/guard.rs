@@ -154,7 +154,7 @@ impl GuardedRequest<'_> {
         let has_recorded = replication.recorded(range.clone(), commit_waits);
         match &result {
             Err(WireError::NotServing) if has_recorded => {
-                let reason = "Hash slot is changing hands: a part of the request ran";
+                let reason = "Hash slot is changing hands: part of the request ran";
                 return Err(WireError::TryAgain { reason: reason.into() });
             }
             Err(WireError::NotServing | WireError::NoLease) => return result,

@@ -23,7 +23,7 @@ pub(super) struct PersistenceHookSlot(OnceLock<Box<dyn PersistenceHook>>);
 
 impl std::fmt::Debug for PersistenceHookSlot {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_tuple("Kept").field(&self.0.get().is_some()).finish()
+        f.debug_tuple("PersistenceHookSlot").field(&self.0.get().is_some()).finish()
     }
 }
 

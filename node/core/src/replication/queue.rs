@@ -153,7 +153,7 @@ mod tests {
         for _ in 0..20 {
             queue.push(|out| out.resize(out.len() + (1 << 20), 0));
         }
-        assert_eq!(queue.lost(), 4, "16 MiB and the four bytes of each length");
+        assert_eq!(queue.lost(), 4, "16 frames of 1 MiB plus their length prefixes exceed the limit");
         out.clear();
         queue.drain_into(&mut out);
         assert!(out.len() < 18 << 20);

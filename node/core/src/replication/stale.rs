@@ -183,17 +183,17 @@ mod tests {
         let tag = (0..)
             .map(|number| format!("{{{number}}}"))
             .find(|tag| slot_of(tag.as_bytes()).number() < 1024)
-            .expect("there is one");
+            .expect("some hash tag maps to partition 0");
         for key in keys.take(5_000).map(|key| key.replace("{here}", &tag)) {
             let mut guard = node.engine().lock(slot_of(key.as_bytes()).number());
             guard
                 .set(0, key.as_bytes(), ValueRef::String(b"old"), None, NamespaceId::DEFAULT, 0)
-                .expect("there is room");
+                .expect("the entry fits in memory");
         }
         let start = Position { term: 1, seq: 7 };
         let append = Body::Append { previous: start, entries: Vec::new(), commit: 7, term_start: 0 };
         let Some(Message { body: Body::Behind { attempt, .. }, .. }) = deliver(&node, append) else {
-            panic!("it has nothing")
+            panic!("an empty replica must report that it is behind")
         };
         let mut payload = Vec::new();
         let key = format!("{tag}new");
@@ -202,8 +202,8 @@ mod tests {
         effect::push_to_chunk((dcache_engine::Tags::NONE, new), &mut payload);
         let (state, end) = (Bytes::from(payload), Some(7));
         let chunk = || Body::Chunk { attempt, index: 0, start, as_of: 7, state: state.clone(), end };
-        assert_eq!(deliver(&node, chunk()), None, "as if it had not come");
-        assert_eq!(held(&node), 5_000, "nothing is dropped while messages are taken");
+        assert_eq!(deliver(&node, chunk()), None, "the chunk is ignored");
+        assert_eq!(held(&node), 5_000, "processing a message drops no entries");
         let mut steps = 0;
         while held(&node) > 0 {
             let before = held(&node);
@@ -217,7 +217,7 @@ mod tests {
         assert!(deliver(&node, chunk()).is_some_and(|sent| matches!(sent.body, Body::Ack { seq: 7, .. })));
         assert_eq!(held(&node), 1);
         node.tick_replicas(0, 1);
-        assert_eq!(held(&node), 1, "what came stays");
+        assert_eq!(held(&node), 1, "synced entries are kept");
     }
 
     #[test]
@@ -226,7 +226,7 @@ mod tests {
         let start = Position { term: 1, seq: 7 };
         let append = Body::Append { previous: start, entries: Vec::new(), commit: 7, term_start: 0 };
         let Some(Message { body: Body::Behind { attempt, .. }, .. }) = deliver(&node, append) else {
-            panic!("it has nothing")
+            panic!("an empty replica must report that it is behind")
         };
         let mut payload = Vec::new();
         let keys = (0..).map(|number| format!("key:{number}")).filter(|key| slot_of(key.as_bytes()).number() < 1024);
@@ -242,7 +242,7 @@ mod tests {
         deliver(&node, chunk(attempt, 0, None));
         pass(Duration::ZERO);
         node.tick_replicas(0, 1);
-        assert_eq!(held(&node), FEW + 1, "what came stays");
+        assert_eq!(held(&node), FEW + 1, "synced entries are kept");
         assert!(deliver(&node, chunk(attempt, 1, Some(7))).is_some_and(|sent| matches!(sent.body, Body::Ack { .. })));
         assert_eq!(held(&node), FEW + 1);
     }
@@ -261,8 +261,8 @@ mod tests {
                 config.replicas.extend((step == replicated_from).then(|| id(1)));
                 metadata.epoch.0 += 1;
                 node.publish(Arc::new(metadata.clone()), None);
-                assert!(node.view().holds(Slot::new(3).expect("there is one")));
-                assert_eq!(held(&node), 1, "step {step}, copied from step {replicated_from}");
+                assert!(node.view().holds(Slot::new(3).expect("slot 3 is valid")));
+                assert_eq!(held(&node), 1, "step {step}, replicated from step {replicated_from}");
             }
             assert_eq!(node.replication().serving(PartitionId(0)), 3);
         }
@@ -271,9 +271,11 @@ mod tests {
     #[test]
     fn small_partition_is_cleared_immediately() {
         let node = copying();
-        let partition = node.replication().of(PartitionId(0)).expect("there is one");
+        let partition = node.replication().of(PartitionId(0)).expect("partition 0 exists");
         let mut guard = node.engine().lock(3);
-        guard.set(0, b"key", ValueRef::String(b"old"), None, NamespaceId::DEFAULT, 0).expect("there is room");
+        guard
+            .set(0, b"key", ValueRef::String(b"old"), None, NamespaceId::DEFAULT, 0)
+            .expect("the entry fits in memory");
         drop(guard);
         node.drop_everything(partition, true);
         assert_eq!(held(&node), 0);

@@ -84,7 +84,7 @@ impl Target {
     fn new(memory_bytes: u64) -> Target {
         let engine = engine(memory_bytes);
         (0..SLOTS).for_each(|slot| engine.set_role(slot, SlotRole::Kept));
-        let slot = |number| Slot::new(number).expect("there are 16384");
+        let slot = |number| Slot::new(number).expect("the slot number is below 16384");
         let partition = Partition::new(SlotRange { first: slot(0), last: slot(SLOTS - 1) });
         Target { engine, partition, node: node(0, &metadata(1)) }
     }
@@ -110,7 +110,7 @@ impl Target {
                 Some(ReplicaOutput::Apply(effects)) => {
                     effects
                         .iter()
-                        .for_each(|effect| assert!(self.receive(decode_tagged(effect).expect("was encoded"))));
+                        .for_each(|effect| assert!(self.receive(decode_tagged(effect).expect("the effect is valid"))));
                 }
                 Some(ReplicaOutput::Load(chunk)) => {
                     assert!(self.with_applier(|applier| applier.load(&chunk, inventory)))
@@ -157,7 +157,7 @@ fn old_value_stays_until_last_part_arrives() {
     assert!(target.apply(Effect::Clear { database: Some(3) }));
     assert!(target.apply(Effect::Expiry { database: 0, slot: slot_of(0, KEY), key: KEY, expires_at_ms: Some(77) }));
     assert!(target.part(KEY, 9, b"9"));
-    assert_eq!(target.get(KEY), Some((b"0123456789".to_vec(), Some(10))), "the last part's expiry is the newest");
+    assert_eq!(target.get(KEY), Some((b"0123456789".to_vec(), Some(10))), "the last part's expiry wins");
     assert!(target.part(b"other", 5, b"fghij"));
     assert_eq!(target.get(b"other").map(|item| item.0), Some(b"abcdefghij".to_vec()));
 }
@@ -180,7 +180,7 @@ fn overwrite_or_out_of_order_part_cancels_staging() {
         assert!(target.engine.used_bytes() > empty);
         assert!(end(&target));
         let after = items(&target.engine);
-        assert!(target.part(KEY, 4, b"456789"), "nothing was lost for lack of room");
+        assert!(target.part(KEY, 4, b"456789"), "an ignored part is not an out-of-memory failure");
         assert_eq!(items(&target.engine), after, "{number}");
         assert_eq!(after.len(), usize::from(number == 0));
         assert!(target.partition.stagings.lock().is_empty());
@@ -401,7 +401,9 @@ impl Source {
                     0 => InvalidationTarget::Prefix(database, key[..1].into()),
                     _ => InvalidationTarget::Tag(TagHash(random.below(9) as u32)),
                 };
-                invalidations.put(&[subject], invalidations.clock() + 1, false, *now_ms).expect("there is room");
+                invalidations
+                    .put(&[subject], invalidations.clock() + 1, false, *now_ms)
+                    .expect("the invalidation table has room");
             }
             18 if random.below(40) == 0 => {
                 log.push((Tags::NONE, Effect::Clear { database: Some(database) }));
@@ -481,7 +483,11 @@ fn change_stream(edit: &mut Edit, random: &mut Random) {
 }
 
 fn check(source: &Source, target: &Target, seed: u64) {
-    target.engine.invalidations().merge(&source.engine.invalidations().all(), 0).expect("there is room");
+    target
+        .engine
+        .invalidations()
+        .merge(&source.engine.invalidations().all(), 0)
+        .expect("the invalidation table has room");
     let (expected, held) = (items(&source.engine), items(&target.engine));
     let differ = expected.iter().filter(|(id, item)| held.get(*id) != Some(*item)).map(|(id, _)| id);
     assert_eq!(differ.collect::<Vec<_>>(), Vec::<&(u16, Vec<u8>)>::new(), "seed {seed}");
@@ -510,7 +516,7 @@ fn scan_interleaved_with_log_reproduces_source() {
         source.live_for(20);
         let target = Target::new(64 << 20);
         for effect in source.log.0.lock().iter() {
-            assert!(target.receive(decode_tagged(effect).expect("encoded above")));
+            assert!(target.receive(decode_tagged(effect).expect("the effect is valid")));
         }
         check(&source, &target, seed);
         assert!(target.partition.stagings.lock().is_empty(), "seed {seed}");
@@ -605,7 +611,11 @@ fn differential_sync_reproduces_source() {
             continue;
         };
         kept += sync(&mut source, &target, Some((inventory, logical_time)));
-        target.engine.invalidations().merge(&source.engine.invalidations().all(), 0).expect("there is room");
+        target
+            .engine
+            .invalidations()
+            .merge(&source.engine.invalidations().all(), 0)
+            .expect("the invalidation table has room");
         let [expected, held] = [&source.engine, &target.engine].map(|engine| {
             let hashes = |tags: &[u8]| Tags::of_entry(tags).hashes().collect::<Vec<TagHash>>();
             let without_logical_time =
@@ -624,22 +634,22 @@ fn inventory_is_resent_only_when_possibly_lost() {
     let target = Target::new(64 << 20);
     assert!(target.part(KEY, 0, b"0123456789"));
     let inventory = Inventory::take(&target.engine, &target.partition, member(1), 0);
-    let mut inventory = inventory.expect("it has an entry");
+    let mut inventory = inventory.expect("the partition has an entry");
     let queue = Queues::new(0).of(member(2).node);
     let mut send = |to, attempt| inventory.send(&queue, PartitionId(0), member(to), attempt);
     assert_eq!([send(2, 0), send(2, 0)], [8, 0]);
     queue.clear();
-    assert_eq!([send(2, 0), send(2, 0)], [8, 0], "the link was down");
-    assert_eq!([send(2, 1), send(2, 1)], [8, 0], "the first piece was lost");
+    assert_eq!([send(2, 0), send(2, 0)], [8, 0], "the connection failed");
+    assert_eq!([send(2, 1), send(2, 1)], [8, 0], "the first chunk was lost");
     queue.push(|out| out.resize(5 << 20, 0));
     assert_eq!(send(3, 1), 0, "the queue is full");
     queue.drain_into(&mut Vec::new());
-    assert_eq!([send(3, 1), send(3, 1)], [8, 0], "the primary is another");
+    assert_eq!([send(3, 1), send(3, 1)], [8, 0], "the primary changed");
 
     let chunk = Comparison::new(member(1), 0, inventory.fingerprints.clone()).chunk(&[], false);
     let mut inventory = Some(inventory);
     target.carry_out(vec![ReplicaOutput::Clear, ReplicaOutput::Load(chunk.into())], &mut inventory);
     queue.clear();
     let sent = inventory.map(|mut inventory| inventory.send(&queue, PartitionId(0), member(3), 2));
-    assert_eq!(sent, Some(0), "the sync has begun");
+    assert_eq!(sent, Some(0), "the sync has started");
 }

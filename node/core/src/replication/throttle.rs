@@ -57,7 +57,7 @@ mod tests {
     #[test]
     fn average_throughput_matches_rate() {
         let throttle = Throttle::default();
-        assert!(throttle.is_open(Duration::ZERO), "without a rate all goes");
+        assert!(throttle.is_open(Duration::ZERO), "there is no limit until a rate is set");
         throttle.set_rate(1_000_000);
         for chunk in [1_000, 64_000, 300_000] {
             let throttle = Throttle::default();

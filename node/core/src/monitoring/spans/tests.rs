@@ -23,7 +23,7 @@ fn listen(node: &Node) -> RecordedSpans {
 
 #[test]
 fn traceparent_parsing_follows_w3c_spec() {
-    let parent = TraceParent::parse(PARENT.as_bytes()).expect("the example of the definition");
+    let parent = TraceParent::parse(PARENT.as_bytes()).expect("the example from the specification is valid");
     assert_eq!((parent.trace[0], parent.trace[15], parent.span[0], parent.span[7]), (0x0a, 0x9c, 0xb7, 0x31));
     assert!(parent.is_sampled);
     assert!(!TraceParent::parse(PARENT.replace("-01", "-00").as_bytes()).expect("valid").is_sampled);

@@ -54,15 +54,13 @@ fn unsaid(misses: &NamespaceMisses, curve: Option<&NamespaceCurve>) -> String {
     let name = &misses.namespace;
     match (curve, misses.evicted_soon) {
         (Some(curve), _) => format!(
-            "{name}: what other amounts of memory would bring is known after {SAMPLED_MIN} sampled misses; there are {}",
+            "{name}: estimating the effect of memory size needs {SAMPLED_MIN} sampled misses; there are {}",
             curve.sampled
         ),
         (None, Some(_)) => {
-            format!(
-                "{name}: what other amounts of memory would bring is not known yet; ask again when there were more reads"
-            )
+            format!("{name}: not enough data to estimate the effect of memory size; try again after more reads")
         }
-        (None, None) => format!("{name}: nothing had to go for lack of memory lately, so more would bring nothing"),
+        (None, None) => format!("{name}: no recent evictions; more memory would not raise the hit ratio"),
     }
 }
 
@@ -78,7 +76,7 @@ fn more_memory(curve: &NamespaceCurve, spec: &NamespaceSpec, setting: ClusterSet
     }
     let reads = curve.reads_a_second * curve.miss_ratio * saved.share;
     let message = format!(
-        "twice the memory, {} instead of {}, would save {} of the misses of {}: {} reads a second less behind the cache",
+        "doubling the memory to {} from {} would avoid {} of the misses in {}: {} fewer backend reads per second",
         format_size(twice.memory_bytes),
         format_size(curve.memory_bytes),
         saved.text("±"),
@@ -99,7 +97,7 @@ fn less_memory(curve: &NamespaceCurve, setting: ClusterSetup<'_>) -> Option<(f64
         |point: &&CurvePoint| point.times < 1.0 && point.misses.share - 1.0 + point.misses.error * SURE <= HARMLESS;
     let enough = curve.points.iter().find(is_harmless)?;
     let message = format!(
-        "{} would miss no more with {} than with its {}: others could have the rest",
+        "{} would have no additional misses with {} instead of {}; other namespaces could use the rest",
         curve.namespace,
         format_size(enough.memory_bytes),
         format_size(curve.memory_bytes)
@@ -116,33 +114,22 @@ fn longer_life(misses: &NamespaceMisses, spec: &NamespaceSpec) -> Option<(f64, S
     if saved < WORTH || misses.expired.share < misses.expired.error * SURE || misses.sampled < SAMPLED_MIN {
         return None;
     }
-    let what =
-        format!("{} of the misses of {} are of keys that had expired", misses.expired.text("±"), misses.namespace);
+    let what = format!("{} of the misses in {} are for expired keys", misses.expired.text("±"), misses.namespace);
     let twice = spec.default_ttl_ms.map(|ms| ms.saturating_mul(2));
     let (message, command) = match (twice, spec.max_ttl_ms) {
         (Some(twice), max) if max.is_none_or(|max| twice <= max) => (
-            format!(
-                "{what}; with a time to live of {} {} of these would be hits",
-                format_duration_ms(twice),
-                soon.text("±")
-            ),
+            format!("{what}; with a TTL of {}, {} of these would be hits", format_duration_ms(twice), soon.text("±")),
             Some(format!("dcache namespace set {} --default-ttl {}", misses.namespace, format_duration_ms(twice))),
         ),
         (_, Some(max)) => (
-            format!("{what}; with twice the time to live {} of these would be hits", soon.text("±")),
+            format!("{what}; with twice the TTL, {} of these would be hits", soon.text("±")),
             Some(format!(
                 "dcache namespace set {} --max-ttl {}",
                 misses.namespace,
                 format_duration_ms(max.saturating_mul(2))
             )),
         ),
-        _ => (
-            format!(
-                "{what}; with twice the time to live, which clients give them, {} of these would be hits",
-                soon.text("±")
-            ),
-            None,
-        ),
+        _ => (format!("{what}; if clients set twice the TTL, {} of these would be hits", soon.text("±")), None),
     };
     Some((misses.misses_a_second * saved, suggestion("TTL-A1", &misses.namespace, message, command)))
 }
@@ -219,7 +206,7 @@ mod tests {
         let more = by_id("MEM-A1");
         assert_eq!(more.command.as_deref(), Some("dcache namespace set steep --memory-max 160MiB"));
         assert!(
-            more.message.contains("save 40.0% ± 8.5 of the misses of steep: 40 reads a second"),
+            more.message.contains("avoid 40.0% ± 8.5 of the misses in steep: 40 fewer backend reads per second"),
             "{}",
             more.message
         );
@@ -229,7 +216,7 @@ mod tests {
         assert_eq!(longer.command.as_deref(), Some("dcache namespace set brief --default-ttl 4s"));
         assert!(longer.message.contains("80.0%") && longer.message.contains("50.0% of these"), "{}", longer.message);
         assert_eq!(advice.items.len(), 3, "{advice:?}");
-        assert!(advice.open.len() == 1 && advice.open[0].contains("brief: nothing had to go"), "{:?}", advice.open);
+        assert!(advice.open.len() == 1 && advice.open[0].contains("brief: no recent evictions"), "{:?}", advice.open);
     }
 
     #[test]

@@ -151,7 +151,7 @@ mod tests {
         let curves = curves(&[node(700, 300, Some(50.0)), node(900, 100, Some(90.0))]);
         let curve = &curves[0];
         assert_eq!((curve.miss_ratio, curve.memory_bytes, curve.sampled), (0.2, 2 << 20, 3200));
-        let twice = curve.points.last().expect("it has points");
+        let twice = curve.points.last().expect("the curve has points");
         // Doubling the memory leaves 150 of 300 misses on one node and 90 of 100 on the other.
         assert!((twice.misses.share - 0.6).abs() < 1e-9 && (twice.miss_ratio.share - 0.12).abs() < 1e-9, "{twice:?}");
         assert_eq!((twice.times, twice.memory_bytes), (2.0, 4 << 20));
@@ -160,25 +160,25 @@ mod tests {
     #[test]
     fn warm_up_misses_are_excluded() {
         let mut filled = node(600, 400, Some(50.0));
-        let curve = filled.namespaces[0].curve.as_mut().expect("it has one");
+        let curve = filled.namespaces[0].curve.as_mut().expect("the node has a curve");
         (curve.reads, curve.misses) = (500, 100);
         let curve = &curves(&[filled])[0];
         assert_eq!((curve.miss_ratio, curve.reads, curve.reads_a_second), (0.2, 500, 100.0));
-        let twice = curve.points.last().expect("it has points");
+        let twice = curve.points.last().expect("the curve has points");
         assert!((twice.miss_ratio.share - 0.1).abs() < 1e-9, "{twice:?}");
     }
 
     #[test]
     fn error_grows_with_predicted_change() {
         let error = |at_twice| curves(&[node(700, 300, Some(at_twice))])[0].points[1].misses.error;
-        assert_eq!(error(100.0), 0.0, "nothing changes");
+        assert_eq!(error(100.0), 0.0, "no change means no error");
         assert!(error(50.0) > 2.0 * error(80.0) && error(80.0) > 0.04, "{} {}", error(50.0), error(80.0));
     }
 
     #[test]
     fn node_without_curve_keeps_current_misses() {
         let curves = curves(&[node(700, 300, Some(50.0)), node(900, 100, None)]);
-        let twice = curves[0].points.last().expect("it has points");
+        let twice = curves[0].points.last().expect("the curve has points");
         assert!((twice.misses.share - 0.625).abs() < 1e-9, "{twice:?}");
         assert!(super::curves(&[node(900, 100, None)]).is_empty());
     }

@@ -32,7 +32,7 @@ fn sampled(counts: &[u32]) -> SampledUsage {
                 is_it
             });
             if let Some(weight) = requests.worker(0).sample() {
-                let key = format!("key:{}", key.expect("one of them"));
+                let key = format!("key:{}", key.expect("every request maps to a key"));
                 requests.worker(0).keep(SampledRequest { at: Duration::from_secs(second), ..one(&key, weight) });
             }
         }
@@ -54,7 +54,11 @@ fn estimated_shares_are_within_error_bounds() {
     let off = usage.requests as f64 / f64::from(all * 60);
     assert!((0.95..1.05).contains(&off), "{off}");
     for (number, count) in counts.iter().enumerate() {
-        let row = usage.items.iter().find(|row| row.name == format!("key:{number}")).expect("each is asked for often");
+        let row = usage
+            .items
+            .iter()
+            .find(|row| row.name == format!("key:{number}"))
+            .expect("every key is frequent enough to be listed");
         let share = f64::from(*count) / f64::from(all);
         // Allow twice the 95% confidence interval, because the seed is arbitrary.
         assert!((row.share - share).abs() <= 2.0 * row.share_error, "{number}: {share} is shown as {row:?}");

@@ -34,7 +34,7 @@ fn receive(replica: &Node, previous: Position, entries: Vec<Entry>) {
 }
 
 fn save(replica: &Node) -> SavingStep {
-    let mut saving = replica.begin_saving(PARTITION, false).expect("the copy has all data");
+    let mut saving = replica.begin_saving(PARTITION, false).expect("the replica has all data");
     let end = (0..1000).map(|_| replica.save_on(&mut saving, &mut Vec::new())).find(|step| *step != SavingStep::More);
     replica.end_saving(&saving);
     end.expect("the partition is small")
