@@ -97,7 +97,7 @@ fn less_memory(curve: &NamespaceCurve, setting: ClusterSetup<'_>) -> Option<(f64
         |point: &&CurvePoint| point.times < 1.0 && point.misses.share - 1.0 + point.misses.error * SURE <= HARMLESS;
     let enough = curve.points.iter().find(is_harmless)?;
     let message = format!(
-        "{} would have no additional misses with {} instead of {}; other namespaces could use the rest",
+        "{} would miss no more often with {} than with {}; the rest could be freed",
         curve.namespace,
         format_size(enough.memory_bytes),
         format_size(curve.memory_bytes)
