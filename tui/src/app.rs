@@ -1,6 +1,7 @@
-//! All state of the dashboard and how events change it. No terminal, no network, no clock: `update` is a function of the state
-//! and one event, drawing is a function of the state. Questions before changes of the cluster are in `app/prompt.rs`, what happened
-//! to it in `app/events.rs`.
+//! The dashboard's state, and how events change it.
+//!
+//! This module does no I/O and reads no clock: `update` is a function of the state and one event, and drawing is a
+//! function of the state. Confirmation prompts are in `app/prompt.rs`, and the event list is in `app/events.rs`.
 
 mod curve;
 mod events;
@@ -25,16 +26,16 @@ use ratatui::layout::Size;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-/// Longest text typed for a filter or a place to go to.
+/// Maximum length of the text typed into the filter or go-to input, in bytes.
 const INPUT_MAX: usize = 256;
 
-/// How often is asked which keys are hot.
+/// Interval between polls for key usage.
 const USAGE_INTERVAL: Duration = Duration::from_secs(5);
 
-/// In a recording, with one key.
+/// Number of seconds that one key press skips in a recording.
 const SKIPPED_SECONDS: i64 = 10;
 
-/// Data is not called stale before this age, however short the refresh is.
+/// Minimum age at which data is shown as stale, however short the refresh interval is.
 pub const STALE_AFTER_MIN: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,45 +69,45 @@ pub enum MapColouring {
     Owner,
 }
 
-/// What is being typed on the last line.
+/// The text input that is active in the footer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LineInput {
     Filter(String),
     Go(String),
 }
 
-/// Partitions as of the last two polls.
+/// The latest partition table, with request rates computed from the last two polls.
 #[derive(Clone, Debug, Default)]
 pub struct PartitionPoll {
     pub table: PartitionTable,
-    /// By partition; none until there are two polls of one owner's counters.
+    /// Request rate of each partition. `None` unless the same primary served it in both polls.
     pub ops_per_second: Vec<Option<f64>>,
     at: Duration,
 }
 
-/// What keys are asked for and held.
+/// The latest key usage report.
 #[derive(Clone, Debug)]
 pub struct UsagePoll {
     pub usage: KeyUsage,
     pub at: Duration,
 }
 
-/// Operations as of the last poll that brought them.
+/// The operations returned by the last successful poll.
 #[derive(Clone, Debug)]
 pub struct OperationPoll {
-    /// The newest first.
+    /// All known operations, newest first.
     pub all: Vec<OperationStatus>,
     pub at: Duration,
 }
 
 impl OperationPoll {
-    /// There is one at most.
+    /// Returns the operation in progress. The cluster runs at most one at a time.
     pub fn in_progress(&self) -> Option<&OperationStatus> {
         self.all.iter().find(|operation| !operation.state.is_over())
     }
 }
 
-/// How a recording is played.
+/// The playback state of a recording.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Playing {
     pub speed: f64,
@@ -116,26 +117,26 @@ pub struct Playing {
 #[derive(Clone, Debug)]
 pub struct App {
     pub theme: Theme,
-    /// Of the terminal, in cells.
+    /// Terminal size in cells.
     pub size: Size,
     pub context: String,
     pub protected: bool,
-    /// Nothing is changed from here.
+    /// Whether cluster changes are disabled.
     pub read_only: bool,
-    /// What is shown was recorded.
+    /// The playback state, or `None` if the data is live.
     pub playing: Option<Playing>,
-    /// Whether what is shown goes into a recording; none: it was not meant to.
+    /// Whether polls are being recorded: `Some(false)` after a write error, and `None` if no recording was requested.
     pub is_recorded: Option<bool>,
     pub screen: Screen,
     pub status: Option<ClusterStatus>,
-    /// When `status` was complete.
+    /// Time at which the poll that returned `status` completed.
     pub fetched_at: Duration,
-    /// Why the newest poll failed; `status` is older then.
+    /// The error of the latest poll, if it failed. `status` is then from an earlier poll.
     pub error: Option<String>,
-    /// The cluster answers, and refuses to tell whoever asks.
+    /// Whether the cluster rejected the latest poll as unauthenticated or forbidden.
     pub needs_login: bool,
     pub failures: u32,
-    /// Age from which data is called stale even without an error.
+    /// Age above which data is shown as stale, even if no poll has failed.
     pub stale_after: Duration,
     pub now: Duration,
     pub unix_ms: u64,
@@ -146,27 +147,27 @@ pub struct App {
     pub sort: Sort,
     pub reverse: bool,
     pub selected: usize,
-    /// Name of the node that is opened on the Nodes screen.
+    /// Name of the node whose details are open on the Nodes screen.
     pub opened: Option<String>,
     pub nodes: BTreeMap<String, SampleRing>,
     pub cluster: SampleRing,
     pub last_seen: BTreeMap<String, Duration>,
-    /// What only this screen has seen, the newest first.
+    /// Events that this dashboard observed itself, newest first.
     pub events: VecDeque<SeenEvent>,
     pub view: MapColouring,
     pub partition: usize,
     pub partitions: Option<PartitionPoll>,
     pub partitions_error: Option<String>,
-    /// What the cluster says happened to it, or why it does not; none: not asked yet.
+    /// The cluster's event log or the error from fetching it, or `None` if it has not been fetched yet.
     pub log: Option<Result<Vec<ClusterEvent>, String>>,
     pub operations: Option<OperationPoll>,
-    /// Why the newest poll brought none; `operations` is older then.
+    /// The error from the latest fetch of operations, if it failed. `operations` is then from an earlier poll.
     pub operations_error: Option<String>,
     pub usage: Option<UsagePoll>,
     pub curve: CurveView,
-    /// The change that is asked about or under way.
+    /// The cluster change shown in the confirmation prompt.
     pub prompt: Option<PendingChange>,
-    /// One line about the last key, as why a place cannot be gone to.
+    /// A one-line footer message that is cleared by the next key press, such as why a go-to target is invalid.
     pub notice: Option<String>,
 }
 
@@ -215,17 +216,17 @@ impl App {
         }
     }
 
-    /// From now on it shows a recording, in which nothing can be changed.
+    /// Switches to playback mode, which is read-only.
     pub fn play(&mut self, speed: f64) {
         (self.playing, self.read_only) = (Some(Playing { speed, is_over: false }), true);
     }
 
-    /// Whether the recording has been shown to its end.
+    /// Records whether playback has reached the end of the recording.
     pub fn set_over(&mut self, is_over: bool) {
         self.playing.iter_mut().for_each(|playing| playing.is_over = is_over);
     }
 
-    /// Forgets all that the cluster said, and nothing that the viewer chose.
+    /// Clears all data received from the cluster, but keeps the user's view settings.
     pub fn forget(&mut self) {
         *self = App {
             status: None,
@@ -268,20 +269,20 @@ impl App {
         }
     }
 
-    /// What polls should bring for the screen that is shown.
+    /// Returns the data that the next poll must fetch for the current screen.
     pub fn wants(&self) -> Wants {
         Wants {
             partitions: self.screen == Screen::Slots,
             log: matches!(self.screen, Screen::Overview | Screen::Replication | Screen::Events),
             operations: self.screen == Screen::Rebalance,
-            // Nodes look at some of their entries for it.
+            // Poll key usage less often, because each node has to sample its entries.
             usage: self.screen == Screen::Keys
                 && self.usage.as_ref().is_none_or(|usage| usage.at + USAGE_INTERVAL <= self.now),
             advice: self.screen == Screen::Curve && self.curve.is_due(self.now),
         }
     }
 
-    /// Nodes as listed: filtered and sorted.
+    /// Returns the nodes that match the filter, in display order.
     pub fn listed(&self) -> Vec<&NodeStatus> {
         let Some(status) = &self.status else { return Vec::new() };
         let filter = self.filter.to_lowercase();
@@ -301,7 +302,7 @@ impl App {
                 Sort::Memory => node.report.as_ref().map(memory_share),
             }
         };
-        // Highest first; nodes without the figure last; ties by name.
+        // Sort in descending order, with nodes that lack the metric last. Break ties by name.
         nodes.sort_by(|a, b| {
             let (x, y) = (metric(a).unwrap_or(f64::MIN), metric(b).unwrap_or(f64::MIN));
             y.total_cmp(&x).then_with(|| a.name.cmp(&b.name))
@@ -312,7 +313,7 @@ impl App {
         nodes
     }
 
-    /// The node opened on the Nodes screen, if it still exists.
+    /// Returns the node whose details are open, if it still exists.
     pub fn opened_node(&self) -> Option<&NodeStatus> {
         let name = self.opened.as_ref()?;
         self.status.as_ref()?.nodes.iter().find(|node| node.name == *name)
@@ -320,7 +321,7 @@ impl App {
 
     fn key(&mut self, key: KeyEvent) -> LoopEffect {
         self.notice = None;
-        // Ctrl-C leaves also while something is typed.
+        // Control and Alt combinations bypass text input, so that Ctrl-C always quits.
         let is_typed = !key.modifiers.intersects(KeyModifiers::CONTROL | KeyModifiers::ALT);
         if is_typed && let Some(input) = self.input.take() {
             self.typed(input, key);
@@ -368,7 +369,7 @@ impl App {
         self.input = Some(if is_filter { LineInput::Filter(text) } else { LineInput::Go(text) });
     }
 
-    /// A number is a partition, anything else a key.
+    /// Selects a partition. `text` is a partition number if it is numeric, and a key otherwise.
     fn go(&mut self, text: &str) {
         let Some(partitions) = self.status.as_ref().map(|status| status.partitions) else { return };
         match text.parse::<usize>() {
@@ -459,7 +460,7 @@ impl App {
         }
         if self.screen == Screen::Slots {
             let last = self.status.as_ref().map_or(1, |status| usize::from(status.partitions)).saturating_sub(1);
-            // As drawn: a row and a cell stand for more partitions on a small screen.
+            // Move by drawn cells, each of which covers several partitions on a small terminal.
             let grid = tab::slot_grid(self, self.size);
             let by = rows * (grid.columns * grid.group) as isize + cells * grid.group as isize;
             if let Some(next) = self.partition.checked_add_signed(by).filter(|next| *next <= last) {
@@ -468,7 +469,8 @@ impl App {
             self.partition = self.partition.min(last);
             return;
         }
-        // Elsewhere there is no cursor to be seen, and what acts on the selected node is not to act on another one.
+        // Ignore movement while the cursor is hidden, so that an action cannot target a node that the user did not see
+        // selected.
         if !matches!(self.screen, Screen::Overview | Screen::Nodes) || self.opened.is_some() {
             return;
         }
@@ -481,7 +483,7 @@ impl App {
             Ok(_) => self.failures = 0,
             Err(_) => self.failures += 1,
         }
-        // While paused what is shown stays, to the last figure; the header says so.
+        // While paused, discard the result so that the display stays frozen. The header shows PAUSED.
         if self.paused {
             return;
         }
@@ -536,7 +538,7 @@ impl App {
         self.listed().get(self.selected).map(|node| node.name.clone())
     }
 
-    /// The cursor stays with its node when the order changes under it.
+    /// Moves the cursor to the node called `name`, so that the selection survives a change in order.
     fn select(&mut self, name: Option<String>) {
         let listed = self.listed();
         let found = name.and_then(|name| listed.iter().position(|node| node.name == name));
@@ -554,7 +556,7 @@ impl App {
                     let p99_us = p99_us(report);
                     history.push(at, counters, p99_us, memory_share(report));
                     self.last_seen.insert(node.name.clone(), at);
-                    // The cluster's requests are what clients sent, each counted where it came in.
+                    // The cluster total counts each client request once, on the node that received it.
                     sum = sum.plus(Counters { ops: report.traffic.commands, passed_on: 0, ..counters });
                     used += report.memory_used_bytes;
                     limit += report.memory_limit_bytes;
@@ -563,12 +565,12 @@ impl App {
                 None => history.gap(),
             }
         }
-        // Sums over other sets of nodes cannot be subtracted.
+        // Totals over different sets of nodes cannot be subtracted to get a rate.
         let set_changed = self.status.as_ref().is_some_and(|before| responding(before) != responding(status));
         if set_changed {
             self.cluster.restart();
         }
-        // One sample a poll, so that all series share one time axis.
+        // Add exactly one sample per poll, so that all series share a time axis.
         if responding(status).is_empty() {
             self.cluster.gap();
         } else {
@@ -581,12 +583,12 @@ fn responding(status: &ClusterStatus) -> Vec<&str> {
     status.nodes.iter().filter(|node| node.report.is_some()).map(|node| node.name.as_str()).collect()
 }
 
-/// None of a node that had no requests in the last 10 s.
+/// Returns the node's p99 latency in microseconds, or `None` if it had no requests in the last 10 s.
 fn p99_us(report: &dcache_protocol::control::NodeReport) -> Option<f64> {
     (report.latency.count > 0).then_some(report.latency.p99_us)
 }
 
-/// Used over limit, 0 to 1.
+/// Returns the node's memory usage as a fraction of its limit.
 pub fn memory_share(report: &dcache_protocol::control::NodeReport) -> f64 {
     match report.memory_limit_bytes {
         0 => 0.0,

@@ -1,5 +1,6 @@
-//! Changes of the cluster that can be asked for here: what each is called, what it would do, and the command line that does the
-//! same. Which keys lead to them is in `keymap.rs`, asking before in `app/prompt.rs`, carrying them out in `fetch.rs`.
+//! The cluster changes that the dashboard can request, with their names, previews and equivalent CLI commands.
+//!
+//! `keymap.rs` binds them to keys, `app/prompt.rs` confirms them, and `fetch.rs` sends them.
 
 use crate::theme::Meaning;
 use dcache_protocol::control::{ClusterStatus, FailoverResult, NodeStatus};
@@ -15,18 +16,18 @@ pub enum ClusterChange {
     Cancel { id: OperationId },
 }
 
-/// What the cluster answered to one that it took.
+/// The cluster's response to a change that it accepted.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Accepted {
     Operation(Box<OperationStatus>),
     Failover(FailoverResult),
 }
 
-/// Lines to be read, each with how bad it is.
+/// Lines of text, each with its severity.
 pub type Notice = Vec<(Meaning, String)>;
 
 impl ClusterChange {
-    /// The command line that does the same.
+    /// Returns the equivalent CLI command.
     pub fn command(&self) -> String {
         match self {
             ClusterChange::Drain { node } => format!("dcache cluster drain {node}"),
@@ -37,7 +38,7 @@ impl ClusterChange {
         }
     }
 
-    /// In a few words, as `drain cache-b2`.
+    /// Returns a short description, such as `drain cache-b2`.
     pub fn name(&self) -> String {
         match self {
             ClusterChange::Drain { node } => format!("drain {node}"),
@@ -49,7 +50,8 @@ impl ClusterChange {
     }
 }
 
-/// What a drain would do, by its plan; first what matters most, for a terminal that has no room for all.
+/// Returns the preview of a drain plan. The most important lines come first, because a small terminal truncates the
+/// rest.
 pub fn plan_notice(plan: &Plan) -> Notice {
     let pace = Pace::default();
     let of_those = |text| (Meaning::Plain, text);
@@ -100,7 +102,7 @@ pub fn failover_notice(status: &ClusterStatus, node: &NodeStatus) -> Notice {
     notice
 }
 
-/// What pausing, resuming or cancelling would do to an operation.
+/// Returns the preview for pausing, resuming or cancelling `operation`.
 pub fn steering_notice(change: &ClusterChange, operation: &OperationStatus) -> Notice {
     let plain = |text: String| (Meaning::Plain, text);
     let moving = operation.moving.len();
@@ -125,13 +127,13 @@ pub fn steering_notice(change: &ClusterChange, operation: &OperationStatus) -> N
     notice
 }
 
-/// As `drain 0b57 of cache-b2`.
+/// Returns a short description of an operation, such as `drain 0b57 of cache-b2`.
 pub fn named(operation: &OperationStatus) -> String {
     let of = if operation.nodes.is_empty() { String::new() } else { format!(" of {}", operation.nodes.join(", ")) };
     format!("{} {}{of}", operation.kind, operation.id)
 }
 
-/// What came of it.
+/// Returns the message that reports the result of an accepted change.
 pub fn result_notice(change: &ClusterChange, done: &Accepted) -> Notice {
     match (change, done) {
         (_, Accepted::Failover(FailoverResult { node, moved, kept, took_ms })) => {
@@ -149,7 +151,7 @@ pub fn result_notice(change: &ClusterChange, done: &Accepted) -> Notice {
             vec![(Meaning::Good, format!("{} began", named(operation)))]
         }
         (_, Accepted::Operation(operation)) => {
-            // Asked too late, it may be something else than was asked for.
+            // Report the actual state, because the operation may have ended before the request arrived.
             let meaning = if operation.state == OperationState::Failed { Meaning::Critical } else { Meaning::Good };
             vec![(meaning, format!("{} is {} now", named(operation), operation.state))]
         }

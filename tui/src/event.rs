@@ -1,4 +1,6 @@
-//! Everything that can happen to the dashboard, and everything it can have done. Doing it is in `fetch.rs` and the loop.
+//! The events that drive the dashboard, and the effects that it requests in response.
+//!
+//! The event loop in `lib.rs` performs the effects, and `fetch.rs` makes the API calls.
 
 use crate::change::{Accepted, ClusterChange};
 use crossterm::event::KeyEvent;
@@ -9,16 +11,16 @@ use dcache_protocol::usage::{LargestKeys, Usage};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::time::Duration;
 
-/// One thing that happened. Time comes with events; the state has no clock of its own.
+/// An input to `App::update`. The state has no clock, so time also arrives as an event.
 #[derive(Clone, Debug)]
 pub enum Event {
     Key(KeyEvent),
-    /// The terminal has another size now.
+    /// The terminal was resized.
     Resized {
         width: u16,
         height: u16,
     },
-    /// Time passed: since the dashboard was opened, and the wall clock in milliseconds since 1970.
+    /// A clock tick. `now` is the time since the dashboard was opened, and `unix_ms` is the wall-clock time.
     Tick {
         now: Duration,
         unix_ms: u64,
@@ -27,43 +29,44 @@ pub enum Event {
     Response(ApiResponse),
 }
 
-/// What the cluster answered to an [`ApiCall`]. A failure is lines to be read, the first of them what failed.
+/// The response to an [`ApiCall`]. An error is a list of lines to display, the first of which says what failed.
 #[derive(Clone, Debug)]
 pub enum ApiResponse {
     Planned { node: String, result: Result<Box<Plan>, Vec<String>> },
     Changed { change: ClusterChange, result: Result<Accepted, Vec<String>> },
 }
 
-/// What one poll brought; also a line of a recording.
+/// The result of one poll. A recording stores one per line.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PollResult {
-    /// When it was complete, since the dashboard was opened.
+    /// Time at which the poll completed, measured from when the dashboard was opened.
     #[serde(with = "milliseconds")]
     pub at: Duration,
-    /// The whole cluster, or why there is no answer.
+    /// The cluster status, or the error from fetching it.
     pub cluster: Result<ClusterStatus, String>,
-    /// It answers, and refuses to tell whoever asks.
+    /// Whether the cluster rejected the request as unauthenticated or forbidden.
     #[serde(default)]
     pub needs_login: bool,
-    /// Only asked for while the Slots screen is shown.
+    /// The partition table, fetched for the Slots screen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub partitions: Option<Result<PartitionTable, String>>,
-    /// What happened to the cluster, oldest first. Only asked for while the Replication screen is shown.
+    /// The cluster's event log, oldest first. Fetched for the Overview, Replication and Events screens.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log: Option<Result<Vec<ClusterEvent>, String>>,
-    /// The newest first. Only asked for while the Rebalance screen is shown.
+    /// The operations, newest first. Fetched for the Rebalance screen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operations: Option<Result<Vec<OperationStatus>, String>>,
-    /// Only asked for while the Keys screen is shown, and not with every poll.
+    /// Key usage, fetched for the Keys screen on some polls only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub usage: Option<KeyUsage>,
-    /// Only asked for while the Curve screen is shown, and not with every poll.
+    /// Miss ratio curves and advice, fetched for the Curve screen on some polls only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advice: Option<Result<Advice, String>>,
 }
 
-/// Which keys are asked for and held, or why that is not told: names of keys are for fewer than figures are.
+/// The three key usage reports. Each can fail separately, because seeing key names requires a higher role than seeing
+/// metrics.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct KeyUsage {
     pub hot: Result<Usage, String>,
@@ -71,7 +74,7 @@ pub struct KeyUsage {
     pub largest: Result<LargestKeys, String>,
 }
 
-/// What a screen needs of a poll beside the cluster's status.
+/// The data that a poll must fetch in addition to the cluster status.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Wants {
     pub partitions: bool,
@@ -98,7 +101,7 @@ mod milliseconds {
 }
 
 impl PollResult {
-    /// A poll that brought nothing.
+    /// Creates the result of a poll that failed.
     pub fn failed(at: Duration, why: String) -> PollResult {
         PollResult {
             at,
@@ -112,7 +115,7 @@ impl PollResult {
         }
     }
 
-    /// Whether something is not in it that is needed now, though the cluster answers.
+    /// Returns `true` if the poll succeeded but did not fetch everything in `wants`.
     pub fn lacks(&self, wants: Wants) -> bool {
         let is_missing = (wants.partitions && self.partitions.is_none())
             || (wants.log && self.log.is_none())
@@ -123,28 +126,28 @@ impl PollResult {
     }
 }
 
-/// What the loop must do after an event.
+/// An action for the event loop to perform after an event.
 #[derive(Clone, Debug, PartialEq)]
 pub enum LoopEffect {
     None,
-    /// Do not wait for the next poll.
+    /// Poll immediately instead of waiting for the refresh interval.
     FetchNow,
-    /// So many seconds on in the recording, or back.
+    /// Skip this many seconds in a recording. A negative value rewinds.
     Skip(i64),
-    /// Ask the cluster; the answer is an [`Event::Response`].
+    /// Send an API call. Its result arrives as an [`Event::Response`].
     Call(ApiCall),
     Suspend,
     Quit,
 }
 
-/// What the cluster is asked beside polls. All but the first were confirmed.
+/// A control API request other than a poll. All variants except `Plan` require confirmation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ApiCall {
-    /// What a drain of the node would do. Changes nothing.
+    /// Requests a plan for draining the node, without changing anything.
     Plan {
         node: String,
     },
-    /// A drain begins, by the plan that was shown.
+    /// Starts a drain with the plan that the user confirmed.
     Drain {
         node: String,
         plan: Box<Plan>,

@@ -1,6 +1,7 @@
-//! Polls the cluster for what the visible screen needs: one request under way at a time, with a deadline of the client's; after
-//! a failure the next poll waits longer, up to 5 s. Changes that were confirmed are carried out here too. The draw loop never
-//! waits for any of it; HTTP itself is the client's.
+//! Polls the control API for the data that the current screen needs, and sends confirmed changes.
+//!
+//! One poll runs at a time, and its requests use the client's timeout. After a failure, the delay between polls backs
+//! off to 5 s. The event loop never blocks on a request. `dcache_client` implements the HTTP layer.
 
 use crate::change::Accepted;
 use crate::event::{ApiCall, ApiResponse, KeyUsage, PollResult, Wants};
@@ -9,16 +10,17 @@ use dcache_protocol::control::ErrorCode;
 use dcache_protocol::operation::{OperationKind, Pace, PlanRequest, StartRequest};
 use std::time::Duration;
 
-/// Longest pause between polls that fail.
+/// Maximum delay between failing polls, unless the refresh interval is longer.
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// A status that is older at the end of its poll is asked for again: it would be shown as live.
+/// Maximum age of the cluster status at the end of a poll. An older status is fetched again, because it would be
+/// displayed as live.
 pub(crate) const STATUS_AGE_MAX: Duration = Duration::from_millis(500);
 
-/// Rows that the highest terminal has room for.
+/// Number of rows to request for each key list, enough to fill a tall terminal.
 const KEYS_SHOWN: u16 = 60;
 
-/// One poll.
+/// Fetches the cluster status and the data in `wants`.
 pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) -> PollResult {
     let mut cluster = control.cluster().await;
     let responded_at = tokio::time::Instant::now();
@@ -62,7 +64,7 @@ fn is_refusal(error: &Error) -> bool {
     matches!(error, Error::Api(error) if matches!(error.code, ErrorCode::Unauthenticated | ErrorCode::Forbidden))
 }
 
-/// Asks the cluster something, or has it change something.
+/// Sends an API call and returns its response.
 pub async fn call(control: Control, call: ApiCall) -> ApiResponse {
     let operation = match &call {
         ApiCall::Plan { node } => {
@@ -86,7 +88,7 @@ pub async fn call(control: Control, call: ApiCall) -> ApiResponse {
     call.into_response(result)
 }
 
-/// What failed, why, what to do next; and whether it may have happened all the same.
+/// Formats an error as lines: the message, the cause and the hints, or a warning if the outcome is unknown.
 fn error_lines(error: &Error) -> Vec<String> {
     let mut lines = vec![error.to_string()];
     match error {
@@ -102,7 +104,7 @@ fn error_lines(error: &Error) -> Vec<String> {
     lines
 }
 
-/// How long to wait before the next poll, after this many failures in a row.
+/// Returns the delay before the next poll after `failures` consecutive failures.
 pub fn pause(refresh: Duration, failures: u32) -> Duration {
     refresh.saturating_mul(1 << failures.min(4)).min(BACKOFF_MAX.max(refresh))
 }

@@ -1,34 +1,36 @@
-//! Samples of the recent past, a ring for each node and one for the cluster. Rates come from counters that only grow; a counter
-//! that went back (a restart) or a node that did not answer leaves a gap, never a spike or a zero.
+//! Recent metric samples, kept in one ring buffer per node and one for the cluster.
+//!
+//! Rates are computed from monotonic counters. A counter reset after a restart, or a node that does not respond, leaves
+//! a gap instead of a spike or a zero.
 
 use dcache_protocol::control::NodeReport;
 use std::collections::VecDeque;
 use std::time::Duration;
 
-/// Samples kept: ten minutes at one a second.
+/// Number of samples to keep: ten minutes at one per second.
 const SAMPLES: usize = 600;
 
-/// Figures of one moment.
+/// The metrics from one poll.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Sample {
     pub ops_per_second: f64,
-    /// 0 to 1; none without lookups.
+    /// Hit ratio from 0 to 1, or `None` if there were no lookups.
     pub hit_ratio: Option<f64>,
-    /// None without requests in the last 10 s.
+    /// p99 latency in microseconds, or `None` if there were no requests in the last 10 s.
     pub p99_us: Option<f64>,
-    /// 0 to 1.
+    /// Memory usage as a fraction of the limit.
     pub memory: f64,
     pub evictions_per_second: f64,
     pub expirations_per_second: f64,
     pub errors_per_second: f64,
 }
 
-/// Counters a rate can be made of.
+/// The cumulative counters from which rates are computed.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Counters {
     pub uptime_ms: u64,
     pub ops: u64,
-    /// Requests among `ops` that another node answered, one for each part.
+    /// Number of sub-requests forwarded to other nodes, which is subtracted from `ops`.
     pub passed_on: u64,
     pub hits: u64,
     pub misses: u64,
@@ -38,8 +40,11 @@ pub struct Counters {
 }
 
 impl Counters {
-    /// Requests a node answers itself: its clients' but for those it passes on, and those that others pass on to it. So the
-    /// nodes' figures add up to what clients sent, and a node that only passes requests on is seen to serve nothing.
+    /// Extracts the counters from a node's report.
+    ///
+    /// A node's request rate counts the requests that it executes: those from its clients that it does not forward,
+    /// plus those forwarded to it. The rates of all nodes therefore add up to what clients sent, and a node that only
+    /// proxies shows zero.
     pub fn of(report: &NodeReport) -> Counters {
         let traffic = &report.traffic;
         Counters {
@@ -68,7 +73,7 @@ impl Counters {
     }
 }
 
-/// A ring of samples, oldest first.
+/// A ring buffer of samples, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct SampleRing {
     samples: VecDeque<Option<Sample>>,
@@ -76,19 +81,20 @@ pub struct SampleRing {
 }
 
 impl SampleRing {
-    /// Adds what `counters` say since the last time; p99 and memory are of the moment.
+    /// Adds a sample with the rates since the previous call. `p99_us` and `memory` are stored as given.
     pub fn push(&mut self, at: Duration, counters: Counters, p99_us: Option<f64>, memory: f64) {
         let sample = self.last.and_then(|(before, old)| rates(before, old, at, counters));
         self.keep(sample.map(|sample| Sample { p99_us, memory, ..sample }));
         self.last = Some((at, counters));
     }
 
-    /// Forgets the counters seen: the next push only starts a new series, as when other nodes are summed than before.
+    /// Clears the previous counters, so that the next `push` only sets a new baseline. Used when the set of summed
+    /// nodes changes.
     pub fn restart(&mut self) {
         self.last = None;
     }
 
-    /// The node did not answer.
+    /// Records a gap for a poll without a response.
     pub fn gap(&mut self) {
         self.keep(None);
         self.last = None;
@@ -105,7 +111,7 @@ impl SampleRing {
         self.samples.back().copied().flatten()
     }
 
-    /// The last `count` values of one figure, oldest first; gaps are none.
+    /// Returns the last `count` values of a metric, oldest first, with `None` for gaps.
     pub fn last(&self, count: usize, metric: impl Fn(&Sample) -> Option<f64>) -> Vec<Option<f64>> {
         let skip = self.samples.len().saturating_sub(count);
         self.samples.iter().skip(skip).map(|sample| sample.as_ref().and_then(&metric)).collect()
@@ -120,7 +126,8 @@ fn rates(before: Duration, old: Counters, at: Duration, new: Counters) -> Option
     let rate = |new: u64, old: u64| new.checked_sub(old).map(|delta| delta as f64 / seconds);
     let (hits, misses) = (rate(new.hits, old.hits)?, rate(new.misses, old.misses)?);
     Some(Sample {
-        // A request in parts is passed on more than once, so the difference can fall below what the node answered itself.
+        // A multi-key request can be forwarded as several sub-requests, so the difference can be too low or even
+        // negative.
         ops_per_second: (rate(new.ops, old.ops)? - rate(new.passed_on, old.passed_on)?).max(0.0),
         hit_ratio: (hits + misses > 0.0).then(|| hits / (hits + misses)),
         evictions_per_second: rate(new.evictions, old.evictions)?,
@@ -154,7 +161,7 @@ mod tests {
 
     #[test]
     fn what_nodes_answer_adds_up_to_what_clients_sent() {
-        // All clients are on the first node, which passes two of three requests on.
+        // All clients connect to the first node, which forwards two thirds of their requests.
         let traffic = [(900, 600, 0), (0, 0, 300), (0, 0, 300)];
         let rates = traffic.map(|(commands, forwarded, served_for_peers)| {
             let traffic = Traffic { commands, forwarded, served_for_peers, ..Traffic::default() };

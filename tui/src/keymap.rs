@@ -1,9 +1,9 @@
-//! Keys and what they do: one table drives dispatch, footer and help.
+//! Key bindings. One table drives key dispatch, the footer hints and the help page.
 
 use crate::app::Screen;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
-/// What a key asks for.
+/// An action that a key is bound to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
     Quit,
@@ -22,7 +22,7 @@ pub enum Action {
     Left,
     Right,
     Go,
-    /// In a recording.
+    /// Rewinds a recording.
     Earlier,
     Later,
     NextNamespace,
@@ -32,32 +32,33 @@ pub enum Action {
     ViewOwner,
     Drain,
     Failover,
-    /// Pauses a running operation, resumes a paused one.
+    /// Pauses a running operation, or resumes a paused one.
     PauseOperation,
     CancelOperation,
 }
 
 impl Action {
-    /// Whether it means something in a recording alone.
+    /// Returns `true` if the action applies only during playback of a recording.
     pub fn is_of_recording(self) -> bool {
         matches!(self, Action::Earlier | Action::Later)
     }
 
-    /// Whether it changes the cluster: asks first, and is not offered where one may only look.
+    /// Returns `true` if the action changes the cluster. Such actions require confirmation and are disabled in
+    /// read-only mode.
     pub fn is_change(self) -> bool {
         matches!(self, Action::Drain | Action::Failover | Action::PauseOperation | Action::CancelOperation)
     }
 }
 
-/// One row of the table.
+/// A key binding and its help text.
 pub struct Binding {
     pub keys: &'static [KeyCode],
     pub modifiers: KeyModifiers,
-    /// As shown; empty: not in the footer.
+    /// The key as shown in the footer. If empty, the binding has no footer hint.
     pub label: &'static str,
     pub short: &'static str,
     pub help: &'static str,
-    /// Empty: every screen.
+    /// The screens on which the binding applies. If empty, it applies on all of them.
     pub screens: &'static [Screen],
     pub action: Action,
 }
@@ -205,7 +206,7 @@ pub const BINDINGS: &[Binding] = &[
     },
 ];
 
-/// What a key means on a screen.
+/// Returns the action that `key` is bound to on `screen`.
 pub fn action(key: KeyEvent, screen: Screen) -> Option<Action> {
     let control = key.modifiers & KeyModifiers::CONTROL;
     let fits = |binding: &&Binding| {
@@ -216,7 +217,9 @@ pub fn action(key: KeyEvent, screen: Screen) -> Option<Action> {
     BINDINGS.iter().find(fits).map(|binding| binding.action)
 }
 
-/// The footer's hints for a screen: key and word. `read_only`: without those that change the cluster.
+/// Returns the footer hints for `screen` as pairs of key and label.
+///
+/// `read_only` omits the keys that change the cluster, and `is_recorded` includes the playback keys.
 pub fn footer(
     screen: Screen,
     read_only: bool,
@@ -231,7 +234,7 @@ pub fn footer(
     BINDINGS.iter().filter(shown).map(|binding| (binding.label, binding.short))
 }
 
-/// Every key with what it does, for a page of text.
+/// Returns the keys and description of every binding, for use in help text.
 pub fn keys() -> Vec<(String, String)> {
     let row = |binding: &Binding| {
         let control = if binding.modifiers.contains(KeyModifiers::CONTROL) { "ctrl-" } else { "" };
@@ -243,7 +246,7 @@ pub fn keys() -> Vec<(String, String)> {
     BINDINGS.iter().map(row).collect()
 }
 
-/// How a key is written in the help.
+/// Returns the name of a key as shown in the help.
 pub fn name(key: KeyCode) -> String {
     match key {
         KeyCode::Char(' ') => "space".into(),

@@ -1,13 +1,13 @@
-//! The live dashboard, `dcache top`: what a cluster does now, over the nodes' control API.
+//! The live dashboard, `dcache top`, which monitors a cluster through the control API.
 //!
 //! ```text
 //! keys, ticks, polls ─► Event ─► App::update ─► App ─► tab::draw ─► terminal
 //! ```
 //!
-//! A confirmed change of the cluster is an `Effect::Call`, its answer another event.
-//! `update` changes state, `draw` paints it, and nothing else does either. The loop takes keys first; a poll runs as a task
-//! of its own, so a slow cluster never freezes the screen. The terminal is given back on quit, on an error, on a panic and on
-//! a signal.
+//! Only `update` changes the state, and only `draw` renders it. A confirmed cluster change is returned as a
+//! `LoopEffect::Call`, and its response arrives as another event. The event loop handles key presses first and runs
+//! each poll in its own task, so a slow cluster never freezes the screen. The terminal is restored on exit, including
+//! after an error, a panic or a signal.
 
 mod app;
 mod change;
@@ -43,71 +43,82 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use tokio::task::{JoinHandle, JoinSet};
 use tokio::time::Instant;
 
-/// How the dashboard is opened.
+/// Options for the live dashboard.
 pub struct Options {
+    /// The control API client.
     pub control: Control,
-    /// Name of the context, as shown.
+    /// The context name shown in the header.
     pub context: String,
-    /// Shown in red, and nothing is changed from here.
+    /// Whether the context is protected. Its name is then shown in red, and cluster changes are disabled.
     pub protected: bool,
-    /// Nothing is changed from here.
+    /// Whether cluster changes are disabled.
     pub read_only: bool,
-    /// How long a change that was asked for may take; polls have `control`'s own deadline, which is shorter.
+    /// Timeout for requests that change the cluster. Polls use the shorter timeout of `control`.
     pub change_timeout: Duration,
-    /// Time between polls, 200 ms to 1 h.
+    /// Interval between polls, from 200 ms to 1 h.
     pub refresh: Duration,
+    /// The screen to show first.
     pub screen: Screen,
+    /// The colour and character set options.
     pub theme: Theme,
-    /// What polls bring is written here, too: an empty file.
+    /// An empty file to record the polls to.
     pub record: Option<File>,
 }
 
-/// How the dashboard was left.
+/// The state in which the dashboard exited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Left {
+    /// The cause of the exit.
     pub by: LeftBy,
-    /// Why the cluster did not answer when that happened.
+    /// The error of the last poll, if it failed.
     pub last_error: Option<String>,
-    /// It answered that whoever asks has to log in.
+    /// Whether the last poll was rejected as unauthenticated or forbidden.
     pub needs_login: bool,
+    /// A summary of the recording, if one was made.
     pub recorded: Option<Recorded>,
 }
 
-/// What became of a recording.
+/// A summary of a recording.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Recorded {
+    /// Number of polls written.
     pub polls: u64,
+    /// Number of bytes written.
     pub bytes: u64,
-    /// Why it ends before the dashboard did.
+    /// The write error that ended the recording early, if any.
     pub broke_off: Option<String>,
 }
 
+/// The cause of the dashboard's exit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeftBy {
+    /// The user pressed a quit key, or [`record`] stopped after a write error.
     Key,
     /// SIGINT or SIGQUIT.
     Interrupt,
-    /// SIGTERM or SIGHUP, or the terminal is gone.
+    /// SIGTERM or SIGHUP, or the terminal was closed.
     Terminate,
 }
 
-/// One look at the cluster, for scripts.
+/// A single reading of the cluster's state, for scripts.
 #[derive(Clone, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Glance {
+    /// The cluster status.
     pub cluster: ClusterStatus,
+    /// The partition table.
     pub partitions: PartitionTable,
 }
 
-/// Frames a second at most.
+/// Interval between clock ticks, each of which redraws the screen.
 const FRAME: Duration = Duration::from_millis(100);
 
-/// One snapshot, as `top --once` prints it.
+/// Fetches the cluster's state once, for `top --once`.
 pub async fn once(control: &Control) -> Result<Glance, dcache_client::Error> {
     Ok(Glance { cluster: control.cluster().await?, partitions: control.partitions().await? })
 }
 
-/// Shows the dashboard until it is left. Fails at once when stdout is no terminal.
+/// Runs the dashboard until the user quits or a signal arrives. Fails immediately if stdout is not a terminal.
 pub async fn run(options: Options) -> anyhow::Result<Left> {
     if !std::io::stdout().is_terminal() {
         anyhow::bail!("top needs a terminal; for scripts use: dcache top --once -o json");
@@ -134,7 +145,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
     frames.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let mut poll = Some(start(options, app.wants(), &recorder, opened));
     let mut poll_at = Instant::now();
-    // What is asked for while a poll is under way may not be in it.
+    // Set if a refresh is requested during a poll, whose result may then be out of date.
     let mut is_repeated = false;
     let mut calls: JoinSet<ApiResponse> = JoinSet::new();
     loop {
@@ -143,7 +154,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
             key = keys.next() => match key {
                 Some(Ok(TerminalEvent::Key(key))) if key.kind != KeyEventKind::Release => Event::Key(key),
                 Some(Ok(TerminalEvent::Resize(width, height))) => Event::Resized { width, height },
-                // Releases, the mouse and pastes mean nothing here.
+                // Ignore key releases, mouse events and pastes.
                 Some(Ok(_)) => continue,
                 Some(Err(error)) => return Err(error).context("reading keys"),
                 None => return Ok(left(&app, LeftBy::Terminate, recorder)),
@@ -161,7 +172,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
                 }
             },
             fetched = poll_result(&mut poll) => {
-                // The screen changed while the poll was under way: what it needs now is not in it.
+                // Poll again immediately if the screen changed during the poll and needs data that was not fetched.
                 let lacks = std::mem::take(&mut is_repeated) || fetched.lacks(app.wants());
                 poll_at = if lacks { Instant::now() } else { Instant::now() + fetch::pause(options.refresh, app.failures + u32::from(fetched.cluster.is_err())).saturating_sub(Duration::from_millis(1)) };
                 if let Some(recorder) = &mut recorder {
@@ -209,7 +220,7 @@ fn start(options: &Options, wants: Wants, recorder: &Option<Recorder>, opened: I
     tokio::spawn(fetch::poll(options.control.clone(), wants, opened))
 }
 
-/// Records without showing anything, until a signal comes or the disk takes no more.
+/// Records polls without displaying them, until a signal arrives or a write fails.
 pub async fn record(options: Options) -> anyhow::Result<Left> {
     let mut recorder = begin_recording(&options)?.context("there is no file to record into")?;
     let mut signals = Signals::listen().context("listening for signals")?;
@@ -240,13 +251,13 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
     Ok(Left { by, last_error, needs_login, recorded: Some(recorder.done) })
 }
 
-/// Its answer, also where the task that asks ends before it has one.
+/// Runs an API call in its own task. Returns a failure response if that task panics or is cancelled.
 async fn carry_out(control: Control, call: ApiCall) -> ApiResponse {
     let action = tokio::spawn(fetch::call(control, call.clone()));
     action.await.unwrap_or_else(|error| call.failed(vec![error.to_string()]))
 }
 
-/// The poll under way; never, when there is none.
+/// Waits for the running poll to finish. Never returns if no poll is running.
 async fn poll_result(poll: &mut Option<JoinHandle<PollResult>>) -> PollResult {
     let Some(handle) = poll else { return std::future::pending().await };
     let fetched = handle.await;
@@ -254,7 +265,7 @@ async fn poll_result(poll: &mut Option<JoinHandle<PollResult>>) -> PollResult {
     fetched.unwrap_or_else(|error| PollResult::failed(Duration::ZERO, error.to_string()))
 }
 
-/// Ctrl-Z: gives the terminal back, stops this process, and takes the terminal again when it goes on.
+/// Handles Ctrl-Z: restores the terminal, stops the process, and sets the terminal up again when the process resumes.
 fn suspend(terminal: &mut ratatui::DefaultTerminal) -> anyhow::Result<()> {
     ratatui::try_restore().context("giving the terminal back")?;
     signals::stop_here().context("stopping this process")?;
@@ -262,9 +273,11 @@ fn suspend(terminal: &mut ratatui::DefaultTerminal) -> anyhow::Result<()> {
 }
 
 fn take_again(terminal: &mut ratatui::DefaultTerminal) -> anyhow::Result<()> {
-    // Raw mode that counts as on is not switched on again, but a shell may have switched it off while this process was stopped.
+    // Disable raw mode first. The shell may have reset it while the process was stopped, and crossterm does not enable
+    // a mode that it believes is on.
     crossterm::terminal::disable_raw_mode().context("setting up the terminal again")?;
-    // Nothing more to clear: the other screen comes empty, and asking where the cursor is would wait for the task that reads keys.
+    // Do not call `clear`. The alternate screen starts empty, and querying the cursor position would block on the task
+    // that reads keys.
     *terminal = ratatui::try_init().context("setting up the terminal again")?;
     Ok(())
 }

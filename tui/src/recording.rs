@@ -1,7 +1,7 @@
-//! What the dashboard was told, kept in a file to be looked at again: lines of JSON, of which the first says what it is and each other one
-//! is a poll. So what happened at night can be seen on every screen in the morning, and sent to somebody else.
+//! Records the dashboard's polls to a file, so that they can be replayed later or shared.
 //!
-//! What seldom changes is written once a minute, or when it did change. Playing it is `replay.rs`'s.
+//! The file is in JSON Lines format: a header, followed by one line per poll. The event log rarely changes, so it is
+//! written only when it has changed or once per minute. `replay.rs` plays recordings.
 
 use crate::Recorded;
 use crate::event::{PollResult, Wants};
@@ -10,25 +10,25 @@ use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::time::Duration;
 
-/// How often polls bring what every screen needs, whichever is shown.
+/// Interval between polls that fetch the data for all screens, regardless of which one is shown.
 const FULL_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What is the same as before is written again after so long: whoever begins to look in the middle finds it.
+/// Interval at which an unchanged event log is written again, so that playback finds it after seeking.
 pub const REPEAT_INTERVAL: Duration = Duration::from_secs(60);
 
-/// Longest line that is read: some thousand nodes.
+/// Maximum length of a line, enough for a few thousand nodes.
 const LINE_BYTES_MAX: u64 = 256 << 20;
 
 const KIND: &str = "TopRecording";
 
-/// The first line.
+/// The header on the first line of a recording.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RecordingHead {
     kind: String,
-    /// Raised when older programs would take it for something else.
+    /// The format version, incremented for changes that older releases would misread.
     format: u32,
-    /// Name of the context, as shown.
+    /// The context name shown in the dashboard's header.
     pub context: String,
     pub opened_unix_ms: u64,
     pub refresh_ms: u64,
@@ -36,12 +36,12 @@ pub struct RecordingHead {
 
 const FORMAT: u32 = 1;
 
-/// Writes polls as they come, until the disk takes no more.
+/// A writer that appends polls to a recording. It stops at the first write error.
 pub struct Recorder {
     file: BufWriter<File>,
     pub done: Recorded,
     whole_at: Option<Duration>,
-    /// Of the events that were written last, the newest, and when.
+    /// The newest sequence number in the event log that was last written, and the time of that poll.
     log: Option<(u64, Duration)>,
 }
 
@@ -59,7 +59,7 @@ impl Recorder {
         Ok(recorder)
     }
 
-    /// What the next poll is to bring: more than the screen needs, from time to time.
+    /// Returns the data that the next poll must fetch: `shown`, or everything if a full poll is due.
     pub fn wants(&self, shown: Wants, now: Duration) -> Wants {
         match self.whole_at.is_none_or(|at| now.saturating_sub(at) >= FULL_POLL_INTERVAL) {
             true => Wants::ALL,
@@ -91,7 +91,8 @@ impl Recorder {
         Ok(())
     }
 
-    /// Each line is in the file at once: whatever ends this process, the recording is good to the last poll.
+    /// Writes and flushes one JSON line, so that the recording is complete up to the last poll even if the process is
+    /// killed.
     fn line(&mut self, value: &impl Serialize) -> io::Result<()> {
         let mut line = serde_json::to_vec(value)?;
         line.push(b'\n');
@@ -101,22 +102,22 @@ impl Recorder {
     }
 }
 
-/// A recording that is read.
+/// A recording opened for playback.
 pub struct Recording {
     pub head: RecordingHead,
     file: BufReader<File>,
-    /// When each poll was complete, since the dashboard was opened, and where its line begins.
+    /// The time and file offset of each poll. Times are measured from when the dashboard was opened.
     polls: Vec<(Duration, u64)>,
 }
 
-/// As much of a poll as is needed to find it.
+/// The only field of a poll that is needed to index it.
 #[derive(Deserialize)]
 struct PollIndex {
     at: u64,
 }
 
 impl Recording {
-    /// Looks through the whole file once. A last line that was cut off is left out.
+    /// Reads the whole file once to index its polls. A truncated last line is ignored.
     pub fn open(file: File) -> anyhow::Result<Recording> {
         let mut file = BufReader::new(file);
         let mut line = Vec::new();
@@ -147,12 +148,12 @@ impl Recording {
         Ok(Recording { head, file, polls })
     }
 
-    /// How many polls were complete by then.
+    /// Returns the number of polls that had completed by time `at`.
     pub fn until(&self, at: Duration) -> usize {
         self.polls.partition_point(|(then, _)| *then <= at)
     }
 
-    /// When that poll was complete.
+    /// Returns the time at which poll `number` completed.
     pub fn poll_at(&self, number: usize) -> Duration {
         self.polls.get(number).map_or(Duration::ZERO, |(at, _)| *at)
     }

@@ -1,4 +1,4 @@
-//! Plays a recording on the screens of the dashboard: time is the recording's, at the speed that is wanted, and may go back.
+//! Plays a recording in the dashboard, with a configurable speed, pausing and seeking.
 
 use crate::app::App;
 use crate::event::{Event, LoopEffect};
@@ -11,25 +11,28 @@ use futures_util::StreamExt;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// How a recording is shown.
+/// Options for playing a recording.
 pub struct ReplayOptions {
+    /// The recording to play.
     pub file: std::fs::File,
-    /// Seconds of the recording in one of the viewer's.
+    /// Playback speed, in recorded seconds per real second.
     pub speed: f64,
+    /// The screen to show first.
     pub screen: crate::Screen,
+    /// The colour and character set options.
     pub theme: Theme,
 }
 
-/// After a jump the screens are made of what came in so long before: their curves go back no further.
+/// Amount of history that is replayed after a seek to rebuild the charts, which go back no further.
 const HISTORY: Duration = Duration::from_secs(600);
 
-/// Where a recording is.
+/// A recording and the playback position in it.
 struct Player {
     recording: Recording,
     speed: f64,
-    /// Since the dashboard was opened that wrote it.
+    /// The playback position, measured from the start of the recording.
     at: Duration,
-    /// Polls that the screens have.
+    /// Index of the next poll to apply.
     shown: usize,
 }
 
@@ -39,7 +42,7 @@ impl Player {
         app.update(Event::Tick { now: self.at, unix_ms: opened + self.at.as_millis() as u64 });
     }
 
-    /// Shows what came until `self.at`.
+    /// Applies all polls up to the playback position.
     fn catch_up(&mut self, app: &mut App) -> anyhow::Result<()> {
         let (until, to) = (self.recording.until(self.at), self.at);
         while self.shown < until {
@@ -63,14 +66,14 @@ impl Player {
         self.catch_up(app)
     }
 
-    /// Goes so many seconds on, or back.
+    /// Seeks by `seconds`. A negative value rewinds.
     fn skip(&mut self, seconds: i64, app: &mut App) -> anyhow::Result<()> {
         let by = Duration::from_secs(seconds.unsigned_abs());
         let to = if seconds < 0 { self.at.saturating_sub(by) } else { self.at + by };
         self.at = to.clamp(self.recording.poll_at(0), self.recording.ends_at());
         app.forget();
         self.shown = self.recording.until(self.at.saturating_sub(HISTORY + REPEAT_INTERVAL));
-        // What stands still takes nothing new.
+        // Unpause temporarily, because a paused `App` discards polls.
         let is_paused = std::mem::take(&mut app.paused);
         self.catch_up(app)?;
         app.paused = is_paused;
@@ -78,7 +81,7 @@ impl Player {
     }
 }
 
-/// Shows a recording until it is left.
+/// Plays a recording until the user quits or a signal arrives.
 pub async fn replay(options: ReplayOptions) -> anyhow::Result<LeftBy> {
     let recording = Recording::open(options.file)?;
     let mut terminal = ratatui::try_init().context("setting up the terminal")?;
@@ -99,7 +102,7 @@ async fn show(
     app.screen = screen;
     app.size = terminal.size().context("asking for the terminal's size")?;
     app.stale_after = Duration::from_millis(head.refresh_ms).saturating_mul(3).max(crate::app::STALE_AFTER_MIN);
-    // Nobody wants to wait for the first poll.
+    // Start at the first poll, so that the screen is not empty.
     let first = recording.poll_at(0);
     let mut player = Player { recording, speed, at: first, shown: 0 };
     player.catch_up(&mut app)?;
@@ -142,7 +145,7 @@ async fn show(
                 last = Instant::now();
             }
             LoopEffect::Skip(seconds) => player.skip(seconds, &mut app)?,
-            // There is nobody to ask.
+            // Playback has no cluster to poll or change.
             LoopEffect::None | LoopEffect::FetchNow | LoopEffect::Call(_) => {}
         }
     }

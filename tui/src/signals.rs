@@ -1,18 +1,21 @@
-//! Signals from outside. Each of them must find the terminal given back: a shell does not switch the echo on again.
+//! Signal handling for the dashboard.
+//!
+//! The terminal must be restored before a signal stops or ends the process, because the shell does not turn echo back
+//! on.
 
 use std::io;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// What a signal asks for.
+/// The action that a signal requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SignalAction {
-    /// SIGINT, SIGQUIT.
+    /// SIGINT or SIGQUIT.
     Interrupt,
-    /// SIGTERM, SIGHUP.
+    /// SIGTERM or SIGHUP.
     Terminate,
-    /// SIGTSTP, as from `kill -TSTP`; Ctrl-Z is a key here.
+    /// SIGTSTP, for example from `kill -TSTP`. In raw mode, Ctrl-Z arrives as a key press instead.
     Suspend,
-    /// SIGCONT after whatever stopped the process: the terminal may be as the shell left it.
+    /// SIGCONT. The shell may have changed the terminal settings while the process was stopped.
     Resume,
 }
 
@@ -50,8 +53,8 @@ impl Signals {
     }
 }
 
-/// Stops this process until it is told to go on.
+/// Stops this process until it receives SIGCONT.
 pub fn stop_here() -> io::Result<()> {
-    // SIGSTOP, which no handler of ours takes; the shell sees the same as after Ctrl-Z elsewhere.
+    // Use SIGSTOP, because this process handles SIGTSTP itself. The shell sees an ordinary stopped job.
     Ok(rustix::process::kill_process(rustix::process::getpid(), rustix::process::Signal::STOP)?)
 }

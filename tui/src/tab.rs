@@ -1,10 +1,12 @@
-//! Drawing: header, tabs, one screen, footer. A function of the state. While nobody answers, the screen says so at its top and
-//! shows no node as up, nothing as served and no figure as if it were of now. Breakpoints by the terminal's size:
+//! Draws the dashboard from its state: the header, the tabs, the current screen and the footer.
+//!
+//! While the cluster is not responding, a banner says so. No node is then shown as up, no partition as served, and no
+//! metric as current. The layout depends on the terminal size:
 //!
 //! ```text
-//! from 60x15    the screens, columns dropped by width, boxes by height
-//! from 20x5     big numbers and as many nodes as fit
-//! below         one word of health
+//! at least 60x15   the full screens, dropping columns and panels that do not fit
+//! at least 20x5    cluster totals and as many nodes as fit
+//! smaller          the health status in one word
 //! ```
 
 mod curve;
@@ -33,13 +35,14 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Clear, Paragraph};
 use std::time::Duration;
 
-/// Longest context shown, in cells: an address list without a name must not push the age of the data off the line.
+/// Maximum width of the context name in cells, so that a long address list cannot push the age of the data out of the
+/// header.
 const CONTEXT_MAX: usize = 24;
 
-/// From here on the tabs have room for their whole titles.
+/// Minimum terminal width for full tab titles.
 const WIDE_TABS: u16 = 90;
 
-/// From here on they have room for short ones; below, only the one that is shown has its own.
+/// Minimum terminal width for short tab titles. Below it, only the current tab has a title.
 const SHORT_TABS: u16 = 70;
 
 pub fn draw(app: &App, frame: &mut Frame<'_>) {
@@ -93,26 +96,26 @@ pub fn draw(app: &App, frame: &mut Frame<'_>) {
     app.prompt.iter().for_each(|prompt| prompt::draw(app, prompt, frame, whole));
 }
 
-/// Header, tabs, body and footer.
+/// Splits `area` into the header, tabs, body and footer.
 fn split(area: Rect) -> [Rect; 4] {
     Layout::vertical([Constraint::Length(1), Constraint::Length(1), Constraint::Min(1), Constraint::Length(1)])
         .areas(area)
 }
 
-/// The grid that the Slots screen draws in a terminal of this size.
+/// Returns the grid that the Slots screen draws in a terminal of this size.
 pub fn slot_grid(app: &App, size: Size) -> Grid {
     let [_, _, body, _] = split(Rect::from(size));
     let [_, body] = below_notice(app, body);
     slots::grid(app, body)
 }
 
-/// The places of the notice that nobody answers, empty where somebody does, and of the screen below it.
+/// Splits `body` into the stale data banner and the screen below it. The banner's area is empty if the data is current.
 fn below_notice(app: &App, body: Rect) -> [Rect; 2] {
     let height = u16::try_from(silence(app, body.width).len()).unwrap_or(u16::MAX).min(body.height / 3);
     Layout::vertical([Constraint::Length(height), Constraint::Min(0)]).areas(body)
 }
 
-/// Says that nobody answers, since when, and why. Nothing where the screen is of now, or not there yet.
+/// Returns the banner that explains why the data is stale. It is empty if the data is current or none has arrived yet.
 fn silence(app: &App, width: u16) -> Vec<Line<'static>> {
     let Some(status) = app.status.as_ref().filter(|_| !is_current(app)) else { return Vec::new() };
     let why = app.error.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
@@ -131,7 +134,8 @@ fn silence(app: &App, width: u16) -> Vec<Line<'static>> {
     lines.map(|line| Line::styled(format!(" {line}"), app.theme.style(Meaning::Critical))).collect()
 }
 
-/// Says how to get in. The dashboard asks for no password itself: what is typed into it are keys.
+/// Returns the login instructions. The dashboard does not prompt for a password, because it treats typed characters as
+/// commands.
 fn login_banner(app: &App, width: u16) -> Vec<Line<'static>> {
     let title = format!(" {} the cluster wants a login", app.theme.mark(Meaning::Critical));
     let mut lines = vec![Line::from(""), Line::styled(title, app.theme.style(Meaning::Critical)), Line::from("")];
@@ -143,22 +147,23 @@ fn login_banner(app: &App, width: u16) -> Vec<Line<'static>> {
     lines
 }
 
-/// Whether what is shown is how the cluster is now. While paused it is what was asked for.
+/// Returns `true` if the displayed data is current. A paused display counts as current, because the user froze it on
+/// purpose.
 fn is_current(app: &App) -> bool {
     app.paused || (app.error.is_none() && !is_stale(app))
 }
 
-/// Whether a node is known to serve now.
+/// Returns `true` if current data shows that `node` is serving.
 fn serves(app: &App, node: &NodeStatus) -> bool {
     is_current(app) && node.serves()
 }
 
-/// `1 warning`, `2 warnings`.
+/// Formats a count with its noun, such as `1 warning` or `2 warnings`.
 fn counted(count: usize, what: &str) -> String {
     format!("{count} {what}{}", if count == 1 { "" } else { "s" })
 }
 
-/// At most `width` characters; what was cut off shows.
+/// Truncates `text` to `width` characters, marking the cut with an ellipsis.
 fn short(text: &str, width: usize, theme: &Theme) -> String {
     if text.chars().count() <= width {
         return text.into();
@@ -172,7 +177,7 @@ fn centre(area: Rect, width: u16, height: u16) -> Rect {
     Rect { x: area.x + (area.width - width) / 2, y: area.y + (area.height - height) / 2, width, height }
 }
 
-/// One word and what it means. Without fresh data nothing is called healthy.
+/// Returns the cluster's health label and its severity. Stale data is never reported as healthy.
 fn health(app: &App) -> (&'static str, Meaning) {
     if app.needs_login && !app.paused {
         return ("NO LOGIN", Meaning::Critical);
@@ -236,7 +241,7 @@ fn header(app: &App, width: u16) -> Line<'static> {
         (_, None) => "no data".into(),
     };
     let used: usize = spans.iter().map(Span::width).sum();
-    // The age of the data stays on the line, the clock goes where there is no room.
+    // Drop the clock if space is short, but always show the age of the data.
     let available = usize::from(width).saturating_sub(used + 1);
     let day = app.playing.map_or(String::new(), |_| format!("{} ", &rfc3339_seconds(app.unix_ms)[..10]));
     let with_clock = format!("{freshness}  {day}{}Z ", clock(app.unix_ms));
@@ -251,7 +256,7 @@ fn header(app: &App, width: u16) -> Line<'static> {
     Line::from(spans)
 }
 
-/// In place of the age of data: what is shown was recorded.
+/// Returns the playback status, which replaces the age of the data in the header.
 fn played(app: &App) -> String {
     let Some(playing) = app.playing else { return String::new() };
     match playing {
@@ -296,14 +301,14 @@ fn footer(app: &App, width: usize) -> Line<'static> {
     let mut hints: Vec<String> = keymap::footer(app.screen, app.read_only, app.playing.is_some())
         .map(|(key, word)| format!("{key} {word}"))
         .collect();
-    // What does not fit goes, but for the first and the last: help and quit.
+    // Drop the hints that do not fit, but keep the first and the last, which are help and quit.
     while hints.len() > 2 && hints.iter().map(|hint| hint.chars().count() + 2).sum::<usize>() > width {
         hints.remove(hints.len() - 2);
     }
     Line::styled(format!(" {}", hints.join("  ")), app.theme.style(Meaning::Dim))
 }
 
-/// Under 60x15: totals and as many nodes as fit.
+/// Draws the compact view for terminals smaller than 60x15: cluster totals and as many nodes as fit.
 fn small(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let (word, meaning) = health(app);
     let paused = if app.paused { "  PAUSED" } else { "" };
@@ -338,14 +343,14 @@ fn small(app: &App, frame: &mut Frame<'_>, area: Rect) {
     frame.render_widget(Paragraph::new(lines), area);
 }
 
-/// An event in a box of this width.
+/// Formats an event as lines wrapped for a panel of this width.
 fn event_lines(app: &App, seen: &SeenEvent, width: u16) -> Vec<Line<'static>> {
     let text = format!("{} {} {}", clock(seen.unix_ms), app.theme.mark(seen.meaning), seen.text);
     let lines = wrap(&text, usize::from(width).saturating_sub(4), 11).into_iter();
     lines.map(|line| Line::styled(format!(" {line}"), app.theme.style(seen.meaning))).collect()
 }
 
-/// `HH:MM:SS` of a wall clock in UTC.
+/// Formats a Unix time in milliseconds as `HH:MM:SS` in UTC.
 pub fn clock(unix_ms: u64) -> String {
     let seconds = unix_ms / 1000 % 86_400;
     format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
@@ -355,7 +360,7 @@ fn uptime(ms: u64) -> String {
     format_duration_ms(ms)
 }
 
-/// Milliseconds with the same width all the time.
+/// Formats microseconds as milliseconds, with fewer decimals for larger values so that the width stays nearly constant.
 fn ms(us: f64) -> String {
     match us / 1000.0 {
         v if v >= 100.0 => format!("{v:.0}"),

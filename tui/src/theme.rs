@@ -1,5 +1,8 @@
-//! Colours and marks. Colour has four meanings only, each with a mark, so that nothing is told by colour alone; sixteen-colour
-//! palette, none at all with `NO_COLOR`, ASCII marks and borders where the locale is not UTF-8.
+//! The dashboard's colours and symbols.
+//!
+//! Colour has only four meanings, and each also has a symbol, so that no information depends on colour alone. The theme
+//! uses the 16-colour palette, or no colour if `NO_COLOR` is set. Symbols and borders are ASCII if the locale is not
+//! UTF-8.
 
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::symbols::border;
@@ -15,9 +18,12 @@ pub enum Meaning {
     Dim,
 }
 
+/// The display capabilities of the terminal.
 #[derive(Clone, Copy, Debug)]
 pub struct Theme {
+    /// Whether to use colour.
     pub colour: bool,
+    /// Whether to use only ASCII characters.
     pub ascii: bool,
 }
 
@@ -33,6 +39,7 @@ const ASCII_BORDER: border::Set<'static> = border::Set {
 };
 
 impl Theme {
+    /// Returns the text style for `meaning`.
     pub fn style(&self, meaning: Meaning) -> Style {
         let plain = Style::new();
         match (meaning, self.colour) {
@@ -47,12 +54,12 @@ impl Theme {
         }
     }
 
-    /// Laid over what is not of now.
+    /// Returns the style that is overlaid on stale data.
     pub fn old(&self) -> Style {
         self.style(Meaning::Dim).remove_modifier(Modifier::BOLD)
     }
 
-    /// Which way a list is sorted.
+    /// Returns the arrow that indicates the sort direction.
     pub fn arrow(&self, is_rising: bool) -> &'static str {
         match (is_rising, self.ascii) {
             (true, false) => "↑",
@@ -62,6 +69,7 @@ impl Theme {
         }
     }
 
+    /// Returns the symbol for `meaning`.
     pub fn mark(&self, meaning: Meaning) -> &'static str {
         match (meaning, self.ascii) {
             (Meaning::Good, false) => "●",
@@ -74,8 +82,9 @@ impl Theme {
         }
     }
 
+    /// Returns a bordered panel with this title.
     pub fn block(&self, title: impl Into<String>) -> Block<'static> {
-        // Figures are to be seen before the lines around them.
+        // Dim the border so that the data stands out.
         let block = Block::bordered()
             .border_style(self.style(Meaning::Dim))
             .title_style(Style::new().fg(Color::Reset))
@@ -86,7 +95,7 @@ impl Theme {
         }
     }
 
-    /// Eight heights of a bar, lowest first.
+    /// Returns the characters for eight bar heights, lowest first.
     pub fn bars(&self) -> [char; 8] {
         match self.ascii {
             true => ['_', '.', '-', '-', '=', '=', '#', '#'],
@@ -94,7 +103,7 @@ impl Theme {
         }
     }
 
-    /// Heat from idle to hottest.
+    /// Returns the characters for the five heat levels, from idle to hottest.
     pub fn heat(&self) -> [char; 5] {
         match self.ascii {
             true => ['.', '-', '+', '*', '#'],

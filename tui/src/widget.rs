@@ -1,4 +1,4 @@
-//! Parts that several screens draw: bars, sparklines, the heat map, the help page.
+//! Reusable widgets: bars, sparklines, line plots, the heat map, the help page and text wrapping.
 
 pub mod bars;
 pub mod help;

@@ -1,16 +1,16 @@
-//! Keys on this node's disk: what is written and when, and what is read again after a start.
+//! Persistence: decides when partitions are written to this node's disk, and loads them after a restart.
 //!
 //! ```text
-//!  thread `disk`:  a partition that this node is to read ─► its file ─► the store ─► it serves
-//!                  a copy of what others serve ─► its file ─► the store ─► the primary's log has the rest
-//!                  a partition whose file is too old and which has changed ─► a new file
-//!                  its part of a snapshot of the cluster
-//!  at the end:     everything that is to go to disk, once nobody is served any more
+//! `disk` thread:  a partition without a primary ─► load its file ─► serve it
+//!                 a replica of a served partition ─► load its file ─► catch up from the primary
+//!                 a changed partition whose file is too old ─► write a new file
+//!                 this node's part of a cluster snapshot ─► write it
+//! at shutdown:    write everything that must be persisted, after the node has stopped serving
 //! ```
 //!
-//! Files are copies that a partition does not wait for: no client notices them. The metadata log is on the same disk, so the files give way
-//! when there is little room. Formats are in `file.rs`, what becomes of files in `dir.rs`, and how a partition is told while it is written
-//! to in `core` (`replication/saving.rs`).
+//! Files are written in the background, and client requests never wait for them. The metadata log shares the disk, so
+//! partition files are deleted when free space runs low. `file.rs` defines the file format and `dir.rs` manages the
+//! files. `replication/saving.rs` in `dcache-core` serializes a partition while it is taking writes.
 
 pub mod dir;
 mod file;
@@ -47,34 +47,36 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use writing::WrittenFiles;
 
-/// How often the thread looks for something to do.
+/// Poll interval of the disk thread.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The same while the node rests and no keys go to disk.
+/// Poll interval of the disk thread while the node is idle, persistence is off and no operation is in progress.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Threads that write or read files at a time, when nobody is served from them.
+/// Maximum number of threads that read or write partition files in parallel. Used only for partitions that this node is
+/// not serving.
 const THREADS_MAX: usize = 8;
 
-/// The node's part of the disk.
+/// This node's persistent store: its partition files, invalidation log and snapshot progress.
 #[derive(Debug)]
 pub struct Store {
     core: Arc<Node>,
     dir: StoreDir,
     invalidations: InvalidationLog,
-    /// Why the files cannot be opened with the key that was given: they stay as they are.
+    /// The reason why the files cannot be decrypted with the configured keys, if so. No files are then loaded or
+    /// written.
     locked: Option<String>,
-    /// Of the key that they are sealed with.
+    /// Checksum of the data key's name, or 0 without encryption at rest.
     key_sum: u32,
-    /// The process ends: only what is written last is of use.
+    /// Set at shutdown to stop background writes, because only the final write matters.
     is_ending: AtomicBool,
-    /// Held while a file is written.
+    /// Held while a partition file is written.
     writing: Mutex<WrittenFiles>,
     snapshots: Mutex<snapshot::SnapshotState>,
     counts: DiskCounts,
 }
 
-/// Since the node's start.
+/// Disk counters since the node started.
 #[derive(Debug, Default)]
 struct DiskCounts {
     partitions_read: AtomicU64,
@@ -83,7 +85,7 @@ struct DiskCounts {
     errors: AtomicU64,
 }
 
-/// What `core` tells the store.
+/// The hook through which `dcache-core` reports discarded partitions and invalidations to the store.
 struct StoreHook(Weak<Store>);
 
 impl PersistenceHook for StoreHook {
@@ -102,7 +104,8 @@ impl PersistenceHook for StoreHook {
 }
 
 impl Store {
-    /// `owner`: the cluster, or the node that stands alone.
+    /// Opens the store in `data_dir`. `owner` is the cluster ID, or the node ID of a standalone node; files with
+    /// another owner are deleted.
     pub fn open(core: Arc<Node>, data_dir: &Path, owner: NodeId, keys: &[KeySource]) -> io::Result<Arc<Store>> {
         let masters = keys.iter().map(KeySource::read).collect::<Result<Vec<SecretKey>, String>>();
         let key = masters.and_then(|masters| seal::data_key(data_dir, &masters));
@@ -114,7 +117,7 @@ impl Store {
         let key_sum = key.map_or(0, |key| crc32fast::hash(key.name().as_bytes()));
         if let Some(why) = &locked {
             tracing::error!("keys on disk are neither read nor written: {why}");
-            // What is invalidated from now on would be missing in it.
+            // Remove the invalidation log, because it would miss all further invalidations.
             invalidations.end();
             let store =
                 Arc::new(Store { core, dir, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
@@ -128,7 +131,7 @@ impl Store {
         }
         let logged = dir.files().into_values().filter(|known| known.position.seq > 0);
         core.await_files(logged.map(|known| (known.head.partition, known.head.generation)));
-        // Marks that are put from now on are newer than what is in the files.
+        // Advance the clock so that new invalidations are newer than every entry in the files.
         dir.files().values().for_each(|known| core.advance_invalidation_clock(known.head.logical_time));
         let store =
             Arc::new(Store { core, dir, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
@@ -136,7 +139,7 @@ impl Store {
         Ok(store)
     }
 
-    /// What the disk has, as other nodes are told.
+    /// Returns the partitions that can be recovered from this disk, in the form that is reported to other nodes.
     pub fn stored(&self) -> Vec<StoredPartition> {
         if self.locked.is_some() {
             return Vec::new();
@@ -175,6 +178,7 @@ impl Store {
         stored.into_values().collect()
     }
 
+    /// Returns statistics on the partition files and on disk I/O.
     pub fn stats(&self) -> DiskStats {
         let (files, now_ms) = (self.dir.files(), process::unix_ms());
         let oldest = files.values().map(|known| known.head.written_unix_ms).min();
@@ -190,7 +194,9 @@ impl Store {
         }
     }
 
-    /// Which keys go to disk. Files that are sealed otherwise are as those by other rules.
+    /// Returns the persistence rules, or `None` if nothing is persisted.
+    ///
+    /// The checksum includes the data key, so a file encrypted with another key counts as written under other rules.
     fn rules(&self, metadata: &Metadata) -> Option<DiskRules> {
         DiskRules::of(metadata).map(|rules| DiskRules { sum: rules.sum ^ self.key_sum, ..rules })
     }
@@ -201,7 +207,7 @@ impl Store {
         }
     }
 
-    /// Has the disk know all marks as long as keys go there.
+    /// Keeps the invalidation log complete and synced if `persists` is set, and removes it otherwise.
     fn persist_invalidations(&self, persists: bool) {
         if !persists {
             if self.invalidations.is_open() {
@@ -211,7 +217,7 @@ impl Store {
             return;
         }
         if !self.invalidations.is_open() || self.invalidations.is_due() {
-            // Before all there are is asked for: none is put between.
+            // Enable logging before listing the existing invalidations, so that none is missed in between.
             self.core.set_invalidations_persisted(true);
             if let Err(error) = self.invalidations.begin(|| self.core.encode_all_invalidations()) {
                 tracing::error!("invalidations cannot be written to disk: {error}");
@@ -221,7 +227,7 @@ impl Store {
     }
 }
 
-/// Runs the same on several threads, no more than there are things to do.
+/// Runs `run` on up to `count` threads in parallel, limited by the number of CPUs and `THREADS_MAX`.
 fn in_parallel(count: usize, run: impl Fn() + Sync) {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     std::thread::scope(|scope| {
@@ -253,7 +259,8 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
         let metadata = cluster.metadata();
         let me = store.core.config().member();
         if metadata.nodes.get(&me.node).is_none_or(|node| node.incarnation != me.incarnation) {
-            // What was agreed on before this process registered is not all known yet, so neither is what is to stay on disk.
+            // Until this process's registration is committed, the metadata may be stale and cannot decide which files
+            // to keep.
             continue;
         }
         store.return_due(&metadata);
@@ -278,7 +285,7 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
         let is_wanted = || in_progress(&cluster.metadata()).is_some();
         if let Some((operation, steps)) = store.take_snapshot(&metadata, &is_wanted) {
             for step in steps {
-                // What the cluster does not hear of is told again.
+                // A step that fails to commit is proposed again in a later iteration.
                 if let Err(error) = cluster.propose(Command::StepOperation { operation, step }) {
                     tracing::debug!("what was written of a snapshot is not known yet: {error}");
                 }

@@ -1,5 +1,7 @@
-//! What all threads of a node share: the core node, the address book, buffer accounts, the stop signal.
-//! Everything here is read often and changed seldom, or is one atomic number.
+//! State shared by all threads of a node, including the core node, the address book, buffer accounting and the stop
+//! signal.
+//!
+//! Everything here is either read-mostly or a single atomic value.
 
 pub mod admin_token;
 pub mod api_queue;
@@ -27,33 +29,45 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use tokio::sync::watch;
 use watchdog::Watchdog;
 
-/// One per process, behind an `Arc`.
+/// The node's shared state. There is one per process, behind an `Arc`.
 pub struct Shared {
+    /// The core node, which holds the data and runs commands.
     pub core: Arc<dcache_core::Node>,
+    /// This node's ID.
     pub id: NodeId,
+    /// The addresses of other nodes.
     pub book: AddressBook,
+    /// Accounting of the memory in connection buffers.
     pub buffers: Buffers,
+    /// Counts of clients that were disconnected for exceeding a limit.
     pub cut: CutCounters,
+    /// The source of host metrics.
     pub host: crate::state::host::Host,
+    /// Connection counters for each listener.
     pub connections: Connections,
-    /// None: no door takes encrypted connections.
+    /// TLS state of the client and control API ports, or `None` if TLS is not configured.
     pub tls: Option<Arc<ListenerTls>>,
-    /// Of links to other nodes.
+    /// TLS state of peer connections.
     pub links: Arc<LinkTls>,
+    /// The outgoing replication links.
     pub replication_links: ReplicationLinks,
     /// The links over which other nodes forward requests to this one.
     pub inbound_data_links: LinkCount,
-    /// Keys on this node's disk.
+    /// The on-disk store.
     pub store: Arc<Store>,
+    /// The watchdog that detects stalled threads.
     pub watchdog: Watchdog,
+    /// The shutdown signal.
     pub stop: watch::Receiver<StopPhase>,
-    /// Other machines are served without a login.
+    /// Whether `--insecure` is set, which allows remote clients while no password is configured.
     pub is_insecure: bool,
+    /// The token that grants local admin access to the control API.
     pub admin_token: AdminToken,
+    /// The audit log.
     pub audit: Arc<Audit>,
-    /// What became of spans; none: nobody is sent any.
+    /// Span export counters, or `None` if spans are not exported.
     pub spans: Option<Arc<SpanCounts>>,
-    /// Of clients that come by the control API.
+    /// The queue of data requests from the control API.
     pub requests: ApiRequests,
 }
 
@@ -63,7 +77,8 @@ impl Shared {
         self.core.failure_timeout()
     }
 
-    /// Whether a node is a member, or about to be one, as far as this one knows. One that has not heard from its cluster yet goes by whom it remembers.
+    /// Returns `true` if `node` is a member of the cluster or is joining it. Until this node has the cluster's
+    /// metadata, any node in the address book counts.
     pub fn is_of_cluster(&self, node: NodeId) -> bool {
         let view = self.core.view();
         match view.metadata.is_formed() {
@@ -72,7 +87,8 @@ impl Shared {
         }
     }
 
-    /// Ends the link of a node that was a member when it opened it. None: the link is plain, and its node has proved nothing.
+    /// Fails if the peer of an open link is no longer a cluster member. `node` is `None` for an unencrypted link, whose
+    /// peer is unauthenticated and always passes.
     pub fn still_admits(&self, node: Option<NodeId>) -> io::Result<()> {
         match node.is_none_or(|node| self.is_of_cluster(node)) {
             true => Ok(()),
@@ -81,21 +97,22 @@ impl Shared {
     }
 }
 
-/// How far a node's stop has come.
+/// The phase of a node's shutdown.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StopPhase {
+    /// The node is running.
     #[default]
     No,
-    /// Accept nothing new, answer what was sent, close.
+    /// Graceful shutdown: stop accepting connections, finish outstanding requests, then close.
     Orderly,
 }
 
-/// Where each node may be: hints, of which the newest is tried first.
+/// The last known addresses of other nodes. The most recently learned address is tried first.
 ///
-/// A record that is agreed on tells where its node was when it registered; what nodes say of each other may be newer, or older, as
-/// what this node remembers of its last life. When all nodes come back at other addresses at once, they agree on something before
-/// their records are new; a node that was away remembers what has changed since. So who is not reached at one place is looked for
-/// at the other.
+/// Each node has up to two candidates. The committed address is the one that the node registered in the metadata. The
+/// reported address comes from the node itself, from another node, or from this node's previous run. Either can be
+/// stale: if all nodes restart at new addresses, they must reach a quorum before they can commit them, and a node that
+/// was down remembers outdated addresses. If one candidate fails, the other is tried next.
 #[derive(Debug, Default)]
 pub struct AddressBook {
     entries: RwLock<BTreeMap<NodeId, AddressEntry>>,
@@ -104,10 +121,11 @@ pub struct AddressBook {
 #[derive(Debug, Default)]
 struct AddressEntry {
     reported: Option<Addresses>,
-    /// `reported` is the node's own word to this process, and it was reached there since: no hearsay is newer.
+    /// Whether `reported` came directly from the node and has not failed since. Second-hand reports do not replace such
+    /// an address.
     is_first_hand: bool,
     committed: Option<Addresses>,
-    /// Which of the two is tried.
+    /// Whether `committed` is tried before `reported`.
     prefers_committed: bool,
 }
 
@@ -121,11 +139,12 @@ impl AddressEntry {
 }
 
 impl AddressBook {
+    /// Returns the peer address to try next for `node`.
     pub fn peer_address(&self, node: NodeId) -> Option<String> {
         self.entries.read().get(&node)?.first().map(|addresses| addresses.peers.clone())
     }
 
-    /// A node says where another one is, or this one remembers it.
+    /// Records a second-hand address for `node`, from another node or from this node's previous run.
     pub fn learn(&self, node: NodeId, addresses: &Addresses) {
         let knows_better = |entry: &AddressEntry| entry.is_first_hand || entry.reported.as_ref() == Some(addresses);
         if self.entries.read().get(&node).is_some_and(knows_better) {
@@ -136,7 +155,7 @@ impl AddressBook {
         (entry.reported, entry.prefers_committed) = (Some(addresses.clone()), false);
     }
 
-    /// A node says itself where it is.
+    /// Records an address that `node` reported itself.
     pub fn meet(&self, node: NodeId, addresses: &Addresses) {
         let is_known = |entry: &AddressEntry| entry.is_first_hand && entry.reported.as_ref() == Some(addresses);
         if self.entries.read().get(&node).is_some_and(is_known) {
@@ -147,14 +166,14 @@ impl AddressBook {
         (entry.reported, entry.is_first_hand, entry.prefers_committed) = (Some(addresses.clone()), true, false);
     }
 
-    /// Nodes that said themselves where they are, since this process started.
+    /// Returns the addresses that nodes have reported themselves to this process and that have not failed since.
     pub fn met(&self) -> BTreeMap<NodeId, Addresses> {
         let entries = self.entries.read();
         let met = entries.iter().filter(|(_, entry)| entry.is_first_hand);
         met.filter_map(|(node, entry)| Some((*node, entry.reported.clone()?))).collect()
     }
 
-    /// The other nodes of the cluster, as is agreed on now.
+    /// Updates the committed addresses of the other cluster members, and forgets nodes that have left.
     pub fn follow<'a>(&self, others: impl Iterator<Item = (NodeId, &'a Addresses)>) {
         let others: BTreeMap<NodeId, &Addresses> = others.collect();
         let mut entries = self.entries.write();
@@ -167,7 +186,7 @@ impl AddressBook {
         }
     }
 
-    /// The node was not reached there.
+    /// Records that `node` was unreachable at `peer_address`, and switches to its other address if it has one.
     pub fn missed(&self, node: NodeId, peer_address: &str) {
         let was_there = |entry: &AddressEntry| {
             entry.is_first_hand && entry.reported.as_ref().is_some_and(|reported| reported.peers == peer_address)
@@ -193,34 +212,37 @@ impl AddressBook {
         }
     }
 
+    /// Returns the preferred addresses of all known nodes.
     pub fn all(&self) -> BTreeMap<NodeId, Addresses> {
         let entries = self.entries.read();
         entries.iter().filter_map(|(node, entry)| Some((*node, entry.first()?.clone()))).collect()
     }
 }
 
-/// Bytes clients made this node buffer: requests that are not complete, replies that are not read.
+/// Node-wide accounting of connection buffers, which hold incomplete requests and unread replies.
 ///
-/// Above a limit for all of them together a client that needs much waits until others have read theirs; it is not ended for that.
-/// One of them has its turn all the same, so that somebody always comes to an end, however large its request or reply is. Clients
-/// that need little go on, up to twice the limit.
+/// When the total exceeds the limit, a client that needs a large buffer waits until others have released theirs. It is
+/// not disconnected for that. One such client at a time may exceed the limit, which guarantees progress however large a
+/// request or reply is. Clients with small buffers continue up to twice the limit.
 #[derive(Debug)]
 pub struct Buffers {
     held: AtomicU64,
     limit: u64,
-    /// Most bytes of replies one client may leave unread.
+    /// Maximum bytes of unread replies per client.
     pub unread_bytes_max: usize,
-    /// Who goes on above the limit; 0: nobody.
+    /// Number of the account that may currently exceed the limit, or 0 if there is none.
     turn: AtomicU64,
     accounts: AtomicU64,
 }
 
-/// What needs more than this may have to wait.
+/// Size above which a request or reply counts as large and may have to wait for buffer space.
 pub const LARGE_BYTES: usize = 256 << 10;
 
 impl Buffers {
-    /// An eighth of the cache memory for all clients, within 8 MiB and 4 GiB: the process is to stay near its limit. One client may leave
-    /// as much unread, within 32 MiB and 256 MiB.
+    /// Derives the buffer limits from the cache's memory limit, so that the process stays close to it.
+    ///
+    /// The total is 1/8 of `memory_bytes`, clamped between 8 MiB and 4 GiB. One client's unread replies are limited to
+    /// the same fraction, clamped between 32 MiB and 256 MiB.
     pub fn new(memory_bytes: u64) -> Buffers {
         Buffers {
             held: AtomicU64::new(0),
@@ -231,21 +253,23 @@ impl Buffers {
         }
     }
 
+    /// Returns the total size of all connection buffers, in bytes.
     pub fn held(&self) -> u64 {
         self.held.load(Ordering::Relaxed)
     }
 
+    /// Returns `true` if the total exceeds the limit.
     pub fn is_full(&self) -> bool {
         self.held() > self.limit
     }
 
     fn change(&self, before: usize, after: usize) {
-        // Two's complement addition makes a decrease of an increase by the wrapped difference.
+        // Adding the wrapped difference also handles a decrease.
         self.held.fetch_add((after as u64).wrapping_sub(before as u64), Ordering::Relaxed);
     }
 }
 
-/// One connection's part of [`Buffers`]; given back when dropped.
+/// One connection's usage in [`Buffers`], which is released on drop.
 pub struct BufferAccount {
     shared: Arc<Shared>,
     number: u64,
@@ -253,12 +277,13 @@ pub struct BufferAccount {
 }
 
 impl BufferAccount {
+    /// Creates an empty account.
     pub fn new(shared: Arc<Shared>) -> BufferAccount {
         let number = shared.buffers.accounts.fetch_add(1, Ordering::Relaxed) + 1;
         BufferAccount { shared, number, held: 0 }
     }
 
-    /// This connection now holds `bytes`.
+    /// Records that this connection now holds `bytes`.
     pub fn set(&mut self, bytes: usize) {
         if bytes != self.held {
             self.shared.buffers.change(self.held, bytes);
@@ -269,13 +294,16 @@ impl BufferAccount {
         }
     }
 
-    /// Whether to [`BufferAccount::set`] so many bytes would change nothing.
+    /// Returns `true` if calling [`BufferAccount::set`] with `bytes` would change nothing.
     pub fn is_set(&self, bytes: usize) -> bool {
         bytes == self.held && self.shared.buffers.turn.load(Ordering::Relaxed) != self.number
     }
 
-    /// Whether it may buffer more now; `is_much`: more than [`LARGE_BYTES`], probably. Above the limit one may, which has its turn
-    /// until it holds little.
+    /// Returns `true` if this connection may buffer more data. `is_much` means that it probably needs more than
+    /// [`LARGE_BYTES`].
+    ///
+    /// Above the limit, one connection is allowed to continue. It keeps that right until its usage drops to
+    /// [`LARGE_BYTES`].
     pub fn may_grow(&self, is_much: bool) -> bool {
         let buffers = &self.shared.buffers;
         let held = buffers.held();
@@ -300,18 +328,19 @@ impl Drop for BufferAccount {
     }
 }
 
-/// Clients this node closed, by reason.
+/// Counts of clients that this node disconnected, by reason.
 #[derive(Debug, Default)]
 pub struct CutCounters {
-    /// Left more replies unread than one client may.
+    /// Clients that exceeded the limit on unread replies.
     pub unread: AtomicU64,
-    /// Read nothing for too long while replies waited.
+    /// Clients that read none of their pending replies before the timeout.
     pub stalled: AtomicU64,
-    /// Stood still in the middle of a large request, or of reading a reply, while all clients' buffers together were full.
+    /// Clients that stalled in the middle of a large request while the node-wide buffer limit was reached.
     pub buffers_full: AtomicU64,
 }
 
 impl CutCounters {
+    /// Returns the total over all reasons.
     pub fn all(&self) -> u64 {
         [&self.unread, &self.stalled, &self.buffers_full].iter().map(|count| count.load(Ordering::Relaxed)).sum()
     }
@@ -339,36 +368,41 @@ impl LinkCount {
     }
 }
 
-/// Connections that each door took since the node's start.
+/// Connection counters for each listener since the node started.
 #[derive(Debug, Default)]
 pub struct Connections {
     gateway: ConnectionCounts,
     cluster: ConnectionCounts,
     memcached: ConnectionCounts,
+    /// Counters of the control API port.
     pub control: ConnectionCounts,
 }
 
+/// Connection counters of one listener.
 #[derive(Debug, Default)]
 pub struct ConnectionCounts {
+    /// Accepted unencrypted connections.
     pub plain: AtomicU64,
+    /// Accepted TLS connections.
     pub encrypted: AtomicU64,
-    /// TLS handshakes that came to nothing.
+    /// Failed TLS handshakes.
     pub failed: AtomicU64,
-    /// Plain clients at a door that takes TLS only.
+    /// Unencrypted connections that were rejected because the port requires TLS.
     pub refused: AtomicU64,
 }
 
 impl Connections {
+    /// Returns the counters of a client listener.
     pub fn of(&self, listener_kind: ListenerKind) -> &ConnectionCounts {
         match listener_kind {
             ListenerKind::Gateway => &self.gateway,
-            // Other nodes have a port of their own, and are no clients.
+            // Peers connect to their own port and are not counted as clients.
             ListenerKind::Cluster | ListenerKind::Peer => &self.cluster,
             ListenerKind::Memcached => &self.memcached,
         }
     }
 
-    /// By the names of the doors.
+    /// Returns each listener's name and counters.
     pub fn all(&self) -> [(&'static str, &ConnectionCounts); 4] {
         [
             ("gateway", &self.gateway),
@@ -380,6 +414,7 @@ impl Connections {
 }
 
 impl ConnectionCounts {
+    /// Counts an accepted connection.
     pub fn accept(&self, is_encrypted: bool) {
         let counter = if is_encrypted { &self.encrypted } else { &self.plain };
         counter.fetch_add(1, Ordering::Relaxed);
@@ -424,13 +459,13 @@ mod tests {
     #[test]
     fn who_is_not_reached_is_looked_for_where_else_it_may_be() {
         let book = AddressBook::default();
-        // From its last life.
+        // An address remembered from the previous run.
         book.learn(OTHER, &at(1));
         book.missed(OTHER, &at(1).peers);
         assert_eq!(peer_address(&book), Some(at(1).peers), "there is nothing else");
         commit(&book, 2);
         assert_eq!(peer_address(&book), Some(at(2).peers), "it moved meanwhile");
-        // Who remembers too says so.
+        // Another node reports an address that it remembers.
         book.learn(OTHER, &at(9));
         book.missed(OTHER, &at(2).peers);
         assert_eq!(peer_address(&book), Some(at(9).peers), "that was not the place that is tried");

@@ -1,4 +1,4 @@
-//! The operating system: process facts and clocks, threads, timers, sockets and paths.
+//! Operating system interfaces: process information, clocks, threads, timers, sockets and paths.
 
 pub mod os;
 pub mod paths;

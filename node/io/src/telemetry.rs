@@ -1,8 +1,10 @@
-//! Logs: tracing to stderr, text on a terminal and JSON lines elsewhere. Filter: `DCACHE_LOG`, for example `info` or
-//! `dcache_node=debug`. Metrics are in `http/metrics.rs`.
+//! Logging to stderr: text on a terminal and JSON lines otherwise.
 //!
-//! A thread of its own writes them. Whoever logs never waits for the reader of the log, and nothing happens to the node when a line
-//! cannot be written: the disk is full, the reader has gone or reads no more. Such lines are lost.
+//! `DCACHE_LOG` sets the filter, for example `info` or `dcache_node=debug`. Metrics are in `http/metrics.rs` of
+//! `dcache-node`.
+//!
+//! A dedicated thread writes the log, so logging never blocks the caller. If a line cannot be written, because the disk
+//! is full or the reader has exited or stalled, the line is dropped and the node is unaffected.
 
 pub mod audit;
 mod directive;
@@ -19,13 +21,13 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, reload};
 
-/// Lines that wait to be written; more are dropped.
+/// Maximum number of lines queued for the writer thread. Further lines are dropped.
 const LINES_MAX: usize = 10_000;
 
-/// The thread that writes, until it is told to finish.
+/// The guard of the writer thread. Dropping it flushes the log and stops the thread.
 static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
 
-/// Installs the process's log. Only the first call does anything.
+/// Installs the global log subscriber. Only the first call has an effect.
 pub fn start(format: LogFormat) {
     let terminal = std::io::stderr().is_terminal();
     let json = match format {
@@ -39,12 +41,12 @@ pub fn start(format: LogFormat) {
     let output = tracing_subscriber::fmt::layer()
         .with_writer(lines)
         .with_ansi(colour)
-        // It would tell of a line that failed on stderr too, and panic when that fails.
+        // Otherwise a failed write is reported on stderr, which panics if stderr is also failing.
         .log_internal_errors(false);
     let output = if json { output.json().flatten_event(true).boxed() } else { output.with_target(false).boxed() };
     let (filter, handle) = reload::Layer::new(filter::default());
     let installed = tracing_subscriber::registry().with(output).with(filter).with(recent::Recent).try_init();
-    // A second node in one process (tests) finds the log installed already.
+    // Installation fails if the process already runs another node, as in tests.
     if installed.is_ok() {
         *WRITER.lock() = Some(writer);
         crate::sys::threads::before_exit(finish);
@@ -52,7 +54,7 @@ pub fn start(format: LogFormat) {
     }
 }
 
-/// Before the process ends: writes what waits, as far as that goes within a second. What is logged later is lost.
+/// Flushes the log before the process exits, waiting about one second at most. Later messages are lost.
 pub fn finish() {
     drop(WRITER.lock().take());
 }
@@ -60,6 +62,8 @@ pub fn finish() {
 /// Counts of spans that were exported to the OpenTelemetry collector or dropped.
 #[derive(Debug, Default)]
 pub struct SpanCounts {
+    /// Number of spans exported.
     pub sent: AtomicU64,
+    /// Number of spans dropped.
     pub dropped: AtomicU64,
 }

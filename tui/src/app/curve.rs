@@ -1,19 +1,19 @@
-//! What the screen Curve shows: how the misses of one namespace depend on memory, and which amount the cursor is at.
+//! State of the Curve screen: the miss ratio curves, and the selected namespace and memory size.
 
 use dcache_protocol::advice::{Advice, CurvePoint, NamespaceCurve};
 use std::time::Duration;
 
-/// How often is asked how misses depend on memory.
+/// Interval between polls for the miss ratio curves.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Default)]
 pub struct CurveView {
-    /// Why there is none; none: not asked yet.
+    /// The latest advice or the error from fetching it, or `None` if it has not been fetched yet.
     pub advice: Option<Result<Advice, String>>,
     at: Duration,
-    /// The namespace by its name, since others come and go. Without one the first is shown.
+    /// The selected namespace, stored by name because the list can change. Defaults to the first one.
     namespace: Option<String>,
-    /// In parts of the present memory; none: the present one.
+    /// The selected memory size as a multiple of the current size. `None` selects the current size.
     times: Option<f64>,
 }
 
@@ -42,7 +42,7 @@ impl CurveView {
         self.namespace = next.map(|curve| curve.namespace.clone());
     }
 
-    /// The size that the cursor is at.
+    /// Returns the point for the selected memory size.
     pub fn chosen(&self) -> Option<&CurvePoint> {
         let times = self.times.unwrap_or(1.0);
         self.shown()?.points.iter().find(|point| point.times == times)

@@ -1,17 +1,19 @@
-//! What happened: the cluster's own log of events, and what only this screen has seen, as that nobody answers it. The log has
-//! what the cluster agreed on, from before this screen was opened too; so nothing of that is noted here again.
+//! The event list, which merges the cluster's event log with events that the dashboard observes itself.
+//!
+//! The cluster's log holds committed changes, including those from before the dashboard was opened. The dashboard adds
+//! only what the log lacks or reports later, such as an unresponsive cluster.
 
 use super::App;
 use crate::theme::Meaning;
 use dcache_protocol::control::{ClusterEvent, ClusterStatus, NodeStatus, Severity};
 
-/// Events of its own that a screen keeps.
+/// Maximum number of locally observed events to keep.
 const EVENTS_MAX: usize = 200;
 
-/// More names than these are counted.
+/// Maximum number of node names to list in a message. A longer list is shown as a count.
 const NAMES_MAX: usize = 4;
 
-/// Something that happened.
+/// An entry in the event list.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SeenEvent {
     pub unix_ms: u64,
@@ -19,7 +21,7 @@ pub struct SeenEvent {
     pub text: String,
 }
 
-/// An event of the cluster's log, in words.
+/// Formats an entry of the cluster's event log for display.
 pub fn seen_of(event: &ClusterEvent) -> SeenEvent {
     let meaning = match event.level {
         Severity::Info => Meaning::Plain,
@@ -31,7 +33,7 @@ pub fn seen_of(event: &ClusterEvent) -> SeenEvent {
 }
 
 impl App {
-    /// Everything that is known to have happened, the newest first.
+    /// Returns the cluster's events and the locally observed ones, newest first.
     pub fn events(&self) -> Vec<SeenEvent> {
         let log = self.log.iter().flatten().flatten().rev().map(seen_of);
         let mut all: Vec<SeenEvent> = self.events.iter().cloned().chain(log).collect();
@@ -39,7 +41,7 @@ impl App {
         all
     }
 
-    /// Notes what differs from the status before and is not in the cluster's log, or only later.
+    /// Adds events for changes since the previous status that the cluster's log omits or reports later.
     pub(super) fn notice_changes(&mut self, status: &ClusterStatus) {
         let Some(before) = self.status.take() else { return };
         if before.leader != status.leader {
@@ -65,7 +67,7 @@ impl App {
         self.status = Some(before);
     }
 
-    /// Which nodes serve now what one that is lost did.
+    /// Adds an event if other nodes have been promoted for the partitions of a failed node.
     fn notice_takeover(&mut self, before: &ClusterStatus, status: &ClusterStatus) {
         let before_of = |node: &NodeStatus| {
             before.nodes.iter().find(|old| old.id == node.id).map_or(0, |old| i32::from(old.partitions))
@@ -90,7 +92,7 @@ impl App {
     }
 }
 
-/// `n1`, `n1 and n2`, `n1, n2 and n3`, `17 nodes`.
+/// Formats node names as `n1`, `n1 and n2`, `n1, n2 and n3` or `17 nodes`.
 fn names(names: &[&str]) -> String {
     match names {
         [] => String::new(),

@@ -1,5 +1,7 @@
-//! Changes of the cluster: which one a key asks for, the question before it, and what came of it. Nothing is changed that was
-//! not shown and confirmed; a dashboard that only looks says how to do it elsewhere. The question is drawn by `tab/prompt.rs`.
+//! The confirmation flow for cluster changes, from the key press to the result.
+//!
+//! Every change is previewed and confirmed before it is sent. A read-only dashboard shows the equivalent CLI command
+//! instead. `tab/prompt.rs` draws the prompt.
 
 use super::{App, Screen};
 use crate::change::{self, Accepted, ClusterChange, Notice};
@@ -12,26 +14,27 @@ use dcache_protocol::control::NodeStatus;
 use dcache_protocol::operation::{OperationState, OperationStatus, Plan};
 use ratatui::layout::Size;
 
-/// A smaller terminal has no room for the screens, nor for what would happen, so nothing is asked in it.
+/// Minimum terminal size for a prompt. A smaller terminal cannot show the preview, so changes are refused.
 const PROMPT_MIN_SIZE: Size = Size { width: 60, height: 15 };
 
-/// A change on its way: from what it would do to what came of it.
+/// A cluster change and its progress through the confirmation prompt.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PendingChange {
     pub change: ClusterChange,
     pub stage: Stage,
     pub notice: Notice,
-    /// What enter takes: at first to leave, as enter is also what opened the node.
+    /// Whether Enter confirms the change. Initially `false`, because Enter also opens a node and could be pressed
+    /// twice.
     pub is_yes_selected: bool,
 }
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Stage {
-    /// The cluster is asked what it would do.
+    /// Waiting for the cluster to return a plan.
     Planning,
-    /// Waits for yes or no; on yes this goes out.
+    /// Waiting for the user to confirm. Holds the call to send on confirmation.
     Confirming(ApiCall),
-    /// Confirmed, not answered yet.
+    /// Confirmed, and waiting for the cluster's response.
     Running,
     Done,
     Failed,
@@ -65,7 +68,7 @@ impl App {
         LoopEffect::None
     }
 
-    /// A key while a change is on its way.
+    /// Handles a key press while a prompt is open.
     pub(super) fn handle_prompt_key(&mut self, mut prompt: PendingChange, key: KeyEvent) -> LoopEffect {
         let is_enter = key.code == KeyCode::Enter && matches!(prompt.stage, Stage::Confirming(_));
         let is_yes = matches!(key.code, KeyCode::Char('y' | 'Y')) || is_enter && prompt.is_yes_selected;
@@ -106,7 +109,7 @@ impl App {
             prompt.stage == Stage::Planning
                 && matches!(&prompt.change, ClusterChange::Drain { node: awaited } if awaited == node)
         };
-        // Whoever left meanwhile wants it no more.
+        // Ignore the plan if the user has closed its prompt.
         let Some(prompt) = self.prompt.as_mut().filter(is_awaited) else { return };
         match result {
             Ok(plan) => {
@@ -140,15 +143,15 @@ impl App {
                 (prompt.stage, prompt.notice) = (stage, notice);
             }
             Some(prompt) if prompt.change == change && prompt.stage == Stage::Running => {
-                // From here on it is looked at where it goes on.
+                // Switch to the Rebalance screen, which shows the drain's progress.
                 self.prompt = None;
                 self.show(Screen::Rebalance);
                 self.notice = first.map(|(_, text)| text);
             }
-            // Whoever left the question is doing something else.
+            // The user has closed this prompt, so report the result in the footer.
             _ => self.notice = first.map(|(_, text)| format!("{}: {text}", change.name())),
         }
-        // Also after a failure: it may have happened all the same.
+        // Refresh even after a failure, because the change may still have been applied.
         LoopEffect::FetchNow
     }
 
@@ -161,7 +164,7 @@ impl App {
         self.size.width < PROMPT_MIN_SIZE.width || self.size.height < PROMPT_MIN_SIZE.height
     }
 
-    /// The change a key asks for now, or why there is none.
+    /// Returns the change that `action` requests in the current state, or the reason why it does not apply.
     fn wanted(&self, action: Action) -> Result<ClusterChange, String> {
         match action {
             Action::Drain => {
@@ -192,13 +195,13 @@ impl App {
         }
     }
 
-    /// The node that is opened, else the selected one.
+    /// Returns the node whose details are open, or else the selected node.
     fn current_node(&self) -> Result<&NodeStatus, String> {
         let selected = || self.listed().get(self.selected).copied();
         self.opened_node().or_else(selected).ok_or_else(|| "no node is selected".into())
     }
 
-    /// What a change would do that needs no plan.
+    /// Returns the preview of a change. It is empty for a drain, whose preview comes from the cluster's plan.
     fn preview(&self, change: &ClusterChange) -> Notice {
         let status = self.status.as_ref();
         let notice = match change {
@@ -215,7 +218,7 @@ impl App {
         notice.unwrap_or_default()
     }
 
-    /// An operation as the cluster answered it, ahead of the next poll.
+    /// Updates the list of operations from an API response, without waiting for the next poll.
     fn learn(&mut self, status: OperationStatus) {
         let Some(operations) = &mut self.operations else { return };
         match operations.all.iter_mut().find(|known| known.id == status.id) {

@@ -1,18 +1,28 @@
-//! The screens of the dashboard, in the order of their tabs.
+//! The dashboard's screens, in tab order.
 
+/// A screen of the dashboard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Screen {
+    /// Cluster-wide metrics, nodes, findings and recent events.
     Overview,
+    /// The node table, or the details of one node.
     Nodes,
+    /// The heat map of partitions.
     Slots,
+    /// Replication lag and replica counts.
     Replication,
+    /// The current and recent operations.
     Rebalance,
+    /// Hot keys, large keys and key groups.
     Keys,
+    /// The event log.
     Events,
+    /// The estimated miss ratio at other memory sizes.
     Curve,
 }
 
 impl Screen {
+    /// All screens, in tab order.
     pub const ALL: [Screen; 8] = [
         Screen::Overview,
         Screen::Nodes,
@@ -24,6 +34,7 @@ impl Screen {
         Screen::Curve,
     ];
 
+    /// Returns the title of the screen's tab.
     pub fn title(self) -> &'static str {
         match self {
             Screen::Overview => "Overview",
@@ -37,7 +48,7 @@ impl Screen {
         }
     }
 
-    /// As a narrow terminal has it.
+    /// Returns the abbreviated title for narrow terminals.
     pub fn short_title(self) -> &'static str {
         match self {
             Screen::Overview => "Over",

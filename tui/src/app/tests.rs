@@ -1,5 +1,7 @@
-//! How keys and polls change the state, and what the screens show at several sizes, compared with the text files in
-//! `tui/tests/golden` (rewritten with `UPDATE=1`). Operations and changes of the cluster are in `tests/operations.rs`.
+//! Tests of how key presses and polls change the state, and of the frames drawn at several terminal sizes.
+//!
+//! Frames are compared with the files in `tui/tests/golden`; run with `UPDATE=1` to regenerate them. Tests of
+//! operations and cluster changes are in `tests/operations.rs`.
 
 mod operations;
 mod polls;
@@ -127,7 +129,7 @@ fn status(second: u64) -> ClusterStatus {
     }
 }
 
-/// The same with the third node down.
+/// Returns the status at `second` with the third node down.
 fn with_a_lost_node(second: u64) -> ClusterStatus {
     let mut status = status(second);
     let lost = &mut status.nodes[2];
@@ -202,7 +204,7 @@ fn tick(app: &mut App, second: u64) {
     app.update(Event::Tick { now: Duration::from_secs(second), unix_ms: OPENED + second * 1000 });
 }
 
-/// Thirty seconds of a healthy cluster.
+/// Returns a dashboard that has polled a healthy cluster for 30 seconds.
 fn app() -> App {
     let mut app = App::new(THEME, "prod".into(), false, OPENED);
     for second in 1..=30 {
@@ -212,7 +214,7 @@ fn app() -> App {
     app
 }
 
-/// The same, then the third node is lost.
+/// Returns a dashboard that has polled a healthy cluster and then seen its third node fail.
 fn app_with_a_lost_node() -> App {
     let mut app = app();
     for second in 31..=33 {

@@ -1,4 +1,4 @@
-//! Curve: which part of a namespace's reads would miss with other amounts of memory, estimated from sampled keys.
+//! The Curve screen: a namespace's miss ratio at other memory sizes, estimated from sampled keys.
 
 use crate::app::App;
 use crate::theme::Meaning;
@@ -11,16 +11,16 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::Line;
 use ratatui::widgets::Paragraph;
 
-/// From this width on the advice is beside the figures.
+/// Minimum width for showing the advice next to the table of sizes.
 const WIDE: u16 = 110;
 
-/// Sizes, their heading and a border.
+/// Height of the table of sizes, including its heading and border.
 const SIZES_HEIGHT: u16 = 8;
 
-/// A chart with less height says nothing.
+/// Minimum height at which the chart is readable.
 const CHART_HEIGHT_MIN: u16 = 9;
 
-/// Cells of the axis at the left.
+/// Width of the vertical axis and its labels, in cells.
 const AXIS: usize = 7;
 
 pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
@@ -54,7 +54,8 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     }
 }
 
-/// Between two sizes as a straight line over their logarithms: misses fall by about the same part each time memory doubles.
+/// Interpolates the miss ratio linearly over the logarithm of the memory size, because each doubling of memory lowers
+/// misses by a similar amount.
 fn ratio_at(points: &[CurvePoint], times: f64) -> Option<f64> {
     let after = points.iter().position(|point| point.times >= times)?;
     let (before, after) = (points.get(after.checked_sub(1)?)?, points.get(after)?);

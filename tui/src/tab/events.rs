@@ -1,4 +1,4 @@
-//! Events: all that is known to have happened to the cluster, the newest first.
+//! The Events screen: all known cluster events, newest first.
 
 use crate::app::App;
 use crate::theme::Meaning;

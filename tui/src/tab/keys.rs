@@ -1,4 +1,6 @@
-//! Keys: which are asked for most, which are largest, and what groups of them take. Estimates have their error beside them.
+//! The Keys screen: the most requested keys, the largest keys, and usage by key group.
+//!
+//! Estimates are shown with their margin of error.
 
 use super::short;
 use crate::app::App;
@@ -10,7 +12,7 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::Line;
 use ratatui::widgets::Paragraph;
 
-/// From this width on the largest keys are beside the groups.
+/// Minimum width for showing the largest keys next to the groups.
 const WIDE: u16 = 110;
 
 pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
@@ -89,14 +91,14 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     });
 }
 
-/// The name of a row, and how much it is asked for.
+/// Formats the columns common to keys and groups: name, request rate, share of requests and hit ratio.
 fn row_label(app: &App, row: &UsageRow, available: usize) -> String {
     let share = row.format_share(if app.theme.ascii { "+-" } else { "±" });
     let name = short(&row.name, available.saturating_sub(1), &app.theme);
     format!("{name:<available$}{:>8}{share:>13}{:>6}", format_count(row.requests_a_second), row.format_hits())
 }
 
-/// Rows in a box, or why there are none. `made` gets the room for text.
+/// Draws a panel with a table or an error. `made` receives the available width and returns the heading and the rows.
 fn list<'a>(
     app: &App,
     frame: &mut Frame<'_>,

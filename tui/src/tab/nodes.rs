@@ -1,4 +1,4 @@
-//! Nodes: the table over the whole screen, or one node opened: throughput, latency by command, memory, traffic.
+//! The Nodes screen: the full node table, or one node's throughput, command latency, memory and traffic.
 
 use super::{ms, percent, table, uptime};
 use crate::app::{App, memory_share};
@@ -153,7 +153,7 @@ fn memory(app: &App, report: &NodeReport) -> Vec<String> {
     lines
 }
 
-/// The namespace's policy; for `auto`, with what it chose here.
+/// Formats the namespace's eviction policy. For `auto`, appends the policy that this node has chosen.
 fn policy(namespace: &NamespaceStats) -> String {
     match namespace.chosen.first() {
         Some(choice) => format!("{}:{}", namespace.eviction, choice.policy),

@@ -1,4 +1,6 @@
-//! Overview: the cluster at a glance. Tiles shrink to two lines before the table of nodes does.
+//! The Overview screen: metric tiles, the node table, findings and recent events.
+//!
+//! On a small terminal, the tiles shrink to two lines before the node table loses any space.
 
 use super::{event_lines, is_current, ms, percent, serves, table};
 use crate::app::App;
@@ -22,7 +24,7 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
         20..26 => 6,
         _ => 10,
     };
-    // Rows the table does not fill go to the notes.
+    // Give the rows that the table does not need to the findings and events panels.
     let table = u16::try_from(status.nodes.len()).unwrap_or(u16::MAX).saturating_add(3).max(6);
     let notes = area.height.saturating_sub(tiles).saturating_sub(table).max(least);
     let [top, middle, bottom] =
@@ -60,7 +62,7 @@ struct Tile {
     short: String,
     lines: [String; 2],
     values: Vec<Option<f64>>,
-    /// Full height of the bars; none: the largest value.
+    /// The value of a full-height bar, or `None` to scale to the largest value.
     top: Option<f64>,
 }
 
@@ -69,12 +71,12 @@ fn tile_texts(app: &App, status: &ClusterStatus) -> [Tile; 4] {
     let of = |metric: fn(&Sample) -> Option<f64>| app.cluster.last(600, metric);
     let rate = |metric: fn(&Sample) -> f64| sample.as_ref().map_or("-".into(), |s| format_count(metric(s)));
     let reports = || status.nodes.iter().filter(|node| serves(app, node)).filter_map(|node| node.report.as_ref());
-    // A cluster of which nobody answers has no figures, rather than zeros.
+    // Show dashes instead of zeros if no node responds.
     let known = |text: String| if reports().next().is_some() { text } else { "-".into() };
     let (used, limit) = reports().fold((0, 0), |(u, l), r| (u + r.memory_used_bytes, l + r.memory_limit_bytes));
     let share = if limit == 0 { "-".into() } else { format!("{:.0}", used as f64 / limit as f64 * 100.0) };
     let (used, limit) = (known(format_size(used)), known(format_size(limit)));
-    // Percentiles of several nodes do not add up: the worst node's is shown, and said so.
+    // Percentiles cannot be combined across nodes, so show the worst node's and label the tile accordingly.
     let worst = |metric: fn(&Latency) -> f64| {
         let busy = reports().map(|report| &report.latency).filter(|latency| latency.count > 0);
         busy.map(metric).reduce(f64::max).map_or("-".into(), ms)
@@ -138,7 +140,8 @@ fn draw_tile(app: &App, tile: &Tile, frame: &mut Frame<'_>, area: Rect) {
     frame.render_widget(Paragraph::new(lines).block(block), area);
 }
 
-/// The operation under way, in a line; where there is none, what moves all the same.
+/// Returns a one-line summary of the operation in progress. If there is none, returns the number of moving partitions,
+/// if any.
 pub fn operation(status: &ClusterStatus) -> Option<(Meaning, String)> {
     let moving = match status.partitions_moving {
         0 => String::new(),

@@ -1,5 +1,7 @@
-//! The question before a change: what would happen, the command line that does the same, and how to answer; afterwards what came
-//! of it. What there is no room for is counted, never the question itself left out.
+//! Draws the confirmation prompt: a preview of the change, the equivalent CLI command, the choices, and later the
+//! result.
+//!
+//! Preview lines that do not fit are replaced by a count. The choices are always shown.
 
 use super::{age, centre, is_stale};
 use crate::app::{App, PendingChange, Stage};
@@ -14,7 +16,7 @@ const WIDTH_MAX: u16 = 72;
 
 pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect) {
     let width = WIDTH_MAX.min(area.width.saturating_sub(2)).max(1);
-    // Borders, and a cell at each side.
+    // Allow for the border and one cell of padding on each side.
     let available = usize::from(width.saturating_sub(4)).max(1);
     let below = below(prompt, available);
     let mut lines: Vec<(Meaning, String)> = Vec::new();
@@ -51,7 +53,7 @@ fn above(app: &App, prompt: &PendingChange) -> Vec<(Meaning, String)> {
     match prompt.stage {
         Stage::Planning => lines.push((Meaning::Plain, "asking the cluster what that would do ...".into())),
         Stage::Running => lines.push((Meaning::Plain, "asked; waiting for the answer ...".into())),
-        // A plan is fresh, whatever the screen below shows.
+        // A drain plan has just been fetched, so it is current even if the screen behind it is stale.
         Stage::Confirming(crate::event::ApiCall::Drain { .. }) | Stage::Done | Stage::Failed => {}
         Stage::Confirming(_) if app.error.is_some() || app.paused || is_stale(app) => {
             let text = format!("by figures that are {} s old", age(app).as_secs());
@@ -72,7 +74,7 @@ fn below(prompt: &PendingChange, available: usize) -> Vec<(Meaning, String)> {
     lines
 }
 
-/// The two answers, in brackets the one that enter takes; where nothing is asked, the keys.
+/// Returns the two choices, with the selected one in brackets. In stages without a choice, returns the key hints.
 fn choices(prompt: &PendingChange) -> String {
     let name = capitalised(&prompt.change.name());
     match (&prompt.stage, prompt.is_yes_selected) {
@@ -82,7 +84,7 @@ fn choices(prompt: &PendingChange) -> String {
     }
 }
 
-/// The keys that mean something now.
+/// Returns the key hints for the prompt's current stage.
 pub fn keys(prompt: &PendingChange) -> &'static str {
     match prompt.stage {
         Stage::Planning => "n or esc leaves",

@@ -1,5 +1,7 @@
-//! Rebalance: the operation under way, of whatever kind, with how far and how fast it is, what moves now, what it said; and how
-//! the last ones ended. Figures that are not fresh are called so, and nothing is worked out from them.
+//! The Rebalance screen: the current operation of any kind, and the outcome of recent ones.
+//!
+//! It shows the operation's progress, rate, active moves and notes. Stale data is labelled, and no rate or ETA is shown
+//! for it.
 
 use super::{clock, is_stale, short};
 use crate::app::{App, OperationPoll};
@@ -13,7 +15,7 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::Line;
 use ratatui::widgets::Paragraph;
 
-/// From so many columns on, lists stand side by side.
+/// Minimum width for showing the notes next to the past operations.
 const WIDE: u16 = 100;
 
 type StyledLines = Vec<(Meaning, String)>;
@@ -35,14 +37,14 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
     }
 }
 
-/// How old operations are that are not fresh, and why.
+/// Returns the `STALE` label and the reason if the operations are out of date.
 fn staleness(app: &App, operations: &OperationPoll) -> Option<(String, String)> {
     let age = app.now.saturating_sub(operations.at);
     let word = format!("  STALE {}s", age.as_secs());
     match (&app.operations_error, &app.error) {
         _ if app.paused => None,
         (Some(why), _) | (None, Some(why)) => Some((word, format!(": {why}"))),
-        // As after another screen was looked at for a while.
+        // Operations are polled only on this screen, so they are stale after time spent on another one.
         (None, None) if is_stale(app) || age > app.stale_after => Some((word, String::new())),
         (None, None) => None,
     }
@@ -115,7 +117,7 @@ impl RebalanceView<'_> {
         self.old.as_ref().map_or("", |(_, why)| why)
     }
 
-    /// `why`: of figures that are old, said once a screen.
+    /// Draws a panel. `why` is the reason for stale data, which callers pass for only one panel per screen.
     fn boxed(&self, title: &str, why: &str, lines: StyledLines, frame: &mut Frame<'_>, area: Rect) {
         if area.is_empty() {
             return;
@@ -131,7 +133,8 @@ impl RebalanceView<'_> {
         frame.render_widget(Paragraph::new(lines).block(self.app.theme.block(title)), area);
     }
 
-    /// `is_tall`: with how to leave and come back.
+    /// Returns the lines of the progress panel. If `is_tall` is set, adds a hint for following the operation from the
+    /// CLI.
     fn progress(&self, operation: &OperationStatus, is_tall: bool) -> StyledLines {
         let mark = |meaning| self.app.theme.mark(meaning);
         let width = usize::from(self.width).saturating_sub(46).clamp(10, 60);
@@ -182,7 +185,7 @@ impl RebalanceView<'_> {
         lines
     }
 
-    /// How fast it is and may be, and when it will be over as far as that can be told.
+    /// Formats the transfer rate, its limits, and the ETA if it can be estimated.
     fn rate(&self, operation: &OperationStatus) -> String {
         let pace = operation.pace;
         let is_going = operation.state == OperationState::Running && self.old.is_none() && operation.bytes_a_second > 0;
@@ -292,12 +295,12 @@ fn notes_of(operation: &OperationStatus) -> StyledLines {
     operation.notes.iter().rev().map(line).collect()
 }
 
-/// Who gives the partition up; where nobody does, who serves it.
+/// Returns the nodes that leave the partition's replica set, or its current primary if none does.
 fn from_of(each: &MoveStatus) -> String {
     lacking(&each.from, &each.to)
 }
 
-/// Who gets it; where nobody does, who is to serve it.
+/// Returns the nodes that join the partition's replica set, or its new primary if none does.
 fn to_of(each: &MoveStatus) -> String {
     lacking(&each.to, &each.from)
 }

@@ -1,5 +1,4 @@
-//! Replication: how far the copies on each node are behind each other node, how many copies are there, and what last became of
-//! them.
+//! The Replication screen: the lag between each pair of nodes, replica counts, and recent failovers.
 
 use crate::app::{App, seen_of};
 use crate::theme::Meaning;
@@ -10,7 +9,8 @@ use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::Line;
 use ratatui::widgets::Paragraph;
 
-/// Lag from which on it is marked: what a failover could lose of an eventual namespace is no more a moment's.
+/// Lag at which a link is highlighted, because a failover could lose a significant number of writes to an eventual
+/// namespace.
 const LATE_MS: u64 = 1000;
 
 pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
@@ -36,7 +36,7 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
     draw_counters(app, status, frame, right);
 }
 
-/// The newest changes of who serves and who has copies, newest first.
+/// Draws the recent events that concern primaries and replicas, newest first.
 fn draw_log(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let is_about_replicas = |event: &&ClusterEvent| {
         !matches!(
@@ -64,7 +64,7 @@ fn lag(node: &NodeStatus, to: &str) -> Option<LinkLag> {
     node.report.as_ref()?.replication.links.iter().find(|link| link.node == to).cloned()
 }
 
-/// From whom a row, to whom a column; as many columns as fit.
+/// Draws the lag matrix, with a row per primary and as many replica columns as fit.
 fn draw_matrix(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
     let name = |node: &NodeStatus, width: usize| super::short(&node.name, width, &app.theme);
     let columns = (usize::from(area.width).saturating_sub(2 + 14) / 11).min(status.nodes.len());

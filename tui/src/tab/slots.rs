@@ -1,4 +1,4 @@
-//! Slots: every partition as a cell of a heat map, one of them in detail, and who owns how many.
+//! The Slots screen: a heat map of all partitions, details of the selected one, and partition counts per node.
 
 use crate::app::{App, MapColouring, PartitionPoll};
 use crate::theme::Meaning;
@@ -35,7 +35,7 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
     }
 }
 
-/// Places of the map, the details and the owners; the last two are empty where there is no room.
+/// Splits `area` into the map, details and owners panels. The last two are empty if they do not fit.
 fn split(app: &App, area: Rect) -> [Rect; 3] {
     let nodes = app.status.as_ref().map_or(0, |status| status.nodes.len()).min(usize::from(u16::MAX) / 2) as u16;
     let owners = if area.height >= 30 { (nodes + 2).min(area.height / 3) } else { 0 };
@@ -45,7 +45,7 @@ fn split(app: &App, area: Rect) -> [Rect; 3] {
     [map, details, bottom]
 }
 
-/// How the partitions are laid out in the screen's body.
+/// Returns the layout of the heat map within `body`.
 pub fn grid(app: &App, body: Rect) -> Grid {
     let [map, details, _] = split(app, body);
     let count = app.partitions.as_ref().map_or(0, |partitions| partitions.table.primary.len());
@@ -188,7 +188,7 @@ fn details_of(partitions: &PartitionPoll, partition: usize) -> Vec<String> {
 
 fn draw_owners(app: &App, status: &ClusterStatus, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: Rect) {
     let total: f64 = partitions.ops_per_second.iter().flatten().sum();
-    // Only owners with a known rate are in it.
+    // Request rate per primary. A node has no entry if the rates of all its partitions are unknown.
     let mut by_owner: HashMap<&str, f64> = HashMap::new();
     for (partition, ops) in partitions.ops_per_second.iter().enumerate() {
         if let Some(ops) = ops {

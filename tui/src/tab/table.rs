@@ -1,5 +1,6 @@
-//! The table of nodes, as the Overview and the Nodes screen show it. Columns have priorities: as many as fit are shown, the most
-//! important survive longest; a node that does not answer shows dashes.
+//! The node table of the Overview and Nodes screens.
+//!
+//! Columns are added in priority order for as long as they fit. A node that does not respond shows dashes.
 
 use super::{is_current, ms, percent, serves};
 use crate::app::{App, Sort, memory_share};
@@ -18,19 +19,19 @@ struct TableColumn {
     title: &'static str,
     width: usize,
     right: bool,
-    /// Lower survives longer.
+    /// Display priority. Columns with higher values are dropped first.
     priority: u8,
     sort: Option<Sort>,
     text: fn(&App, &NodeStatus) -> String,
 }
 
-/// Title of the column of ops/s over time.
+/// Title of the sparkline column, which shows ops/s over time.
 const TREND: &str = "trend";
 
-/// Columns that are true whether the node answers now or not.
+/// The columns that are still shown when the data is stale.
 const LASTING: [&str; 4] = ["NODE", "ZONE", "STATE", TREND];
 
-/// Its samples in a table of at least [`WIDE`] cells.
+/// Number of samples in the trend column of a table that is at least [`WIDE`] cells wide.
 const TREND_MAX: usize = 20;
 const WIDE: usize = 98;
 
@@ -164,7 +165,7 @@ const COLUMNS: [TableColumn; 14] = [
     },
 ];
 
-/// What a node is called and how bad it is.
+/// Returns a node's state label and its severity.
 pub fn state(app: &App, node: &NodeStatus) -> (&'static str, Meaning) {
     if !is_current(app) {
         return ("unknown", Meaning::Warning);
@@ -185,7 +186,7 @@ pub fn state(app: &App, node: &NodeStatus) -> (&'static str, Meaning) {
     }
 }
 
-/// What its state means, where that is more than up or lost.
+/// Describes a node that is in maintenance, newly joined, draining or drained. Returns `None` for any other node.
 pub fn describe_state(node: &NodeStatus) -> Option<String> {
     if node.maintenance_until_unix_ms > 0 {
         return Some(format!("is being worked on until {}Z", super::clock(node.maintenance_until_unix_ms)));
@@ -209,7 +210,7 @@ fn reported(node: &NodeStatus, metric: fn(&dcache_protocol::control::NodeReport)
     node.report.as_ref().filter(|_| node.serves()).map_or("-".into(), metric)
 }
 
-/// A node that had no request in the last 10 s has no latency.
+/// Formats a latency, or returns a dash if the node had no requests in the last 10 s.
 fn latency(report: &dcache_protocol::control::NodeReport, us: f64) -> String {
     if report.latency.count == 0 { "-".into() } else { ms(us) }
 }
@@ -219,12 +220,12 @@ fn sampled(app: &App, node: &NodeStatus, metric: fn(&Sample) -> Option<String>) 
     sample.as_ref().and_then(metric).unwrap_or_else(|| "-".into())
 }
 
-/// A column's width in a table of `width`; a wide table has twice the trend.
+/// Returns the width of `column` in a table of `width` cells. The trend column is twice as wide in a wide table.
 fn least(column: &TableColumn, width: usize) -> usize {
     if column.title == TREND && width >= WIDE { TREND_MAX } else { column.width }
 }
 
-/// The columns that fit, and how wide each is.
+/// Returns the columns that fit in `width`, with their widths.
 fn columns(width: usize) -> Vec<(&'static TableColumn, usize)> {
     let mut chosen: Vec<usize> = Vec::new();
     let mut used = 1;
@@ -243,11 +244,11 @@ fn columns(width: usize) -> Vec<(&'static TableColumn, usize)> {
     chosen.into_iter().map(sized).collect()
 }
 
-/// Draws the table in a box.
+/// Draws the table in a bordered panel.
 pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let nodes = app.listed();
     let total = app.status.as_ref().map_or(0, |status| status.nodes.len());
-    // Names go from A on, figures from the highest on.
+    // By default, names sort in ascending order and metrics in descending order.
     let arrow = app.theme.arrow((app.sort == Sort::Name) != app.reverse);
     let order = format!("by {} {arrow}", app.sort.title());
     let title = match app.filter.is_empty() {
@@ -286,7 +287,8 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     frame.render_widget(Paragraph::new(lines).block(block), area);
 }
 
-/// What is too long loses its far end: the newest of a trend is at the right.
+/// Pads or truncates `text` to `width`. A right-aligned column is truncated on the left, which keeps a trend's newest
+/// samples.
 fn cell(column: &TableColumn, width: usize, text: String) -> String {
     let more = text.chars().count().saturating_sub(width);
     let text: String = text.chars().skip(if column.right { more } else { 0 }).take(width).collect();

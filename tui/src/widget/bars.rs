@@ -1,13 +1,15 @@
-//! Sparklines and bars as text. The newest values are at the right; a gap is a blank, not a low bar.
+//! Sparklines and bar charts rendered as text.
+//!
+//! The newest values are on the right. A gap in the data is drawn as a blank, not as a low bar.
 
 use crate::theme::Theme;
 
-/// One row: the last `width` values, scaled to the largest (or to `top` when given).
+/// Renders the last `width` values as one row, scaled to `top`, or to the largest value if `top` is `None`.
 pub fn sparkline(theme: &Theme, values: &[Option<f64>], width: usize, top: Option<f64>) -> String {
     rows(theme, values, width, 1, top).pop().unwrap_or_default()
 }
 
-/// `height` rows, top row first.
+/// Renders the last `width` values as a bar chart of `height` rows, top row first.
 pub fn rows(theme: &Theme, values: &[Option<f64>], width: usize, height: usize, top: Option<f64>) -> Vec<String> {
     let values = &values[values.len().saturating_sub(width)..];
     let largest = values.iter().flatten().copied().fold(0.0, f64::max);
@@ -19,7 +21,7 @@ pub fn rows(theme: &Theme, values: &[Option<f64>], width: usize, height: usize, 
     };
     let cell = |value: Option<f64>, row: usize| {
         let Some(value) = value else { return ' ' };
-        // The lowest row shows at least a line, so that zero is seen to be a value.
+        // Draw at least the lowest bar, so that zero is distinguishable from a gap.
         let filled = eighths(value).max(1).saturating_sub(row * 8);
         match filled {
             0 => ' ',
@@ -30,7 +32,7 @@ pub fn rows(theme: &Theme, values: &[Option<f64>], width: usize, height: usize, 
     (0..height).rev().map(|row| pad.chars().chain(values.iter().map(|v| cell(*v, row))).collect()).collect()
 }
 
-/// A bar of `width` cells filled to `share` (0 to 1).
+/// Renders a horizontal bar of `width` cells, filled to the fraction `share`.
 pub fn gauge(theme: &Theme, share: f64, width: usize) -> String {
     let (full, empty) = if theme.ascii { ('#', '.') } else { ('█', '░') };
     let filled = (share.clamp(0.0, 1.0) * width as f64).round() as usize;

@@ -1,4 +1,4 @@
-//! The help page, made from the key table.
+//! The help page, generated from the key bindings.
 
 use crate::app::Screen;
 use crate::keymap::{Action, BINDINGS, Binding, name};
@@ -6,9 +6,10 @@ use crate::theme::{Meaning, Theme};
 use crossterm::event::KeyModifiers;
 use ratatui::text::Line;
 
-/// One line a key of this screen, and what marks mean; at most `available` lines, of which the last counts those left out.
+/// Returns the help for `screen`: one line per action, followed by a legend. If that exceeds `available` lines, the
+/// last line counts those omitted.
 pub fn lines(screen: Screen, theme: Theme, is_recorded: bool, available: usize) -> Vec<Line<'static>> {
-    // Keys that do the same share a line: the page is to fit on 24.
+    // Keys with the same action share a line, to keep the page short on a 24-row terminal.
     let mut rows: Vec<(Action, Vec<String>, &str)> = Vec::new();
     let is_shown = |binding: &&Binding| {
         (binding.screens.is_empty() || binding.screens.contains(&screen))
@@ -22,7 +23,7 @@ pub fn lines(screen: Screen, theme: Theme, is_recorded: bool, available: usize) 
             None => rows.push((binding.action, keys.collect(), binding.help)),
         }
     }
-    // Whoever has no room for all is to find the way out.
+    // List quit first, so that it is visible even if the page is truncated.
     rows.sort_by_key(|(action, ..)| *action != Action::Quit);
     let line = |(_, keys, help): (Action, Vec<String>, &str)| Line::from(format!("  {:<10} {help}", keys.join(" ")));
     let mut lines: Vec<Line<'_>> = rows.into_iter().map(line).collect();

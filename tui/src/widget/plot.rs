@@ -1,11 +1,12 @@
-//! A curve as text: a line of braille dots, or of stars where the terminal has only ASCII.
+//! Line plots rendered with braille dots, or with asterisks on an ASCII terminal.
 
 use crate::theme::Theme;
 
-/// Dots of a cell by column and row, from the top.
+/// The bit for each dot of a braille cell, indexed by column and then by row from the top.
 const DOTS: [[u8; 4]; 2] = [[0x01, 0x02, 0x04, 0x40], [0x08, 0x10, 0x20, 0x80]];
 
-/// Rows, the top one first. `curve` is asked for 0 to 1 from left to right, and answers 0 to 1 from the bottom to the top.
+/// Plots `curve` and returns the rows, top row first. `curve` maps x to y, both from 0 to 1, with the origin at the
+/// bottom left.
 pub fn plot(theme: &Theme, curve: impl Fn(f64) -> Option<f64>, width: usize, height: usize) -> Vec<String> {
     let (columns, rows) = if theme.ascii { (width, height) } else { (width * 2, height * 4) };
     let row_of = |column: usize| {
@@ -19,7 +20,7 @@ pub fn plot(theme: &Theme, curve: impl Fn(f64) -> Option<f64>, width: usize, hei
             before = None;
             continue;
         };
-        // Where the curve is steep, the line has no holes.
+        // Fill the rows between adjacent points, so that a steep line has no gaps.
         let from = match before {
             Some(before) if before < row => before + 1,
             Some(before) if before > row => before - 1,

@@ -1,26 +1,28 @@
-//! The heat map: partitions as cells, as many in a cell as it takes to fit; a cell shows the hottest of its partitions, unless one
-//! of them is not served or moves.
+//! The partition heat map.
+//!
+//! Each cell covers as many partitions as necessary for the map to fit. It shows the hottest of them, unless one is
+//! unserved or moving.
 
 use crate::app::{MapColouring, PartitionPoll};
 use crate::theme::Theme;
 
-/// A cell with a partition that nobody serves.
+/// The symbol for a cell that contains an unserved partition.
 pub const NOT_SERVED: char = 'X';
 
-/// A cell with a partition on its way to other nodes.
+/// The symbol for a cell that contains a moving partition.
 pub const MOVING: char = '>';
 
-/// How partitions are laid out in the space there is.
+/// The layout of the partitions in the available space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grid {
     pub columns: usize,
     pub rows: usize,
-    /// Partitions a cell stands for.
+    /// Number of partitions per cell.
     pub group: usize,
 }
 
 impl Grid {
-    /// The finest grid of `partitions` in `width` columns and `height` rows.
+    /// Returns the finest grid that fits `partitions` into `width` columns and `height` rows.
     pub fn fit(partitions: usize, width: usize, height: usize) -> Grid {
         let columns = [64, 32, 16, 8, 4, 2].into_iter().find(|columns| *columns <= width).unwrap_or(1);
         let cells = (columns * height).max(1);
@@ -29,7 +31,7 @@ impl Grid {
     }
 }
 
-/// One cell's picture.
+/// Returns the character to draw for one cell.
 pub fn cell(
     theme: &Theme,
     partitions: &PartitionPoll,
@@ -48,12 +50,12 @@ pub fn cell(
     if view == MapColouring::Owner {
         return partitions.table.primary.get(range.start).copied().flatten().map_or('?', owner_letter);
     }
-    // Not known is not idle: a blank.
+    // Draw an unknown value as a blank, to distinguish it from an idle partition.
     let heat = range.filter_map(|p| value(partitions, view, p)).reduce(f64::max);
     heat.map_or(' ', |heat| theme.heat()[level(heat, hottest)])
 }
 
-/// Letter of a node by its place in the table: a to z, then A to Z, then #.
+/// Returns the letter for the node at `index` in the partition table: `a` to `z`, then `A` to `Z`, then `#`.
 pub fn owner_letter(index: u16) -> char {
     match index {
         0..26 => char::from(b'a' + index as u8),
@@ -62,7 +64,7 @@ pub fn owner_letter(index: u16) -> char {
     }
 }
 
-/// What a view shows of a partition; none where it is not known.
+/// Returns the partition's value for the metric that `view` selects, or `None` if it is unknown.
 pub fn value(partitions: &PartitionPoll, view: MapColouring, partition: usize) -> Option<f64> {
     match view {
         MapColouring::Ops => partitions.ops_per_second.get(partition).copied().flatten(),
@@ -72,7 +74,7 @@ pub fn value(partitions: &PartitionPoll, view: MapColouring, partition: usize) -
     }
 }
 
-/// 0 idle to 4 hottest, on a logarithmic scale.
+/// Maps `value` to a heat level from 0 (idle) to 4 (hottest), on a logarithmic scale.
 fn level(value: f64, hottest: f64) -> usize {
     if value <= 0.0 || hottest <= 0.0 {
         return 0;

@@ -1,6 +1,6 @@
-//! Text in a box: nothing of it is cut off.
+//! Word wrapping that never truncates text.
 
-/// Lines of at most `width` characters, broken at blanks; those after the first are indented by `indent`.
+/// Wraps `text` at spaces into lines of at most `width` characters. Continuation lines are indented by `indent`.
 pub fn wrap(text: &str, width: usize, indent: usize) -> Vec<String> {
     let indent = " ".repeat(indent.min(width / 2));
     let mut lines = Vec::new();
@@ -16,7 +16,7 @@ pub fn wrap(text: &str, width: usize, indent: usize) -> Vec<String> {
             }
             line.push_str(word);
         }
-        // A word that is longer than a line goes on in the next.
+        // Split a word that is longer than a line.
         while line.chars().count() > width {
             let rest = line.chars().skip(width).collect();
             lines.push(line.chars().take(width).collect());

@@ -1,5 +1,7 @@
-//! Requests of clients that come by the control API: a worker runs them as it runs those of connections at the gateway door, and what other
-//! nodes are to do goes over its links.
+//! Runs Redis commands that arrive through the control API.
+//!
+//! A worker executes them like requests from the gateway port, and forwards requests for other nodes' keys over its
+//! data links.
 
 use crate::data::worker::Worker;
 use crate::state::api_queue::ApiRequest;
@@ -13,10 +15,10 @@ use std::sync::Arc;
 use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
-/// Those that run at a time.
+/// Maximum number of API requests that run concurrently.
 const RUNNING_MAX: usize = 64;
 
-/// Runs for as long as the worker's thread does.
+/// Executes queued API requests until the worker stops.
 pub async fn run(worker: Rc<Worker>) {
     let Some(mut receiver) = worker.shared.requests.receiver.lock().take() else { return };
     let places = Arc::new(tokio::sync::Semaphore::new(RUNNING_MAX));
@@ -24,14 +26,16 @@ pub async fn run(worker: Rc<Worker>) {
         let Ok(place) = places.clone().acquire_owned().await else { return };
         let worker = worker.clone();
         tokio::task::spawn_local(async move {
-            // Whoever asked may have gone.
+            // The caller may have stopped waiting for the reply.
             let _ = reply.send(execute(&worker, &request).await);
             drop(place);
         });
     }
 }
 
-/// Runs requests of one client, the last of which may be other nodes' to answer; the replies.
+/// Executes the RESP requests in `request` in a new session and returns the encoded replies.
+///
+/// Only the last request may be one that has to be forwarded to other nodes.
 pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
     let core = &worker.shared.core;
     let wakeup = Arc::new(Notify::new());
@@ -56,16 +60,17 @@ pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
     }
 }
 
-/// What a reply waits for, and the requests behind it.
+/// The commit waits that hold back a reply, and the requests that complete when it is released.
 type ReplyWait = (Vec<CommitWait>, Vec<HeldRequest>);
 
-/// Has other nodes do their part, as often as it takes.
+/// Sends the sub-requests of `fanout` to other nodes, repeats until the fan-out is finished, and appends the reply to
+/// `out`.
 async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>) -> ReplyWait {
     loop {
         sleep(fanout.delay).await;
         let line = fanout.client();
         let request = async |sub_request: &SubRequest| match sub_request.to == worker.shared.id {
-            // It is planned anew: this node may serve it by now.
+            // `NotOwner` causes the request to be routed again, because this node may now be the primary.
             true => Err(ForwardError::NotOwner),
             false => worker.links.request(sub_request, line, worker).await,
         };

@@ -1,23 +1,26 @@
-//! One client: socket ⇄ session. The only waits on the data path are here.
+//! The client connection loop, which moves bytes between a socket and its session.
 //!
-//! A turn of the loop reads what is there, lets the session run all whole requests, and writes what can be written, with
-//! one system call each: a read that did not fill its buffer took all there was, and is not tried again before the socket
-//! has more. Reading and writing go through buffers of the worker; a connection owns memory only while a request is
-//! incomplete or a reply unread, so an idle one costs its task and little else.
+//! Each iteration reads the available bytes, lets the session run every complete request, and writes the replies that
+//! are ready. Reading and writing take one system call each: a read that does not fill its buffer has drained the
+//! socket, so the next read waits for a readiness event. The buffers belong to the worker. A connection owns memory
+//! only while a request is incomplete or a reply is unsent, so an idle connection costs little more than its task.
 //!
-//! A single short request runs behind those that other clients sent at the same moment (`prefetch_batch.rs`). Writing their replies together
-//! as well saves nothing that can be measured.
+//! A single short request is batched with those that other clients sent at the same time (`prefetch_batch.rs`).
+//! Batching the writes of their replies as well has no measurable benefit.
 //!
-//! Replies keep their order: what was forwarded to another node holds its place in [`Outbox`], and later replies of the
-//! same client queue behind it, while later requests already run.
+//! Replies are sent in request order. A forwarded request reserves its position in the [`Outbox`]. Later requests from
+//! the same client keep running, and their replies queue behind it.
 //!
-//! Bounds: above `Buffers::unread_bytes_max` of unread replies, or too many open forwards, no further request of the client
-//! runs; a client that then reads nothing for 10 s (60 s below that bound) is closed and counted. When the buffers of all clients
-//! together are full, those that need much wait, and who stands still meanwhile has 10 s too. Nothing else is held for a client than
-//! that bound and one reply.
+//! # Backpressure
 //!
-//! How large the replies of other nodes are is not known before they come. So a connection begins with few forwards at a time, and
-//! has more the smaller their replies are.
+//! A client's requests are paused while it has more than `Buffers::unread_bytes_max` of unread replies, or too many
+//! forwarded requests in flight. Its replies therefore never take more than that limit plus one reply. A client that is
+//! over the limit and reads nothing for 10 s is disconnected and counted; below the limit, the timeout is 60 s. When
+//! the buffers of all clients together reach their limit, clients that need large buffers wait, and the 10 s timeout
+//! also applies to any of them that makes no progress.
+//!
+//! The size of another node's reply is unknown until it arrives. A connection therefore starts with a small limit on
+//! forwarded requests and raises it while the replies stay small.
 
 use crate::data::prefetch_batch;
 use crate::data::rdb_sync;
@@ -40,36 +43,39 @@ use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
-/// How soon a client that waits for room is looked at again.
+/// Poll interval while a client waits for buffer space.
 const BUFFER_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A client whose replies wait and that reads none of them this long is closed.
+/// Time after which a client that reads none of its pending replies is disconnected.
 const WRITE_STALL: Duration = Duration::from_secs(60);
 
-/// The same while more than `Buffers::unread_bytes_max` wait.
+/// Replaces `WRITE_STALL` while a client has more than `Buffers::unread_bytes_max` of unread replies, or has large
+/// buffers while the node-wide buffer limit is reached.
 const WRITE_STALL_OVER_BOUND: Duration = Duration::from_secs(10);
 
-/// How long a client may take to read its last replies when the node stops.
+/// Time allowed for a client to read its remaining replies during shutdown.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// Largest growth of an input buffer in one step; it grows only as bytes arrive.
+/// Size in bytes at which an input buffer stops doubling, and its minimum growth step from then on. The buffer grows
+/// only as data arrives.
 const INPUT_GROWTH_MAX: usize = 1 << 20;
 
-/// What a client that waits for keys may send ahead; what it sends beyond that stays in the socket.
+/// Maximum bytes buffered from a client that is in a blocking command. Further input stays in the socket.
 const AHEAD_BYTES_MAX: usize = 1 << 20;
 
-/// Above this many unwritten bytes a client is told nothing new.
+/// Number of unwritten bytes at which no more push messages are queued for a client.
 const PUSH_BYTES_MAX: usize = 256 << 10;
 
-/// Writes of news before another client has its turn.
+/// Maximum number of push message writes in one iteration of the connection loop, so that other clients are not
+/// starved.
 const PUSH_WRITES_PER_ITERATION: usize = 16;
 
-/// How long, and up to how many bytes, replies are gathered while the rest of their pipeline goes from node to node. Otherwise each step
-/// would cost a system call here and one at the client.
+/// Time and size limits for coalescing replies while the rest of a pipeline waits for other nodes. Without coalescing,
+/// each step of the pipeline would cost one system call here and one at the client.
 const GATHER_FOR: Duration = Duration::from_millis(5);
 const GATHER_BYTES_MAX: usize = 16 << 10;
 
-/// Serves one client until it leaves, is killed, or passes a bound.
+/// Serves one client until it disconnects, is killed, or exceeds a limit.
 pub async fn serve(stream: Stream, listener_kind: ListenerKind, worker: Rc<Worker>) {
     let remote = stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
     let local = stream.stream().local_addr().map(|a| a.to_string()).unwrap_or_default();
@@ -109,7 +115,7 @@ pub async fn serve(stream: Stream, listener_kind: ListenerKind, worker: Rc<Worke
         Poll::Ready(())
     })
     .await;
-    // An I/O error here is the client going away; there is nobody left to tell.
+    // An I/O error means that the client has disconnected, so it is ignored.
     let _ = connection.run().await;
 }
 
@@ -118,50 +124,52 @@ struct Connection {
     worker: Rc<Worker>,
     stream: Stream,
     session: Session,
-    /// Bytes of requests that are not complete yet.
+    /// Received bytes that the session has not consumed yet, such as an incomplete request.
     input: Vec<u8>,
-    /// When the last of them came.
+    /// Time of the last read that left bytes in `input`.
     read_at: Instant,
-    /// The last request had a reply that takes much memory; the next one may have too.
+    /// Whether the last reply was larger than `LARGE_BYTES`, which suggests that the next one will be too.
     replies_are_large: bool,
-    /// The next request waits until other clients' buffers are smaller.
+    /// Whether the next request is waiting for other clients to release buffer space.
     awaits_buffer_space: Cell<bool>,
     outbox: Outbox,
-    /// Behind all replies it is sent a file of all keys.
+    /// Whether to send an RDB file of all keys (for `SYNC`) after the last reply.
     sends_file: bool,
-    /// The next request's slot is changing hands until about then.
+    /// Time until which the next request is delayed after `Step::Pause`, for example because its slot is changing
+    /// owner.
     paused_until: Option<Instant>,
-    /// The next request waits for scripts, and a nudge tells when it may go on.
+    /// Whether the next request is blocked by a script. The connection is notified when it can continue.
     waits: bool,
-    /// Replies that are ready wait until then for those of later requests.
+    /// Time until which ready replies are held back, so that they can be written together with later ones.
     gathers_until: Option<Instant>,
     account: BufferAccount,
-    /// When the client last took bytes, or first had any to take; of a meaning while it `is_waiting`.
+    /// Time of the last write progress, or of the first write that blocked. Valid only while `is_waiting` is set.
     progress_at: Instant,
-    /// The client has bytes to take that the socket did not.
+    /// Whether there are ready replies that the socket did not accept.
     is_waiting: bool,
     notify: Arc<TaskNotify>,
-    /// Nudges it when replies that wait may be settled.
+    /// Callback that wakes this connection when a pending reply may be ready.
     wake: Wake,
 }
 
-/// What a turn begins with.
+/// The event that starts an iteration of the connection loop.
 enum ConnectionEvent {
-    /// So many bytes are in the worker's buffer, or behind `input` where that held some. 0: the client will send no more.
+    /// The number of bytes read: into the worker's buffer, or appended to `input` if that was not empty. Zero means end
+    /// of stream.
     Read(usize),
     Writable,
-    /// Something changed elsewhere: look.
+    /// The task was notified or a deadline passed, so the connection's state must be checked again.
     Notified,
 }
 
-/// What the loop waits for after a turn.
+/// The condition that the connection loop waits for after an iteration.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum NextWait {
-    /// More bytes of requests.
+    /// More request bytes from the client.
     Read,
-    /// A forwarded request to be answered or replies to be read, before the session may go on.
+    /// The session is blocked, for example until a forwarded request completes or the client reads its replies.
     Unblock,
-    /// Only to write what is left.
+    /// The connection closes once the remaining replies are written.
     Close,
 }
 
@@ -172,7 +180,7 @@ impl Connection {
             let event = if next_wait == NextWait::Read && self.is_idle() {
                 poll_fn(|context| self.poll_event(next_wait, true, context)).await?
             } else {
-                // What happened before an answer that the client waited for is told before it.
+                // Push messages that were queued while the client was blocked must precede the reply that unblocks it.
                 let waited = self.outbox.is_barred();
                 self.settle();
                 if waited && !self.outbox.is_barred() {
@@ -195,7 +203,8 @@ impl Connection {
                 self.account.set(self.input.capacity() + self.outbox.held_bytes());
                 let (unread, unconfirmed) = (self.write_deadline(), self.outbox.unconfirmed_until(&self.shared.core));
                 let waiting = self.outbox.waits_until(&self.shared.core);
-                // Decided once: other threads make room meanwhile, and who was refused some has to look again.
+                // Evaluate this once. Other threads free buffer space concurrently, so a second check could succeed and
+                // skip the retry timer after the read was already refused.
                 let may_read = self.may_read();
                 let awaits_buffer_space = !may_read || next_wait == NextWait::Unblock && self.awaits_buffer_space.get();
                 let is_full = self.shared.buffers.is_full();
@@ -227,11 +236,11 @@ impl Connection {
                 }
             };
             if matches!(event, ConnectionEvent::Notified) && std::mem::take(&mut self.waits) && self.is_blocked() {
-                // Others shall not wait for what this client does not read.
+                // Release the script queue ticket, so that a client that does not read its replies cannot block others.
                 self.session.let_go();
             }
             match event {
-                // It may still read what it asked for.
+                // The client has closed its sending side, but may still read the pending replies.
                 ConnectionEvent::Read(0) => next_wait = NextWait::Close,
                 ConnectionEvent::Read(length) => {
                     self.write_pushes(false)?;
@@ -246,7 +255,7 @@ impl Connection {
         }
     }
 
-    /// Nothing is owed to the client, and nothing has to be looked at but its next request.
+    /// Returns `true` if there is nothing to write or check, so the connection only has to wait for the next request.
     fn is_idle(&self) -> bool {
         self.outbox.is_empty()
             && !self.outbox.is_cut
@@ -267,7 +276,7 @@ impl Connection {
         if self.notify.take() {
             return Poll::Ready(Ok(ConnectionEvent::Notified));
         }
-        // The client of a request that waits may leave, or send more.
+        // Keep reading during a blocking command, because the client may disconnect or send more requests.
         let waits = || self.outbox.is_waiting() && self.input.len() < AHEAD_BYTES_MAX;
         if (next_wait == NextWait::Read || next_wait == NextWait::Unblock && waits())
             && may_read
@@ -281,8 +290,9 @@ impl Connection {
         Poll::Pending
     }
 
-    /// Reads behind `input`, or into the worker's buffer when that is empty. The runtime takes a read that did not fill its
-    /// buffer for the last one until the kernel tells of more.
+    /// Reads from the socket and appends to `input`, or uses the worker's buffer if `input` is empty.
+    ///
+    /// After a read that does not fill its buffer, the runtime does not read again until the kernel reports more data.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.input.is_empty() {
             let mut scratch = self.worker.scratch.borrow_mut();
@@ -290,7 +300,7 @@ impl Connection {
             ready!(Pin::new(&mut self.stream).poll_read(context, &mut buffer))?;
             return Poll::Ready(Ok(buffer.filled().len()));
         }
-        // No memory for bytes that are not there, and for a long request no more than it takes.
+        // Allocate only when data is available, and grow the buffer for a long request in small steps.
         ready!(self.stream.poll_read_ready(context))?;
         match self.input.len() < INPUT_GROWTH_MAX {
             true => self.input.reserve(self.input.len().max(16 << 10)),
@@ -300,17 +310,19 @@ impl Connection {
         pin!(self.stream.read_buf(&mut self.input)).poll(context)
     }
 
-    /// A sixteenth more for what is long: a buffer that is moved each time would be copied often.
+    /// Returns the number of bytes to add to a large input buffer. Growing by at least 1/16 of its length limits how
+    /// often it is copied.
     fn growth_of_input(&self) -> usize {
         (self.input.len() / 16).max(INPUT_GROWTH_MAX)
     }
 
-    /// More of a large request is read only when there is room for it.
+    /// Returns `true` if more input may be read. A large request continues only while buffer space is available.
     fn may_read(&self) -> bool {
         self.input.len() <= LARGE_BYTES || self.account.may_grow(true)
     }
 
-    /// It sends nothing more of a large request, though it might.
+    /// Returns `true` if the client has stopped sending in the middle of a large request, although the node is ready to
+    /// read more.
     fn is_stalled(&self) -> bool {
         self.input.len() > LARGE_BYTES
             && self.read_at.elapsed() > WRITE_STALL_OVER_BOUND
@@ -318,7 +330,7 @@ impl Connection {
             && self.account.may_grow(true)
     }
 
-    /// When the client must have read something; none while the socket takes all its replies.
+    /// Returns the time by which the client must read some of its replies, or `None` if no write is blocked.
     fn write_deadline(&self) -> Option<Instant> {
         if !self.is_waiting {
             return None;
@@ -333,8 +345,10 @@ impl Connection {
         self.outbox.settle(&self.worker, &self.wake, &self.notify);
     }
 
-    /// What comes unasked waits elsewhere, with a bound of its own, while too much is unwritten here.
-    /// With `before_last` it goes before the last reply, and nothing is written yet.
+    /// Moves the session's push messages to the outbox and writes them.
+    ///
+    /// While the outbox has too many unwritten bytes, the messages stay in the session's queue, which has its own
+    /// limit. If `before_last` is set, they are inserted before the last reply and are not written yet.
     fn write_pushes(&mut self, before_last: bool) -> io::Result<()> {
         let mut iterations = 0;
         while self.session.has_pushes(&self.shared.core) && self.outbox.unwritten_bytes() < PUSH_BYTES_MAX {
@@ -357,7 +371,7 @@ impl Connection {
         Ok(())
     }
 
-    /// The session must not run another request now.
+    /// Returns `true` if the session must not run another request yet.
     fn is_blocked(&self) -> bool {
         let may_grow = || self.account.may_grow(self.replies_are_large || self.outbox.replies_are_large());
         self.awaits_buffer_space.set(!self.waits && !may_grow());
@@ -368,7 +382,7 @@ impl Connection {
             || self.outbox.unwritten_bytes() > self.shared.buffers.unread_bytes_max
     }
 
-    /// Runs what was just read.
+    /// Runs the requests in the `length` bytes that were just read.
     async fn process_read(&mut self, length: usize) -> NextWait {
         if !self.input.is_empty() {
             return self.process_buffered();
@@ -387,7 +401,7 @@ impl Connection {
         self.process_and_keep(&member.request())
     }
 
-    /// Runs bytes that are the worker's, and keeps those that are left.
+    /// Runs the requests in a buffer owned by the worker, and copies any unconsumed bytes to `self.input`.
     fn process_and_keep(&mut self, input: &[u8]) -> NextWait {
         let (consumed, next_wait) = self.process(input);
         self.input.extend_from_slice(&input[consumed..]);
@@ -398,7 +412,7 @@ impl Connection {
         let mut input = std::mem::take(&mut self.input);
         let (consumed, next_wait) = self.process(&input);
         if consumed == input.len() {
-            // Memory of a finished large request is given back.
+            // Free the buffer once a large request has finished.
             input = if input.capacity() > (64 << 10) { Vec::new() } else { input };
             input.clear();
         } else if consumed > 0 {
@@ -408,7 +422,7 @@ impl Connection {
         next_wait
     }
 
-    /// Runs all whole requests of `input`; returns how many bytes they were.
+    /// Runs the complete requests in `input`. Returns the number of bytes consumed and the next condition to wait for.
     fn process(&mut self, input: &[u8]) -> (usize, NextWait) {
         let (mut consumed, gathers_until) = (0, self.gathers_until.take());
         loop {
@@ -423,7 +437,7 @@ impl Connection {
                 self.replies_are_large = self.outbox.unwritten_bytes() > before + LARGE_BYTES;
             }
             if self.replies_are_large {
-                // Others on this worker are to know before their next request.
+                // Update the total now, so that other connections on this worker see it before their next request.
                 self.account.set(input.len() + self.outbox.held_bytes());
             }
             if !advance.commit_waits.is_empty() {
@@ -436,7 +450,8 @@ impl Connection {
                     if self.write().is_err() {
                         return (consumed, NextWait::Close);
                     }
-                    // What waits behind a forwarded request cannot be written yet: later replies go into a buffer of their own.
+                    // Replies behind a forwarded request cannot be written yet, so start a new buffer for later
+                    // replies.
                     self.outbox.seal();
                 }
                 Step::Forward(fanout) => {
@@ -467,7 +482,8 @@ impl Connection {
         }
     }
 
-    /// Answers a script that this worker may run, as any other request. What is left to do otherwise.
+    /// Runs the fan-out's script inline if it is short enough for this worker, and queues the reply. Returns the
+    /// fan-out if it still has to be sent.
     fn run_short(&mut self, fanout: Fanout) -> Option<Fanout> {
         if !fanout.job().is_some_and(|job| self.worker.run_short(job)) {
             return Some(fanout);
@@ -492,7 +508,7 @@ impl Connection {
         }
     }
 
-    /// Writes ready replies until the socket takes no more.
+    /// Writes ready replies until none are left or the socket would block.
     fn write(&mut self) -> io::Result<()> {
         self.gathers_until.take_if(|until| {
             self.is_waiting
@@ -549,7 +565,7 @@ impl Connection {
         rdb_sync::send(&mut self.stream, worker, || session.is_killed() || worker.is_stopping()).await
     }
 
-    /// The node stops: answers what is open, bounded in time.
+    /// Completes and writes the outstanding replies during shutdown, for at most `FINISH_TIMEOUT`.
     async fn finish(mut self) -> io::Result<()> {
         self.gathers_until = None;
         let drain = async {

@@ -1,9 +1,9 @@
-//! Connecting to other nodes: names that take their time, addresses that belong to somebody else by now.
+//! Opens connections to other nodes, allowing for slow DNS and for addresses that have been reassigned.
 //!
-//! A name is looked up anew for each connection, since nodes move; while that takes long, the addresses it had before are tried.
-//! Links that carry clients' data name whom they are meant for, and wait for a welcome. So what is meant for a node that is gone
-//! never reaches another one in its place, be that a node of another cluster. On an encrypted link a certificate says the same, before
-//! anything is said.
+//! A host name is resolved again for each connection, because nodes move. If the lookup is slow, the previous addresses
+//! are used. A link that carries client data names its intended recipient and waits for a welcome byte. Data for a node
+//! that no longer exists therefore never reaches another node at the same address, even one from another cluster. On a
+//! TLS link, the certificate also identifies the peer before any data is sent.
 
 use crate::net::stream::Stream;
 use crate::net::tls::encrypted::Encrypted;
@@ -24,19 +24,19 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-/// A resolver asks its next server after 5 s (resolv.conf(5)).
+/// DNS lookup timeout. It allows for a resolver that waits 5 s before trying its next server (resolv.conf(5)).
 const RESOLVE_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// A name whose addresses are known is waited for no longer than this.
+/// Time to wait for a DNS lookup before falling back to the cached addresses.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(200);
 
-/// Names remembered; a cluster has one a node.
+/// Maximum number of cached host names. A cluster needs one per node.
 const NAMES_MAX: usize = 10_000;
 
-/// What each name led to last.
+/// The most recently resolved addresses of each host name.
 static NAMES: Mutex<Option<HashMap<String, Vec<SocketAddr>>>> = Mutex::new(None);
 
-/// All addresses behind `HOST:PORT`.
+/// Resolves `HOST:PORT` to all of its socket addresses.
 pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     if let Ok(address) = address.parse() {
         return Ok(vec![address]);
@@ -54,7 +54,7 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     });
     let known = NAMES.lock().as_ref().and_then(|names| names.get(address).cloned());
     let found = match known {
-        // The look-up goes on, for the next connection.
+        // After a timeout, the lookup continues in the background and updates the cache for the next connection.
         Some(known) => match tokio::time::timeout(REFRESH_TIMEOUT, task).await {
             Ok(Ok(Ok(found))) => found,
             _ => known,
@@ -67,7 +67,7 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
     Ok(found)
 }
 
-/// Connects to whichever address of a name takes it.
+/// Tries each resolved address in order and returns the first connection that succeeds.
 pub async fn connect(address: &str, timeout: FailureTimeout) -> io::Result<TcpStream> {
     let mut failed = io::Error::from(io::ErrorKind::NotFound);
     for address in resolve(address).await? {
@@ -83,13 +83,14 @@ pub async fn connect(address: &str, timeout: FailureTimeout) -> io::Result<TcpSt
     Err(failed)
 }
 
-/// Reaches a peers door, encrypted if links are. `to`: this node is meant and no other.
+/// Connects to a peer port, using TLS if peer encryption is enabled. If `to` is set, the peer's certificate must name
+/// that node.
 pub async fn reach(shared: &Shared, to: Option<NodeId>, address: &str) -> io::Result<(Stream, OpenLink)> {
     let link = shared.links.open_link();
     let timeout = shared.failure_timeout();
     let stream = connect(address, timeout).await?;
     let Some(config) = &link.config else { return Ok((Stream::Plain(stream), link)) };
-    // No name is sent or compared: the certificate has the node's id.
+    // No server name is sent or verified, because the certificate identifies the peer by node ID.
     let nameless = stream.peer_addr()?.ip().into();
     let shaken = TlsConnector::from(Arc::clone(config)).connect(nameless, stream);
     let (stream, session) = tokio::time::timeout(timeout.handshake(), shaken).await??.into_inner();
@@ -100,11 +101,11 @@ pub async fn reach(shared: &Shared, to: Option<NodeId>, address: &str) -> io::Re
     Ok((Stream::Tls(Box::new(Encrypted::new(stream, session.into()))), link))
 }
 
-/// Opens a link for clients' data to a node of this cluster, and to no other.
+/// Opens a link for client data to node `to`. Fails if a different node accepts the connection.
 pub async fn open_link(shared: &Shared, to: NodeId, address: &str, kind: LinkKind) -> io::Result<(Stream, OpenLink)> {
     let cluster = {
         let view = shared.core.view();
-        // Nodes of an older release know no addressees.
+        // Nodes below protocol level `ADDRESSED` do not understand the addressee field.
         view.cluster_id().filter(|_| view.level() >= ADDRESSED)
     };
     let opening = async {

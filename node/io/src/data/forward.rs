@@ -1,13 +1,16 @@
-//! Data links: forwarded requests to other nodes, one pipelined stream from each worker to each node. The side that
-//! answers them is `forward/serve.rs`.
+//! Data links, which forward requests to other nodes over one pipelined stream per worker and peer.
 //!
-//! A link is a queue: frames go out in the order requests came, so the order of one client's requests for one key is kept.
-//! Many requests share one write and one read. Every request has a deadline; one that passes is answered [`ForwardError::TimedOut`]
-//! and its late reply dropped. A link that breaks fails what was certainly not sent as [`ForwardError::Unreachable`] and the rest
-//! as [`ForwardError::LinkLost`]; the next request opens a new one.
+//! This module is the sending side; `forward/serve.rs` is the receiving side.
 //!
-//! A plain stream is followed by an encrypted one while the link is in use, when the cluster goes over to those. Requests wait until all
-//! that was sent is answered, so their order stays; when that takes too long, as with a script, they go on and it is tried again.
+//! A link sends frames in the order in which they were queued, which preserves the order of a client's requests for a
+//! key. Many requests share one write and one read. A request that misses its deadline fails with
+//! [`ForwardError::TimedOut`], and its late reply is dropped. When a link breaks, requests that were definitely not
+//! sent fail with [`ForwardError::Unreachable`] and the others with [`ForwardError::LinkLost`]. A later request opens a
+//! new link.
+//!
+//! When the cluster enables TLS between nodes, a link replaces its unencrypted stream while in use. To preserve
+//! ordering, new requests wait until every sent request has a reply. If that takes too long, for example because of a
+//! script, the old stream resumes and the switch is retried later.
 
 mod frames;
 mod serve;
@@ -39,24 +42,27 @@ use std::time::{Duration, Instant};
 use tokio::io::Interest;
 use tokio::sync::Notify;
 
-/// After a failed connect, requests fail at once for this long instead of each waiting for another try.
+/// Time after a link fails during which requests fail immediately, instead of each waiting for a new connection
+/// attempt.
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
-/// Unsent bytes and open requests of one link, beyond which requests are refused.
+/// Per-link limits on unsent bytes and on outstanding requests. Further requests are rejected.
 const UNSENT_BYTES_MAX: usize = 1 << 30;
 const OPEN_MAX: usize = 256 << 10;
 
-/// How often deadlines are looked at. They move by as much while a long request or reply is on its way, which keeps those behind it waiting.
+/// Interval between deadline checks. Deadlines are extended by the same amount while a large request or reply is in
+/// transit, because it delays the requests behind it.
 const DEADLINE_STEP: Duration = Duration::from_millis(50);
 
-/// How long requests may wait for those before them when one stream is to follow another, and the pause before it is tried again.
+/// Maximum time to hold new requests while a stream drains before being replaced, and the delay before the next
+/// attempt.
 const RETIRE_TIMEOUT: Duration = Duration::from_millis(200);
 const RETIRE_RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// What came of one part.
+/// The result of one sub-request.
 type SubReply = Result<Vec<u8>, ForwardError>;
 
-/// A fan-out whose parts are under way.
+/// A fan-out whose sub-requests are in flight.
 pub struct OpenFanout {
     fanout: Option<Fanout>,
     replies: Vec<Option<SubReply>>,
@@ -66,19 +72,26 @@ pub struct OpenFanout {
 }
 
 impl OpenFanout {
+    /// Returns `true` if every sub-request has a result and the fan-out is ready to finish.
     pub fn is_complete(&self) -> bool {
         self.missing == 0 && self.fanout.as_ref().is_some_and(Fanout::is_ready)
     }
 
+    /// Returns `true` if the client's later requests must wait for this fan-out.
     pub fn is_barrier(&self) -> bool {
         self.is_barrier
     }
 
+    /// Returns the memory held by the replies received so far, in bytes.
     pub fn held_bytes(&self) -> usize {
         self.replies.iter().flatten().flatten().map(Vec::capacity).sum()
     }
 
-    /// The fan-out, its replies in the order of its parts, and whom to wake. Only once, when answered.
+    /// Takes the fan-out, its replies in sub-request order, and the notifier of the client's task.
+    ///
+    /// # Panics
+    ///
+    /// Panics if the fan-out is incomplete or has already been taken.
     pub fn take(&mut self) -> (Fanout, Vec<SubReply>, Arc<TaskNotify>) {
         let fanout = self.fanout.take().expect("a fan-out is taken once");
         let replies = std::mem::take(&mut self.replies).into_iter();
@@ -86,8 +99,10 @@ impl OpenFanout {
         (fanout, replies, self.notify.clone())
     }
 
-    /// The fan-out is under way. It may be answered already: it has no parts, all of them failed, or its script ran on this worker.
-    /// Nobody else would wake its client then.
+    /// Stores the fan-out after its sub-requests have been sent, and wakes the client if it is already complete.
+    ///
+    /// A fan-out is complete immediately if it has no sub-requests, all of them failed, or its script ran on this
+    /// worker. No later reply would wake the client in those cases.
     fn sent(&mut self, fanout: Fanout) {
         self.fanout = Some(fanout);
         if self.is_complete() {
@@ -112,15 +127,15 @@ impl OpenFanout {
     }
 }
 
-/// All links of one worker.
+/// One worker's data links to other nodes.
 #[derive(Default)]
 pub struct Links {
     links: RefCell<HashMap<NodeId, Rc<Link>>>,
 }
 
 impl Links {
-    /// Sends every part. Parts that cannot be sent are answered at once.
-    /// `wake` gathers wake-ups from script threads.
+    /// Sends all sub-requests of `fanout`. Those that cannot be sent fail immediately. Script threads call `wake` when
+    /// the fan-out's script has finished.
     pub fn send(
         &self,
         fanout: Fanout,
@@ -159,7 +174,8 @@ impl Links {
         open
     }
 
-    /// Sends one request of a `line`, 0 for the node's own, and returns its reply.
+    /// Sends one request and returns its reply. Requests with the same `line` run in order; line 0, for the node's own
+    /// requests, is unordered.
     pub async fn request(&self, sub_request: &SubRequest, line: u64, worker: &Rc<Worker>) -> SubReply {
         let notify = Arc::new(TaskNotify::default());
         let open = Rc::new(RefCell::new(OpenFanout {
@@ -186,7 +202,7 @@ impl Links {
         }
         for (index, sub_request) in fanout.sub_requests.iter().enumerate() {
             match sub_request.to == worker.shared.id {
-                // It is planned anew: it may serve it by now.
+                // `NotOwner` causes the request to be routed again, because this node may now be the primary.
                 true => open.borrow_mut().set_reply(index, Err(ForwardError::NotOwner)),
                 false => self.link(sub_request.to, worker).send(sub_request, index, open, fanout.client()),
             }
@@ -207,43 +223,43 @@ impl Links {
     }
 }
 
-/// A request on its way.
+/// A sub-request that is waiting for its reply.
 struct OpenSubRequest {
     id: u64,
     deadline: Instant,
-    /// Position in the stream where its frame ends.
+    /// Stream offset of the end of this request's frame.
     ends_at: u64,
     index: usize,
     fanout: Rc<RefCell<OpenFanout>>,
 }
 
-/// One stream to one node.
+/// A pipelined connection to one node.
 #[derive(Default)]
 struct Link {
-    /// Frames to write, from `written` on.
+    /// Encoded frames that have not been written to the socket yet.
     unsent: RefCell<Vec<u8>>,
-    /// In the order sent; replies mostly come in the same order.
+    /// Outstanding requests in send order. Replies usually arrive in the same order.
     open: RefCell<VecDeque<OpenSubRequest>>,
-    /// Those that may take longer than others: scripts.
+    /// Outstanding requests with an extended timeout, such as scripts.
     patient: RefCell<VecDeque<OpenSubRequest>>,
     next_id: Cell<u64>,
-    /// Stream position of the end of `unsent`.
+    /// Stream offset of the end of `unsent`.
     end: Cell<u64>,
-    /// Stream position of what the other node may have.
+    /// Stream offset up to which the peer may have received data.
     written: Cell<u64>,
     failed_at: Cell<Option<Instant>>,
-    /// The time a request waits for its reply.
+    /// Base timeout for the reply to a request.
     forward_timeout: Duration,
     wake: Notify,
 }
 
 impl Link {
-    /// Failed long enough ago that a new one may be tried.
+    /// Returns `true` if the link failed at least `RETRY_AFTER` ago and may be replaced.
     fn is_over(&self) -> bool {
         self.failed_at.get().is_some_and(|at| at.elapsed() >= RETRY_AFTER)
     }
 
-    /// Requests of one `line` run there in the order in which they are sent; 0 is none.
+    /// Queues a sub-request. The peer runs requests with the same `line` in send order; line 0 is unordered.
     fn send(&self, sub_request: &SubRequest, index: usize, fanout: &Rc<RefCell<OpenFanout>>, line: u64) {
         if self.failed_at.get().is_some() {
             fanout.borrow_mut().set_reply(index, Err(ForwardError::Unreachable));
@@ -262,7 +278,7 @@ impl Link {
         let before = unsent.len();
         sub_request.header(id).encode_frame(&sub_request.request, &mut unsent);
         self.end.set(self.end.get() + (unsent.len() - before) as u64);
-        // Large values take time to travel: a second more for every 64 MiB.
+        // Allow about one extra second per 64 MiB for transferring a large request.
         let deadline = Instant::now()
             + self.forward_timeout
             + Duration::from_millis((sub_request.request.len() >> 16) as u64)
@@ -275,7 +291,7 @@ impl Link {
         for queue in [&self.open, &self.patient] {
             let mut open = queue.borrow_mut();
             let place = open.iter().position(|sub_request| sub_request.id == id);
-            // A reply without an open part came after its deadline.
+            // If no request matches, the reply arrived after its deadline and is dropped.
             if let Some(sub_request) = place.and_then(|place| open.remove(place)) {
                 let mut fanout = sub_request.fanout.borrow_mut();
                 times.into_iter().for_each(|times| fanout.served_in(times));
@@ -285,20 +301,20 @@ impl Link {
         }
     }
 
-    /// Whether nothing is under way; what waits to be sent is not.
+    /// Returns `true` if no sent request is waiting for a reply. Unsent requests do not count.
     fn is_idle(&self) -> bool {
         let is_sent = |sub_request: &OpenSubRequest| sub_request.ends_at <= self.written.get();
         ![&self.open, &self.patient].iter().any(|queue| queue.borrow().front().is_some_and(is_sent))
     }
 
-    /// Gives up what is overdue. False when the stream itself seems dead.
+    /// Fails the requests whose deadline has passed. Returns `false` if the stream itself appears to be dead.
     fn expire(&self, now: Instant) -> bool {
-        // A script that runs too long blocks nothing behind it.
+        // An overdue script does not block later requests, so it is no sign of a dead stream.
         expire_in(&mut self.patient.borrow_mut(), self.written.get(), now);
         expire_in(&mut self.open.borrow_mut(), self.written.get(), now)
     }
 
-    /// Gives all requests under way so much more time.
+    /// Extends the deadline of every outstanding request by `time`.
     fn put_off(&self, time: Duration) {
         for queue in [&self.open, &self.patient] {
             queue.borrow_mut().iter_mut().for_each(|sub_request| sub_request.deadline += time);
@@ -318,7 +334,8 @@ impl Link {
     }
 }
 
-/// Answers what is overdue of parts of which so much was written. Whether none was.
+/// Fails the overdue requests at the front of `open`, given that the stream was written up to offset `written`. Returns
+/// `true` if none was overdue.
 fn expire_in(open: &mut VecDeque<OpenSubRequest>, written: u64, now: Instant) -> bool {
     let mut is_none = true;
     while open.front().is_some_and(|sub_request| sub_request.deadline <= now) {
@@ -330,14 +347,14 @@ fn expire_in(open: &mut VecDeque<OpenSubRequest>, written: u64, now: Instant) ->
     is_none
 }
 
-/// Carries one link until it breaks.
+/// Drives a link until it breaks, then fails its outstanding requests.
 async fn run(link: Rc<Link>, to: NodeId, worker: Rc<Worker>) {
     let error = loop {
         let carried = match worker.shared.book.peer_address(to) {
             Some(address) => carry(&link, to, &address, &worker).await,
             None => Err(io::Error::new(io::ErrorKind::NotFound, "no address is known")),
         };
-        // Otherwise the next stream takes over what waits.
+        // `Ok` means that the stream was retired. The next stream sends the queued requests.
         if let Err(error) = carried {
             break error;
         }
@@ -346,7 +363,7 @@ async fn run(link: Rc<Link>, to: NodeId, worker: Rc<Worker>) {
     link.fail();
 }
 
-/// Carries a stream until it breaks, or until another one is to follow it.
+/// Connects and drives one stream. Returns an error if it breaks, or `Ok` once it has drained and can be replaced.
 async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> io::Result<()> {
     let process = || worker.shared.core.view().process_of(to);
     let known = process();
@@ -358,7 +375,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
     let (mut stream, opened) = loop {
         tokio::select! {
             stream = &mut opening => break stream?,
-            // Who waits for it has no more patience than for any other answer.
+            // Requests also time out while the connection is being opened.
             _ = timer.tick() => drop(link.expire(Instant::now())),
         }
     };
@@ -419,7 +436,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                     link.put_off(DEADLINE_STEP);
                 }
                 if !link.expire(Instant::now()) {
-                    // A reply that does not come in time blocks all behind it: start over with a new stream.
+                    // An overdue reply blocks all replies behind it, so abandon this stream.
                     return Err(io::Error::from(io::ErrorKind::TimedOut));
                 }
             }
@@ -427,7 +444,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
     }
 }
 
-/// Deadlines are looked at often; a link that nobody waits for, with all else that has time.
+/// Waits for the next deadline check. An idle link uses the worker's slower pulse to avoid extra wake-ups.
 async fn next_check(link: &Link, timer: &mut tokio::time::Interval, worker: &Worker) {
     match link.is_idle() && link.unsent.borrow().is_empty() {
         true => worker.pulse.next().await,
@@ -435,7 +452,7 @@ async fn next_check(link: &Link, timer: &mut tokio::time::Interval, worker: &Wor
     }
 }
 
-/// When nothing is sent on a stream any more, because another one is to follow it.
+/// Timing of the attempts to drain a stream so that it can be replaced. No requests are sent during an attempt.
 #[derive(Default)]
 struct StreamRetirement {
     begun_at: Option<Instant>,

@@ -1,35 +1,39 @@
-//! Single requests of several clients that came at the same moment. Each is read, then gives way to the worker's other tasks that are
-//! ready, and runs behind them. So their keys are prefetched together, as those of one client's pipeline are.
+//! Batches single requests from different clients so that their keys can be prefetched together.
+//!
+//! After a connection reads a request, it yields to the worker's other ready tasks and runs the request afterwards.
+//! Requests that arrive at the same time thus share one prefetch, like the requests in a pipeline.
 
 use std::cell::{Cell, Ref, RefCell};
 use std::future::poll_fn;
 use std::ops::Range;
 use std::task::Poll;
 
-/// A longer request runs at once: copying it would cost more than its prefetch saves.
+/// Maximum size of a batched request. A longer one runs immediately, because copying it would cost more than the
+/// prefetch saves.
 pub const REQUEST_BYTES_MAX: usize = 512;
 
-/// Requests of one round: few enough that what was prefetched is still near when the last one runs.
+/// Maximum number of requests in a batch. It is small enough that prefetched data is still in the CPU cache when the
+/// last one runs.
 const REQUESTS_MAX: usize = 64;
 
-/// One worker's requests that are read and have not run.
+/// A worker's current batch of requests that have been read but not yet run.
 #[derive(Default)]
 pub struct Round {
-    /// The requests, one behind another.
+    /// The bytes of all requests, concatenated.
     bytes: RefCell<Vec<u8>>,
-    /// Slot and hash of their keys, until these are prefetched.
+    /// Slot and hash of each request's key. Cleared once the keys have been prefetched.
     keys: RefCell<Vec<(u16, u64)>>,
     members: Cell<usize>,
 }
 
-/// A request's place in the round, until it drops.
+/// One request's membership of a batch. Dropping it removes the request.
 pub struct RoundMember<'a> {
     round: &'a Round,
     at: Range<usize>,
 }
 
 impl Round {
-    /// None: the round is full, or its first request has run already.
+    /// Adds a request to the batch. Returns `None` if the batch is full or has already started to run.
     pub fn join(&self, request: &[u8], key: (u16, u64)) -> Option<RoundMember<'_>> {
         let (mut bytes, mut keys) = (self.bytes.borrow_mut(), self.keys.borrow_mut());
         if self.members.get() == 0 {
@@ -46,8 +50,9 @@ impl Round {
 }
 
 impl RoundMember<'_> {
-    /// Lets the tasks that are ready go first. Unlike `yield_now`, that takes no look at the sockets, which is a system call.
-    /// The first to go on has the keys of all prefetched.
+    /// Yields to the worker's other ready tasks. The first member to resume prefetches the keys of the whole batch.
+    ///
+    /// Unlike `yield_now`, this does not make the runtime poll its sockets, which would cost a system call.
     pub async fn wait(&self, prefetch: impl FnOnce(&[(u16, u64)])) {
         let mut has_waited = false;
         poll_fn(|context| {

@@ -1,5 +1,8 @@
-//! Carries what this node tells others for its clients' sake (`notifications/interests.rs` of core): the first worker sends
-//! it over its data links, one request at a time to each node. It also carries what scripts ask of other nodes, for their threads have no links.
+//! Sends pub/sub and client tracking traffic to other nodes.
+//!
+//! The messages come from `notifications/interests.rs` in `dcache-core`. The first worker sends them over its data
+//! links, with at most one request in flight per node. It also forwards the requests that scripts make to other nodes,
+//! because script threads have no links.
 
 use crate::data::worker::Worker;
 use dcache_core::SubRequest;
@@ -8,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Runs for as long as the worker's thread does.
+/// Sends pending notifications and script requests until the worker stops.
 pub async fn run(worker: Rc<Worker>) {
     let due = Arc::new(Notify::new());
     let core = worker.shared.core.clone();
@@ -28,7 +31,7 @@ pub async fn run(worker: Rc<Worker>) {
         }
         tokio::select! {
             () = due.notified() => {}
-            // Nodes may have come back.
+            // Retry periodically, because unreachable nodes may have recovered.
             () = worker.pulse.next() => {}
         }
     }

@@ -1,11 +1,12 @@
-//! Answers SYNC: a file of all keys of the cluster, written while it is sent.
+//! Implements `SYNC` by streaming an RDB file of all keys in the cluster.
 //!
 //! ```text
-//! $EOF:<mark>\r\n │ the file │ <mark>        the mark is 40 random characters
+//! $EOF:<marker>\r\n │ RDB file │ <marker>        the marker is 40 random characters
 //! ```
 //!
-//! What is asked of the nodes, and what becomes of the answers, is [`dcache_rdb::export`]'s. Memory is that of one batch of values;
-//! the next one is asked for once the client has taken it. Without the mark at the end a client knows that the file is not whole.
+//! [`dcache_rdb::export`] generates the requests and encodes their replies. Only one batch of values is in memory at a
+//! time, because the next is requested after the previous one has been written to the client. If the final marker is
+//! missing, the client knows that the file is incomplete.
 
 use crate::data::api_requests::execute;
 use crate::data::worker::Worker;
@@ -26,18 +27,19 @@ use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-/// Files that a process sends at a time.
+/// Maximum number of concurrent `SYNC` transfers per process.
 const FILES_MAX: usize = 2;
 static FILES: Semaphore = Semaphore::const_new(FILES_MAX);
 
-/// Requests that run before other clients of the worker have their turn.
+/// Number of requests to run before yielding to the worker's other clients.
 const REQUESTS_PER_ITERATION: usize = 32;
 
-/// Bytes that are written at once, and how long the client may take for them.
+/// Size of each write, and the time allowed for the client to accept it.
 const CHUNK_BYTES: usize = 1 << 20;
 const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// Sends the file. `is_over`: the client was killed, or the node stops.
+/// Streams the RDB file to the client. Stops early if `is_over` returns `true`, which means that the client was killed
+/// or the node is stopping.
 pub async fn send(stream: &mut Stream, worker: &Rc<Worker>, is_over: impl Fn() -> bool) -> io::Result<()> {
     let Ok(_place) = FILES.try_acquire() else {
         return write(stream, format!("-ERR {FILES_MAX} files are being sent already: try again later\r\n").as_bytes())
@@ -71,7 +73,7 @@ fn give_up(why: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// Which node serves which slots.
+/// Returns the slot ranges of each node that serves any slots.
 fn owners(view: &View) -> Vec<(NodeId, Vec<SlotRange>)> {
     view.nodes().iter().filter(|node| !node.slots.is_empty()).map(|node| (node.id, node.slots.clone())).collect()
 }

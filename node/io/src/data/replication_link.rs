@@ -1,9 +1,11 @@
-//! Links that carry copies of partitions between nodes: one stream from each node to each other one, on which it sends what
-//! its partitions have for that node, and what it answers to that node's partitions.
+//! Replication links, which carry replication messages between nodes.
 //!
-//! Any thread that has something to send writes it to the socket itself, as far as the socket takes it, with the link's lock; a task of
-//! one worker connects, writes the rest, and notices when the stream breaks. What waits for a node that is not connected is dropped: the
-//! machines in `core` send again what is not answered.
+//! Each node opens one stream to every other node. It uses that stream both for the messages of its own partitions and
+//! for its replies to the other node's partitions.
+//!
+//! Any thread with data to send takes the link's lock and writes as much as the socket accepts. A task on one worker
+//! opens the connection, writes the remainder, and detects when the stream breaks. Messages for a disconnected node are
+//! dropped, because the state machines in `dcache-core` retransmit anything that is not acknowledged.
 
 use crate::data::dial;
 use crate::data::forward::Frames;
@@ -20,10 +22,10 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 
-/// Pause before a link is tried again.
+/// Delay before reconnecting a failed link.
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Keeps this worker's share of the links up.
+/// Maintains the replication links that are assigned to this worker.
 pub async fn tend(worker: Rc<Worker>, workers: usize) {
     let mut carried = BTreeMap::new();
     loop {
@@ -41,20 +43,22 @@ pub async fn tend(worker: Rc<Worker>, workers: usize) {
     }
 }
 
-/// Which worker carries the link to a node. By the node alone, never by what others there are: nodes come and go, and two workers
-/// with a link to the same node would take each other's stream away.
+/// Returns the index of the worker that owns the link to `node`.
+///
+/// The result must not depend on which other nodes exist. Otherwise a membership change could leave two workers with a
+/// link to the same node, each replacing the other's stream.
 fn worker_of(node: NodeId, workers: usize) -> usize {
     (node.0 % workers.max(1) as u64) as usize
 }
 
-/// Carries the link to one node for as long as the cluster has it.
+/// Keeps the link to `node` connected for as long as that node is a cluster member.
 async fn carry(node: NodeId, worker: Rc<Worker>) {
     let shared = &worker.shared;
     let queue = shared.core.replication().queues.of(node);
     let link = shared.replication_links.of(node, &queue);
     while shared.core.view().node(node).is_some() {
         match carry_once(node, &link, &worker).await {
-            // Copies go by the old stream until the new one is there.
+            // Replication continues on the old stream until the new one is connected.
             Ok(StreamEnd::Outdated) => continue,
             Ok(StreamEnd::Gone) => {}
             Err(error) => tracing::debug!(peer = %node, "link for copies: {error}"),
@@ -64,11 +68,11 @@ async fn carry(node: NodeId, worker: Rc<Worker>) {
     }
 }
 
-/// Why a stream is carried no more.
+/// The reason why a replication stream ended.
 enum StreamEnd {
-    /// Its node is gone, or is another process now.
+    /// The peer closed the stream or restarted.
     Gone,
-    /// It is plain, and links are encrypted by now.
+    /// The stream is unencrypted, and peer encryption has since been enabled.
     Outdated,
 }
 
@@ -87,7 +91,8 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
         let interest = if is_full { Interest::READABLE | Interest::WRITABLE } else { Interest::READABLE };
         tokio::select! {
             () = worker.pulse.next() => {
-                // The node started again, maybe elsewhere: what listens where it was may be another one, which would end nothing.
+                // The node has restarted, possibly at a new address. A different node may now be listening at the old
+                // address and would never close this stream.
                 if process().is_some_and(|now| known != Some(now)) {
                     return Ok(StreamEnd::Gone);
                 }
@@ -101,24 +106,24 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
                     is_full = false;
                     link.write();
                 }
-                // The other side sends nothing here; it can only end the stream.
+                // The peer never sends data on this stream, so a read can only report that it has closed.
                 match link.with(number, |stream| stream.try_read(&mut nothing)) {
                     Ok(0) => return Ok(StreamEnd::Gone),
                     Ok(_) => return Err(io::Error::from(io::ErrorKind::InvalidData)),
                     Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                     Err(error) => return Err(error),
                 }
-                // Waiting for a socket that is ready does not give way.
+                // Awaiting a socket that is already ready does not yield.
                 tokio::task::yield_now().await;
             }
             () = link.is_full.notified() => is_full = true,
         }
-        // Whoever writes may have noticed first that it broke.
+        // A writer on another thread may already have found that the stream is broken.
         link.with(number, |_| Ok(()))?;
     }
 }
 
-/// Serves the link of another node.
+/// Serves an incoming replication link until it closes.
 pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     if let Err(error) = receive(&mut stream, &worker).await {
         let peer = stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
@@ -147,7 +152,8 @@ async fn receive(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
             false => Err(io::Error::from(io::ErrorKind::InvalidData)),
         })?;
         shared.replication_links.flush(&shared.core);
-        // Waiting for a socket that is ready does not give way, and a full sync sends for seconds: clients have their turn between.
+        // Yield to clients. Awaiting a socket that is already ready does not yield, and a full sync keeps it ready for
+        // seconds.
         tokio::task::yield_now().await;
     }
 }

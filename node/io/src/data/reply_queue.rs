@@ -1,5 +1,7 @@
-//! Replies of one client that are not written yet, in the order of its requests: what was forwarded to another node holds its place,
-//! and so do replies that wait for copies. Writing them is the connection's (`connection.rs`).
+//! The queue of a client's unwritten replies, in request order.
+//!
+//! A forwarded request, or a reply that is waiting for replicas, keeps its position in the queue until it completes.
+//! `connection.rs` writes the replies to the socket.
 
 use crate::data::forward::OpenFanout;
 use crate::data::worker::Worker;
@@ -14,25 +16,27 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Instant;
 
-/// Forwards one client may have open; the session pauses above it. They are as many once replies were small for a while.
+/// Maximum number of pending replies per client, at which its session pauses. The limit on forwarded requests grows to
+/// this value while replies stay small.
 const OPEN_FANOUTS_MAX: usize = 1024;
 
 const OPEN_FANOUTS_FIRST: usize = 16;
 
-/// Bytes of replies that the forwards of one client may bring at a time, as far as those before tell.
+/// Target for the total size of the replies to a client's in-flight forwarded requests, estimated from earlier replies.
 const FORWARDED_BYTES: usize = 8 << 20;
 
-/// Buffers handed to one write.
+/// Maximum number of buffers in one vectored write.
 pub const SLICES_MAX: usize = 64;
 
-/// Longer replies of other nodes are written from where they are.
+/// Maximum size of a forwarded reply that is copied into the preceding buffer. Longer replies are written from their
+/// own buffer.
 const JOINED_BYTES_MAX: usize = 4 << 10;
 
-/// Buffers for replies that a worker keeps, and bytes of all of them together.
+/// Limits on the number and total capacity of a worker's spare reply buffers.
 const SPARES_MAX: usize = 64;
 const SPARE_BYTES_MAX: usize = 512 << 10;
 
-/// Empty buffers for replies, lent to whichever connections write some.
+/// A pool of empty reply buffers, shared by the connections of one worker.
 #[derive(Default)]
 pub struct Spares {
     buffers: RefCell<Vec<Vec<u8>>>,
@@ -46,7 +50,7 @@ impl Spares {
         buffer
     }
 
-    /// Keeps a buffer if there is room for it.
+    /// Returns a buffer to the pool, or drops it if the pool is full.
     fn give(&self, mut buffer: Vec<u8>) {
         let bytes = self.bytes.get() + buffer.capacity();
         let mut buffers = self.buffers.borrow_mut();
@@ -58,20 +62,20 @@ impl Spares {
     }
 }
 
-/// Replies in the order of their requests: encoded bytes, and places held for forwarded requests.
+/// A client's replies in request order: encoded bytes, and placeholders for replies that are not ready yet.
 pub struct Outbox {
     queue: VecDeque<OutboxEntry>,
-    /// Bytes of the front entry that are written already.
+    /// Number of bytes of the front entry that have already been written.
     front_written: usize,
-    /// Bytes of all entries but the last.
+    /// Total length of all entries except the last.
     sealed_bytes: usize,
     open: usize,
-    /// Forwarded requests among them, and how many there may be.
+    /// Number of forwarded requests in the queue, and the current limit on that number.
     forwarded: usize,
     forwarded_max: usize,
-    /// Empty, for the next reply of another node.
+    /// An empty buffer that is reused for the next forwarded reply.
     reply: Vec<u8>,
-    /// The connection ends once what is before this is written.
+    /// Whether the connection must close after writing the replies that are ready.
     pub is_cut: bool,
 }
 
@@ -86,9 +90,9 @@ impl Default for Outbox {
 enum OutboxEntry {
     Bytes(Vec<u8>),
     Open(Rc<RefCell<OpenFanout>>),
-    /// Replies that may not go out yet, and since when.
+    /// Replies that are held until their writes are committed, and the time at which they were first held.
     Held(HeldReplies, Instant),
-    /// The client waits for keys.
+    /// A blocking command that is waiting for keys.
     Waiting(Blocked),
 }
 
@@ -107,7 +111,7 @@ impl Outbox {
         self.queue.is_empty()
     }
 
-    /// Where the next local reply goes.
+    /// Returns the buffer to append the next local reply to.
     pub fn tail(&mut self, spares: &Spares) -> &mut Vec<u8> {
         if !matches!(self.queue.back(), Some(OutboxEntry::Bytes(_))) {
             self.push_entry(OutboxEntry::Bytes(spares.take()));
@@ -118,7 +122,7 @@ impl Outbox {
         }
     }
 
-    /// The replies in the last buffer wait for what `commit_waits` says.
+    /// Holds back the replies in the last buffer until `commit_waits` are resolved.
     pub fn hold(&mut self, commit_waits: Vec<CommitWait>, requests: Vec<HeldRequest>, worker: &Worker, wake: &Wake) {
         let Some(OutboxEntry::Bytes(bytes)) = self.queue.back_mut() else { return };
         let held =
@@ -129,7 +133,7 @@ impl Outbox {
         }
     }
 
-    /// When replies that are not confirmed by then are said not to be.
+    /// Returns the time at which the oldest held replies time out and are reported as unconfirmed.
     pub fn unconfirmed_until(&self, core: &Node) -> Option<Instant> {
         self.queue.iter().find_map(|entry| match entry {
             OutboxEntry::Held(_, since) => Some(*since + core.failure_timeout().write_confirmation()),
@@ -144,14 +148,14 @@ impl Outbox {
             {
                 let before = held.bytes.len();
                 held.give_up();
-                // What was counted with the sealed entries is counted anew.
+                // Giving up rewrites the replies, so adjust `sealed_bytes` for the new length.
                 let after = held.bytes.len();
                 self.sealed_bytes = (self.sealed_bytes + after).saturating_sub(before);
             }
         }
     }
 
-    /// Later local replies go into a new buffer.
+    /// Starts a new buffer for subsequent local replies.
     pub fn seal(&mut self) {
         if self.queue.back().is_some_and(|entry| entry.len() > 0) {
             self.push_entry(OutboxEntry::Bytes(Vec::new()));
@@ -169,12 +173,12 @@ impl Outbox {
         self.push_entry(OutboxEntry::Waiting(blocked));
     }
 
-    /// The client waits for keys; nothing stands behind that.
+    /// Returns `true` if the client is in a blocking command. That command is always the last entry.
     pub fn is_waiting(&self) -> bool {
         matches!(self.queue.back(), Some(OutboxEntry::Waiting(_)))
     }
 
-    /// When it is to be looked at what it waits for, if nobody says so before.
+    /// Returns the time at which the blocking command must be polled again, unless it is woken earlier.
     pub fn waits_until(&self, core: &Node) -> Option<Instant> {
         let Some(OutboxEntry::Waiting(blocked)) = self.queue.back() else { return None };
         let left = blocked.deadline()?.saturating_sub(core.monotonic());
@@ -186,7 +190,7 @@ impl Outbox {
         self.queue.insert(self.queue.len().saturating_sub(1), OutboxEntry::Bytes(bytes));
     }
 
-    /// The node stops: nobody waits any more.
+    /// Abandons the client's blocking command, if any. Called during shutdown.
     pub fn give_up_waiting(&mut self) {
         if self.is_waiting() {
             self.queue.pop_back();
@@ -200,7 +204,7 @@ impl Outbox {
         self.queue.push_back(entry);
     }
 
-    /// The session must not go on: a barrier is open, or too much is.
+    /// Returns `true` if the session must pause, because a barrier is pending or too many replies are outstanding.
     pub fn must_wait(&self) -> bool {
         if self.open >= OPEN_FANOUTS_MAX || self.forwarded >= self.forwarded_max {
             return true;
@@ -208,19 +212,21 @@ impl Outbox {
         self.is_barred()
     }
 
-    /// A reply of another node came: as many forwards as bring a bounded amount may be open, and twice as many after each round of
-    /// small ones.
+    /// Adjusts the limit on forwarded requests after a reply of `bytes` bytes.
+    ///
+    /// The limit grows by one per reply, so it doubles with each round trip. It is capped so that replies of this size
+    /// total at most `FORWARDED_BYTES`.
     fn note_forwarded(&mut self, bytes: usize) {
         let most = (FORWARDED_BYTES / bytes.max(1)).clamp(1, OPEN_FANOUTS_MAX);
         self.forwarded_max = (self.forwarded_max + 1).min(most);
     }
 
-    /// Whether those of other nodes are.
+    /// Returns `true` if recent forwarded replies were large enough to push the limit below its initial value.
     pub fn replies_are_large(&self) -> bool {
         self.forwarded_max < OPEN_FANOUTS_FIRST
     }
 
-    /// Nothing stands behind the last reply before that is there.
+    /// Returns `true` if the last entry is a barrier, which must complete before the client's next request runs.
     pub fn is_barred(&self) -> bool {
         match self.queue.back() {
             Some(OutboxEntry::Open(fanout)) => fanout.borrow().is_barrier(),
@@ -229,7 +235,8 @@ impl Outbox {
         }
     }
 
-    /// Turns answered forwards into bytes, from the front on: what stands behind an unanswered one cannot be written anyway.
+    /// Converts completed entries to bytes, starting at the front. Stops at the first incomplete entry, because nothing
+    /// behind it can be written yet.
     pub fn settle(&mut self, worker: &Rc<Worker>, wake: &Wake, notify: &Arc<TaskNotify>) {
         let mut index = 0;
         let replication = worker.shared.core.replication();
@@ -279,12 +286,12 @@ impl Outbox {
                         FanoutOutcome::Again(fanout) => {
                             let is_script = fanout.job().is_some();
                             self.queue[index] = OutboxEntry::Open(worker.links.send(fanout, notify, wake, worker));
-                            // It may have run already.
+                            // A script may have run inline, so check its entry again.
                             if !is_script {
                                 return;
                             }
                         }
-                        // Its turn may have come already.
+                        // The keys may already be available, so the next iteration polls this entry.
                         FanoutOutcome::Wait(blocked) => {
                             self.forwarded -= 1;
                             self.queue[index] = OutboxEntry::Waiting(blocked);
@@ -297,7 +304,7 @@ impl Outbox {
                         }
                     }
                 }
-                // It is the last entry, being a barrier.
+                // A blocking command is a barrier, so it is always the last entry.
                 OutboxEntry::Waiting(_) => {
                     let Some(OutboxEntry::Waiting(blocked)) = self.queue.pop_back() else { return };
                     let entry = match blocked.poll(&worker.shared.core) {
@@ -319,12 +326,13 @@ impl Outbox {
         }
     }
 
-    /// Whether a reply is short, and stands behind bytes that may go.
+    /// Returns `true` if `reply` is short and the entry before `index` is a buffer of ready bytes.
     fn may_join(&self, index: usize, reply: &[u8]) -> bool {
         reply.len() <= JOINED_BYTES_MAX && index > 0 && matches!(self.queue[index - 1], OutboxEntry::Bytes(_))
     }
 
-    /// The place at `index` has its reply, which goes into the buffer before it: memory for each would cost more than the copy.
+    /// Completes the entry at `index` by appending `reply` to the preceding buffer. Copying is cheaper than allocating
+    /// a buffer per reply.
     fn join(&mut self, index: usize, mut reply: Vec<u8>) {
         let OutboxEntry::Bytes(before) = &mut self.queue[index - 1] else { return };
         let length = before.len();
@@ -339,7 +347,7 @@ impl Outbox {
         self.reply = reply;
     }
 
-    /// The place at `index` has its reply.
+    /// Completes the entry at `index` with `bytes`, which are held back if there are commit waits.
     fn set_reply(
         &mut self,
         index: usize,
@@ -361,18 +369,18 @@ impl Outbox {
         worker.flush_replication();
     }
 
-    /// Bytes of replies that are not written, whether they could be now or not.
+    /// Returns the number of unwritten reply bytes, including those that cannot be written yet.
     pub fn unwritten_bytes(&self) -> usize {
         self.sealed_bytes + self.queue.back().map_or(0, OutboxEntry::len) - self.front_written
     }
 
-    /// Bytes that could be written now.
+    /// Returns the number of bytes that can be written now.
     pub fn ready_bytes(&self) -> usize {
         let ready = self.queue.iter().take_while(|entry| matches!(entry, OutboxEntry::Bytes(_))).map(OutboxEntry::len);
         ready.sum::<usize>() - self.front_written
     }
 
-    /// Bytes of memory held.
+    /// Returns the memory held by the queued entries, in bytes.
     pub fn held_bytes(&self) -> usize {
         self.queue
             .iter()
@@ -385,7 +393,7 @@ impl Outbox {
             .sum()
     }
 
-    /// What could be written now, when it is in one piece and nothing waits behind it: the usual case.
+    /// Returns the unwritten bytes if the queue consists of a single ready buffer, which is the common case.
     pub fn only(&self) -> Option<&[u8]> {
         match self.queue.front() {
             Some(OutboxEntry::Bytes(bytes)) if self.queue.len() == 1 && bytes.len() > self.front_written => {
@@ -395,7 +403,7 @@ impl Outbox {
         }
     }
 
-    /// What could be written now, in order; returns how many slices were filled in.
+    /// Fills `slices` with the bytes that can be written now, in order. Returns the number of slices filled.
     pub fn slices<'a>(&'a mut self, slices: &mut [IoSlice<'a>; SLICES_MAX], spares: &Spares) -> usize {
         self.drop_written(spares);
         let mut count = 0;
@@ -415,7 +423,7 @@ impl Outbox {
         self.drop_written(spares);
     }
 
-    /// Removes entries that are written to their end; the last one's buffer goes to the `spares`.
+    /// Removes the entries that have been fully written and returns their buffers to `spares`.
     fn drop_written(&mut self, spares: &Spares) {
         while let Some(OutboxEntry::Bytes(bytes)) = self.queue.front() {
             let length = bytes.len();

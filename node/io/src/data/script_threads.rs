@@ -1,7 +1,10 @@
-//! The threads that run scripts: each has a Lua state of its own, sleeps while there is nothing to run, and is woken by whoever brings
-//! something. What they run, and in which order, is core's.
+//! The thread pool that runs Lua scripts.
 //!
-//! The first that sleeps is woken, so that the same few do the work and the others' states are never made.
+//! Each thread has its own Lua state and sleeps until a job is submitted. `dcache-core` decides which jobs run and in
+//! what order.
+//!
+//! The sleeping thread with the lowest index is woken first. The same few threads therefore do most of the work, and
+//! the others never create a Lua state.
 
 use crate::state::Shared;
 use dcache_core::script::{Machine, Outside, THREADS_MAX};
@@ -19,7 +22,7 @@ struct ParkedThreads {
 #[derive(Default)]
 struct Sleepers {
     asleep: BTreeSet<usize>,
-    /// Calls that found nobody asleep: whoever is about to sleep takes one.
+    /// Number of wake-ups that found no sleeping thread. A thread that is about to sleep consumes one and stays awake.
     calls: usize,
 }
 
@@ -45,7 +48,7 @@ impl ParkedThreads {
     }
 }
 
-/// Starts the threads. They end with the process, since a script may not.
+/// Starts the script threads. They are never joined, because a script might not terminate.
 pub fn start(shared: &Arc<Shared>) -> io::Result<()> {
     let parked = Arc::new(ParkedThreads::default());
     let waker = parked.clone();
@@ -58,10 +61,10 @@ pub fn start(shared: &Arc<Shared>) -> io::Result<()> {
     Ok(())
 }
 
-/// What all machines bring along.
+/// The host functions that every script machine uses to sleep and to log.
 pub const OUTSIDE: Outside = Outside { pause: std::thread::sleep, log };
 
-/// Deep tables are walked on it.
+/// Stack size for threads that run scripts. Deeply nested Lua tables are traversed recursively.
 pub const STACK_BYTES: usize = 8 << 20;
 
 fn run(shared: &Arc<Shared>, index: usize, parked: &ParkedThreads) {
@@ -76,7 +79,7 @@ fn run(shared: &Arc<Shared>, index: usize, parked: &ParkedThreads) {
     }
 }
 
-/// What scripts say with `redis.log`.
+/// Logs a message from a script's `redis.log` call.
 fn log(level: u8, text: &[u8]) {
     let text = String::from_utf8_lossy(text);
     match level {

@@ -1,8 +1,10 @@
-//! New connections at doors that take TLS. The first byte tells: 0x16 begins a TLS handshake, and no request of RESP, memcached or
-//! HTTP. In all of them the client speaks first, so one port does for plain and encrypted ones.
+//! Accepts new connections on client ports that have TLS enabled.
 //!
-//! Handshakes take a third of a millisecond each: a thread of its own makes them, so that many clients that come at once hold up
-//! nobody who is connected. A worker is given a connection that is ready for requests.
+//! The first byte identifies the protocol: 0x16 starts a TLS handshake and never starts a RESP, memcached or HTTP
+//! request. The client sends first in all of these protocols, so one port can serve both TLS and unencrypted clients.
+//!
+//! A handshake takes about a third of a millisecond. Handshakes run on a dedicated thread, so that a burst of new
+//! clients does not delay connected ones. A worker receives the connection once it is ready for requests.
 
 use crate::data::worker::{ArrivalPermit, admit};
 use crate::net::stream::Incoming;
@@ -23,41 +25,44 @@ use tokio::sync::Semaphore;
 use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 
-/// First byte of a TLS record with a part of a handshake (RFC 8446, 5.1).
+/// First byte of a TLS handshake record (RFC 8446, section 5.1).
 const HANDSHAKE: u8 = 0x16;
 
-/// How long a client may take for its first byte, and then for the handshake.
+/// Timeout for a client's first byte, and separately for its TLS handshake.
 pub const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Handshakes under way at once; further clients wait, within their time.
+/// Maximum number of concurrent handshakes. Further clients wait, and the wait counts towards their timeout.
 const HANDSHAKES_MAX: usize = 1024;
 
-/// How long a client that is refused may take to read why.
+/// Time allowed for a rejected client to read the error message.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a plain client is told at a door that takes TLS only.
+/// The error message for an unencrypted client on a port that requires TLS.
 pub const TLS_ONLY: &str = "this port takes TLS only";
 
-/// Where new clients of doors that take TLS wait until a worker can serve them.
+/// Detects TLS on new client connections and completes the handshake before passing them to a worker.
 pub struct ClientAcceptor {
     tls: Arc<ListenerTls>,
-    /// Of the thread that makes handshakes.
+    /// The runtime of the handshake thread.
     handshakes: Handle,
     in_progress: Semaphore,
     failures: Mutex<Refusals>,
 }
 
 impl ClientAcceptor {
+    /// Creates an acceptor that runs its handshakes on the runtime `handshakes`.
     pub fn new(tls: Arc<ListenerTls>, handshakes: Handle) -> ClientAcceptor {
         let failures = Mutex::new(Refusals::of("a door that takes TLS"));
         ClientAcceptor { tls, handshakes, in_progress: Semaphore::new(HANDSHAKES_MAX), failures }
     }
 
+    /// Returns the TLS mode of the given listener.
     pub fn mode(&self, listener_kind: ListenerKind) -> TlsMode {
         crate::net::tls::mode_of(&self.tls.settings.listeners, listener_kind)
     }
 
-    /// Brings a new client to a worker, or tells it why not.
+    /// Passes a new client to a worker, after a handshake if it uses TLS. Sends an error to an unencrypted client if
+    /// TLS is required.
     pub async fn receive(
         self: Arc<Self>,
         stream: TcpStream,
@@ -72,7 +77,7 @@ impl ClientAcceptor {
                 let handshakes = self.handshakes.clone();
                 handshakes.spawn(async move { self.handshake(stream, listener_kind, arriving, shared).await });
             }
-            // A client that is silent this long is no encrypted one.
+            // A client that sends nothing before the timeout is treated as unencrypted.
             (Ok(Some(false) | None), TlsMode::Off | TlsMode::Optional) => {
                 let Ok(stream) = stream.into_std() else { return };
                 admit(Incoming::plain(stream), listener_kind, arriving.pool(), &shared);
@@ -83,10 +88,10 @@ impl ClientAcceptor {
                     ListenerKind::Memcached => format!("SERVER_ERROR {TLS_ONLY}\r\n"),
                     _ => format!("-ERR {TLS_ONLY}: use rediss:// or --tls\r\n"),
                 };
-                // A client that does not listen is closed without.
+                // Close the connection even if the client does not read the error.
                 let _ = tokio::time::timeout(LEAVE_TIMEOUT, dismiss(stream, words.as_bytes())).await;
             }
-            // It left, or said nothing.
+            // The client disconnected or sent nothing.
             (Ok(None) | Err(_), _) => {}
         }
     }
@@ -122,13 +127,15 @@ impl ClientAcceptor {
 }
 
 impl ListenerTls {
-    /// Makes the node's part of one handshake.
+    /// Performs the server side of a TLS handshake.
     pub async fn accept(&self, stream: TcpStream) -> io::Result<TlsStream<TcpStream>> {
         TlsAcceptor::from(self.config()).accept(stream).await
     }
 }
 
-/// Whether the client's first byte begins a handshake; none: it says nothing yet. An error when it left.
+/// Peeks at the client's first byte and returns whether it starts a TLS handshake.
+///
+/// Returns `None` if nothing arrives within [`HANDSHAKE_TIMEOUT`], and an error if the client disconnects.
 pub async fn is_encrypted(stream: &TcpStream) -> io::Result<Option<bool>> {
     let mut first = [0];
     match tokio::time::timeout(HANDSHAKE_TIMEOUT, stream.peek(&mut first)).await {
@@ -139,8 +146,9 @@ pub async fn is_encrypted(stream: &TcpStream) -> io::Result<Option<bool>> {
     }
 }
 
-/// Says a last word. What the client sent is read first and until it leaves: a socket that is closed with bytes unread takes the
-/// word back.
+/// Sends a final message, then discards input until the client disconnects.
+///
+/// Closing a socket with unread data resets the connection, and the client could lose the message.
 async fn dismiss(mut stream: TcpStream, words: &[u8]) -> io::Result<()> {
     stream.write_all(words).await?;
     stream.shutdown().await?;

@@ -1,8 +1,11 @@
-//! Workers: one thread each with a current_thread runtime; a connection stays with its worker for life.
+//! Worker threads, and the accept loop that distributes connections among them.
 //!
-//! One acceptor thread takes new connections on both client doors and hands each to the worker with the fewest: clients of
-//! a cache hold few long connections, and the kernel's own spreading (`SO_REUSEPORT`) leaves cores uneven, besides letting a
-//! second process take the same port unnoticed. That is one hop in a connection's life, none per request.
+//! Each worker is one thread with a single-threaded tokio runtime. A connection never moves to another worker.
+//!
+//! One acceptor thread accepts connections on all client ports and passes each to the worker with the fewest
+//! connections. Cache clients keep a few long-lived connections, which `SO_REUSEPORT` would spread unevenly across
+//! cores. It would also let a second process bind the same port unnoticed. The hand-off happens once per connection and
+//! costs nothing per request.
 
 use crate::data::forward::{self, Links};
 use crate::data::prefetch_batch::Round;
@@ -35,48 +38,55 @@ use std::time::Duration;
 use tokio::sync::{Notify, mpsc};
 use tokio::time::Instant;
 
-/// How often each worker does its share of background work (expiry, dropped slots).
+/// Interval between a worker's background maintenance runs, which remove expired keys and dropped slots.
 const MAINTAIN_INTERVAL: Duration = Duration::from_millis(10);
 
-/// How often a worker's turn is marked while the node rests, about: often enough for the lease (`turns.rs`).
+/// Approximate interval at which a worker reports progress to the watchdog while the node is idle. It must be short
+/// enough to keep the lease (`state/watchdog.rs`).
 const IDLE_PROGRESS_INTERVAL: Duration = Duration::from_millis(150);
 
-/// After so many of these turns the rest of its upkeep follows.
+/// Number of progress reports per maintenance run while the node is idle.
 const IDLE_ITERATIONS_PER_UPKEEP: u32 = 5;
 
 const PULSE_INTERVAL: Duration = Duration::from_millis(90);
 
-/// Bytes read from a socket at once.
+/// Maximum number of bytes per socket read.
 const READ_BYTES: usize = 64 << 10;
 
-/// How long connections may take to end when the node stops.
+/// Time allowed for connections to close during shutdown.
 const STOP_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// Clients on their way to a worker when the node has all the clients it may have.
+/// Number of connections beyond the client limit that may be waiting for TLS detection or a handshake.
 const ARRIVING_ABOVE_MAX: usize = 64;
 
-/// What a worker's tasks share; never leaves its thread.
+/// State shared by the tasks of one worker. It never leaves the worker's thread.
 pub struct Worker {
+    /// Zero-based index of this worker.
     pub index: usize,
+    /// State shared by all threads.
     pub shared: Arc<Shared>,
+    /// This worker's data links to other nodes.
     pub links: Links,
+    /// The read buffer that this worker's tasks share.
     pub scratch: RefCell<Scratch>,
+    /// Pool of empty reply buffers.
     pub spares: Spares,
+    /// The current batch of requests whose keys are prefetched together.
     pub round: Round,
-    /// Runs scripts that are known to be short.
+    /// The script machine for scripts that are known to be short, which run inline on this worker.
     machine: RefCell<Machine>,
-    /// Something was written that other nodes are to have copies of.
+    /// Signalled when there are writes to send to replicas.
     changed: Notify,
-    /// Wakes tasks of this worker from other threads.
+    /// Batches the wake-ups that other threads send to this worker's tasks.
     pub batch_waker: Arc<BatchWaker>,
-    /// For tasks that look at something from time to time: together they wake the thread as often as one does.
+    /// A shared timer for tasks that poll periodically, so that together they wake the thread only once per tick.
     pub pulse: Pulse,
     stopping: Cell<bool>,
     connections: RefCell<BTreeMap<u64, Arc<TaskNotify>>>,
     next_connection: Cell<u64>,
 }
 
-/// Beats every [`PULSE_INTERVAL`], and about once a second while the node rests.
+/// A timer that ticks every [`PULSE_INTERVAL`], or about once per second while the node is idle.
 #[derive(Default)]
 pub struct Pulse {
     beat: Notify,
@@ -84,7 +94,7 @@ pub struct Pulse {
 }
 
 impl Pulse {
-    /// Waits for the next beat.
+    /// Waits for the next tick.
     pub async fn next(&self) {
         self.beat.notified().await;
     }
@@ -97,24 +107,26 @@ impl Pulse {
     }
 }
 
-/// Buffers used within one turn of one task.
+/// Buffers shared by a worker's tasks. Their contents are valid only until the task yields.
 pub struct Scratch {
+    /// Buffer for socket reads.
     pub input: Vec<u8>,
 }
 
 impl Worker {
-    /// As `wake`, from whatever thread, together with what else wakes tasks of this worker then.
+    /// Wraps `wake` so that calls from any thread are batched with this worker's other wake-ups.
     pub fn gathered(&self, wake: Wake) -> Wake {
         let batch_waker = self.batch_waker.clone();
         Arc::new(move || batch_waker.wake(&wake))
     }
 
-    /// Runs a script here and now if it is a short one and nothing is before it. True: it is answered.
+    /// Runs a script inline if it is short and no other job is ahead of it. Returns `true` if it ran and its reply is
+    /// ready.
     pub fn run_short(&self, job: &Arc<Job>) -> bool {
         self.machine.borrow_mut().run_here(job)
     }
 
-    /// Has a script run, here or on a thread.
+    /// Runs a script inline if possible, and otherwise submits it to a script thread.
     pub fn run_script(&self, job: &Arc<Job>, wake: &Wake) {
         match self.run_short(job) {
             true => self.flush_replication(),
@@ -122,11 +134,12 @@ impl Worker {
         }
     }
 
+    /// Returns `true` once the worker has started to shut down.
     pub fn is_stopping(&self) -> bool {
         self.stopping.get()
     }
 
-    /// Has the connection woken when the worker stops, until the returned guard drops.
+    /// Registers a connection to be notified when the worker stops. Dropping the returned guard unregisters it.
     pub fn register(self: &Rc<Worker>, notify: Arc<TaskNotify>) -> WorkerListing {
         let id = self.next_connection.get();
         self.next_connection.set(id + 1);
@@ -134,7 +147,7 @@ impl Worker {
         WorkerListing { worker: self.clone(), id }
     }
 
-    /// Has copies sent once every task that is ready now had its turn.
+    /// Schedules pending replication messages to be sent after the tasks that are currently ready have run.
     pub fn flush_replication(&self) {
         if self.shared.core.replication().has_changed() {
             self.changed.notify_one();
@@ -147,7 +160,7 @@ impl Worker {
     }
 }
 
-/// A connection's place in its worker's list.
+/// A guard that keeps a connection registered with its worker.
 pub struct WorkerListing {
     worker: Rc<Worker>,
     id: u64,
@@ -159,28 +172,30 @@ impl Drop for WorkerListing {
     }
 }
 
-/// A socket for a worker to serve.
+/// A new connection for a worker to serve.
 pub enum Arrival {
+    /// A client connection, and the listener that accepted it.
     Client(Incoming, ListenerKind),
-    /// A data link from another node. It counts as open until the guard is dropped.
+    /// A data link from another node. It counts as open until the [`OpenLink`] guard is dropped.
     Peer(Incoming, OpenLink),
+    /// A replication link from another node.
     Replication(Incoming),
 }
 
-/// Why a socket is not served.
+/// The reason why the worker pool rejected a connection.
 pub enum SocketRefused {
-    /// As many clients are connected as may be.
+    /// The client limit has been reached. Contains the rejected connection.
     Full(Arrival),
-    /// The node stops.
+    /// The node is shutting down.
     Stopping,
 }
 
-/// Hands sockets to workers.
+/// A handle for distributing new connections among the workers.
 #[derive(Clone)]
 pub struct WorkerPool {
     workers: Arc<Vec<WorkerHandle>>,
     clients_max: usize,
-    /// Clients that are on their way to a worker.
+    /// Number of accepted clients that have not been passed to a worker yet.
     arriving: Arc<AtomicUsize>,
 }
 
@@ -189,10 +204,11 @@ struct WorkerHandle {
     connections: Arc<AtomicUsize>,
 }
 
-/// A client's place among those on their way to a worker, until it drops.
+/// A permit that counts an accepted client as pending until it is dropped.
 pub struct ArrivalPermit(WorkerPool);
 
 impl ArrivalPermit {
+    /// Returns the pool that issued this permit.
     pub fn pool(&self) -> &WorkerPool {
         &self.0
     }
@@ -205,8 +221,9 @@ impl Drop for ArrivalPermit {
 }
 
 impl WorkerPool {
-    /// A place for a client that a worker cannot serve yet; none: there are too many. A few more than may be clients have one, to be
-    /// told that the node is full.
+    /// Returns a permit for a client that is not ready for a worker yet, or `None` if there are too many clients.
+    ///
+    /// A few permits are issued beyond the client limit, so that those clients can be sent an error.
     pub fn arrive(&self) -> Option<ArrivalPermit> {
         let served: usize = self.workers.iter().map(|handle| handle.connections.load(Ordering::Relaxed)).sum();
         let arriving = ArrivalPermit(self.clone());
@@ -214,7 +231,8 @@ impl WorkerPool {
         (served + before < self.clients_max + ARRIVING_ABOVE_MAX).then_some(arriving)
     }
 
-    /// Gives the socket to the worker with the fewest. It comes back when the node has all the clients it may have.
+    /// Passes a connection to the worker with the fewest connections. Returns a client connection in the error if the
+    /// client limit has been reached.
     pub fn give(&self, arrival: Arrival) -> Result<(), SocketRefused> {
         let loads = self.workers.iter().map(|handle| handle.connections.load(Ordering::Relaxed));
         if matches!(arrival, Arrival::Client(..)) && loads.sum::<usize>() >= self.clients_max {
@@ -223,12 +241,12 @@ impl WorkerPool {
         let least = self.workers.iter().min_by_key(|handle| handle.connections.load(Ordering::Relaxed));
         let Some(handle) = least else { return Err(SocketRefused::Stopping) };
         handle.connections.fetch_add(1, Ordering::Relaxed);
-        // Workers take sockets until they stop.
+        // Sending fails only after the worker has stopped.
         handle.arrivals.send(arrival).map_err(|_| SocketRefused::Stopping)
     }
 }
 
-/// Starts the workers; they run until the stop signal and their connections' end.
+/// Starts `count` worker threads. Each runs until the stop signal is received and its connections have closed.
 pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Result<(WorkerPool, Vec<JoinHandle<()>>)> {
     let mut pool = Vec::new();
     let mut running = Vec::new();
@@ -255,7 +273,7 @@ fn run(
     (connections, activity): (Arc<AtomicUsize>, Arc<Notify>),
 ) {
     timers::begin(Instant::now());
-    // Its tasks are local as they are, without the queue and the wake-ups of a `LocalSet` in between.
+    // A local runtime runs `!Send` tasks directly, without the extra queue and wake-ups of a `LocalSet`.
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build_local(Default::default()) {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -319,7 +337,7 @@ fn run(
                     worker.pulse.beat_when_due();
                     iterated_at = Instant::now();
                 }
-                // Then it has less time.
+                // The node is no longer idle, so recompute the timer with the shorter interval.
                 () = activity.notified() => {}
                 _ = stop.wait_for(|stop| *stop >= StopPhase::Orderly) => break,
             }
@@ -337,7 +355,7 @@ fn run(
 }
 
 fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>) {
-    /// Counts a connection out however its task ends.
+    /// A guard that decrements the worker's connection count, however the task ends.
     struct Counted(Arc<AtomicUsize>);
     impl Drop for Counted {
         fn drop(&mut self) {
@@ -381,7 +399,7 @@ pub fn accept_all(
     Box::pin(join_all(listeners.map(accept)).map(drop))
 }
 
-/// Accepts on one client door until the stop signal. With an `acceptor` the door may take TLS.
+/// Accepts clients on one listener until the node stops. TLS is available only if there is an `acceptor`.
 async fn accept(
     listener: TcpListener,
     listener_kind: ListenerKind,
@@ -428,7 +446,7 @@ async fn accept(
                 }
             }
             Err(error) => {
-                // Out of file descriptors or the like: the next client may have more luck in a moment.
+                // Errors such as running out of file descriptors are often temporary, so retry after a short delay.
                 refusals.note(&error);
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -436,7 +454,7 @@ async fn accept(
     }
 }
 
-/// Has a worker serve a client, or tells it that there are too many.
+/// Passes a client to a worker, or rejects it with an error because of protected mode or the client limit.
 pub fn admit(incoming: Incoming, listener_kind: ListenerKind, pool: &WorkerPool, shared: &Shared) {
     shared.connections.of(listener_kind).accept(incoming.session.is_some());
     let ends = (incoming.stream.peer_addr(), incoming.stream.local_addr());
@@ -445,11 +463,12 @@ pub fn admit(incoming: Incoming, listener_kind: ListenerKind, pool: &WorkerPool,
         shared.core.clients().refuse();
         return incoming.refuse(refusal.as_bytes());
     }
-    // A node that stops says nothing: clients try a connection that closed again, elsewhere, and not one that was refused.
+    // During shutdown, close without an error. Clients retry on another node after a closed connection, but not after
+    // an error reply.
     if let Err(SocketRefused::Full(Arrival::Client(incoming, _))) = pool.give(Arrival::Client(incoming, listener_kind))
     {
         shared.core.clients().refuse();
-        // The words of the client's protocol.
+        // Use the standard error of the client's protocol.
         incoming.refuse(match listener_kind {
             ListenerKind::Memcached => b"ERROR Too many open connections\r\n",
             _ => b"-ERR max number of clients reached\r\n",

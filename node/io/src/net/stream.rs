@@ -1,5 +1,6 @@
-//! A connection as whoever serves it reads and writes it, be it a client's or a link between nodes: the socket itself, or TLS on it.
-//! A plain one pays one comparison a call.
+//! A client or peer connection, with or without TLS, behind one interface.
+//!
+//! The overhead for an unencrypted connection is one branch per call.
 
 use crate::net::tls::common_name;
 use crate::net::tls::encrypted::Encrypted;
@@ -13,23 +14,30 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
+/// A TCP connection that is either unencrypted or protected by TLS.
 pub enum Stream {
+    /// An unencrypted connection.
     Plain(TcpStream),
+    /// A TLS connection.
     Tls(Box<Encrypted>),
 }
 
-/// A connection on its way to another thread: with TLS, its handshake is done.
+/// An accepted connection that is being moved to another thread. Its TLS handshake, if any, is complete.
 pub struct Incoming {
+    /// The socket, which is not registered with any runtime.
     pub stream: std::net::TcpStream,
+    /// The TLS session, or `None` if the connection is unencrypted.
     pub session: Option<Box<Connection>>,
 }
 
 impl Incoming {
+    /// Wraps an unencrypted connection.
     pub fn plain(stream: std::net::TcpStream) -> Incoming {
         Incoming { stream, session: None }
     }
 
-    /// Says a last word and ends the connection. A client that does not take it at once is closed without.
+    /// Sends a final message and closes the connection. The message is lost if the socket does not accept it
+    /// immediately.
     pub fn refuse(mut self, words: &[u8]) {
         let _ = match self.session {
             None => io::Write::write_all(&mut self.stream, words),
@@ -43,7 +51,7 @@ impl Incoming {
 }
 
 impl Stream {
-    /// Of the runtime that calls this.
+    /// Registers the connection with the current thread's runtime.
     pub fn new(incoming: Incoming) -> io::Result<Stream> {
         let stream = TcpStream::from_std(incoming.stream)?;
         Ok(match incoming.session {
@@ -52,6 +60,7 @@ impl Stream {
         })
     }
 
+    /// Returns the underlying socket.
     pub fn stream(&self) -> &TcpStream {
         match self {
             Stream::Plain(stream) => stream,
@@ -59,22 +68,24 @@ impl Stream {
         }
     }
 
+    /// Returns `true` if the connection uses TLS.
     pub fn is_encrypted(&self) -> bool {
         matches!(self, Stream::Tls(_))
     }
 
-    /// The name in the certificate by which the client proved who it is.
+    /// Returns the common name in the client's certificate, if it presented one.
     pub fn common_name(&self) -> Option<String> {
         let Stream::Tls(encrypted) = self else { return None };
         common_name(encrypted.session().peer_certificates()?.first()?)
     }
 
-    /// The node that the other side of a link has proved to be.
+    /// Returns the node ID in the peer's certificate, if it presented one.
     pub fn node(&self) -> Option<NodeId> {
         let Stream::Tls(encrypted) = self else { return None };
         peer_of(encrypted.session())
     }
 
+    /// Polls for read readiness, including data that the TLS layer has already buffered.
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self {
             Stream::Plain(stream) => stream.poll_read_ready(context),
@@ -82,7 +93,7 @@ impl Stream {
         }
     }
 
-    /// For what it is ready now, of what interests. One task at a time may ask.
+    /// Polls for the readiness states in `interest`. Only one task at a time may call this.
     pub fn poll_ready(&self, interest: Interest, context: &mut Context<'_>) -> Poll<io::Result<Ready>> {
         let mut is_ready = Ready::EMPTY;
         if interest.is_readable() && self.poll_read_ready(context)?.is_ready() {
@@ -94,11 +105,12 @@ impl Stream {
         if is_ready.is_empty() { Poll::Pending } else { Poll::Ready(Ok(is_ready)) }
     }
 
+    /// Waits for any of the readiness states in `interest`.
     pub async fn ready(&self, interest: Interest) -> io::Result<Ready> {
         poll_fn(|context| self.poll_ready(interest, context)).await
     }
 
-    /// 0: the other side sends nothing more.
+    /// Reads without blocking. Returns 0 at end of stream.
     pub fn try_read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         match self {
             Stream::Plain(stream) => try_read(stream, bytes),
@@ -106,7 +118,7 @@ impl Stream {
         }
     }
 
-    /// After `WouldBlock` the next write has to begin with the same bytes.
+    /// Writes without blocking. After `WouldBlock`, the next write must start with the same bytes.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
             Stream::Plain(stream) => stream.try_write(bytes),
@@ -114,7 +126,7 @@ impl Stream {
         }
     }
 
-    /// As [`Stream::try_write`].
+    /// Writes several buffers without blocking. The retry rule of [`Stream::try_write`] applies.
     pub fn try_write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
             Stream::Plain(stream) => stream.try_write_vectored(slices),
@@ -122,7 +134,8 @@ impl Stream {
         }
     }
 
-    /// How many bytes that the next write begins with the other side may have already.
+    /// Returns the number of bytes at the start of the next write that the peer may already have received. It is
+    /// nonzero only after a TLS write returned `WouldBlock`.
     pub fn begun(&self) -> usize {
         match self {
             Stream::Plain(_) => 0,
@@ -130,7 +143,8 @@ impl Stream {
         }
     }
 
-    /// Whether the client took bytes of a write that is not done: with TLS a write is done only as a whole.
+    /// Returns `true` if the socket has accepted TLS data since the last call. A TLS write can make progress and still
+    /// return `WouldBlock`.
     pub fn has_moved(&mut self) -> bool {
         match self {
             Stream::Plain(_) => false,
@@ -139,8 +153,10 @@ impl Stream {
     }
 }
 
-/// A read that did not fill its buffer took all there was. Saying so to the runtime saves the system call that would find nothing; what
-/// comes later is a new event, and the end of the stream stays one.
+/// Reads without blocking, and clears the socket's readiness after a short read.
+///
+/// A read that does not fill its buffer has drained the socket, so clearing readiness saves a system call that would
+/// find nothing. Later data raises a new event, and end of stream is still reported.
 pub fn try_read(stream: &TcpStream, bytes: &mut [u8]) -> io::Result<usize> {
     let mut length = 0;
     let read = stream.try_io(Interest::READABLE, || {
@@ -163,7 +179,7 @@ impl AsyncRead for Stream {
     }
 }
 
-/// What is written is on its way at once; there is nothing to flush.
+/// Writes go directly to the socket, so flushing does nothing.
 impl AsyncWrite for Stream {
     fn poll_write(mut self: Pin<&mut Self>, context: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         loop {
@@ -182,7 +198,7 @@ impl AsyncWrite for Stream {
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
             Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
-            // The end is told when it drops.
+            // `close_notify` is sent when the stream is dropped.
             Stream::Tls(_) => Poll::Ready(Ok(())),
         }
     }

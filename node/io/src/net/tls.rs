@@ -1,16 +1,17 @@
-//! Encrypted connections: the certificate the node proves itself with, and its renewal while the node runs.
+//! TLS for client connections, including certificate reloading while the node runs.
 //!
-//! The operator's files become one `ServerConfig`, which is replaced whole. Who is connected keeps the one it came with. The
-//! files are looked at once a minute and at SIGHUP; new ones that cannot serve are reported, and what is served stays.
+//! The operator's certificate files are loaded into one `ServerConfig`, which is replaced atomically. Existing
+//! connections keep the configuration that they started with. The files are checked once per minute and on SIGHUP. If
+//! the new files are unusable, the problem is logged and the previous certificate stays in use.
 //!
 //! ```text
-//! files.rs      the files: read, checked, made into a configuration
-//! encrypted.rs  a connection from then on, read and written by its worker
-//! links.rs      links to other nodes: how they are opened and taken, and with what
-//! authority.rs  the cluster's own authority, and certificates that name a node
-//! handover.rs   the authority's key on its way to a node that has no certificate yet
-//! token.rs      with which a new node gets one
-//! trust.rs      whether a certificate is of that authority
+//! files.rs      reads and validates the certificate files
+//! encrypted.rs  non-blocking I/O on an established TLS connection
+//! links.rs      certificates and TLS configuration for peer connections
+//! authority.rs  the cluster CA, and the node certificates that it issues
+//! handover.rs   transfers the cluster key to a node that has no certificate yet
+//! token.rs      join tokens, with which a new node obtains a certificate
+//! trust.rs      verifies certificates against the cluster CA
 //! ```
 
 pub mod authority;
@@ -42,38 +43,41 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::MissedTickBehavior;
 
-/// How often the files are looked at.
+/// Interval between checks of the certificate files.
 const POLL_INTERVAL: Duration = Duration::from_secs(60);
 
-/// An operator is warned this long before the certificate runs out.
+/// Time before certificate expiry at which the node starts to warn, in seconds.
 const RUNS_OUT_SOON_S: i64 = 14 * 24 * 3600;
 
+/// The reloadable TLS state of the client and control API ports.
 pub struct ListenerTls {
+    /// The certificate paths and TLS modes that the node was started with.
     pub settings: TlsSettings,
     serving: RwLock<Serving>,
     seen: Mutex<LastFiles>,
-    /// The operator asks for the files to be looked at now.
+    /// Signalled to check the certificate files immediately, as on SIGHUP.
     hangup: Notify,
 }
 
-/// What new connections are served with.
+/// The TLS configuration for new connections.
 struct Serving {
     config: Arc<ServerConfig>,
     certificate: Certificate,
-    /// Clients come back by these without a whole handshake, also after the certificate was renewed.
+    /// Issuer of session tickets. It is kept across certificate reloads, so that clients can still resume their
+    /// sessions.
     tickets: Arc<dyn ProducesTickets>,
-    /// Of the authorities of clients' certificates that the tickets were given out under.
+    /// Hash of the client CA file under which the tickets were issued.
     ca_digest: u64,
 }
 
-/// The files as they were looked at last.
+/// The result of the last check of the certificate files.
 struct LastFiles {
     digest: u64,
-    /// Why they could not serve.
+    /// The reason why the files were rejected, if they were.
     refused: Option<ConfigError>,
 }
 
-/// What came of looking at the files.
+/// The outcome of checking the certificate files.
 #[derive(Debug, PartialEq, Eq)]
 enum FileCheck {
     Unchanged,
@@ -82,6 +86,7 @@ enum FileCheck {
 }
 
 impl ListenerTls {
+    /// Loads and validates the certificate files named in `settings`.
     pub fn open(settings: TlsSettings) -> Result<ListenerTls, ConfigError> {
         let files = TlsFileContents::read(&settings)?;
         let serving = Serving::new(&files, &settings, None)?;
@@ -89,16 +94,17 @@ impl ListenerTls {
         Ok(ListenerTls { settings, serving: RwLock::new(serving), seen, hangup: Notify::new() })
     }
 
-    /// For one new connection.
+    /// Returns the configuration to use for a new connection.
     pub fn config(&self) -> Arc<ServerConfig> {
         self.serving.read().config.clone()
     }
 
+    /// Returns the validity period and serial number of the current certificate.
     pub fn certificate(&self) -> Certificate {
         self.serving.read().certificate.clone()
     }
 
-    /// What an operator should know of the certificate that is served.
+    /// Returns a warning if the current certificate has expired or expires soon.
     pub fn warning(&self) -> Option<String> {
         let certificate = self.certificate();
         let left = certificate.expires_at - process::unix_seconds();
@@ -110,12 +116,13 @@ impl ListenerTls {
         }
     }
 
-    /// Has the files looked at soon.
+    /// Requests an immediate check of the certificate files by the [`watch`] task.
     pub fn schedule_check(&self) {
         self.hangup.notify_one();
     }
 
-    /// Takes the files over if they changed and can serve. An operator who asks is told again what is wrong with them.
+    /// Loads the certificate files if they have changed and are valid. An error that was already reported is returned
+    /// again only if `is_requested` is set.
     fn reload_if_changed(&self, is_requested: bool) -> FileCheck {
         let (digest, serving) = match TlsFileContents::read(&self.settings) {
             Ok(files) if self.seen.lock().digest == files.digest() => {
@@ -143,7 +150,10 @@ impl ListenerTls {
 }
 
 impl Serving {
-    /// Tickets of `before` stay good, unless other clients may come now: a ticket spares them to show their certificates.
+    /// Builds the configuration from `files`.
+    ///
+    /// Session tickets issued by `before` stay valid unless the client CA has changed, because a resumed session skips
+    /// client certificate verification.
     fn new(files: &TlsFileContents, settings: &TlsSettings, before: Option<&Serving>) -> Result<Serving, ConfigError> {
         let ca_digest = files.ca_digest();
         let tickets = match before.filter(|before| before.ca_digest == ca_digest) {
@@ -156,7 +166,7 @@ impl Serving {
     }
 }
 
-/// Looks at the files for as long as the node runs.
+/// Reloads the certificate files when they change, and logs expiry warnings. Runs until the node stops.
 pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
     let mut timer = tokio::time::interval_at((std::time::Instant::now() + POLL_INTERVAL).into(), POLL_INTERVAL);
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -190,18 +200,22 @@ pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
 /// The validated TLS configuration of the client and control ports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TlsSettings {
-    /// The node's certificate, with those that lead to its authority behind it.
+    /// Path of the certificate chain: the node's certificate first, then any intermediates.
     pub cert: PathBuf,
+    /// Path of the private key.
     pub key: PathBuf,
-    /// Authorities of clients' certificates.
+    /// Path of the CA certificates used to verify client certificates.
     pub ca: Option<PathBuf>,
-    /// Names that clients use for every node; the certificate has to be good for each.
+    /// Host names that clients use for all nodes. The certificate must be valid for each of them.
     pub names: Vec<String>,
+    /// Whether client certificates are ignored, optional or required.
     pub client_certificates: TlsMode,
+    /// The TLS mode of each listener.
     pub listeners: ListenerModes,
 }
 
-/// How a client door takes connections. Links of other nodes have a port of their own.
+/// Returns the TLS mode of a client listener. Returns `Off` for the peer port, whose encryption is configured
+/// separately.
 pub fn mode_of(listeners: &ListenerModes, listener: ListenerKind) -> TlsMode {
     match listener {
         ListenerKind::Gateway => listeners.gateway,

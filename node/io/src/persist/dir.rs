@@ -1,10 +1,11 @@
-//! The folder `store/` of the data directory: one file a partition, replaced as a whole.
+//! The `store/` subdirectory of the data directory, which holds one file per partition.
 //!
-//! A file is written under another name, synced and then given its own, so a crash leaves the old one or the new one. What becomes void
-//! is gone before whoever caused that is answered: all files at once by one renaming of the folder. The disk itself has that a moment later.
+//! A file is written under a temporary name, synced and renamed, so a crash leaves either the old or the new version.
+//! Files that become invalid are removed before the request that invalidated them is answered. To discard all files at
+//! once, the directory is renamed. The removal is synced to disk shortly afterwards.
 //!
-//! A process that ends does not write again what has not changed: `last.json` says which partitions were as their files have them, or
-//! empty.
+//! Unchanged partitions are not rewritten at shutdown. Instead, `last.json` lists the partitions that were empty or
+//! matched their files.
 
 use super::file::{FileHead, FileSummary, PartitionWriter, inspect};
 use super::seal::{KEYS_FILE, SecretKey};
@@ -18,26 +19,26 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
-/// Of the disk, which has the metadata log too, so much stays free: a part in so many, and these bytes at most. The log is small, so more
-/// would only keep a large disk from being used.
+/// The free space reserved for the metadata log is 1/`FREE_PART` of the disk, up to `MAX_FREE_BYTES`. The log is small,
+/// so a larger reserve would only waste space on a large disk.
 const FREE_PART: u64 = 20;
 const MAX_FREE_BYTES: u64 = 1 << 30;
 
 const LAST_FILE: &str = "last.json";
 
-/// Of a disk of so many bytes.
+/// Returns the number of bytes to keep free on a disk of `all` bytes.
 fn kept_free(all: u64) -> u64 {
     (all / FREE_PART).min(MAX_FREE_BYTES)
 }
 
-/// Bytes that a folder's disk has free, and that are to stay so.
+/// Returns the free bytes and the reserved bytes of the file system that holds `dir`, if known.
 pub fn free_in(dir: &Path) -> Option<(u64, u64)> {
     let disk = rustix::fs::statvfs(dir).ok()?;
     let (free, all) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
     Some((free, kept_free(all)))
 }
 
-/// An error that says what is missing, unless a folder's disk has room for so many bytes more.
+/// Fails with `StorageFull` if writing `bytes` more bytes would use the reserve of the file system that holds `dir`.
 pub fn require_free_space_in(dir: &Path, bytes: u64) -> io::Result<()> {
     let Some((free, wanted)) = free_in(dir).filter(|(free, wanted)| free.saturating_sub(bytes) < *wanted) else {
         return Ok(());
@@ -52,55 +53,65 @@ pub fn require_free_space_in(dir: &Path, bytes: u64) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::StorageFull, why))
 }
 
-/// The files there are.
+/// The directory of partition files, with an in-memory index of its contents.
 #[derive(Debug)]
 pub struct StoreDir {
     dir: PathBuf,
-    /// What files are sealed with.
+    /// The data key, if files are encrypted at rest.
     key: Option<SecretKey>,
     state: Mutex<StoreDirState>,
-    /// Files came or went, and the disk may not have that yet.
+    /// Whether files were added or removed since the directory was last synced.
     is_unsynced: AtomicBool,
 }
 
-/// What a process that ended had, as its files have it or empty.
+/// The contents of `last.json`: the partitions that did not need to be written at shutdown.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Last {
+    /// The process that wrote the file.
     pub written_by: Incarnation,
+    /// Time of the write, in milliseconds since the Unix epoch.
     pub written_unix_ms: u64,
+    /// The partitions that were empty or matched their files.
     pub partitions: Vec<LastPartition>,
 }
 
+/// The state at shutdown of a partition that was empty or matched its file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LastPartition {
+    /// The partition's ID.
     pub partition: PartitionId,
+    /// The partition's generation.
     pub generation: u64,
+    /// Term of the partition's last log entry.
     pub term: u64,
+    /// Sequence number of the partition's last log entry.
     pub seq: u64,
-    /// There is no file.
+    /// Whether the partition was empty, in which case it has no file.
     pub is_empty: bool,
 }
 
 #[derive(Debug, Default)]
 struct StoreDirState {
     files: BTreeMap<PartitionId, FileSummary>,
-    /// How often files of each partition became void, and those of all.
+    /// The number of times that each partition's file, and the whole directory, has been discarded. A change
+    /// invalidates any draft in progress.
     discards: BTreeMap<PartitionId, u64>,
     discards_of_all: u64,
     last: Option<Last>,
 }
 
-/// A file on its way into the folder.
+/// A partition file that is still being written under a temporary name.
 pub struct DraftFile {
+    /// The writer for the file's frames.
     pub writer: PartitionWriter,
     head: FileHead,
     discards: u64,
 }
 
 impl StoreDir {
-    /// Looks at what is there, and drops what was left unfinished or void. `is_of_use`: whether this node may still need a file.
+    /// Scans the directory. Deletes unfinished files, discarded files, and files for which `is_of_use` returns `false`.
     pub fn open(
         data_dir: &Path,
         key: Option<SecretKey>,
@@ -140,21 +151,23 @@ impl StoreDir {
         self.dir.join(format!("{:05}.part", partition.0))
     }
 
+    /// Returns a summary of each partition file.
     pub fn files(&self) -> BTreeMap<PartitionId, FileSummary> {
         self.state.lock().files.clone()
     }
 
+    /// Returns `true` if there are no partition files and no `last.json`.
     pub fn is_empty(&self) -> bool {
         let state = self.state.lock();
         state.files.is_empty() && state.last.is_none()
     }
 
-    /// What the process before this one had when it ended, if it said so.
+    /// Returns the shutdown record of the previous process, if it wrote one.
     pub fn last(&self) -> Option<Last> {
         self.state.lock().last.clone()
     }
 
-    /// To be called when nothing changes any more.
+    /// Writes `last.json`. Call this only after the partitions have stopped changing.
     pub fn write_last(&self, last: &Last) -> io::Result<()> {
         fs::create_dir_all(&self.dir)?;
         let (path, fresh) = (self.dir.join(LAST_FILE), self.dir.join("last.tmp"));
@@ -164,22 +177,25 @@ impl StoreDir {
         fs::rename(fresh, path)
     }
 
-    /// An error that says what is missing, unless the disk has room for so many bytes more.
+    /// Fails with `StorageFull` if writing `bytes` more bytes would use the disk's reserve.
     pub fn require_free_space(&self, bytes: u64) -> io::Result<()> {
         self.dir.parent().map_or(Ok(()), |data_dir| require_free_space_in(data_dir, bytes))
     }
 
-    /// Bytes that are free, and that are to stay so. None: the disk does not say, and is taken to have room.
+    /// Returns the free and the reserved bytes of the disk. If they are unknown, callers assume that there is enough
+    /// space.
     fn free(&self) -> Option<(u64, u64)> {
         free_in(self.dir.parent()?)
     }
 
-    /// What files are sealed with, and the file in which that is, sealed too.
+    /// Returns the data key and the path of the file that stores it in encrypted form, or `None` without encryption at
+    /// rest.
     pub fn key(&self) -> Option<(&SecretKey, PathBuf)> {
         Some((self.key.as_ref()?, self.dir.with_file_name(KEYS_FILE)))
     }
 
-    /// When something else has filled the disk, the oldest file gives way: the metadata log needs room, or the node cannot vote.
+    /// Deletes the oldest partition file if free space is below half the reserve. The node cannot vote unless the
+    /// metadata log has space.
     pub fn evict_oldest(&self) {
         if self.free().is_some_and(|(free, wanted)| free < wanted / 2)
             && let Some(oldest) = self.files().into_values().min_by_key(|known| known.head.written_unix_ms)
@@ -189,6 +205,7 @@ impl StoreDir {
         }
     }
 
+    /// Starts a new file for the partition in `head`, under a temporary name.
     pub fn create(&self, head: FileHead) -> io::Result<DraftFile> {
         let head = FileHead { salt: self.key.as_ref().map(|_| SecretKey::salt()), ..head };
         let discards = self.state.lock().discards_of(head.partition);
@@ -198,7 +215,8 @@ impl StoreDir {
         Ok(DraftFile { writer, head, discards })
     }
 
-    /// The file takes the place of the one before. False: it became void while it was written.
+    /// Completes `draft` and replaces the partition's previous file. Returns `false` if the partition was discarded
+    /// while the draft was being written.
     pub fn finish(&self, draft: DraftFile, position: Position) -> io::Result<bool> {
         let DraftFile { writer, head, discards } = draft;
         let (path, bytes) = (self.path(head.partition), writer.bytes());
@@ -215,7 +233,7 @@ impl StoreDir {
         Ok(true)
     }
 
-    /// What came and went stays so after a power cut.
+    /// Syncs the directory and its parent, so that added and removed files survive a power loss.
     pub fn sync(&self) -> io::Result<()> {
         for dir in [Some(self.dir.as_path()), self.dir.parent()].into_iter().flatten() {
             match File::open(dir) {
@@ -227,13 +245,13 @@ impl StoreDir {
         Ok(())
     }
 
-    /// Nothing comes of a draft.
+    /// Deletes the partition's unfinished draft.
     pub fn give_up(&self, partition: PartitionId) {
-        // It may have gone with the folder.
+        // The draft may already have been removed with the directory.
         let _ = fs::remove_file(self.path(partition).with_extension("tmp"));
     }
 
-    /// Shows the frames of a partition's file. One that cannot be read is put aside.
+    /// Calls `show` for each frame of the partition's file. An unreadable file is renamed to `*.bad`.
     pub fn read(&self, partition: PartitionId, show: impl FnMut(&FileHead, &[u8])) -> io::Result<()> {
         let path = self.path(partition);
         if self.state.lock().was_empty(partition) {
@@ -245,7 +263,7 @@ impl StoreDir {
         })
     }
 
-    /// What the disk has of a partition is void.
+    /// Deletes the partition's file and invalidates any draft of it.
     pub fn discard(&self, partition: PartitionId) {
         let mut state = self.state.lock();
         *state.discards.entry(partition).or_default() += 1;
@@ -257,7 +275,8 @@ impl StoreDir {
         }
     }
 
-    /// The same of all partitions.
+    /// Discards the files and drafts of all partitions by renaming the directory. [`StoreDir::sweep`] deletes them
+    /// later.
     pub fn discard_all(&self) {
         let mut state = self.state.lock();
         state.discards_of_all += 1;
@@ -274,7 +293,7 @@ impl StoreDir {
         }
     }
 
-    /// Has the disk know what came and went, and frees what void files take.
+    /// Syncs pending directory changes to disk and deletes discarded directories.
     pub fn sweep(&self) -> io::Result<()> {
         if !self.is_unsynced.swap(false, Relaxed) {
             return Ok(());
@@ -284,7 +303,7 @@ impl StoreDir {
         for aside in (1..=count).rev().map(|number| self.dir.with_extension(format!("void-{number}"))) {
             match fs::remove_dir_all(&aside) {
                 Ok(()) => {}
-                // Those before it went earlier.
+                // Older directories were deleted by an earlier sweep.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => break,
                 Err(error) => return Err(error),
             }
@@ -294,7 +313,7 @@ impl StoreDir {
 }
 
 impl StoreDirState {
-    /// The process before this one had nothing in it, and no file has been written since.
+    /// Returns `true` if the partition was empty when the previous process stopped, and has had no file since.
     fn was_empty(&self, partition: PartitionId) -> bool {
         let is_it = |last: &LastPartition| last.partition == partition && last.is_empty;
         !self.files.contains_key(&partition) && self.last.iter().flat_map(|last| &last.partitions).any(is_it)

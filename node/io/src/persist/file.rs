@@ -1,14 +1,14 @@
-//! The file of one partition.
+//! The on-disk format of a partition file.
 //!
 //! ```text
-//!  head    "dcache-part 1\n" │ u32 length │ u32 crc32 │ JSON: who wrote it, and of what
-//!  frame   u32 length │ u32 crc32 │ effects, as copies get them in pieces                       any number
-//!  foot    u32 0 │ u64 term │ u64 seq │ u64 bytes of frames │ u32 crc32 of all before │ "end\n"
+//! header  "dcache-part 1\n" │ u32 length │ u32 crc32 │ JSON: the partition and its writer
+//! frame   u32 length │ u32 crc32 │ effects, encoded like the chunks of a full sync              (repeated)
+//! footer  u32 0 │ u64 term │ u64 seq │ u64 total frame bytes │ u32 crc32 of these fields │ "end\n"
 //! ```
 //!
-//! With a data key (`seal.rs`) frames are sealed, and one more says the same as the foot. Integers are little-endian. Without a foot a file
-//! is no file: its writer was interrupted. The foot is at the end, so what a disk has is known without reading all of it; the frames' sums
-//! are looked at when it is read.
+//! Integers are little-endian. With a data key (`seal.rs`), the frames are encrypted, and a final frame repeats the
+//! footer's term and sequence number. A file without a footer is invalid, because its writer was interrupted. The
+//! header and footer summarise the file without a full read; frame checksums are verified when it is loaded.
 
 use super::seal::{SealedFrames, SecretKey};
 use crate::sys::os;
@@ -22,44 +22,45 @@ use std::path::Path;
 const FIRST: &[u8] = b"dcache-part 1\n";
 const LAST: &[u8] = b"end\n";
 
-/// Of the foot, with the 0 before it.
+/// Size of the footer, including its leading zero.
 const FOOT_BYTES: u64 = 4 + 3 * 8 + 4 + LAST.len() as u64;
 
-/// A frame has a piece of a few hundred KiB and what changed meanwhile; a value may have 512 MiB.
+/// Maximum frame size. A frame normally holds a chunk of a few hundred KiB plus concurrent writes, but a single value
+/// can be 512 MiB.
 const FRAME_BYTES_MAX: u32 = 1 << 30;
 const HEAD_BYTES_MAX: u32 = 1 << 16;
 
-/// How often it is written through to the disk, so that little is left to do at the end.
+/// Number of bytes written between syncs, which keeps the final sync short.
 const SYNC_INTERVAL_BYTES: u64 = 4 << 20;
 
-/// What a file is of.
+/// The header of a partition file.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FileHead {
-    /// The cluster, or the node that stood alone.
+    /// The cluster ID, or the node ID of a standalone node.
     pub cluster: NodeId,
     pub partition: PartitionId,
-    /// How many there are in all.
+    /// Total number of partitions in the cluster.
     pub partitions: u16,
     pub generation: u64,
-    /// The process that wrote it.
+    /// The process that wrote the file.
     pub written_by: Incarnation,
     pub written_unix_ms: u64,
-    /// That process had stopped serving.
+    /// Whether the file was written at shutdown, after the process had stopped serving.
     pub is_final: bool,
-    /// Of marks: entries in it are not newer.
+    /// The invalidation clock when the file was written. No entry in the file is newer.
     #[serde(rename = "era")]
     pub logical_time: u64,
-    /// Of the node that wrote it, which says which effects it may have.
+    /// The protocol level at the time of writing, which determines the effects that the file may contain.
     pub level: u16,
-    /// Sum of the rules by which keys went to disk.
+    /// Checksum of the persistence rules that selected the file's keys.
     pub rules: u32,
-    /// Of the key that its frames are sealed with; none: they are not.
+    /// Salt for deriving the file's encryption key, or `None` if the file is unencrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<String>,
 }
 
-/// A whole file, as its two ends tell of it.
+/// The information in the header and footer of a complete file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileSummary {
     pub head: FileHead,
@@ -67,14 +68,14 @@ pub struct FileSummary {
     pub bytes: u64,
 }
 
-/// What was written in all.
+/// The size and checksum of a whole file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WrittenTotals {
     pub bytes: u64,
     pub crc32: u32,
 }
 
-/// A file that is summed while it is written.
+/// A file that computes the size and checksum of the data written to it.
 struct Summed {
     file: File,
     sum: crc32fast::Hasher,
@@ -94,7 +95,7 @@ impl Write for Summed {
     }
 }
 
-/// A file that is being written.
+/// A writer for one partition file.
 pub struct PartitionWriter {
     file: BufWriter<Summed>,
     bytes: u64,
@@ -107,7 +108,8 @@ fn damaged(why: &str) -> io::Error {
 }
 
 impl PartitionWriter {
-    /// `key`: that of the directory, if frames are to be sealed; then the head has a salt.
+    /// Creates the file and writes its header. If `head` has a salt, frames are encrypted with a key derived from the
+    /// data key `key`.
     pub fn create(path: &Path, head: &FileHead, key: Option<&SecretKey>) -> io::Result<PartitionWriter> {
         let file = Summed { file: File::create(path)?, sum: crc32fast::Hasher::new(), bytes: 0 };
         let mut file = BufWriter::with_capacity(1 << 18, file);
@@ -145,12 +147,12 @@ impl PartitionWriter {
         Ok(())
     }
 
-    /// Bytes of frames.
+    /// Returns the total size of the frames written so far, in bytes.
     pub fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// The file is whole, and on disk.
+    /// Writes the footer and syncs the file to disk.
     pub fn finish(mut self, position: Position) -> io::Result<WrittenTotals> {
         if let Some(mut seals) = self.seals.take() {
             self.write(&seals.seal(&encode_position(position), true)?)?;
@@ -178,7 +180,7 @@ fn write_framed(file: &mut impl Write, body: &[u8]) -> io::Result<()> {
     file.write_all(body)
 }
 
-/// The next frame; none: the foot begins.
+/// Reads the next frame into `body`. Returns `false` at the start of the footer.
 fn read_framed(file: &mut impl Read, bytes_max: u32, body: &mut Vec<u8>) -> io::Result<bool> {
     let mut word = [0; 4];
     file.read_exact(&mut word)?;
@@ -191,7 +193,7 @@ fn read_framed(file: &mut impl Read, bytes_max: u32, body: &mut Vec<u8>) -> io::
     }
     file.read_exact(&mut word)?;
     body.clear();
-    // No more memory than there are bytes.
+    // Grow the buffer as data is read, so that a corrupt length cannot cause a large allocation.
     if file.take(u64::from(length)).read_to_end(body)? < length as usize {
         return Err(damaged("it ends too early"));
     }
@@ -201,7 +203,7 @@ fn read_framed(file: &mut impl Read, bytes_max: u32, body: &mut Vec<u8>) -> io::
     }
 }
 
-/// What seals or opens the frames of a file, if they are sealed.
+/// Returns the cipher for a file's frames, or `None` if the file is unencrypted.
 fn frames(key: Option<&SecretKey>, head: &FileHead, bytes: &[u8]) -> io::Result<Option<SealedFrames>> {
     match (&head.salt, key) {
         (Some(salt), Some(key)) => key.frames(salt, bytes).map(Some),
@@ -214,7 +216,7 @@ fn encode_position(position: Position) -> Vec<u8> {
     [position.term.to_le_bytes(), position.seq.to_le_bytes()].concat()
 }
 
-/// The head, and its bytes.
+/// Reads the header. Returns it both parsed and as raw bytes.
 fn read_head(file: &mut impl Read) -> io::Result<(FileHead, Vec<u8>)> {
     let mut first = [0; FIRST.len()];
     file.read_exact(&mut first)?;
@@ -226,7 +228,7 @@ fn read_head(file: &mut impl Read) -> io::Result<(FileHead, Vec<u8>)> {
     Ok((serde_json::from_slice(&head)?, head))
 }
 
-/// What a file is of, and how far it goes.
+/// Reads and validates a file's header and footer, without reading its frames.
 pub fn inspect(path: &Path) -> io::Result<FileSummary> {
     let mut file = File::open(path)?;
     let (head, _) = read_head(&mut file)?;
@@ -242,7 +244,7 @@ pub fn inspect(path: &Path) -> io::Result<FileSummary> {
     Ok(FileSummary { head, position: Position { term: number(4), seq: number(12) }, bytes: number(20) })
 }
 
-/// Shows the frames of a file in order. An error: what was shown is not to be used.
+/// Calls `show` for each frame in order. After an error, the frames already delivered must not be used.
 pub fn read(path: &Path, key: Option<&SecretKey>, mut show: impl FnMut(&FileHead, &[u8])) -> io::Result<()> {
     let known = inspect(path)?;
     let mut file = BufReader::with_capacity(1 << 18, File::open(path)?);

@@ -1,12 +1,15 @@
-//! Invalidations beside the keys on disk, in `marks.log` of the data directory: a key that comes back from a file must not be one that was
-//! invalidated since.
+//! The invalidation log, `marks.log` in the data directory.
+//!
+//! The log prevents a key that was invalidated after its partition file was written from reappearing when that file is
+//! loaded.
 //!
 //! ```text
-//!  "dcache-marks 1\n", then records: u32 length │ u32 crc32 │ as `core` makes them (`invalidation/persisted.rs`)
+//! "dcache-marks 1\n", then records: u32 length │ u32 crc32 │ payload (`invalidation/persisted.rs` in `dcache-core`)
 //! ```
 //!
-//! Each record is written before the invalidation is answered, and reaches the disk itself a moment later: a process that is killed loses
-//! none. The file begins anew, with all marks there are, when it has grown. One that lacks something is of no use, and removed.
+//! Each record is written before the invalidation is acknowledged and is synced shortly afterwards, so killing the
+//! process loses nothing. When the file has grown, it is rewritten from the current invalidation records. A log with
+//! missing records is useless and is removed.
 
 use super::seal::SecretKey;
 use parking_lot::Mutex;
@@ -17,16 +20,16 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 const FIRST: &[u8] = b"dcache-marks 1\n";
 
-/// From then on it begins anew; one with all marks may be larger.
+/// The log is rewritten once it exceeds twice its initial size plus this many bytes.
 const BYTES_MAX: u64 = 4 << 20;
 
-/// Larger than any that is written: no memory is taken for a damaged one.
+/// Size above which the file is treated as corrupt. No valid log is this large.
 const READ_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Debug)]
 pub struct InvalidationLog {
     path: PathBuf,
-    /// What records are sealed with: they may have beginnings of keys.
+    /// The data key that encrypts records, which may contain key prefixes.
     key: Option<SecretKey>,
     open: Mutex<Option<InvalidationFile>>,
     is_unsynced: AtomicBool,
@@ -36,7 +39,7 @@ pub struct InvalidationLog {
 struct InvalidationFile {
     file: File,
     bytes: u64,
-    /// At which it begins anew.
+    /// Size above which the log is rewritten.
     bytes_max: u64,
 }
 
@@ -46,7 +49,9 @@ impl InvalidationLog {
         InvalidationLog { path: data_dir.join("marks.log"), key, open, is_unsynced }
     }
 
-    /// The records there are; none: there is no file, or it is damaged. A crash may have cut the last one, which nobody was answered for.
+    /// Returns all records, or `None` if the file is missing, empty or corrupt.
+    ///
+    /// A truncated last record is ignored: a crash interrupted its write, so it was never acknowledged.
     pub fn read(&self) -> Option<Vec<Vec<u8>>> {
         let length = fs::metadata(&self.path).ok()?.len();
         let bytes = fs::read(&self.path).ok().filter(|_| length <= READ_BYTES_MAX)?;
@@ -72,7 +77,8 @@ impl InvalidationLog {
         self.open.lock().as_ref().is_some_and(|open| open.bytes > open.bytes_max)
     }
 
-    /// Begins the file anew; `all` tells all marks that there are, and is asked while no other is added.
+    /// Replaces the log with one record of all current invalidations. `all` encodes that record and is called while
+    /// appends are blocked.
     pub fn begin(&self, all: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
         let mut open = self.open.lock();
         let fresh = self.path.with_extension("tmp");
@@ -119,12 +125,12 @@ impl InvalidationLog {
     pub fn sync(&self) {
         if self.is_unsynced.swap(false, Relaxed) {
             let file = self.open.lock().as_ref().and_then(|open| open.file.try_clone().ok());
-            // What a power cut takes is known to other nodes.
+            // A failed sync is tolerable, because other nodes have any invalidations that a power loss would drop.
             let _ = file.map(|file| file.sync_data());
         }
     }
 
-    /// No keys go to disk any more.
+    /// Closes and removes the log. Called when the node stops persisting keys.
     pub fn end(&self) {
         *self.open.lock() = None;
         self.remove();

@@ -1,4 +1,5 @@
-//! Where the master key of keys on disk comes from: a file, the environment, or a command, as one that asks a key service.
+//! Sources of the master key for encryption at rest: a file, an environment variable, or a command such as a KMS
+//! client.
 
 use super::seal::{KEY_BYTES, SecretKey};
 use dcache_protocol::encoding::from_hex;
@@ -10,17 +11,21 @@ use std::process::{Command, Stdio};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
 
-/// How long a command may take.
+/// Timeout for a key command.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Longer than a key in hexadecimal digits, with the end of its line.
+/// Maximum number of bytes read from a key file or command. It is well above the length of a hex key and a newline.
 const TEXT_BYTES_MAX: u64 = 4096;
 
+/// The location of a hex-encoded master key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeySource {
+    /// `file:PATH`: a file that only its owner can access.
     File(PathBuf),
+    /// `env:NAME`: an environment variable.
     Environment(String),
+    /// `command:LINE`: the standard output of a shell command.
     Command(String),
 }
 
@@ -38,6 +43,7 @@ impl FromStr for KeySource {
 }
 
 impl KeySource {
+    /// Reads and decodes the key. The error is a message for the operator.
     pub fn read(&self) -> Result<SecretKey, String> {
         let (from, text) = match self {
             KeySource::File(path) => {
@@ -64,14 +70,14 @@ impl KeySource {
     }
 }
 
-/// What a command prints.
+/// Runs a shell command and returns its standard output.
 fn command_output(line: &str) -> Result<String, String> {
     let failed = |why: String| format!("{line:?}: {why}");
     let mut command = Command::new("sh");
     command.args(["-c", line]).stdin(Stdio::null()).stdout(Stdio::piped());
     let mut child = command.spawn().map_err(|error| failed(error.to_string()))?;
     let until = Instant::now() + COMMAND_TIMEOUT;
-    // A key is less than a pipe takes, so the command ends without a reader.
+    // A key fits in the pipe buffer, so the command can exit before its output is read.
     let status = loop {
         match child.try_wait().map_err(|error| failed(error.to_string()))? {
             Some(status) => break status,

@@ -1,4 +1,4 @@
-//! What a process reads from disk after its start: partitions that nobody serves before, and copies of what others serve.
+//! Loads partition files after a restart, both for partitions without a primary and for this node's replicas.
 
 use super::file::FileSummary;
 use super::rules::DiskRules;
@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
 
 impl Store {
-    /// Reads what this process is to read, several partitions at a time.
+    /// Loads the partitions that this node must recover from disk, in parallel.
     pub(super) fn read_due(&self, metadata: &Metadata) {
         let due: Vec<(PartitionId, DiskRecovery)> = self.core.pending_disk_recoveries();
         if due.is_empty() {
@@ -32,15 +32,18 @@ impl Store {
                         tracing::error!("partition {} cannot be read from disk: {error}", partition.0);
                     }
                 }
-                // Who stands alone has nobody to ask for another copy.
+                // A standalone node has no replica to fall back on, so it keeps whatever it could read.
                 self.core.end_disk_recovery(*partition, read.is_ok() || !metadata.is_formed());
             }
         });
         tracing::info!(partitions = due.len(), "read from disk in {} ms", begun.elapsed().as_millis());
     }
 
-    /// Reads partitions that others serve and this node has a copy of, so that it only needs what changed since. Files without some keys of
-    /// a partition cannot go on by the log, and are compared.
+    /// Loads this node's replicas of partitions that other nodes serve, so that only later changes have to be
+    /// transferred.
+    ///
+    /// A replica whose file omits some keys cannot resume from the primary's log, and is compared with the primary
+    /// instead.
     pub(super) fn return_due(&self, metadata: &Metadata) {
         let due: Vec<PartitionId> = self.core.to_return();
         if due.is_empty() {
@@ -77,7 +80,8 @@ impl Store {
     }
 }
 
-/// What a node that stands alone has on its disk it reads first, and serves then. `before`: the process before this one.
+/// Marks the persisted partitions of a standalone node for recovery, so that they are loaded before they are served.
+/// `before` is the incarnation of the previous process.
 pub fn recover_standalone(
     metadata: &mut Metadata,
     me: &NodeRecord,

@@ -1,24 +1,24 @@
-//! Which keys go to disk, as the namespaces say.
+//! Derives the persistence rules from the namespace settings.
 
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::{Match, NamespaceSpec, Persist};
 
-/// Which keys go to disk, and when.
+/// A summary of which keys are persisted, and when.
 #[derive(Debug)]
 pub struct DiskRules {
     pub sum: u32,
-    /// While the node runs; none: at a stop only.
+    /// The shortest write interval of any namespace in milliseconds, or `None` if files are written only at shutdown.
     pub every_ms: Option<u64>,
-    /// Some keys are written at a stop only.
+    /// Whether any namespace is persisted only at shutdown.
     pub has_stop: bool,
-    /// Some are not copied, and so in no log.
+    /// Whether any persisted namespace has no replicas, so that its writes are not in the replication log.
     pub has_unlogged: bool,
-    /// Some do not go to disk.
+    /// Whether any namespace is not persisted.
     pub has_off: bool,
 }
 
 impl DiskRules {
-    /// None: no keys do.
+    /// Returns the rules for `metadata`, or `None` if no namespace is persisted.
     pub fn of(metadata: &Metadata) -> Option<DiskRules> {
         let rule =
             |spec: &'_ NamespaceSpec| (spec.matches.clone(), metadata.persist_of(spec), spec.replicas == Some(0));

@@ -1,12 +1,13 @@
-//! How keys on disk are sealed, so that who has the disk alone cannot read them.
+//! Encryption at rest, which keeps the data unreadable to anyone who has only the disk.
 //!
 //! ```text
-//!  master key, which the operator keeps ─► opens `keys.json` ─► the data key ─► a key for each file, by its salt ─► frames
+//! master key (held by the operator) ─► decrypts `keys.json` ─► data key ─► per-file key, from its salt ─► frames
 //! ```
 //!
-//! The master key seals 32 bytes and no data, so another one takes its place at once. Frames are numbered, the last is marked, and each names
-//! the head of its file: one that is missing, moved, or of another file is noticed. (STREAM: Hoang, Reyhanitabar, Rogaway, Vizár, "Online
-//! Authenticated-Encryption and its Nonce-Reuse Misuse-Resistance", 2015.) Left out: where the master key comes from (`key.rs`).
+//! The master key encrypts only the 32-byte data key, so rotating it rewrites no data. Each frame's nonce holds its
+//! index and a last-frame flag, and the file header is associated data. A frame that is missing, reordered or taken
+//! from another file is therefore detected. This is the STREAM construction (Hoang, Reyhanitabar, Rogaway, Vizár,
+//! "Online Authenticated-Encryption and its Nonce-Reuse Misuse-Resistance", 2015). `key.rs` obtains the master key.
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, RandomizedNonceKey, UnboundKey};
 use aws_lc_rs::error::Unspecified;
@@ -21,18 +22,18 @@ use std::path::Path;
 
 pub const KEY_BYTES: usize = 32;
 
-/// A key that is never shown.
+/// A 256-bit master key or data key. `Debug` does not print it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SecretKey([u8; KEY_BYTES]);
 
 pub const KEYS_FILE: &str = "keys.json";
 
-/// `keys.json` of the data directory.
+/// The contents of `keys.json` in the data directory.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct KeysFile {
     format: u32,
-    /// Of the master key.
+    /// Name of the master key that encrypts `data_key`.
     name: String,
     data_key: String,
 }
@@ -59,7 +60,7 @@ impl SecretKey {
         Ok(UnboundKey::from(secret.expand(&[purpose], &AES_256_GCM).map_err(failed)?))
     }
 
-    /// What it is called in messages and files. It says nothing about the key itself.
+    /// Returns a short identifier for use in messages and files. It reveals nothing about the key.
     pub fn name(&self) -> String {
         let mut name = [0; 4];
         let secret = Salt::new(HKDF_SHA256, b"").extract(&self.0);
@@ -67,14 +68,15 @@ impl SecretKey {
         if filled.is_ok() { to_hex(&name) } else { String::new() }
     }
 
-    /// A text of its own, under a random nonce that stands before it.
+    /// Encrypts a standalone message. Returns a random nonce followed by the ciphertext.
     pub fn seal(&self, text: &[u8]) -> io::Result<Vec<u8>> {
         let (mut sealed, key) = (text.to_vec(), RandomizedNonceKey::new(&AES_256_GCM, &self.0).map_err(failed)?);
         let nonce = key.seal_in_place_append_tag(Aad::empty(), &mut sealed).map_err(failed)?;
         Ok([&nonce.as_ref()[..], &sealed].concat())
     }
 
-    /// None: it was sealed with another key, or changed.
+    /// Decrypts the output of [`SecretKey::seal`]. Returns `None` if it was encrypted with another key or has been
+    /// modified.
     pub fn open(&self, sealed: &[u8]) -> Option<Vec<u8>> {
         let mut bytes = sealed.to_vec();
         let (nonce, sealed) = bytes.split_at_mut_checked(NONCE_LEN)?;
@@ -83,12 +85,12 @@ impl SecretKey {
         key.open_in_place(nonce, Aad::empty(), sealed).ok().map(|text| text.to_vec())
     }
 
-    /// For the frames of a new file, with the salt that its head is to have.
+    /// Generates a random salt for the header of a new file, as hex.
     pub fn salt() -> String {
         to_hex(&random())
     }
 
-    /// Seals or opens the frames of a file with this salt. `head`: its bytes.
+    /// Returns the cipher for the frames of the file that has this `salt` and the header bytes `head`.
     pub fn frames(&self, salt: &str, head: &[u8]) -> io::Result<SealedFrames> {
         let salt = from_hex(salt).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "its salt is none"))?;
         let key = LessSafeKey::new(self.derived(&salt, b"dcache frames")?);
@@ -110,7 +112,7 @@ impl aws_lc_rs::hkdf::KeyType for KeyLength {
     }
 }
 
-/// The frames of one file, in their order.
+/// A cipher that encrypts or decrypts the frames of one file, in order.
 pub struct SealedFrames {
     key: LessSafeKey,
     head: Vec<u8>,
@@ -139,7 +141,10 @@ impl SealedFrames {
     }
 }
 
-/// The data key of a directory, by the master key that is used now or by one of those before it. An error: why there is none.
+/// Returns the data key of `data_dir`, generating one if necessary, or `None` if encryption at rest is not in use.
+///
+/// `masters` holds the current master key followed by earlier ones. A data key that is encrypted with an earlier one is
+/// re-encrypted with the current one.
 pub fn data_key(data_dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretKey>, String> {
     let path = data_dir.join(KEYS_FILE);
     let failed = |error: io::Error| format!("{}: {error}", path.display());
@@ -175,7 +180,8 @@ pub fn data_key(data_dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretK
     Ok(Some(key))
 }
 
-/// What the files beside a copy of `keys.json` are sealed with. None: there is no such file, and they are plain.
+/// Returns the data key from the copy of `keys.json` in a snapshot directory. Returns `None` if there is no such file,
+/// which means that the snapshot is unencrypted.
 pub fn kept_key(dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretKey>, String> {
     let path = dir.join(KEYS_FILE);
     let failed = |error: io::Error| format!("{}: {error}", path.display());
@@ -193,7 +199,7 @@ pub fn kept_key(dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretKey>, 
     key.map(Some)
 }
 
-/// Under another name until it is whole, which has this extension.
+/// Replaces a file atomically and durably, through a temporary file with the given `extension`.
 pub fn write_whole(path: &Path, extension: &str, bytes: &[u8]) -> io::Result<()> {
     let fresh = path.with_extension(extension);
     let mut file = File::create(&fresh)?;

@@ -1,8 +1,12 @@
-//! This node's part in snapshots, on the thread `disk`: it writes the partitions that it serves into the snapshot's folder, tells the cluster
-//! which are whole, and writes the manifest when all are. What is still to be written is decided in `cluster::snapshot`.
+//! Writes this node's part of a cluster snapshot, on the `disk` thread.
 //!
-//! A file is written as those in `store/` are, and has the keys of all namespaces. One that is cancelled or fails is removed, its manifest
-//! first. Left out: how snapshots are read (`opened.rs`), and asked for (`snapshots.rs` of the crate).
+//! The node writes the partitions that it serves into the snapshot directory and reports each completed file to the
+//! cluster. The manifest is written once all files are complete. `snapshot` in `dcache-cluster` decides what remains to
+//! be written.
+//!
+//! Snapshot files have the same format as those in `store/`, but contain the keys of all namespaces. A cancelled or
+//! failed snapshot is removed, starting with its manifest. `snapshot/opened.rs` reads snapshots, and the control plane
+//! starts them.
 
 mod loaded;
 mod opened;
@@ -32,39 +36,40 @@ use std::path::Path;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-/// How long files are written before the cluster hears of them, and the thread looks for other work.
+/// Time spent writing files before the thread reports them to the cluster and checks for other work.
 const WRITE_SLICE: Duration = Duration::from_secs(1);
 
-/// Pause after the disk refused something, or had no room.
+/// Retry delay after a disk error or a lack of space.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
 
-/// Tries to remove a folder from which another node may be removing files too.
+/// Number of attempts to remove a directory, from which other nodes may be deleting files concurrently.
 const REMOVALS: u32 = 5;
 
-/// What the thread remembers.
+/// The disk thread's snapshot progress between iterations.
 #[derive(Debug, Default)]
 pub struct SnapshotState {
     of: OperationId,
-    /// Files that are whole, whether or not the cluster has heard of them.
+    /// The files that this process has completed, whether or not the cluster has recorded them.
     files: BTreeMap<PartitionId, SnapshotFile>,
     not_before: Duration,
-    /// The last one whose end was seen to.
+    /// The last finished snapshot operation that has been cleaned up.
     over: OperationId,
 }
 
-/// The snapshot under way, as this node sees it.
+/// This node's view of the snapshot in progress.
 struct RunningSnapshot<'a> {
     metadata: &'a Metadata,
     operation: &'a Operation,
     snapshot: &'a Snapshot,
     dir: &'a Path,
-    /// Of the node, and of its folder in that one.
+    /// The node's name, which is also the name of its subdirectory in `dir`.
     name: &'a str,
     should_continue: &'a dyn Fn() -> bool,
 }
 
 impl Store {
-    /// Writes for a while what this node is to write of the snapshot under way. What the cluster is to agree on then.
+    /// Writes this node's part of the current snapshot for about one `WRITE_SLICE`. Returns the progress steps to
+    /// propose to the cluster.
     pub(super) fn take_snapshot(
         &self,
         metadata: &Metadata,
@@ -78,7 +83,7 @@ impl Store {
         if now < memory.not_before {
             return None;
         }
-        // No partition is told for two files at once.
+        // Prevent a partition from being saved to two files at once.
         let _writing = self.writing.lock();
         let should_continue = || !self.is_ending.load(Relaxed) && is_wanted();
         let (dir, name) = (Path::new(&snapshot.dir), &*metadata.nodes.get(&me.node)?.name);
@@ -107,7 +112,8 @@ impl Store {
         (!steps.is_empty()).then_some((operation.id, steps))
     }
 
-    /// Writes partitions that this node serves and that have no file, one after the other, until the turn is over.
+    /// Writes the missing files of the partitions that this node serves, one at a time, until `WRITE_SLICE` has
+    /// elapsed.
     fn write_missing(
         &self,
         target: &RunningSnapshot<'_>,
@@ -122,7 +128,7 @@ impl Store {
         }
         let savable: BTreeMap<PartitionId, Savable> =
             self.core.savable().into_iter().map(|of| (of.partition, of)).collect();
-        // One that is not there is about to be served here.
+        // Skip partitions that are not savable yet, because this node is only about to start serving them.
         for part in due.iter().filter_map(|number| savable.get(number)) {
             let file = match target.found(memory, part.partition) {
                 Some(file) => Some(SnapshotFile { node: me.node, incarnation: me.incarnation, ..file.clone() }),
@@ -139,7 +145,7 @@ impl Store {
         Ok(())
     }
 
-    /// Writes one partition. None: nothing came of it, and it is looked at again.
+    /// Writes one partition to the snapshot. Returns `None` if the write was abandoned and must be retried.
     fn write_part(&self, target: &RunningSnapshot<'_>, part: &Savable) -> io::Result<Option<SnapshotFile>> {
         let (own, number, me) = (target.dir.join(target.name), part.partition, self.core.config().member());
         create_dirs(target.dir, &own)?;
@@ -164,7 +170,7 @@ impl Store {
             });
         self.core.end_saving(&saving);
         if !matches!(written, Ok(Some(_))) {
-            // It may have gone with the folder.
+            // The temporary file may already have been removed with the directory.
             let _ = fs::remove_file(&fresh);
         }
         let Some((Position { term, seq }, at_unix_ms, WrittenTotals { bytes, crc32 })) = written? else {
@@ -188,7 +194,7 @@ impl Store {
         }))
     }
 
-    /// Removes what is left of snapshots that nothing came of, and older ones that are not to stay beside a new one.
+    /// Removes cancelled and failed snapshots, and prunes old scheduled snapshots after a new one completes.
     pub(super) fn end_snapshots(&self, metadata: &Metadata) {
         let mut memory = self.snapshots.lock();
         for operation in metadata.operations.values().filter(|operation| operation.id > memory.over).collect::<Vec<_>>()
@@ -206,7 +212,7 @@ impl Store {
         }
     }
 
-    /// In the folder of the schedule so many whole ones stay.
+    /// Prunes the schedule's directory to the configured number of complete snapshots, if `new` is in that directory.
     fn remove_older(&self, metadata: &Metadata, new: &Path) {
         let Some(schedule) = metadata.snapshot_schedule() else { return };
         let dir = Path::new(&schedule.to);
@@ -215,14 +221,14 @@ impl Store {
         }
         let cluster = metadata.cluster_id.unwrap_or(self.core.config().id);
         let whole = list(dir).unwrap_or_default().into_iter().filter(|of| of.manifest.cluster == cluster);
-        // The newest come first.
+        // `list` returns the newest snapshot first.
         for old in whole.skip(usize::from(schedule.keep)).filter(|old| old.dir != new) {
             tracing::info!("{} is removed: {} newer snapshots stay", old.dir.display(), schedule.keep);
             remove(&old.dir);
         }
     }
 
-    /// Whether this node could write its part of a snapshot into a folder.
+    /// Checks that this node could write its part of a snapshot to `dir`.
     pub fn probe_dir(&self, dir: &str, node: NodeId) -> Result<(), ApiError> {
         let failed = |code, why: String| ApiError { code, message: why, why: None, hints: Vec::new() };
         if let Some(why) = &self.locked {
@@ -232,7 +238,7 @@ impl Store {
         if !path.is_dir() {
             return Err(failed(ErrorCode::NotFound, missing_dir(path).to_string()));
         }
-        // One may be left of a process that was killed.
+        // A killed process may have left its probe directory behind.
         let _ = fs::remove_dir(&probe);
         let tried = DirBuilder::new().mode(0o700).create(&probe).and_then(|()| fs::remove_dir(&probe));
         tried.map_err(|error| {
@@ -248,21 +254,23 @@ fn missing_dir(path: &Path) -> io::Error {
 }
 
 impl RunningSnapshot<'_> {
-    /// A file that was written before, and is there still: by this process, or by a node that is gone, in a folder that all see.
+    /// Returns the partition's existing snapshot file if it is still on disk with the expected size. It was written by
+    /// this process, or by a previous primary if the directory is shared.
     fn found<'m>(&'m self, memory: &'m SnapshotState, number: PartitionId) -> Option<&'m SnapshotFile> {
         let is_here =
             |file: &&SnapshotFile| fs::metadata(self.dir.join(&file.path)).is_ok_and(|of| of.len() == file.bytes);
         [memory.files.get(&number), self.snapshot.files.get(&number)].into_iter().flatten().find(is_here)
     }
 
-    /// Those that several nodes write into one folder say the same.
+    /// Writes the manifest. Nodes that share a directory write equivalent manifests, so they may overwrite each other.
     fn write_manifest(&self, me: NodeId) -> io::Result<()> {
         let text = serde_json::to_vec_pretty(&manifest(self.metadata, self.operation, self.snapshot, me))?;
         write_whole(&self.dir.join(MANIFEST_FILE), &format!("{}.tmp", self.name), &text)
     }
 }
 
-/// The snapshot's folder and the node's own in it. Where they go has to be there: it may be a disk that is not mounted.
+/// Creates the snapshot directory and this node's subdirectory. The parent must already exist, because a missing one
+/// may indicate an unmounted disk.
 fn create_dirs(dir: &Path, own: &Path) -> io::Result<()> {
     if own.is_dir() {
         return Ok(());
@@ -286,7 +294,8 @@ fn unless_missing(error: io::Error) -> io::Result<()> {
     if error.kind() == io::ErrorKind::NotFound { Ok(()) } else { Err(error) }
 }
 
-/// Without its manifest it is no snapshot, so that goes first.
+/// Removes a snapshot directory. The manifest is deleted first, so that a partial removal never looks like a valid
+/// snapshot.
 fn remove(dir: &Path) {
     let try_it = || {
         fs::remove_file(dir.join(MANIFEST_FILE)).or_else(unless_missing)?;

@@ -1,5 +1,7 @@
-//! Which partitions are written to disk, and when: while clients are served those whose files are too old, one after the other and paced; at
-//! the end all that have changed.
+//! Decides which partitions are written to disk, and when.
+//!
+//! While the node is serving, changed partitions whose files are too old are written one at a time, at a limited rate.
+//! At shutdown, all changed partitions are written.
 
 use super::dir::{DraftFile, Last, LastPartition};
 use super::file::{FileHead, FileSummary, PartitionWriter};
@@ -17,31 +19,33 @@ use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-/// How often it looks for files that are too old.
+/// Interval between checks for files that are too old.
 const WRITE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Bytes a second that are written while clients are served.
+/// Write rate limit while the node is serving clients, in bytes per second.
 const RATE: u64 = 64 << 20;
 
-/// Pause after the disk refused something, or had no room.
+/// Retry delay after a disk error or a lack of space.
 const AGAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// How long after a flush the next files are written, at most: clients may flush again and again.
+/// Maximum delay before writing resumes after a write was abandoned, for example because of a flush. Clients may flush
+/// repeatedly.
 const DELAY_AFTER_DISCARD: Duration = Duration::from_secs(30);
 
-/// What is known of files that were written.
+/// State of the periodic writer.
 #[derive(Debug, Default)]
 pub struct WrittenFiles {
-    /// Requests to each partition until then: what has no log is known by that to have changed.
+    /// Each partition's request count at its last write. It detects changes in partitions that have no replication log.
     ops: BTreeMap<PartitionId, u64>,
-    /// Nothing is written before.
+    /// Monotonic time before which no file is written.
     not_before: Duration,
-    /// The last file could not be written, and that was said.
+    /// Whether the last write failed. Only the first of consecutive failures is logged.
     is_failing: bool,
 }
 
 impl Store {
-    /// `rules`: sum of those by which keys are in the file.
+    /// Builds the header for a new partition file. `rules` is the checksum of the persistence rules that select its
+    /// keys.
     pub(super) fn head_of(&self, metadata: &Metadata, partition: PartitionId, rules: u32, is_final: bool) -> FileHead {
         let me = self.core.config().member();
         FileHead {
@@ -59,7 +63,7 @@ impl Store {
         }
     }
 
-    /// Files that no start can need, or that have keys which are not to be on disk any more, go.
+    /// Deletes files that no restart could use, and files with keys that are no longer meant to be persisted.
     fn drop_useless(&self, metadata: &Metadata, rules: Option<&DiskRules>) {
         let Some(rules) = rules else {
             if !self.dir.is_empty() {
@@ -76,7 +80,7 @@ impl Store {
             let is_needed = head.cluster == owner
                 && head.partitions == metadata.partitions
                 && (!metadata.is_formed() || config.is_some_and(is_of_it))
-                // Where keys are written while the node runs, a new file takes its place.
+                // With periodic writes, a file written under old rules is kept until a new one replaces it.
                 && (head.rules == rules.sum || rules.every_ms.is_some() || !is_served);
             if !is_needed {
                 self.dir.discard(head.partition);
@@ -84,7 +88,7 @@ impl Store {
         }
     }
 
-    /// Writes partitions whose files are too old.
+    /// Writes the changed partitions whose files are too old, and those whose rules have changed.
     pub(super) fn write_due(&self, metadata: &Metadata) {
         let mut written = self.writing.lock();
         let now = process::monotonic();
@@ -113,7 +117,7 @@ impl Store {
                     written.ops.insert(partition, ops);
                     written.is_failing = false;
                 }
-                // It was emptied or moved away meanwhile, or changes faster than the disk takes it.
+                // The partition was flushed or moved during the write, or it changes faster than the disk can write.
                 Ok(false) => written.not_before = now + DELAY_AFTER_DISCARD.min(Duration::from_millis(every_ms)),
                 Err(error) => {
                     self.counts.errors.fetch_add(1, Relaxed);
@@ -127,7 +131,9 @@ impl Store {
         }
     }
 
-    /// Writes one partition; `last_until`: when nothing changes any more, and by then. False: nothing came of it.
+    /// Writes one partition. Returns `false` if the write was abandoned.
+    ///
+    /// `last_until` is the deadline of the final write at shutdown, and `None` for a periodic write.
     fn write(
         &self,
         metadata: &Metadata,
@@ -158,7 +164,8 @@ impl Store {
         result?.map_or(Ok(false), |position| self.dir.finish(draft, position))
     }
 
-    /// Has a partition told into a file, at so many bytes a second at most; 0: as many as it takes. None: nothing comes of it.
+    /// Streams a partition to `writer` at up to `rate` bytes per second, where 0 means unlimited. Returns the log
+    /// position of the saved data, or `None` if the write was abandoned.
     pub(super) fn save_partition(
         &self,
         writer: &mut PartitionWriter,
@@ -184,15 +191,15 @@ impl Store {
         }
     }
 
-    /// The node was removed from its cluster, and what it had is of no use to anybody.
+    /// Deletes all partition files and stops writing. Called when the node has been removed from its cluster.
     pub fn drop_all(&self) {
         self.is_ending.store(true, Relaxed);
         self.dir.discard_all();
         self.sweep();
     }
 
-    /// Writes all that is to go to disk and has changed, once nobody is served any more; what is not written within that time keeps its
-    /// older file.
+    /// Writes all changed partitions at shutdown, after the node has stopped serving. A partition that is not written
+    /// within `timeout` keeps its previous file.
     pub fn write_last(&self, metadata: &Metadata, timeout: Duration) {
         self.is_ending.store(true, Relaxed);
         let _written = self.writing.lock();
@@ -209,7 +216,7 @@ impl Store {
                     let has_log = position.is_some_and(|position| position.seq > 0) && !rules.has_unlogged;
                     known.head.generation == generation && Some(known.position) == position && is_by_rules && has_log
                 };
-                // What a copy has in its log and not yet in its store is written too.
+                // A replica is not empty if its log has entries that are not applied yet. Those are written too.
                 let is_empty = *items == 0 && position.is_some_and(|position| position.seq == done.seq);
                 if let Some(Position { term, seq }) = position.filter(|_| is_empty || known.is_some_and(is_same)) {
                     let partition = *partition;

@@ -1,5 +1,7 @@
-//! The way back in when every password is lost: a token in the data directory, which is `admin` at this node's control door and from this
-//! machine only. Whoever can read the file could read and change all that the node keeps.
+//! The admin token, which restores access when all passwords are lost.
+//!
+//! The token is stored in the data directory. It authenticates as `admin` on this node's control API port, from the
+//! local machine only. Anyone who can read the file could already read and modify all of the node's data.
 
 use crate::error::ConfigError;
 use dcache_protocol::token::{RANDOM_BYTES, is_hash_of, text_of};
@@ -9,15 +11,16 @@ use std::io::Write;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-/// The token of this process; its text is in the file alone.
+/// The admin token of this process. Only its hash is kept in memory.
 #[derive(Debug)]
 pub struct AdminToken {
+    /// Path of the token file.
     pub path: PathBuf,
     hash: String,
 }
 
 impl AdminToken {
-    /// Makes a new one, which ends the one of the last start.
+    /// Generates a token and writes it to `admin.token` in `dir`, replacing the token of the previous run.
     pub fn make(dir: &Path) -> Result<AdminToken, ConfigError> {
         let mut random = [0; RANDOM_BYTES];
         rand::RngCore::fill_bytes(&mut rand::thread_rng(), &mut random);
@@ -31,12 +34,13 @@ impl AdminToken {
         Ok(AdminToken { path: std::path::absolute(&path).unwrap_or(path), hash: hash_password(text.as_bytes()) })
     }
 
+    /// Returns `true` if `text` is this token.
     pub fn is(&self, text: &[u8]) -> bool {
         is_hash_of(&self.hash, text)
     }
 }
 
-/// As a new file that only its owner can read, whatever the file before it was.
+/// Writes the token to a new file that only its owner can read, regardless of the old file's permissions.
 fn write(path: &Path, text: &str) -> std::io::Result<()> {
     let temporary = path.with_extension("token.tmp");
     match fs::remove_file(&temporary) {

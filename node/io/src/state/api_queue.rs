@@ -4,16 +4,16 @@ use dcache_protocol::resp::value::encode_request;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-/// Requests that may wait; whoever brings more is told so.
+/// Capacity of the queue. Further requests are rejected.
 const WAITING_MAX: usize = 1024;
 
-/// A request, and where its reply goes.
+/// An encoded request and the channel for its reply.
 pub(crate) struct ApiRequest {
     pub request: Vec<u8>,
     pub reply: oneshot::Sender<Vec<u8>>,
 }
 
-/// The way from the control API to the worker.
+/// The queue of data requests from the control API to a worker.
 pub struct ApiRequests {
     sender: mpsc::Sender<ApiRequest>,
     pub(crate) receiver: Mutex<Option<mpsc::Receiver<ApiRequest>>>,
@@ -27,7 +27,8 @@ impl Default for ApiRequests {
 }
 
 impl ApiRequests {
-    /// The reply as a client of RESP2 reads it, in that database; none: too many wait, or the node stops.
+    /// Runs the command `args` in `database` and returns its RESP2 reply. Returns `None` if the queue is full or the
+    /// node is stopping.
     pub async fn request(&self, database: &str, args: &[&[u8]]) -> Option<Vec<u8>> {
         let mut request = Vec::new();
         encode_request(&[b"SELECT", database.as_bytes()], &mut request);

@@ -1,4 +1,4 @@
-//! What the machine does to a node, for `dcache doctor`: memory in swap, processor time that goes to other guests, a disk that fills.
+//! Host metrics for `dcache doctor`: swap usage, CPU steal time and free disk space.
 
 use crate::persist::dir::free_in;
 use crate::sys::os::{self, Ticks};
@@ -8,9 +8,10 @@ use parking_lot::Mutex;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Stolen time is told of at least this long: short bursts are usual on virtual machines.
+/// Minimum window for measuring CPU steal time. Short bursts are normal on virtual machines.
 const STOLEN_OVER: Duration = Duration::from_secs(60);
 
+/// A sampler of host metrics.
 pub struct Host {
     data_dir: PathBuf,
     stolen: Mutex<Stolen>,
@@ -19,16 +20,18 @@ pub struct Host {
 struct Stolen {
     since: Duration,
     ticks: Option<Ticks>,
-    /// Of the stretch that ended at `since`.
+    /// Fraction of CPU time that was stolen in the window that ended at `since`.
     share: Option<f64>,
 }
 
 impl Host {
+    /// Creates a sampler that reports on the disk holding `data_dir`.
     pub fn new(data_dir: PathBuf) -> Host {
         let stolen = Stolen { since: process::monotonic(), ticks: os::machine_ticks(), share: None };
         Host { data_dir, stolen: Mutex::new(stolen) }
     }
 
+    /// Returns the current host metrics. Steal time is `None` until the first window has elapsed.
     pub fn stats(&self) -> HostStats {
         let disk = free_in(&self.data_dir);
         HostStats {

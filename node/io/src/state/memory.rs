@@ -1,15 +1,18 @@
-//! Keeps the memory of the whole process near its limit, and not that of its entries alone.
+//! Keeps the memory of the whole process, not only that of its entries, close to the limit.
 //!
 //! ```text
-//!   resident = entries, tables │ collections on the heap, what the heap keeps of freed ones │ logs and queues for copies │ clients' buffers
-//!              └── counted by the engine, within its limit ──┘└───────────── measured here: the rest ─────────────────────────────────────┘
+//! resident = entries, tables │ heap collections, freed heap blocks │ replication logs and queues │ client buffers
+//!            └── engine ───┘   └──────────────────────── overhead, measured here ───────────────────────────────┘
 //! ```
 //!
-//! The rest may be an allowance. What it is above that for longer than a moment is taken off the engine's limit, so that the next
-//! writes make room for it; before, the heap is asked to give back what it keeps. On a node that is nearly full, the first
-//! [`BURST_BYTES_MAX`] of it are taken off at once. Only clients' buffers are told apart from the rest ([`outside_max`]).
+//! The engine keeps its own memory within the limit, and the overhead has an allowance. Overhead that stays above the
+//! allowance is subtracted from the engine's limit, so that later writes evict entries to make up for it. Before that,
+//! the allocator is asked to release its free memory. On a nearly full node, up to [`BURST_BYTES_MAX`] of excess is
+//! subtracted immediately. Client buffers are the only part of the overhead that is treated differently
+//! ([`outside_max`]).
 //!
-//! How much the heap keeps is set here too ([`bound_heap`]). Left out: the bounds of logs, queues and buffers, which are where those are.
+//! This module also limits how much free memory the allocator retains ([`bound_heap`]). Logs, queues and buffers have
+//! their own limits in their own modules.
 
 use crate::state::Buffers;
 use crate::sys::os;
@@ -18,36 +21,41 @@ use dcache_core::Node;
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
 
-/// How often the memory is looked at.
+/// Interval between memory samples.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The same while the node rests.
+/// Interval between memory samples while the node is idle.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The same while entries have most of the limit, and requests come: a burst of large writes fills buffers and logs in a tenth of a second.
+/// Interval between memory samples while the node is nearly full and active. A burst of large writes can fill buffers
+/// and logs in 100 ms.
 const FULL_POLL_INTERVAL: Duration = Duration::from_millis(10);
 
-/// What is taken off the limit at the first look, at most, and in how many looks that goes back to entries.
+/// The maximum excess that is subtracted from the limit immediately, and the number of samples over which that amount
+/// is restored.
 const BURST_BYTES_MAX: u64 = 24 << 20;
 const BURST_SAMPLES: u64 = 128;
 
-/// Looks in a row that must all show too much: a large request that is over soon costs no entry.
+/// Number of consecutive samples that must show an excess before it counts, so that a brief large request evicts
+/// nothing.
 const CONSECUTIVE_SAMPLES: usize = 5;
 
-/// What the process may take beside its entries: so much, and a part of the limit.
+/// The overhead allowance is `ALLOWED_BYTES` plus 1/`ALLOWED_PART` of the memory limit.
 const ALLOWED_BYTES: u64 = 9 << 20;
 const ALLOWED_PART: u64 = 16;
 
-/// The heap is asked to give back memory when it may keep so much, and not again before the time is over.
+/// The heap is trimmed when the overhead exceeds `HEAP_KEEPS_BYTES` plus 1/32 of the limit. The interval between trims
+/// backs off from `TRIM_INTERVAL` to `TRIM_INTERVAL_MAX`.
 const HEAP_KEEPS_BYTES: u64 = 8 << 20;
 const TRIM_INTERVAL: Duration = Duration::from_secs(1);
 const TRIM_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
-/// Blocks from this part of the limit on come from the system and go back to it when they are freed. The upper bound is glibc's.
+/// Blocks of at least 1/`MAPPED_PART` of the limit are mapped separately and returned to the system when freed. That
+/// threshold is clamped to `MAPPED_BYTES`, whose upper bound is glibc's maximum.
 const MAPPED_PART: u64 = 64;
 const MAPPED_BYTES: RangeInclusive<u64> = 1 << 20..=32 << 20;
 
-/// Runs until the process ends.
+/// Samples the process's memory and adjusts the engine's limit. Runs until the process exits.
 pub fn watch(core: &Node, buffers: &Buffers) {
     bound_heap(core.memory().1);
     let (mut excess, mut burst, mut is_full) = (Excess::default(), 0, false);
@@ -65,7 +73,7 @@ pub fn watch(core: &Node, buffers: &Buffers) {
         if taken > engine + HEAP_KEEPS_BYTES + limit / 32 && trimmed_at.elapsed() >= interval {
             os::trim_heap();
             let after = process::anonymous_bytes();
-            // What is not given back is in use: it costs time to find that out again.
+            // If trimming released little, the memory is in use. Back off, because trimming is expensive.
             interval = if taken.saturating_sub(after) > HEAP_KEEPS_BYTES / 4 {
                 TRIM_INTERVAL
             } else {
@@ -78,31 +86,36 @@ pub fn watch(core: &Node, buffers: &Buffers) {
             counted_at = Instant::now();
             excess.observe(taken, engine, limit);
         }
-        // Also when it is the same: pages that entries have given up meanwhile go back to the system.
+        // Set the value even if it is unchanged, because the call also returns the pages that entries have freed to the
+        // system.
         if before > 0 || excess.reported > 0 || burst > 0 {
             core.set_outside_bytes(excess.reported.max(burst).min(outside_max(buffers.held(), limit)));
         }
     }
 }
 
-/// What others than entries take above their allowance. `taken`: all that the process allocated.
+/// Returns the bytes of overhead above the allowance. `taken` is the total that the process has allocated.
 fn above_allowance(taken: u64, engine: u64, limit: u64) -> u64 {
     taken.saturating_sub(engine).saturating_sub(ALLOWED_BYTES + limit / ALLOWED_PART)
 }
 
-/// The most that is taken off the limit. Large requests and unread replies pass, and a large value needs its room: they cost half of it at
-/// most. Pages of the heap that a few collections hold on to stay until those are evicted, so for them entries give way further.
+/// Returns the maximum amount that may be subtracted from the engine's limit.
+///
+/// While client buffers are large, the maximum is half the limit: those buffers are temporary, and a large value needs
+/// space in the cache. Otherwise only the engine's own cap applies, because heap pages pinned by a few collections are
+/// freed only when those collections are evicted.
 fn outside_max(buffered: u64, limit: u64) -> u64 {
     if buffered > limit / ALLOWED_PART { limit / 2 } else { limit }
 }
 
-/// What is taken off the limit without waiting whether it lasts. It goes down slowly, since the next burst is often near.
+/// Returns the amount to subtract from the limit immediately, without waiting for further samples. It decays slowly,
+/// because another burst often follows.
 fn burst_after(before: u64, taken: u64, engine: u64, limit: u64) -> u64 {
     let most = BURST_BYTES_MAX.min(limit / 8 * 3);
     above_allowance(taken, engine, limit).min(most).max(before.saturating_sub(most / BURST_SAMPLES))
 }
 
-/// What others than entries take above their allowance.
+/// A tracker of the overhead that stays above the allowance for several samples.
 #[derive(Debug, Default)]
 struct Excess {
     last: [u64; CONSECUTIVE_SAMPLES],
@@ -111,21 +124,24 @@ struct Excess {
 }
 
 impl Excess {
-    /// One look: bytes the process allocated, those of the engine, and the engine's limit.
+    /// Records one sample: the bytes that the process has allocated, the engine's bytes, and the engine's limit.
     fn observe(&mut self, taken: u64, engine: u64, limit: u64) {
         self.last[self.next] = above_allowance(taken, engine, limit);
         self.next = (self.next + 1) % CONSECUTIVE_SAMPLES;
         let lasting = self.last.iter().copied().min().unwrap_or(0);
-        // Not for each page.
+        // Ignore small changes.
         if lasting.abs_diff(self.reported) > limit / 256 || lasting == 0 {
             self.reported = lasting;
         }
     }
 }
 
-/// Left to itself, glibc keeps freed blocks of up to 32 MiB once it has seen one, and twice that at the end of each thread's heap, where
-/// [`os::trim_heap`] does not reach. After a burst of large writes that is up to a quarter of a node of 256 MiB. A lower bound has its price:
-/// a value above it takes twice the CPU, for fresh pages.
+/// Sets the allocator's mmap threshold in proportion to the memory limit.
+///
+/// By default, glibc retains freed blocks of up to 32 MiB once it has seen one of that size. It also retains twice that
+/// at the top of each thread's heap, which [`os::trim_heap`] cannot release. After a burst of large writes, this can be
+/// a quarter of a 256 MiB node. A lower threshold has a cost: a value above it takes twice the CPU time, because it
+/// needs fresh pages.
 fn bound_heap(limit: u64) {
     os::set_mmap_threshold((limit / MAPPED_PART).clamp(*MAPPED_BYTES.start(), *MAPPED_BYTES.end()) as i32);
 }

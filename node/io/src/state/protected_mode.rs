@@ -1,24 +1,28 @@
-//! Clients of other machines, as long as nobody has said who may come in: a fresh node serves its own machine without a login, and nobody
-//! else before the user `default` has a password. `--insecure` opens it.
+//! Protected mode, which rejects remote clients until a password is set.
+//!
+//! A new node serves local clients without authentication. It serves remote clients only once the `default` user has a
+//! password, or if it was started with `--insecure`.
 
 use crate::state::Shared;
 use dcache_core::ListenerKind;
 use std::net::SocketAddr;
 
-/// Sent to such a client before its connection ends.
+/// The error sent to a remote client while no password is set.
 pub const NO_PASSWORD: &str = "dcache has no password yet and serves this machine only. Set one: dcache user passwd default. On a network you \
                                trust: --insecure";
 
-/// A member does not know before its log is open whether there is a password.
+/// The error sent to a remote client before the node has opened its metadata log, when it cannot know whether a
+/// password is set.
 pub const NOT_KNOWN: &str = "dcache does not know its users yet. Try again in a moment";
 
-/// Whether a client is on another machine. One that reaches this machine by an address of its own comes from that very address.
+/// Returns `true` if the client is on another machine. A local client that connects to one of this machine's addresses
+/// uses that same address as its source.
 pub fn is_remote(remote: SocketAddr, local: SocketAddr) -> bool {
     let (remote, local) = (remote.ip().to_canonical(), local.ip().to_canonical());
     !remote.is_loopback() && remote != local
 }
 
-/// What a client of another machine is told instead of being served.
+/// Returns the encoded error to send to a remote client, or `None` if remote clients are allowed.
 pub fn refusal(shared: &Shared, listener_kind: ListenerKind) -> Option<String> {
     let view = shared.core.view();
     let (word, why) = match view.users() {

@@ -14,24 +14,24 @@ use std::task::Poll;
 use tokio::io::{Interest, Ready};
 use tokio::sync::Notify;
 
-/// Links to all other nodes.
+/// The outgoing replication links to all other nodes.
 #[derive(Default)]
 pub struct ReplicationLinks(RwLock<BTreeMap<NodeId, Arc<ReplicationLink>>>);
 
 pub(crate) struct ReplicationLink {
     pub queue: Arc<ReplicationQueue>,
     pub carrier: Mutex<Carrier>,
-    /// The socket did not take all, or broke.
+    /// Signalled when a write would block or fails, so that the link's task takes over.
     pub is_full: Notify,
 }
 
 #[derive(Default)]
 pub(crate) struct Carrier {
     pub stream: Option<Stream>,
-    /// Which of the link's streams it is.
+    /// Sequence number of the current stream, incremented with each connection.
     pub number: u64,
     pub unsent: Vec<u8>,
-    /// Bytes of `unsent` that the socket took.
+    /// Number of bytes of `unsent` that have already been written.
     pub sent: usize,
 }
 
@@ -44,7 +44,7 @@ impl ReplicationLinks {
         self.0.write().entry(node).or_insert_with(|| Arc::new(link())).clone()
     }
 
-    /// Sends what partitions have for other nodes.
+    /// Writes the pending replication messages of all partitions to their links.
     pub fn flush(&self, core: &dcache_core::Node) {
         core.replication().flush();
         for (node, queue) in core.replication().queues.filled() {
@@ -54,7 +54,7 @@ impl ReplicationLinks {
 }
 
 impl ReplicationLink {
-    /// Writes what the socket takes now.
+    /// Writes queued messages until none are left or the socket would block. Drops them if the link is disconnected.
     pub(crate) fn write(&self) {
         let mut carrier = self.carrier.lock();
         let Carrier { stream, unsent, sent, .. } = &mut *carrier;
@@ -78,7 +78,7 @@ impl ReplicationLink {
                     return;
                 }
                 Err(_) => {
-                    // The link's task connects again.
+                    // The link's task will reconnect.
                     *stream = None;
                     self.is_full.notify_one();
                     return;
@@ -87,7 +87,8 @@ impl ReplicationLink {
         }
     }
 
-    /// The link's next stream, which has the number that is returned. What waits goes there, if the one before was good to its end.
+    /// Installs a new stream and returns its number. Queued messages are sent on it if the previous stream was still
+    /// healthy, and are dropped otherwise.
     pub(crate) fn connect(&self, stream: Stream) -> u64 {
         let mut carrier = self.carrier.lock();
         let number = carrier.number + 1;
@@ -101,13 +102,14 @@ impl ReplicationLink {
         number
     }
 
-    /// There is no node to send to.
+    /// Drops the stream and all queued messages.
     pub(crate) fn disconnect(&self) {
         self.carrier.lock().stream = None;
         self.queue.clear();
     }
 
-    /// Does something with the stream of this number. What another one is in the place of would be left without an end.
+    /// Calls `act` with the stream that has this `number`. Fails with `BrokenPipe` if that stream was closed or
+    /// replaced, so that its task does not wait on it forever.
     pub(crate) fn with<T>(&self, number: u64, act: impl FnOnce(&mut Stream) -> io::Result<T>) -> io::Result<T> {
         let mut carrier = self.carrier.lock();
         match &mut *carrier {

@@ -1,6 +1,8 @@
-//! Whether the node's threads still turn. Each marks its turns; one that stands still, in an endless loop or in a call that does
-//! not return, makes the node unfit: `/healthz` says so, and the node asks for no lease, so its partitions go to other nodes.
-//! Heartbeats have a thread of their own, which would go on saying that all is well.
+//! The watchdog, which detects stalled threads.
+//!
+//! Each essential thread records its progress regularly. If one stalls, in an infinite loop or a call that never
+//! returns, `/healthz` reports the node as unhealthy. The node also stops renewing its lease, so its partitions fail
+//! over. Heartbeats alone would not reveal the stall, because they run on their own thread.
 
 use crate::state::Shared;
 use crate::sys::process;
@@ -11,15 +13,20 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
-/// How often a thread marks its turns, but for workers, which do so with their upkeep, and the heartbeats' with its tick.
+/// Interval at which [`keep`] records progress. Workers record it during maintenance instead, and the heartbeat thread
+/// on each tick.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A thread without which the node is of no use.
+/// A thread that the node cannot work without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Thread {
+    /// The thread that accepts client connections.
     Acceptor,
+    /// The control plane thread.
     Control,
+    /// The thread that sends heartbeats.
     Heartbeat,
+    /// The worker with this index.
     Worker(usize),
 }
 
@@ -52,17 +59,18 @@ impl std::fmt::Display for Thread {
     }
 }
 
-/// When each thread had its last turn, in milliseconds of the monotonic clock.
+/// The time of each thread's last progress, in milliseconds on the monotonic clock.
 #[derive(Debug)]
 pub struct Watchdog(Vec<AtomicU64>);
 
 impl Watchdog {
-    /// Threads count as turning from `now` on.
+    /// Creates a watchdog that treats every thread as having made progress at `now`.
     pub fn new(workers: usize, now: Duration) -> Watchdog {
         let last_progress = || AtomicU64::new(now.as_millis() as u64);
         Watchdog((0..Thread::BESIDE_WORKERS.len() + workers).map(|_| last_progress()).collect())
     }
 
+    /// Records that `thread` made progress at `now`.
     pub fn record_progress(&self, thread: Thread, now: Duration) {
         self.0[thread.place()].store(now.as_millis() as u64, Relaxed);
     }
@@ -73,7 +81,8 @@ impl Watchdog {
         self.0.iter().enumerate().map(move |(place, last_progress)| (Thread::at(place), since(last_progress)))
     }
 
-    /// Whether the node may go on serving: it answers its clients and hears what is agreed.
+    /// Returns `true` if the node may renew its lease. No thread may be stalled, because the node must serve clients
+    /// and apply committed metadata.
     pub fn may_renew(&self, now: Duration, timeout: FailureTimeout) -> bool {
         self.pauses(now).all(|(thread, pause)| match thread {
             Thread::Worker(_) => pause <= timeout.worker_stall(),
@@ -81,7 +90,8 @@ impl Watchdog {
         })
     }
 
-    /// The thread that stands still longest, and for how long.
+    /// Returns the thread that has been stalled for the longest time, and that time. Returns `None` if no thread is
+    /// past its hang timeout.
     pub fn longest_stall(&self, now: Duration, timeout: FailureTimeout) -> Option<(Thread, Duration)> {
         let is_stalled = |(thread, pause): &(Thread, Duration)| match thread {
             Thread::Worker(_) => *pause > timeout.worker_hang(),
@@ -91,7 +101,7 @@ impl Watchdog {
     }
 }
 
-/// Marks the turns of the thread whose runtime runs this, until the process ends.
+/// Records the progress of `thread` periodically until the process exits. Must run on that thread's runtime.
 pub async fn keep(thread: Thread, shared: Arc<Shared>) {
     loop {
         shared.watchdog.record_progress(thread, process::monotonic());

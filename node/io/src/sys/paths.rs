@@ -3,7 +3,7 @@
 use crate::error::ConfigError;
 use std::path::PathBuf;
 
-/// A folder as it is typed: `~` is the user's own, also where no shell has replaced it.
+/// Validates a path and expands a leading `~` to the home directory, for paths that did not pass through a shell.
 pub fn expand_dir(path: PathBuf) -> Result<PathBuf, ConfigError> {
     let Some(text) = path.to_str() else { return Ok(path) };
     let wrong = |why: &str| ConfigError::usage(format!("invalid folder {text:?}")).why(why).hint("write it in full");

@@ -1,4 +1,4 @@
-//! Binding and tuning of sockets: no delay, keep-alive, and a bound on how long a dead peer's socket lingers.
+//! Binds listeners and sets socket options: `TCP_NODELAY`, keepalive, and a timeout for unacknowledged data.
 
 use crate::error::ConfigError;
 use crate::sys::os;
@@ -8,12 +8,15 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
 use tokio::net::TcpStream;
 
-/// Clients that vanished without a word are noticed after this long and [`KEEPALIVE_PROBES`] questions more.
+/// Idle time before the first keepalive probe. A client that has vanished is dropped after [`KEEPALIVE_PROBES`]
+/// unanswered probes.
 const CLIENT_KEEPALIVE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// Binds one door. A port in use is an error that says who holds it where the system tells.
+/// Binds a listener to `address`. If the port is in use, the error names the process that holds it, when known.
+///
+/// `listener` and `flag` are the listener's name and command-line flag, for use in error messages.
 pub fn bind(listener: &str, flag: &str, address: SocketAddr) -> Result<TcpListener, ConfigError> {
     listen(address).map_err(|error| {
         let failed = ConfigError::failed(format!("cannot listen on {address} ({listener} door): {}", plain(&error)));
@@ -29,8 +32,10 @@ pub fn bind(listener: &str, flag: &str, address: SocketAddr) -> Result<TcpListen
     })
 }
 
-/// A listener of 127.0.0.1 and one of the same port of `::1`: `localhost` stands for both, and some clients try only the first. It stays
-/// alone where this machine has no such address or somebody else has the port.
+/// Returns `listener` and, if it is bound to 127.0.0.1, a second listener on the same port of `::1`.
+///
+/// `localhost` resolves to both addresses, and some clients try only the first. The second listener is omitted if `::1`
+/// is unavailable or its port is taken.
 pub fn with_beside(listener: TcpListener) -> Vec<TcpListener> {
     let address = listener.local_addr().ok().filter(|address| address.ip() == Ipv4Addr::LOCALHOST);
     let beside = address.and_then(|address| listen((Ipv6Addr::LOCALHOST, address.port()).into()).ok());
@@ -47,7 +52,7 @@ fn listen(address: SocketAddr) -> io::Result<TcpListener> {
         return Err(io::ErrorKind::AddrInUse.into());
     }
     let socket = socket2::Socket::new(socket2::Domain::for_address(address), socket2::Type::STREAM, None)?;
-    // A restart must not wait for old connections to time out; two listeners on one port stay impossible.
+    // Allow a restart while old connections are in `TIME_WAIT`. Two listeners still cannot share a port.
     socket.set_reuse_address(true)?;
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
@@ -64,8 +69,9 @@ fn plain(error: &io::Error) -> String {
     }
 }
 
-/// Connections that a door cannot accept, as when the process is out of files: the first is logged, and then how many there were, once
-/// a minute.
+/// A rate-limited log of a listener's accept failures, such as running out of file descriptors.
+///
+/// The first failure is logged immediately. Later ones are logged at most once per minute, with a count.
 pub struct Refusals {
     listener: &'static str,
     logged_at: Option<Instant>,
@@ -75,10 +81,12 @@ pub struct Refusals {
 impl Refusals {
     const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 
+    /// Creates a failure log. `listener` is the name used in messages, such as "the gateway port".
     pub fn of(listener: &'static str) -> Refusals {
         Refusals { listener, logged_at: None, unsaid: 0 }
     }
 
+    /// Counts a failure, and logs it unless one was logged within the last minute.
     pub fn note(&mut self, error: &io::Error) {
         self.unsaid += 1;
         if self.logged_at.is_none_or(|at| at.elapsed() >= Refusals::REPORT_INTERVAL) {
@@ -88,7 +96,7 @@ impl Refusals {
     }
 }
 
-/// For a client's connection.
+/// Enables `TCP_NODELAY` and keepalive on a client connection.
 pub fn tune_client(stream: &TcpStream) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let keepalive = socket2::TcpKeepalive::new()
@@ -98,7 +106,8 @@ pub fn tune_client(stream: &TcpStream) -> io::Result<()> {
     socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive)
 }
 
-/// For a link between nodes.
+/// Enables `TCP_NODELAY` on a peer connection, and sets its keepalive and retransmission timeouts from the failure
+/// timeout.
 pub fn tune_link(stream: &TcpStream, timeout: FailureTimeout) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let socket = socket2::SockRef::from(stream);

@@ -1,6 +1,8 @@
-//! Starting the node's threads and the tasks it cannot do without. When one of them panics the process ends with 70, to be
-//! started again by whoever runs it: a node without its control thread or without a worker would go on answering as if it were
-//! whole. A panic in what one client or one peer asked for ends that task alone.
+//! Spawns the node's essential threads and tasks, and exits the process if one of them panics.
+//!
+//! The process exits with code 70, so that its supervisor restarts it. Otherwise a node that had lost its control
+//! thread or a worker would keep responding as if it were healthy. A panic while serving one client or peer ends only
+//! that task.
 
 use crate::sys::process;
 use std::io;
@@ -8,7 +10,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::OnceLock;
 use std::thread::{Builder, JoinHandle};
 
-/// The exit code of a bug, as the command line has it (sysexits' `EX_SOFTWARE`).
+/// Exit code after a panic: `EX_SOFTWARE` from sysexits, which the CLI also uses for internal errors.
 const PANICKED: i32 = 70;
 
 static BEFORE_EXIT: OnceLock<fn()> = OnceLock::new();
@@ -18,12 +20,12 @@ pub fn before_exit(flush: fn()) {
     BEFORE_EXIT.get_or_init(|| flush);
 }
 
-/// Starts a thread that lives as long as the node.
+/// Spawns a long-lived thread. The process exits if the thread panics.
 pub fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     spawn_by(Builder::new(), name, body)
 }
 
-/// As [`spawn`], with a stack of that size.
+/// Spawns a thread like [`spawn`], with the settings in `builder`, such as the stack size.
 pub fn spawn_by(builder: Builder, name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     let what = format!("thread {name}");
     builder.name(name.into()).spawn(move || {
@@ -33,7 +35,7 @@ pub fn spawn_by(builder: Builder, name: &str, body: impl FnOnce() + Send + 'stat
     })
 }
 
-/// As [`spawn`], for work that no client waits for request by request.
+/// Spawns a thread like [`spawn`] at a lower priority, for background work that client requests do not wait for.
 pub fn spawn_beside(name: &str, body: impl FnOnce() + Send + 'static) -> io::Result<JoinHandle<()>> {
     spawn(name, move || {
         process::yield_to_workers();
@@ -41,11 +43,11 @@ pub fn spawn_beside(name: &str, body: impl FnOnce() + Send + 'static) -> io::Res
     })
 }
 
-/// Has a task run on the current runtime that the node cannot do without.
+/// Spawns an essential task on the current runtime. The process exits if the task panics.
 pub fn spawn_task(name: &'static str, body: impl Future<Output = ()> + Send + 'static) {
     let task = tokio::spawn(body);
     tokio::spawn(async move {
-        // It is never cancelled but by the end of its runtime.
+        // The task is cancelled only when its runtime shuts down, which is not a failure.
         if task.await.is_err_and(|error| error.is_panic()) {
             end(name);
         }

@@ -1,7 +1,7 @@
-//! Waking one task from anywhere: another client's kill, an answered forward, the node's stop.
+//! Wakes a task from any thread, for example after `CLIENT KILL`, a forwarded reply or the start of shutdown.
 //!
-//! A task looks whether it was nudged whenever it runs, which is one load; only who nudges pays more. It says once in its
-//! life how to wake it, so a turn that waits for its socket registers nothing here.
+//! A task checks for a notification each time it runs, which costs one atomic load; only the notifier takes a lock. The
+//! task registers its waker once, so waiting on its socket needs no registration here.
 
 use dcache_core::clients::Wake;
 use parking_lot::Mutex;
@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Waker};
 use tokio::sync::Notify;
 
-/// Nudges that one task waits for; several before it looks are one.
+/// A notification flag for one task. Notifications that arrive before the task checks are coalesced.
 #[derive(Default)]
 pub struct TaskNotify {
     is_notified: AtomicBool,
@@ -17,7 +17,7 @@ pub struct TaskNotify {
 }
 
 impl TaskNotify {
-    /// Has the task look. One that never said how to wake it finds the nudge when it first looks.
+    /// Sets the flag and wakes the task. A task that has not attached yet sees the flag on its first check.
     pub fn notify(&self) {
         self.is_notified.store(true, Ordering::Release);
         if let Some(waker) = &*self.waker.lock() {
@@ -25,19 +25,22 @@ impl TaskNotify {
         }
     }
 
-    /// From now on nudges wake the task of `context`; it must be the one task that calls [`TaskNotify::take`].
+    /// Registers the task of `context` to be woken by notifications. It must be the only task that calls
+    /// [`TaskNotify::take`].
     pub fn attach(&self, context: &Context<'_>) {
         *self.waker.lock() = Some(context.waker().clone());
     }
 
-    /// Whether there was a nudge since the last call.
+    /// Clears the flag and returns whether it was set.
     pub fn take(&self) -> bool {
         self.is_notified.load(Ordering::Relaxed) && self.is_notified.swap(false, Ordering::Acquire)
     }
 }
 
-/// Gathers who is to be woken on one worker's thread. To wake a thread costs a system call; many that are woken together, as
-/// when other nodes have acknowledged what many clients wrote, cost one.
+/// A queue of wake-ups for the tasks of one worker.
+///
+/// Waking a thread costs a system call. With this queue, many simultaneous wake-ups cost only one, for example when a
+/// replica acknowledges the writes of many clients.
 #[derive(Default)]
 pub struct BatchWaker {
     pending: Mutex<Vec<Wake>>,
@@ -45,7 +48,7 @@ pub struct BatchWaker {
 }
 
 impl BatchWaker {
-    /// What `wake` does is done on the worker's thread, soon.
+    /// Schedules `wake` to be called on the worker's thread.
     pub fn wake(&self, wake: &Wake) {
         let is_first = {
             let mut pending = self.pending.lock();
@@ -57,7 +60,7 @@ impl BatchWaker {
         }
     }
 
-    /// Runs on the worker's thread for as long as that does.
+    /// Calls the queued wake-ups as they arrive. Must run on the worker's thread, and never returns.
     pub async fn run(&self) {
         loop {
             self.notify.notified().await;

@@ -1,11 +1,14 @@
-//! The audit log: who changed what, who came in, and what was refused. One JSON line an event, without secrets, keys and values.
+//! The audit log, which records changes, logins and denied requests.
+//!
+//! Each event is one JSON line. Events never contain secrets, keys or values.
 //!
 //! ```text
-//! whoever has something to tell ─► a bounded queue ─► the thread `audit` ─► audit.log, audit.log.1 … audit.log.7
+//! any thread ─► bounded queue ─► `audit` thread ─► audit.log, audit.log.1 … audit.log.7
 //! ```
 //!
-//! Nobody waits for the disk: what finds the queue full, or cannot be written, is counted, and the next line says how much is missing. What
-//! happens again and again, as a wrong password, has a line at once and then one a minute with its count.
+//! Recording an event never blocks. If the queue is full or a write fails, the event is counted, and a `gap` line later
+//! reports how many were lost. A repeated event, such as a wrong password, is logged once immediately and then
+//! summarised with a count after a minute.
 
 use crate::sys::process::unix_ms;
 use crate::sys::threads;
@@ -24,45 +27,51 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, SyncSender, sync_channel};
 use std::time::{Duration, Instant};
 
-/// Events that wait to be written.
+/// Capacity of the event queue.
 const QUEUED_MAX: usize = 4096;
 
-/// Size of one file, and how many there are.
+/// Maximum size of one file, and the number of files kept, including the current one.
 const FILE_BYTES_MAX: u64 = 64 << 20;
 const FILES: u32 = 8;
 
-/// Longest text of a field, in characters.
+/// Maximum length of a text field in characters. Longer text is truncated.
 const TEXT_MAX: usize = 256;
 
-/// The same event again within this time is counted.
+/// Window in which repeats of an event are counted instead of logged.
 const COUNTED_FOR: Duration = Duration::from_secs(60);
 
-/// Different events that are counted at once. Further ones have lines of their own.
+/// Maximum number of distinct events whose repeats are being counted. Further events are logged individually.
 const COUNTED_MAX: usize = 1000;
 
-/// How long the end of the process waits for the disk.
+/// Time to wait at shutdown for queued events to be written.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// One event. Fields without a value are left out.
+/// One audit event. Fields that are `None` are omitted from the JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash, Serialize)]
 pub struct AuditEvent {
+    /// The kind of event, such as `user.set` or `login.failed`.
     pub event: String,
+    /// Name of the user who made the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
+    /// The user's role.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub role: Option<Role>,
-    /// Address of the other end.
+    /// The client's address.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub from: Option<String>,
-    /// The door.
+    /// Name of the listener that received the request.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub via: Option<&'static str>,
+    /// Whether the connection used TLS.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<bool>,
-    /// What was changed, or the command or route that was refused.
+    /// The object that was changed, or the command or route that was denied.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub target: Option<String>,
+    /// The outcome, such as `ok` or `refused`.
     pub result: &'static str,
+    /// The reason for the outcome.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
 }
@@ -81,14 +90,14 @@ enum AuditMessage {
     Event {
         at_unix_ms: u64,
         event: AuditEvent,
-        /// It may come again and again.
+        /// Whether repeats of this event are counted instead of logged individually.
         is_counted: bool,
     },
-    /// To be answered once everything before it is written.
+    /// A flush request, acknowledged once all earlier events have been written.
     End(SyncSender<()>),
 }
 
-/// Where events go.
+/// A handle for recording audit events.
 #[derive(Debug)]
 pub struct Audit {
     queue: Option<SyncSender<AuditMessage>>,
@@ -96,7 +105,7 @@ pub struct Audit {
 }
 
 impl Audit {
-    /// Starts the thread that writes.
+    /// Starts the writer thread, unless auditing is off.
     pub fn start(to: AuditTo, dir: &Path, node: &str) -> io::Result<Audit> {
         let missing = Arc::new(AtomicU64::new(0));
         let sink = match to {
@@ -116,11 +125,12 @@ impl Audit {
         Ok(Audit { queue: Some(queue), missing })
     }
 
+    /// Queues an event to be logged.
     pub fn record(&self, event: AuditEvent) {
         self.queue(event, false);
     }
 
-    /// The same of what may happen again and again.
+    /// Queues an event that may occur repeatedly. Repeats within a minute are summarised in one line.
     pub fn record_counted(&self, event: AuditEvent) {
         self.queue(event, true);
     }
@@ -132,18 +142,18 @@ impl Audit {
         }
     }
 
-    /// Before the process ends: writes what waits, as far as that goes within a second.
+    /// Flushes queued events before the process exits, waiting at most one second.
     pub fn finish(&self) {
         let Some(queue) = &self.queue else { return };
         let (written, is_written) = sync_channel(1);
         if queue.try_send(AuditMessage::End(written)).is_ok() {
-            // A disk that stands still keeps no node from stopping.
+            // A stalled disk must not block shutdown.
             let _ = is_written.recv_timeout(FINISH_TIMEOUT);
         }
     }
 }
 
-/// Has the node tell of what clients do.
+/// Subscribes the audit log to the client events of `core`.
 pub fn listen(core: &dcache_core::Node, audit: Arc<Audit>) {
     core.on_audited(move |audited| {
         let text = |text: &str| (!text.is_empty()).then(|| text.to_owned());
@@ -166,7 +176,7 @@ pub fn listen(core: &dcache_core::Node, audit: Arc<Audit>) {
 }
 
 impl AuditEvent {
-    /// Texts come from outside, and may be of any length.
+    /// Truncates the text fields, which come from clients and can have any length.
     fn bounded(mut self) -> AuditEvent {
         for text in [&mut self.user, &mut self.from, &mut self.target, &mut self.reason].into_iter().flatten() {
             if let Some((end, _)) = text.char_indices().nth(TEXT_MAX) {
@@ -178,7 +188,7 @@ impl AuditEvent {
     }
 }
 
-/// How often an event came since its last line.
+/// The number of repeats of an event since it was last logged.
 struct EventCount {
     since: Instant,
     more: u64,
@@ -189,7 +199,7 @@ struct AuditWriter {
     sink: Sink,
     missing: Arc<AtomicU64>,
     counted: HashMap<AuditEvent, EventCount>,
-    /// The last line could not be written, which was said.
+    /// Whether the last write failed. Only the first of consecutive failures is logged.
     has_failed: bool,
 }
 
@@ -204,7 +214,7 @@ impl AuditWriter {
                 }
                 Ok(AuditMessage::End(written)) => {
                     self.write_counts(Duration::ZERO);
-                    // Whoever waited for it may have given up.
+                    // The caller may have timed out.
                     let _ = written.send(());
                 }
                 Err(RecvTimeoutError::Disconnected) => return,
@@ -214,9 +224,9 @@ impl AuditWriter {
         }
     }
 
-    /// Whether it has not been told of lately. Otherwise it is counted.
+    /// Returns `true` if the event has not been logged recently. Otherwise counts it as a repeat.
     fn is_first(&mut self, event: &AuditEvent) -> bool {
-        // Each connection has a port of its own.
+        // Ignore the source port, which differs for each connection.
         let event = event.without_port();
         if let Some(count) = self.counted.get_mut(&event) {
             count.more += 1;
@@ -228,7 +238,7 @@ impl AuditWriter {
         true
     }
 
-    /// Says how often came what was first told of that long ago.
+    /// Logs and resets the repeat counts of events that were first logged at least `after` ago.
     fn write_counts(&mut self, after: Duration) {
         if self.counted.values().all(|count| count.since.elapsed() < after) {
             return;
@@ -294,11 +304,11 @@ impl Sink {
     }
 }
 
-/// `audit.log` and the full ones before it, `audit.log.1` the newest of these.
+/// The rotating audit files: `audit.log` is the current one, and `audit.log.1` is the most recently rotated.
 struct AuditFiles {
     path: PathBuf,
     bytes_max: u64,
-    /// The open one, with its length.
+    /// The open file and its length.
     open: Option<(File, u64)>,
 }
 
@@ -307,7 +317,7 @@ impl AuditFiles {
         AuditFiles { path, bytes_max, open: None }
     }
 
-    /// A line is there whole or not at all.
+    /// Appends a line, rotating the files first if necessary. A failed write leaves no partial line.
     fn write(&mut self, line: &[u8]) -> io::Result<()> {
         let (mut file, mut length) = match self.open.take() {
             Some(open) => open,
@@ -318,7 +328,7 @@ impl AuditFiles {
             (file, length) = self.open()?;
         }
         if let Err(error) = file.write_all(line) {
-            // Whatever is left of it would spoil the next line too.
+            // Remove the partial line, which would corrupt the next one.
             let _ = file.set_len(length);
             return Err(error);
         }
@@ -412,7 +422,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("audit.log");
         for number in 0..20 {
-            // As after restarts, too.
+            // Reopen the files each time, as after a restart.
             let mut files = AuditFiles::new(path.clone(), 10);
             files.write(format!("first {number:02}\n").as_bytes()).expect("written");
             files.write(format!("after {number:02}\n").as_bytes()).expect("written");

@@ -1,4 +1,4 @@
-//! Which lines the log takes: as the node was started, or something else for a while.
+//! The log filter, which is set at startup and can be overridden temporarily.
 
 use super::directive;
 use dcache_protocol::log::{LogFilter, LogLevel};
@@ -7,12 +7,12 @@ use std::env::VarError;
 use std::time::{Duration, Instant};
 use tracing_subscriber::filter::Targets;
 
-/// openraft logs its own workings at info; an operator's log is about the node.
+/// The default filter. openraft is disabled because it logs internal details at the info level.
 const DEFAULT: &str = "info,openraft=off";
 
 const FILTER_BYTES_MAX: usize = 1024;
 
-/// Has the log take these lines from now on. False: there is no log any more.
+/// A callback that replaces the active filter. It returns `false` if the subscriber no longer exists.
 type SetFilter = Box<dyn Fn(Targets) -> bool + Send>;
 
 static LOG: Mutex<Option<FilterState>> = Mutex::new(None);
@@ -63,14 +63,14 @@ fn startup_filter(variable: Result<String, VarError>) -> (String, Vec<String>) {
     (if usable.is_empty() { DEFAULT.into() } else { usable.join(",") }, warnings)
 }
 
-/// The directives that an operator's words stand for.
+/// Converts an operator's input, either a level or a list of directives, to filter directives.
 fn directives(words: &str) -> Result<String, String> {
     let words = words.trim();
     if words.len() > FILTER_BYTES_MAX {
         return Err(format!("a filter has at most {FILTER_BYTES_MAX} bytes"));
     }
     if let Ok(level) = words.parse::<LogLevel>() {
-        // The libraries' own workings are of no use, and many.
+        // Raise the level only for dcache, because debug output from libraries is verbose and rarely useful.
         return Ok(match level {
             LogLevel::Debug | LogLevel::Trace => {
                 format!("{DEFAULT},dcache={0},dcache_node={0},dcache_core={0}", level.as_str())
@@ -78,7 +78,7 @@ fn directives(words: &str) -> Result<String, String> {
             _ => format!("{},openraft=off", level.as_str()),
         });
     }
-    // A misspelt level would be taken for a part of the program.
+    // Reject bare words that are not levels, because a misspelt level would be parsed as a module name.
     let is_known = |part: &str| part.contains('=') || part.parse::<LogLevel>().is_ok();
     match words.split(',').map(str::trim).all(is_known) {
         true => Ok(words.into()),
@@ -88,12 +88,12 @@ fn directives(words: &str) -> Result<String, String> {
     }
 }
 
-/// Whether it is one that a node takes.
+/// Validates a filter without applying it.
 pub fn check(words: &str) -> Result<(), String> {
     directive::parse(&directives(words)?).map(drop).map_err(|error| error.to_string())
 }
 
-/// Takes other lines for a while; none: those of the start again.
+/// Applies the filter `words` for the duration `lasts`. `None` restores the startup filter.
 pub fn change(words: Option<&str>, lasts: Duration) -> Result<(), String> {
     let changed = match words {
         Some(words) => Some(TemporaryFilter { filter: directives(words)?, until: Instant::now() + lasts }),
@@ -110,16 +110,17 @@ pub fn change(words: Option<&str>, lasts: Duration) -> Result<(), String> {
     Ok(())
 }
 
-/// Goes back to the lines of the start when the time is over.
+/// Restores the startup filter if the temporary filter has expired.
 pub fn go_back_when_due() {
     let is_due = |log: &FilterState| log.changed.as_ref().is_some_and(|changed| Instant::now() >= changed.until);
     if LOG.lock().as_ref().is_some_and(is_due) {
-        // What was taken once is taken again.
+        // The startup filter was accepted before, so it is still valid.
         let _ = change(None, Duration::ZERO);
         tracing::info!("the log is as it was at the start again");
     }
 }
 
+/// Returns the active filter and, if it is temporary, the time until it expires.
 pub fn in_force() -> LogFilter {
     let log = LOG.lock();
     let Some(log) = log.as_ref() else { return LogFilter::default() };

@@ -1,29 +1,35 @@
-//! Where a node's logs go, and in which form.
+//! Options for the log format and the audit log destination.
 
 use crate::error::ConfigError;
 use serde::Deserialize;
 
+/// The format of log lines.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
-    /// Text on a terminal, JSON elsewhere.
+    /// Text on a terminal, JSON otherwise.
     #[default]
     Auto,
+    /// Human-readable text.
     Text,
+    /// One JSON object per line.
     Json,
 }
 
-/// Where the audit log goes.
+/// The destination of the audit log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum AuditTo {
     /// `audit.log` in the data directory.
     #[default]
     File,
+    /// Standard error.
     Stderr,
+    /// No audit log.
     Off,
 }
 
 impl LogFormat {
+    /// Parses `auto`, `text` or `json`. `None` selects `auto`.
     pub fn parse(text: Option<&str>) -> Result<LogFormat, ConfigError> {
         match text {
             None | Some("auto") => Ok(LogFormat::Auto),
@@ -37,6 +43,7 @@ impl LogFormat {
 }
 
 impl AuditTo {
+    /// Parses `file`, `stderr` or `off`. `None` selects `file`.
     pub fn parse(text: Option<&str>) -> Result<AuditTo, ConfigError> {
         match text {
             None | Some("file") => Ok(AuditTo::File),

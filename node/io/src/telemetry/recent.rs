@@ -1,4 +1,6 @@
-//! The newest lines of the log, kept for operators who ask by the control API. They pass the same filter as the written ones.
+//! An in-memory buffer of recent log lines, served by the control API.
+//!
+//! The buffer uses the same filter as the log on stderr.
 
 use dcache_protocol::log::{LINES_MAX, LogLevel, LogLine, LogQuery};
 use parking_lot::Mutex;
@@ -10,14 +12,14 @@ use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
 use tracing_subscriber::layer::Context;
 
-/// Of a message, and of each field; the rest is in the log itself.
+/// Maximum size of a buffered message or field. The log on stderr has the full text.
 const TEXT_BYTES_MAX: usize = 1024;
 
 const FIELDS_MAX: usize = 16;
 
 static RECENT: Mutex<VecDeque<LogLine>> = Mutex::new(VecDeque::new());
 
-/// Keeps what is logged.
+/// A tracing layer that copies log events into the buffer.
 pub struct Recent;
 
 impl<S: Subscriber> Layer<S> for Recent {
@@ -64,7 +66,7 @@ impl Visit for Texts<'_> {
     }
 }
 
-/// The newest lines that fit, oldest first.
+/// Returns the most recent lines that match `query`, oldest first.
 pub fn lines(query: &LogQuery) -> Vec<LogLine> {
     let since = query.age_ms.map_or(0, |age| unix_ms().saturating_sub(age));
     let recent = RECENT.lock();

@@ -1,4 +1,4 @@
-//! Operations and changes of the cluster: what the screens show of them, and what keys lead to being asked, confirmed, refused.
+//! Tests of how operations are displayed, and of how cluster changes are previewed, confirmed and refused.
 
 use super::*;
 use crate::change::{Accepted, ClusterChange};
@@ -60,7 +60,7 @@ fn running() -> OperationStatus {
     }
 }
 
-/// The last three, newest first.
+/// Returns three finished operations, newest first.
 fn last() -> Vec<OperationStatus> {
     let over = |id, kind, nodes: &[&str], state, why: Option<&str>, minutes: u64| OperationStatus {
         id: OperationId(id),
@@ -124,7 +124,7 @@ fn operations(second: u64, operations: Result<Vec<OperationStatus>, String>) -> 
     }))
 }
 
-/// On the Rebalance screen, with this operation under way.
+/// Returns a dashboard on the Rebalance screen with `operation` in progress.
 fn app_with(operation: OperationStatus) -> App {
     let mut all = last();
     all.insert(0, operation);
@@ -187,7 +187,7 @@ fn done(operation: OperationStatus) -> Result<Accepted, Vec<String>> {
     Ok(Accepted::Operation(Box::new(operation)))
 }
 
-/// The Nodes screen with the cursor on cache-2.
+/// Returns a dashboard on the Nodes screen with `cache-2` selected.
 fn at_cache_2() -> App {
     let mut app = app();
     press(&mut app, "2j");
@@ -271,7 +271,7 @@ fn operations_that_are_not_known_fail_or_are_old_are_never_shown_as_fresh() {
     press(&mut app, "p");
     assert!(frame(&app, 80, 24).contains("by figures that are 12 s old"));
 
-    // Another screen was looked at for a minute.
+    // Stay on another screen for a minute, so that the operations are not polled.
     let mut back = app_with(running());
     press(&mut back, "1");
     for second in 32..=92 {
@@ -305,7 +305,7 @@ fn a_running_operation_is_paused_a_paused_one_resumed_and_either_cancelled_once_
     let seen = frame(&app, 80, 24);
     assert!(seen.contains("taken back") && seen.contains("cache-2 may hold its share again"), "{seen}");
     assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Cancel { id: ID }));
-    // The answer to what was left meanwhile does not take the place of this one.
+    // The response to the dismissed prompt must not replace the current prompt.
     changed(&mut app, ClusterChange::Resume { id: ID }, done(running()));
     assert!(frame(&app, 80, 24).contains("waiting for the answer"));
     let cancelling = OperationStatus { state: OperationState::Cancelling, ..running() };
@@ -373,7 +373,7 @@ fn a_drain_shows_its_plan_and_carries_out_that_one() {
     for (width, height) in [(120, 40), (80, 24), (60, 15)] {
         golden(&format!("ask-drain-{width}x{height}"), &frame(&app, width, height));
     }
-    // The order changes under the question; it stays with its node.
+    // A cursor key must not change the node that the open prompt applies to.
     press(&mut app, "j");
     assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Drain { node: "cache-2".into(), plan }));
     let begun = OperationStatus { id: OperationId(0xb58), ..running() };

@@ -1,4 +1,4 @@
-//! What a poll brings from a control door that is slow for some routes.
+//! Tests of polling a control API that is slow on some routes.
 
 use super::status;
 use crate::event::Wants;
@@ -23,7 +23,7 @@ async fn a_status_is_not_as_old_as_the_slowest_answer_beside_it() {
             }
             let mut body = serde_json::to_value(status(second)).expect("it is JSON");
             (body["apiVersion"], body["kind"]) = ("dcache/v1".into(), "ClusterStatus".into());
-            // The client may open a connection that it then has no use for.
+            // The client may open a connection and close it unused.
             let _ = stream.write_all(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}").as_bytes());
         }
     });

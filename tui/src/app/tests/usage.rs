@@ -1,4 +1,4 @@
-//! The screens Keys, Events and Curve.
+//! Tests of the Keys, Events and Curve screens.
 
 use super::*;
 use crate::event::KeyUsage;

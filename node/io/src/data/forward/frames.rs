@@ -1,4 +1,4 @@
-//! Frames as they come in on a link between nodes, whole whatever the pieces.
+//! Reassembles length-prefixed frames from the byte stream of a peer connection.
 
 use crate::net::stream::Stream;
 use dcache_protocol::peer::FRAME_BYTES_MAX;
@@ -8,7 +8,7 @@ pub(super) fn malformed() -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, "malformed frame")
 }
 
-/// Removes `done` bytes from the front; gives back the memory of an emptied large buffer.
+/// Removes `done` bytes from the front of `buffer`. Frees the allocation if that empties a large buffer.
 pub(super) fn consume(buffer: &mut Vec<u8>, done: usize) {
     if done == buffer.len() {
         if buffer.capacity() > 1 << 20 { *buffer = Vec::new() } else { buffer.clear() }
@@ -17,11 +17,13 @@ pub(super) fn consume(buffer: &mut Vec<u8>, done: usize) {
     }
 }
 
-/// Incoming frames: `u32` length, content; lengths above [`FRAME_BYTES_MAX`] end the link.
+/// A decoder for incoming frames, each a little-endian `u32` length followed by the payload. A length above
+/// [`FRAME_BYTES_MAX`] is an error.
 #[derive(Default)]
 pub struct Frames {
     buffer: Vec<u8>,
-    /// The last read took all it had room for: there is more, and others on this worker have their turn before it is read.
+    /// Whether the last read filled its buffer. More data is then likely to be waiting, so the task yields before
+    /// reading again.
     is_flooded: bool,
 }
 
@@ -30,12 +32,12 @@ impl Frames {
         self.buffer.capacity()
     }
 
-    /// A frame has come in part.
+    /// Returns `true` if a partial frame is buffered.
     pub(super) fn is_within_frame(&self) -> bool {
         !self.buffer.is_empty()
     }
 
-    /// Reads once. False at the end of the stream.
+    /// Reads from `stream` once, without blocking. Returns `false` at end of stream.
     pub fn read(&mut self, stream: &mut Stream, scratch: &mut [u8]) -> io::Result<bool> {
         match stream.try_read(scratch) {
             Ok(0) => Ok(false),
@@ -49,19 +51,22 @@ impl Frames {
         }
     }
 
-    /// Waiting for a socket that is ready never gives way by itself, so a peer that sends without end would have the worker.
+    /// Yields to the worker's other tasks if the last read filled its buffer.
+    ///
+    /// Awaiting a socket that is already ready does not yield, so a peer that sends continuously would otherwise
+    /// monopolise the worker.
     pub async fn yield_now(&mut self) {
         if std::mem::take(&mut self.is_flooded) {
             tokio::task::yield_now().await;
         }
     }
 
-    /// Hands over every whole frame.
+    /// Calls `take` for each complete frame, then removes those frames from the buffer.
     pub fn each(&mut self, mut take: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         self.all(|frames| frames.iter().try_for_each(|frame| take(frame)))
     }
 
-    /// Hands over all whole frames together.
+    /// Calls `take` once with all complete frames, then removes them from the buffer.
     pub fn all(&mut self, take: impl FnOnce(&[&[u8]]) -> io::Result<()>) -> io::Result<()> {
         let (mut frames, mut at) = (Vec::new(), 0);
         while let Some((length, rest)) = self.buffer[at..].split_first_chunk::<4>() {

@@ -1,6 +1,8 @@
-//! The side of a data link that answers: another node's requests run here as they come, and replies go back in one write a batch.
+//! The receiving side of a data link, which runs requests forwarded by another node.
 //!
-//! A reply goes out when it is there, so those that wait for copies or for a script are overtaken. Requests of one client keep their order.
+//! Requests run as they arrive, and the replies to each batch are sent in one write. A reply is sent as soon as it is
+//! ready, so it can overtake replies that are waiting for replicas or for a script. The requests of one client run in
+//! order.
 
 use super::OPEN_MAX;
 use super::frames::{Frames, consume, malformed};
@@ -21,13 +23,15 @@ use std::time::{Duration, Instant};
 use tokio::io::Interest;
 use tokio::sync::Notify;
 
-/// Above this the peer's next requests wait until it has read replies.
+/// Limit on the bytes of unsent replies, and on the bytes of queued requests. Above it, no more requests are read from
+/// the peer.
 const REPLIES_BYTES_MAX: usize = 64 << 20;
 
-/// Requests whose memory is asked for together: few enough that it is still near when they run.
+/// Number of requests whose keys are prefetched together. It is small enough that the data is still in the CPU cache
+/// when they run.
 const PREFETCHED_MAX: usize = 32;
 
-/// Serves one link of another node until it ends.
+/// Serves an incoming data link until it closes.
 pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     let peer = stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
     if let Err(error) = serve_requests(&mut stream, &worker).await {
@@ -81,15 +85,15 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
     }
 }
 
-/// What one link's peer is still owed.
+/// The unfinished requests and unsent replies of one incoming data link.
 struct Responder<'a> {
     worker: &'a Rc<Worker>,
-    /// Called when a reply that waits may be settled.
+    /// Callback that wakes the link's task when a pending reply may be ready.
     wake: Wake,
-    /// Frames to write.
+    /// Encoded reply frames that have not been written yet.
     replies: Vec<u8>,
     held: VecDeque<HeldReply>,
-    /// Requests on script threads, by their ids.
+    /// Requests running on script threads, with their request IDs.
     jobs: VecDeque<(u64, Arc<Job>)>,
     lines: RequestQueues,
 }
@@ -120,7 +124,7 @@ impl Responder<'_> {
         Ok(())
     }
 
-    /// Runs a request, or has a script thread run it.
+    /// Runs one request, or submits it to a script thread.
     fn serve_one(&mut self, header: DataHeader, request: &[u8], timer: &mut RequestTimer) {
         let core = &self.worker.shared.core;
         let start = open_data_reply(header.id, &mut self.replies);
@@ -150,7 +154,8 @@ impl Responder<'_> {
         self.hold(header.id, bytes, commit_waits, stages);
     }
 
-    /// Takes the replies of script threads, runs what waited behind those, and lets held replies go that may.
+    /// Collects finished scripts, runs the requests that were queued behind them, and releases held replies that have
+    /// been confirmed or have timed out.
     fn settle(&mut self) {
         let core = &self.worker.shared.core;
         for _ in 0..self.jobs.len() {
@@ -178,7 +183,7 @@ impl Responder<'_> {
         });
     }
 
-    /// Has the reply of a script thread go out, or be held. Answers the job that is still waited for.
+    /// Queues or holds the reply of a script job that has finished. Returns the job to keep waiting for, if any.
     fn settle_job(&mut self, id: u64, job: Arc<Job>) -> Option<Arc<Job>> {
         let core = &self.worker.shared.core;
         if !job.reply.is_settled() {
@@ -210,7 +215,7 @@ impl Responder<'_> {
         self.held.push_back(HeldReply { id, held, stages, since: Instant::now() });
     }
 
-    /// Writes until the socket takes no more.
+    /// Writes replies until none are left or the socket would block.
     fn write(&mut self, stream: &mut Stream) -> io::Result<()> {
         let mut done = 0;
         while done < self.replies.len() {
@@ -225,9 +230,9 @@ impl Responder<'_> {
     }
 }
 
-/// Times requests that run one after the other.
+/// A lap timer for requests that run consecutively.
 struct RequestTimer {
-    /// When the last one was through.
+    /// Monotonic time at which the previous request finished.
     since: Duration,
     report_threshold: Duration,
 }
@@ -243,7 +248,7 @@ impl RequestTimer {
     }
 }
 
-/// Closes the reply to a request that was answered. How long it took is told where that is `report_threshold` or longer.
+/// Finishes a reply frame. The frame includes the request's timings if their total is at least `report_threshold`.
 fn close_reply(report_threshold: Duration, start: usize, stages: Stages, replies: &mut Vec<u8>) {
     match stages.total() >= report_threshold {
         true => close_timed_reply(start, stages.served_times(), replies),
@@ -251,17 +256,20 @@ fn close_reply(report_threshold: Duration, start: usize, stages: Stages, replies
     }
 }
 
-/// Requests that stand behind another one of their client, which a script thread has not answered yet.
+/// Requests queued behind an earlier request from the same client that is still on a script thread.
 #[derive(Default)]
 struct RequestQueues {
-    /// By client: requests on script threads, one at most.
+    /// The lines (per-client ordering channels) that have a request on a script thread. Each line has at most one.
     busy: HashSet<u64>,
     waiting: VecDeque<(DataHeader, Vec<u8>)>,
     waiting_bytes: usize,
 }
 
 impl RequestQueues {
-    /// Nobody waits in a line that is not busy once [`RequestQueues::next`] has nothing.
+    /// Returns `true` if the line of request `id` is blocked by a script.
+    ///
+    /// Once [`RequestQueues::next`] returns `None`, only busy lines have queued requests, so a request on any other
+    /// line can run immediately.
     fn is_busy(&self, id: u64) -> bool {
         !self.busy.is_empty() && self.busy.contains(&(id >> LINE_SHIFT))
     }
@@ -281,7 +289,7 @@ impl RequestQueues {
         self.waiting.push_back((header, request.to_vec()));
     }
 
-    /// The first whose client has nothing before it any more.
+    /// Removes and returns the oldest queued request whose line is no longer busy.
     fn next(&mut self) -> Option<(DataHeader, Vec<u8>)> {
         let at = self.waiting.iter().position(|(header, _)| !self.busy.contains(&(header.id >> LINE_SHIFT)))?;
         let next = self.waiting.remove(at)?;
@@ -290,11 +298,11 @@ impl RequestQueues {
     }
 }
 
-/// A reply that may not go out before what it says is committed.
+/// A reply that is held back until its writes are committed.
 struct HeldReply {
     id: u64,
     held: HeldReplies,
-    /// Until it was held.
+    /// Time spent on the request before its reply was held.
     stages: Stages,
     since: Instant,
 }

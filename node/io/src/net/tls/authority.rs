@@ -1,12 +1,13 @@
-//! The cluster's certificate authority: making its root, and certificates that name a node.
+//! The cluster CA: creates the root certificate and issues node certificates.
 //!
 //! ```text
-//! metadata            root's certificate   root's key, sealed ──┐
-//! tls/cluster.key     the cluster key, of each node ────────────┴──► the root's key, for as long as one certificate takes
+//! metadata          root certificate, encrypted root key ──┐
+//! tls/cluster.key   the cluster key, on every node ────────┴──► the root key, decrypted only to sign a certificate
 //! ```
 //!
-//! So a node makes its own certificates, and needs nobody to renew one. The authority is not in logs, snapshots or bug reports. Whoever has
-//! the files of one node and the metadata has it, as with any key of a member: take such a node out, then `cert rotate --root`.
+//! Each node issues and renews its own certificate without contacting another node. The root key never appears
+//! unencrypted in logs, snapshots or bug reports. Anyone with one node's files and the metadata can recover it. If a
+//! node is compromised, remove it and run `cert rotate --root`.
 
 use crate::sys::process;
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
@@ -32,43 +33,49 @@ use x509_parser::prelude::FromDer;
 
 const DAY: Duration = Duration::from_secs(24 * 3600);
 
-/// Of the root. Another one takes its place when an operator says so.
+/// Validity period of the root certificate. The root is rotated only at an operator's request.
 const ROOT_LASTS: Duration = DAY.saturating_mul(3652);
 
-/// Of a node's certificate.
+/// Validity period of a node certificate.
 const CERTIFICATE_LASTS: Duration = DAY.saturating_mul(90);
 
-/// A certificate is renewed at a random point of this part of its life, so that not all nodes do it at once.
+/// The part of a certificate's lifetime in which it is renewed. The point is random, so that nodes do not all renew at
+/// once.
 const RENEWAL_WINDOW: std::ops::Range<f64> = 0.5..0.8;
 
-/// Clocks of nodes may differ by this much.
+/// Tolerated clock skew between nodes. Certificates are backdated by this amount.
 const CLOCKS_DIFFER: Duration = DAY;
 
-/// Before a node's id in its certificate.
+/// Prefix of the URI subject alternative name that holds the node ID.
 const NODE_URI: &str = "urn:dcache:node:";
 
-/// What seals the root's private key. It is never shown.
+/// The AES-256 key that encrypts the root certificate's private key. `Debug` does not print it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ClusterKey([u8; ClusterKey::BYTES]);
 
 impl ClusterKey {
+    /// Length of the key in bytes.
     pub const BYTES: usize = 32;
 
+    /// Generates a random key.
     pub fn random() -> ClusterKey {
         let mut bytes = [0; ClusterKey::BYTES];
         rand::thread_rng().fill_bytes(&mut bytes);
         ClusterKey(bytes)
     }
 
+    /// Creates a key from `bytes`. Returns `None` if the length is wrong.
     pub fn of(bytes: &[u8]) -> Option<ClusterKey> {
         bytes.try_into().ok().map(ClusterKey)
     }
 
+    /// Returns the raw key bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
 
-    /// In hexadecimal digits. `cluster` is not in it, and is needed to open it.
+    /// Encrypts `secret` and returns the nonce and ciphertext as hex. `cluster` is associated data: it is not stored,
+    /// but is required for decryption.
     pub fn seal(&self, secret: &str, cluster: NodeId) -> Result<String, String> {
         let failed = |_| "the root's key cannot be sealed".to_string();
         let mut bytes = secret.as_bytes().to_vec();
@@ -78,7 +85,8 @@ impl ClusterKey {
         Ok(to_hex(nonce.as_ref()) + &to_hex(&bytes))
     }
 
-    /// None: it was sealed with another key, or for another cluster.
+    /// Decrypts the output of [`ClusterKey::seal`]. Returns `None` if it was encrypted with another key or for another
+    /// cluster.
     pub fn open(&self, sealed: &str, cluster: NodeId) -> Option<String> {
         let mut bytes = from_hex(sealed)?;
         let (nonce, sealed) = bytes.split_at_mut_checked(NONCE_LEN)?;
@@ -88,7 +96,7 @@ impl ClusterKey {
         String::from_utf8(opened.to_vec()).ok()
     }
 
-    /// Whether it is the key of the authority with this sealed one.
+    /// Returns `true` if this key can decrypt `sealed_key`.
     pub fn opens(&self, sealed_key: &str, cluster: NodeId) -> bool {
         self.open(sealed_key, cluster).is_some()
     }
@@ -100,7 +108,7 @@ impl fmt::Debug for ClusterKey {
     }
 }
 
-/// In hexadecimal digits, for a node that is to have it.
+/// Serializes the key as hex, for sending to another node.
 impl Serialize for ClusterKey {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(&to_hex(&self.0))
@@ -114,7 +122,7 @@ impl<'de> Deserialize<'de> for ClusterKey {
     }
 }
 
-/// A root's certificate, and its key sealed with the cluster key.
+/// Creates a root CA. Returns its PEM certificate, and its private key encrypted with the cluster key.
 pub fn make_root(cluster: NodeId, key: &ClusterKey) -> Result<(String, String), String> {
     let failed = |error: rcgen::Error| format!("cannot make a root certificate: {error}");
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
@@ -122,7 +130,8 @@ pub fn make_root(cluster: NodeId, key: &ClusterKey) -> Result<(String, String), 
     Ok((certificate.pem(), key.seal(&pair.serialize_pem(), cluster)?))
 }
 
-/// The same for each root of a cluster: certificates name their issuer by it.
+/// Returns the parameters of a root certificate. Every root of a cluster has the same subject, which node certificates
+/// use as their issuer name.
 fn root_params(cluster: NodeId) -> CertificateParams {
     let mut params = CertificateParams::default();
     params.distinguished_name = named(&format!("dcache cluster {cluster}"));
@@ -138,22 +147,24 @@ fn named(name: &str) -> DistinguishedName {
     names
 }
 
-/// From now on.
+/// Makes the certificate valid until `time` from now, and backdates its start to allow for clock skew.
 fn lasts(params: &mut CertificateParams, time: Duration) {
     let now = date_time_ymd(1970, 1, 1) + Duration::from_millis(process::unix_ms());
     (params.not_before, params.not_after) = (now - CLOCKS_DIFFER, now + time);
 }
 
-/// A node's certificate with its private key, as they are stored.
+/// A node's certificate and private key, as stored on disk.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct CertificatePair {
-    /// As PEM.
+    /// The certificate in PEM format.
     pub certificate: String,
+    /// The private key in PEM format.
     pub key: String,
+    /// The certificate's serial number, issuer, hosts and validity period.
     pub about: NodeCertificate,
 }
 
-/// Makes a node a certificate.
+/// Issues a certificate for `node` that is valid for `hosts`, with a new private key.
 pub fn certify(
     authority: &Authority,
     key: &ClusterKey,
@@ -191,16 +202,18 @@ fn serial_of(certificate: &CertificateDer<'_>) -> String {
     X509Certificate::from_der(certificate).map(|(_, parsed)| to_hex(parsed.raw_serial())).unwrap_or_default()
 }
 
-/// By which a certificate is told from others: the SHA-256 of its DER form, in hexadecimal digits.
+/// Returns the SHA-256 fingerprint of a PEM certificate as hex, or an empty string if the PEM is invalid. The hash
+/// covers the DER encoding.
 pub fn fingerprint(pem: &str) -> String {
     CertificateDer::from_pem_slice(pem.as_bytes()).map(|der| fingerprint_of(&der)).unwrap_or_default()
 }
 
+/// Returns the SHA-256 fingerprint of a DER certificate as hex.
 pub fn fingerprint_of(certificate: &CertificateDer<'_>) -> String {
     to_hex(&Sha256::digest(certificate))
 }
 
-/// The node that a certificate names.
+/// Returns the node ID in a certificate's subject alternative names.
 pub fn node_of(certificate: &CertificateDer<'_>) -> Option<NodeId> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let names = parsed.subject_alternative_name().ok()??;

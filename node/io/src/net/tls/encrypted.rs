@@ -1,8 +1,8 @@
-//! A socket behind TLS, of a client or of a link between nodes, for a worker that reads and writes it without waiting.
+//! Non-blocking I/O on an established TLS connection to a client or peer.
 //!
-//! rustls does no I/O of its own: what the socket brings is given to it in pieces, and what it makes of replies is taken from it.
-//! Replies count as written only once the socket has taken all that was made of them. So what lies in rustls is unread reply to
-//! whoever writes, as it is without TLS, and bounds for slow clients hold.
+//! rustls performs no I/O itself, so this module moves data between it and the socket. A write succeeds only once the
+//! socket has accepted all of the resulting ciphertext. Data buffered in rustls therefore still counts as unwritten for
+//! the caller, and the limits for slow clients work as they do without TLS.
 
 use rustls::Connection;
 use std::cell::RefCell;
@@ -12,45 +12,51 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpStream;
 
-/// Bytes read from a socket at once: two records of the largest size.
+/// Maximum number of bytes per socket read, about two maximum-size TLS records.
 const READ_BYTES: usize = 32 << 10;
 
 thread_local! {
-    /// What a socket brought just now, on its way to rustls. Threads without encrypted clients never make it.
+    /// Buffer for ciphertext on its way from a socket to rustls. It is allocated only on threads that serve TLS
+    /// connections.
     static SEALED: RefCell<Vec<u8>> = RefCell::new(vec![0; READ_BYTES]);
 }
 
+/// A TCP socket and its established TLS session.
 pub struct Encrypted {
     stream: TcpStream,
     session: Connection,
-    /// Read from the socket, and not given to rustls yet, as the reader had no more room.
+    /// Ciphertext that was read from the socket but not yet passed to rustls, because the caller's buffer was full.
     ahead: Vec<u8>,
-    /// The last reader went away with its buffer full: there may be more to read without the socket telling.
+    /// Whether the last read filled the caller's buffer. If so, rustls may hold more plaintext even though the socket
+    /// is not readable.
     may_have_more: bool,
-    /// The client sends nothing more.
+    /// Whether the end of the stream has been reached.
     is_over: bool,
-    /// Bytes of the writer that rustls took, and the socket not wholly yet.
+    /// Number of plaintext bytes that rustls has accepted but whose ciphertext has not been fully written.
     taken: usize,
-    /// The socket took something since this was asked last.
+    /// Whether the socket has accepted data since the last call to `has_moved`.
     has_moved: bool,
 }
 
 impl Encrypted {
-    /// `session` has its handshake behind it.
+    /// Wraps a socket and a session whose handshake is complete.
     pub fn new(stream: TcpStream, session: Connection) -> Encrypted {
-        // Bytes that came with the end of the handshake are in the session already.
+        // The session may already hold data that arrived with the end of the handshake.
         let may_have_more = true;
         Encrypted { stream, session, ahead: Vec::new(), may_have_more, is_over: false, taken: 0, has_moved: false }
     }
 
+    /// Returns the underlying socket.
     pub fn stream(&self) -> &TcpStream {
         &self.stream
     }
 
+    /// Returns the TLS session.
     pub fn session(&self) -> &Connection {
         &self.session
     }
 
+    /// Polls for read readiness. Returns `Ready` immediately if data may already be buffered.
     pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         match self.may_have_more || !self.ahead.is_empty() {
             true => Poll::Ready(Ok(())),
@@ -58,7 +64,8 @@ impl Encrypted {
         }
     }
 
-    /// Takes what the socket has room for. After `WouldBlock` the next call has to begin with the same bytes; there may be more.
+    /// Encrypts and writes without blocking. After `WouldBlock`, the next call must start with the same bytes, though
+    /// it may append more.
     pub fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         if self.taken == 0 {
             self.taken = self.session.writer().write_vectored(slices)?;
@@ -67,12 +74,13 @@ impl Encrypted {
         Ok(std::mem::take(&mut self.taken))
     }
 
-    /// How many bytes of the next call the other side may have already: they began to go out, and the socket did not take all.
+    /// Returns the number of bytes at the start of the next write that the peer may already have received, because the
+    /// previous write was only partly sent.
     pub fn begun(&self) -> usize {
         self.taken
     }
 
-    /// As `AsyncRead`, without waiting.
+    /// Reads plaintext without blocking. Returns 0 at end of stream, or `WouldBlock` if no data is available.
     pub fn try_read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(bytes);
         let read = self.read(&mut buffer, |stream, sealed| {
@@ -91,7 +99,7 @@ impl Encrypted {
         }
     }
 
-    /// Whether the client took any bytes since the last call.
+    /// Returns `true` if the socket has accepted any bytes since the last call.
     pub fn has_moved(&mut self) -> bool {
         std::mem::take(&mut self.has_moved)
     }
@@ -104,7 +112,7 @@ impl Encrypted {
         Ok(())
     }
 
-    /// Moves plain bytes that rustls has into `buffer`.
+    /// Moves decrypted bytes from rustls into `buffer`.
     fn take_plain(&mut self, buffer: &mut ReadBuf<'_>) -> io::Result<()> {
         let mut reader = self.session.reader();
         while buffer.remaining() > 0 {
@@ -127,7 +135,7 @@ impl Encrypted {
         Ok(())
     }
 
-    /// Has rustls open `sealed`, as far as there is room in `buffer`; the rest is kept.
+    /// Decrypts `sealed` into `buffer` until the buffer is full, and saves the remaining ciphertext in `ahead`.
     fn open(&mut self, mut sealed: &[u8], buffer: &mut ReadBuf<'_>) -> io::Result<()> {
         while !sealed.is_empty() && !self.is_over {
             if buffer.remaining() == 0 {
@@ -138,7 +146,7 @@ impl Encrypted {
                 return Ok(());
             }
             if let Err(error) = self.session.process_new_packets() {
-                // rustls has an alert for the client that says why; whether it arrives changes nothing here.
+                // Try to send the alert that rustls has queued. The connection fails either way.
                 let _ = self.flush();
                 return Err(io::Error::new(io::ErrorKind::InvalidData, error));
             }
@@ -147,8 +155,10 @@ impl Encrypted {
         Ok(())
     }
 
-    /// Fills `buffer` with what has come, which `receive` takes from the socket. Ready without new bytes: the other side sends nothing
-    /// more. It may end without a word, as plain ones do: requests have their lengths, so none can be cut short unnoticed.
+    /// Fills `buffer` with plaintext, calling `receive` to read ciphertext from the socket. `Ready` with no new bytes
+    /// means end of stream.
+    ///
+    /// A close without `close_notify` is accepted. Requests carry their own lengths, so truncation cannot go unnoticed.
     fn read(
         &mut self,
         buffer: &mut ReadBuf<'_>,
@@ -184,16 +194,16 @@ impl AsyncRead for Encrypted {
     }
 }
 
-/// Says that nothing more comes, however the connection ends: a client that hears nothing takes its last reply for cut off.
+/// Sends `close_notify` however the connection ends. Without it, a client would treat its last reply as truncated.
 impl Drop for Encrypted {
     fn drop(&mut self) {
         self.session.send_close_notify();
-        // A client that takes no bytes any more does not get this either.
+        // Best effort: the alert is lost if the client has stopped reading.
         let _ = self.flush();
     }
 }
 
-/// Writes without waiting.
+/// An adapter that implements `Write` with non-blocking socket writes.
 struct Socket<'a>(&'a TcpStream);
 
 impl Write for Socket<'_> {

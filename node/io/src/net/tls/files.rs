@@ -1,4 +1,6 @@
-//! The operator's certificate files: read, checked, and made into what rustls serves with. Errors name the files and the way out.
+//! Reads and validates the operator's certificate files, and builds a rustls configuration from them.
+//!
+//! Errors name the file at fault and, where possible, suggest a fix.
 
 use crate::error::ConfigError;
 use crate::net::tls::TlsSettings;
@@ -19,13 +21,13 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 use x509_parser::time::ASN1Time;
 
-/// Largest file: a list of all public authorities is a fifth of it.
+/// Maximum size of a certificate or key file. A bundle of all public CAs is about a fifth of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Handshakes of clients that come back without a ticket, as those of TLS 1.2 may: so many are remembered.
+/// Size of the session cache, for clients that resume without a ticket, as TLS 1.2 clients may.
 const SESSIONS_MAX: usize = 1024;
 
-/// The files as they are now, not looked into yet.
+/// The unparsed contents of the certificate, key and CA files.
 pub struct TlsFileContents {
     cert: Vec<u8>,
     key: Vec<u8>,
@@ -41,21 +43,22 @@ impl TlsFileContents {
         })
     }
 
-    /// Tells files that were changed from those that were not.
+    /// Returns a hash of all the files, for detecting changes.
     pub fn digest(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         (&self.cert, &self.key, &self.ca).hash(&mut hasher);
         hasher.finish()
     }
 
-    /// The same of the authorities of clients alone.
+    /// Returns a hash of the client CA file only.
     pub fn ca_digest(&self) -> u64 {
         let mut hasher = DefaultHasher::new();
         self.ca.hash(&mut hasher);
         hasher.finish()
     }
 
-    /// What the node serves with. An expired certificate is the caller's to judge.
+    /// Builds the server configuration and describes its certificate. The caller must check whether the certificate has
+    /// expired.
     pub fn configure(
         &self,
         settings: &TlsSettings,
@@ -116,7 +119,7 @@ fn unusable(path: &Path, why: impl Into<String>) -> ConfigError {
     ConfigError::usage(format!("cannot use {}", path.display())).why(why)
 }
 
-/// All certificates of a file, at least one.
+/// Parses all certificates in a PEM file. Fails if there are none.
 fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, ConfigError> {
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
     match found {
@@ -152,7 +155,7 @@ fn describe(certificate: &CertificateDer<'_>) -> Result<Certificate, String> {
     })
 }
 
-/// Each name that the operator says clients use is one of the certificate's.
+/// Checks that the certificate is valid for every name in `--tls-names`.
 fn check_names(settings: &TlsSettings, certificate: &CertificateDer<'_>) -> Result<(), ConfigError> {
     match settings.names.iter().find(|name| !is_good_for(certificate, name)) {
         None => Ok(()),
@@ -161,15 +164,17 @@ fn check_names(settings: &TlsSettings, certificate: &CertificateDer<'_>) -> Resu
     }
 }
 
-/// Whether clients that check the name of whom they reach are content.
+/// Returns `true` if the certificate passes host name verification for `host`.
 pub fn is_good_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return false };
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_string());
     name.is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
 }
 
-/// The common name (CN) of a client's certificate, of which there is exactly one that is plain text: a name with a zero byte or a
-/// line's end in it could be taken for another one.
+/// Returns the common name (CN) of a client certificate.
+///
+/// Returns `None` unless there is exactly one, and it is non-empty and has no control characters. A name that contains
+/// a NUL or a newline could be mistaken for a different name.
 pub fn common_name(certificate: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     let mut names = parsed.subject().iter_common_name();

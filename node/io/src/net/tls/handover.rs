@@ -1,5 +1,7 @@
-//! The cluster key on its way to another node while links are still plain. It is sealed with a secret that both sides make of each other's
-//! public key (X25519), so whoever only listens learns nothing. Whoever can change what is said on the way could still stand in between.
+//! Transfers the cluster key to another node while peer connections are still unencrypted.
+//!
+//! The key is encrypted with a secret from an X25519 key exchange. This protects against passive eavesdropping, but not
+//! against an active man-in-the-middle attack.
 
 use super::authority::ClusterKey;
 use aws_lc_rs::agreement::{PrivateKey, UnparsedPublicKey, X25519, agree};
@@ -8,36 +10,37 @@ use dcache_protocol::encoding::{from_hex, to_hex};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 
-/// The side that gets keys; its private key ends with the process.
+/// The receiving side of a key transfer. Its private key exists only in this process's memory.
 pub struct Receiver(PrivateKey);
 
-/// For one receiver only.
+/// A cluster key encrypted for one [`Receiver`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SealedKey {
-    /// The sender's public key, in hexadecimal digits.
+    /// The sender's public key, as hex.
     from: String,
     sealed: String,
 }
 
 impl Receiver {
+    /// Generates a new X25519 key pair.
     pub fn new() -> Result<Receiver, String> {
         PrivateKey::generate(&X25519).map(Receiver).map_err(|_| "cannot make a key to receive others with".into())
     }
 
-    /// In hexadecimal digits.
+    /// Returns the public key as hex.
     pub fn public(&self) -> Result<String, String> {
         public_of(&self.0)
     }
 
-    /// None: it was sealed for another process, or for another cluster.
+    /// Decrypts a cluster key. Returns `None` if it was encrypted for another process or another cluster.
     pub fn open(&self, sealed: &SealedKey, cluster: NodeId) -> Option<ClusterKey> {
         let common = common_key(&self.0, &sealed.from, &self.public().ok()?, &sealed.from)?;
         ClusterKey::of(&from_hex(&common.open(&sealed.sealed, cluster)?)?)
     }
 }
 
-/// For the receiver with this public key.
+/// Encrypts `key` for the receiver whose hex-encoded public key is `public`.
 pub fn seal_for(public: &str, key: &ClusterKey, cluster: NodeId) -> Result<SealedKey, String> {
     let mine = Receiver::new()?.0;
     let from = public_of(&mine)?;
@@ -50,7 +53,7 @@ fn public_of(key: &PrivateKey) -> Result<String, String> {
     Ok(to_hex(public.as_ref()))
 }
 
-/// Both public keys go into it: it is good for this exchange only.
+/// Derives the shared encryption key. Both public keys are hashed into it, which binds it to this exchange.
 fn common_key(mine: &PrivateKey, other: &str, receiver: &str, sender: &str) -> Option<ClusterKey> {
     let other = UnparsedPublicKey::new(&X25519, from_hex(other)?);
     let digest = |secret: &[u8]| {

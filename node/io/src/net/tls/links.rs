@@ -1,12 +1,12 @@
-//! What a node proves itself with on links to other nodes, and how it opens and takes them.
+//! The certificates, keys and TLS configuration that a node uses for peer connections.
 //!
 //! ```text
-//! DATA-DIR/tls/cluster.key   32 bytes that open the cluster's authority; while another root takes its place, 32 more for that one
-//! DATA-DIR/tls/links.json    the authority as it was agreed on last, and the node's own certificate with its key
+//! DATA-DIR/tls/cluster.key   the 32-byte cluster key; during a CA rotation, followed by the key for the new CA
+//! DATA-DIR/tls/links.json    the last committed CA, and this node's certificate and private key
 //! ```
 //!
-//! Both are there before the node has heard of any other one, so it finds its cluster again by encrypted links. A link keeps what it was
-//! opened with: a new certificate, or another root, matters to new links only.
+//! Both files are loaded before the node contacts any peer, so it can rejoin its cluster over TLS after a restart. An
+//! open connection keeps the configuration that it started with: a new certificate or CA affects only new connections.
 
 use super::authority::{CertificatePair, ClusterKey, certify, fingerprint, fingerprint_of, node_of};
 use super::handover::{Receiver, SealedKey};
@@ -33,13 +33,14 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 use tokio::sync::watch;
 
-/// One per process, in [`crate::state::Shared`].
+/// The TLS state for peer connections. There is one per process, in [`crate::state::Shared`].
 pub struct LinkTls {
-    /// `tls` in the data directory; there once the node has something to keep in it.
+    /// The `tls` subdirectory of the data directory, which is created on the first write.
     dir: PathBuf,
     me: NodeId,
     receiver: Receiver,
-    /// Held while files are written. LOCK: before `state`, which workers read, and which is never held meanwhile.
+    /// Held while files are written. LOCK: taken before `state`. Workers read `state`, so it is never held during a
+    /// write.
     writing: Mutex<()>,
     state: RwLock<LinksState>,
     mode: watch::Sender<LinkMode>,
@@ -51,7 +52,7 @@ pub struct LinkTls {
 #[derive(Default)]
 struct LinksState {
     stored: LinksFile,
-    /// The newest is the last.
+    /// The known cluster keys, oldest first.
     keys: Vec<ClusterKey>,
     proof: Option<Proof>,
 }
@@ -62,7 +63,7 @@ impl LinksState {
     }
 }
 
-/// How links are opened and taken.
+/// The settings that decide whether peer connections use TLS.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct LinkMode {
     mode: TlsMode,
@@ -80,7 +81,7 @@ impl LinkMode {
     }
 }
 
-/// Content of `links.json`.
+/// The contents of `links.json`.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct LinksFile {
@@ -89,14 +90,14 @@ struct LinksFile {
     pair: Option<CertificatePair>,
 }
 
-/// Whether a node with this data directory takes encrypted links only, from its start on.
+/// Returns `true` if the state stored in `data_dir` requires TLS on peer connections from startup.
 pub fn are_required(data_dir: &Path) -> bool {
     let stored = read(&data_dir.join("tls/links.json")).ok().flatten();
     let stored: Option<LinksFile> = stored.and_then(|bytes| serde_json::from_slice(&bytes).ok());
     stored.is_some_and(|stored| LinkMode::of(&stored).mode == TlsMode::Required)
 }
 
-/// With which new links are opened and taken.
+/// The rustls configurations for outgoing and incoming peer connections.
 #[derive(Clone)]
 struct Proof {
     client: Arc<ClientConfig>,
@@ -104,6 +105,7 @@ struct Proof {
 }
 
 impl LinkTls {
+    /// Loads the cluster keys and the node certificate from `data_dir`, if they exist.
     pub fn open(data_dir: &Path, me: NodeId) -> Result<LinkTls, ConfigError> {
         let dir = data_dir.join("tls");
         let unusable = |name: &str, why: String| {
@@ -134,11 +136,12 @@ impl LinkTls {
         })
     }
 
+    /// Returns the TLS mode for peer connections.
     pub fn mode(&self) -> TlsMode {
         self.mode.borrow().mode
     }
 
-    /// What is agreed on now.
+    /// Stores the committed CA state. Drops this node's certificate if its issuer is no longer trusted.
     pub fn follow(&self, cluster: NodeId, authority: &Authority) -> io::Result<()> {
         let _writing = self.writing.lock();
         let before = self.state.read().stored.clone();
@@ -149,22 +152,22 @@ impl LinkTls {
         self.keep(LinksFile { cluster, authority: Some(authority.clone()), pair: before.pair.filter(counts) })
     }
 
-    /// With which certificates of the authority with this sealed key are made; none: this node does not have it.
+    /// Returns the cluster key that decrypts the CA key `sealed_key`, or `None` if this node does not have it.
     pub fn key_of(&self, cluster: NodeId, sealed_key: &str) -> Option<ClusterKey> {
         self.state.read().key_of(cluster, sealed_key)
     }
 
-    /// With which others seal the cluster key for this node.
+    /// Returns the public key that other nodes use to encrypt the cluster key for this node.
     pub fn receiver(&self) -> Result<String, String> {
         self.receiver.public()
     }
 
-    /// None: it was not sealed for this process.
+    /// Decrypts a cluster key sent by another node. Returns `None` if it was not encrypted for this process.
     pub fn open_sealed(&self, sealed: &SealedKey, cluster: NodeId) -> Option<ClusterKey> {
         self.receiver.open(sealed, cluster)
     }
 
-    /// From now on it is this node's, also after a restart.
+    /// Adds a cluster key and persists it, so that it survives a restart.
     pub fn take_key(&self, key: ClusterKey) -> io::Result<()> {
         let _writing = self.writing.lock();
         let used = {
@@ -175,7 +178,7 @@ impl LinkTls {
             let authority = state.stored.authority.as_ref();
             authority.and_then(|authority| state.key_of(state.stored.cluster, &authority.sealed_key))
         };
-        // That one is needed until all nodes have this one.
+        // Keep the current CA's key, which is needed until every node has the new one.
         let keys: Vec<ClusterKey> = used.into_iter().chain([key]).collect();
         let bytes: Vec<u8> = keys.iter().flat_map(|key| key.bytes()).copied().collect();
         write(&self.dir, "cluster.key", &bytes)?;
@@ -183,7 +186,7 @@ impl LinkTls {
         Ok(())
     }
 
-    /// What a new node got by its token.
+    /// Stores the CA and cluster key that a new node received for its join token, and issues the node's certificate.
     pub fn enter_with(&self, enrollment: &Enrollment, hosts: &[String]) -> Result<(), String> {
         let written = self.take_key(enrollment.key.clone());
         let written = written.and_then(|()| self.follow(enrollment.cluster, &enrollment.authority));
@@ -191,7 +194,9 @@ impl LinkTls {
         self.renew(hosts)
     }
 
-    /// Whether the node needs a certificate, or another one: it has none, it is time, or others call it by hosts that are not in it.
+    /// Returns `true` if the node needs a new certificate and has the key to issue one.
+    ///
+    /// A certificate is needed if there is none, if renewal is due, or if `hosts` or the root has changed.
     pub fn needs_certificate(&self, hosts: &[String]) -> bool {
         let state = self.state.read();
         let Some(authority) = &state.stored.authority else { return false };
@@ -202,7 +207,7 @@ impl LinkTls {
         !is_good && state.key_of(state.stored.cluster, &authority.sealed_key).is_some()
     }
 
-    /// Makes the node a certificate for these hosts. Links that are open keep the one before.
+    /// Issues a new certificate for `hosts` to this node. Open connections keep the previous one.
     pub fn renew(&self, hosts: &[String]) -> Result<(), String> {
         let _writing = self.writing.lock();
         let before = self.state.read().stored.clone();
@@ -216,7 +221,7 @@ impl LinkTls {
             .map_err(|error| format!("{} cannot be written: {error}", self.dir.display()))
     }
 
-    /// Written before anything is done by it: what others count on is so after a restart too.
+    /// Writes `stored` to disk and then applies it. In this order, any state that peers rely on survives a restart.
     fn keep(&self, stored: LinksFile) -> io::Result<()> {
         let proof = stored.proof().map_err(io::Error::other)?;
         write(&self.dir, "links.json", &serde_json::to_vec_pretty(&stored)?)?;
@@ -229,9 +234,10 @@ impl LinkTls {
         Ok(())
     }
 
-    /// For a connection to another node's door that is made now.
+    /// Registers a new outgoing peer connection and selects its TLS configuration.
     pub fn open_link(self: &Arc<LinkTls>) -> OpenLink {
-        // Counted first: who sees that there are no plain links sees this one.
+        // Count the link as unencrypted before reading the mode, so that a concurrent check for unencrypted links
+        // cannot miss it.
         self.plain.fetch_add(1, SeqCst);
         let proof = match self.mode.borrow().opens_encrypted() {
             true => self.state.read().proof.clone(),
@@ -244,15 +250,17 @@ impl LinkTls {
         OpenLink { links: self.clone(), config: proof.map(|proof| proof.client) }
     }
 
-    /// With which others are taken; none: the node has no certificate yet.
+    /// Returns the configuration for incoming peer connections, or `None` if the node has no certificate yet.
     pub fn server(&self) -> Option<Arc<ServerConfig>> {
         self.state.read().proof.as_ref().map(|proof| proof.server.clone())
     }
 
+    /// Counts a rejected peer connection.
     pub fn note_refused(&self) {
         self.refused.fetch_add(1, SeqCst);
     }
 
+    /// Returns the TLS mode, the connection counts and the details of this node's certificate.
     pub fn stats(&self) -> LinkStats {
         LinkStats {
             mode: self.mode(),
@@ -264,25 +272,25 @@ impl LinkTls {
     }
 }
 
-/// A link that this node opened, among its figures until it drops.
+/// A guard for an outgoing peer connection, which is counted in [`LinkTls::stats`] until the guard is dropped.
 pub struct OpenLink {
     links: Arc<LinkTls>,
-    /// None: it is plain.
+    /// The TLS configuration to connect with, or `None` for an unencrypted connection.
     pub config: Option<Arc<ClientConfig>>,
 }
 
 impl OpenLink {
-    /// Another one is to take its place: by now links are encrypted.
+    /// Returns `true` if this connection is unencrypted and must be replaced, because new connections now use TLS.
     pub fn is_outdated(&self) -> bool {
         self.config.is_none() && self.links.mode.borrow().opens_encrypted()
     }
 
-    /// Returns once it is.
+    /// Waits until [`OpenLink::is_outdated`] is true. Never returns for a TLS connection.
     pub async fn outdated(&self) {
         match self.config {
             Some(_) => std::future::pending().await,
             None => {
-                // The sender lives as long as the link.
+                // Waiting cannot fail, because the sender lives at least as long as this link.
                 let _ = self.links.mode.subscribe().wait_for(|mode| mode.opens_encrypted()).await;
             }
         }
@@ -303,7 +311,7 @@ impl LinksFile {
         let own = CertificateDer::from_pem_slice(pair.certificate.as_bytes()).map_err(|error| describe(&error))?;
         let key = PrivateKeyDer::from_pem_slice(pair.key.as_bytes()).map_err(|error| describe(&error))?;
         let mut roots = RootCertStore::empty();
-        // The root goes with it, for newcomers that know only its fingerprint.
+        // Include the root in the chain for joining nodes, which know only its fingerprint.
         let mut chain = vec![own];
         for text in authority.roots() {
             let root = CertificateDer::from_pem_slice(text.as_bytes()).map_err(|error| describe(&error))?;
@@ -322,19 +330,19 @@ impl LinksFile {
         let server = ServerConfig::builder_with_provider(provider).with_protocol_versions(&[&TLS13]);
         let server = server.map_err(|error| describe(&error))?.with_client_cert_verifier(trust);
         let mut server = server.with_single_cert(chain, key).map_err(|error| describe(&error))?;
-        // Links last, and each shows who it is of.
+        // Disable resumption: peer connections are long-lived, and each one must present its certificate.
         client.resumption = Resumption::disabled();
         server.send_tls13_tickets = 0;
         Ok(Some(Proof { client: Arc::new(client), server: Arc::new(server) }))
     }
 }
 
-/// The node that the other side has proved to be.
+/// Returns the node ID in the peer's certificate, if it presented one.
 pub fn peer_of(session: &CommonState) -> Option<NodeId> {
     node_of(session.peer_certificates()?.first()?)
 }
 
-/// None: there is no such file.
+/// Reads a file. Returns `None` if it does not exist.
 fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     match fs::read(path) {
         Ok(bytes) => Ok(Some(bytes)),
@@ -343,7 +351,7 @@ fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
     }
 }
 
-/// A crash leaves the old file or the new one, and nobody else may read either.
+/// Atomically replaces a file with one that only its owner can read. A crash leaves either the old or the new contents.
 fn write(dir: &Path, name: &str, bytes: &[u8]) -> io::Result<()> {
     DirBuilder::new().recursive(true).mode(0o700).create(dir)?;
     let temporary = dir.join(format!("{name}.tmp"));

@@ -1,5 +1,7 @@
-//! The token with which a node joins a cluster whose links are encrypted: `dcj1-FINGERPRINT-SECRET`, in hexadecimal digits. By the first part
-//! the newcomer knows the cluster's root, by the second the cluster knows that somebody asked the newcomer in.
+//! Join tokens, which let a node join a cluster that uses TLS between nodes.
+//!
+//! A token has the form `dcj1-FINGERPRINT-SECRET`, with both parts in hex. The fingerprint lets the new node verify the
+//! cluster's root certificate. The secret proves to the cluster that the node was invited.
 
 use super::authority::ClusterKey;
 use super::authority::fingerprint;
@@ -17,32 +19,35 @@ use std::path::PathBuf;
 
 const KIND: &str = "dcj1";
 
-/// Random bytes of a secret.
+/// Length of the random secret in bytes.
 const SECRET_BYTES: usize = 16;
 
-/// More than any token with what editors add to it.
+/// Maximum number of bytes read from a token file. It leaves room for whitespace that an editor may add.
 const FILE_BYTES_MAX: u64 = 1 << 10;
 
-/// It is never shown but once, to whoever made it.
+/// A parsed join token. The token is shown only once, to the operator who created it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct JoinSecret {
-    /// Of the root's certificate.
+    /// SHA-256 fingerprint of the root certificate, as hex.
     pub fingerprint: String,
+    /// The random secret, as hex.
     pub secret: String,
 }
 
 impl JoinSecret {
-    /// A new one for the cluster with this root.
+    /// Generates a token for the cluster whose PEM root certificate is `root`.
     pub fn new(root: &str) -> JoinSecret {
         let mut secret = [0; SECRET_BYTES];
         rand::thread_rng().fill_bytes(&mut secret);
         JoinSecret { fingerprint: fingerprint(root), secret: to_hex(&secret) }
     }
 
+    /// Formats the token as `dcj1-FINGERPRINT-SECRET`.
     pub fn text(&self) -> String {
         format!("{KIND}-{}-{}", self.fingerprint, self.secret)
     }
 
+    /// Parses a token, ignoring surrounding whitespace.
     pub fn parse(text: &str) -> Result<JoinSecret, String> {
         let is_hex = |text: &str, bytes: usize| text.len() == 2 * bytes && text.bytes().all(|b| b.is_ascii_hexdigit());
         match text.trim().split('-').collect::<Vec<_>>()[..] {
@@ -54,6 +59,7 @@ impl JoinSecret {
         }
     }
 
+    /// Reads a token from a file, expanding a leading `~` in the path.
     pub fn from_file(path: PathBuf) -> Result<JoinSecret, ConfigError> {
         let path = expand_dir(path)?;
         let wrong = |why: String| {
@@ -68,7 +74,7 @@ impl JoinSecret {
     }
 }
 
-/// By which the cluster knows a secret.
+/// Returns the SHA-256 hash under which the cluster stores a token's secret, as hex.
 pub fn hash_of(secret: &str) -> String {
     to_hex(&Sha256::digest(secret.as_bytes()))
 }
@@ -77,9 +83,13 @@ pub fn hash_of(secret: &str) -> String {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Enrollment {
+    /// The cluster's ID.
     pub cluster: NodeId,
+    /// The cluster CA.
     pub authority: Authority,
+    /// The cluster key, which decrypts the CA's private key.
     pub key: ClusterKey,
+    /// The known addresses of the cluster's nodes.
     pub known: BTreeMap<NodeId, Addresses>,
 }
 

@@ -1,5 +1,7 @@
-//! Whether a certificate is of the cluster's own authority. Nodes go by the id in it, never by names: addresses prove nothing. A newcomer,
-//! which does not have the root yet, knows it by its fingerprint.
+//! Verifies that a peer's certificate was issued by the cluster CA.
+//!
+//! Host names are never checked: an address proves nothing, so a peer is identified by the node ID in its certificate.
+//! A joining node does not have the root certificate yet and recognises it by its fingerprint.
 
 use super::authority::fingerprint_of;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
@@ -15,7 +17,7 @@ use rustls::{
 };
 use std::sync::Arc;
 
-/// Checks certificates of both sides of a link in the same way.
+/// A certificate verifier that applies the same checks to both sides of a peer connection.
 #[derive(Debug)]
 pub struct LinkVerifier {
     roots: Roots,
@@ -25,11 +27,12 @@ pub struct LinkVerifier {
 #[derive(Debug)]
 enum Roots {
     Known(RootCertStore),
-    /// The one with this fingerprint, which the other side sends.
+    /// The root in the peer's chain that has this fingerprint.
     Pinned(String),
 }
 
-/// For a node without a certificate, which wants the root with this fingerprint.
+/// Returns the client configuration for a joining node. It presents no certificate and trusts only the root with
+/// `fingerprint`.
 pub fn newcomer(fingerprint: &str) -> Result<Arc<ClientConfig>, Error> {
     let trust = LinkVerifier::of(Roots::Pinned(fingerprint.into()));
     let client = ClientConfig::builder_with_provider(Arc::new(default_provider())).with_protocol_versions(&[&TLS13])?;
@@ -37,6 +40,7 @@ pub fn newcomer(fingerprint: &str) -> Result<Arc<ClientConfig>, Error> {
 }
 
 impl LinkVerifier {
+    /// Creates a verifier that trusts `roots`.
     pub fn new(roots: RootCertStore) -> LinkVerifier {
         LinkVerifier::of(Roots::Known(roots))
     }
@@ -70,7 +74,8 @@ impl LinkVerifier {
     }
 }
 
-/// Links speak no other version, so nobody gets this far with one.
+/// Returns the error for TLS 1.2 signatures. It is unreachable in practice, because peer connections negotiate only TLS
+/// 1.3.
 fn only_tls13() -> Error {
     Error::General("links between nodes speak TLS 1.3".into())
 }
@@ -115,7 +120,7 @@ impl ClientCertVerifier for LinkVerifier {
         &[]
     }
 
-    /// Newcomers have none; the peers door asks them for a token.
+    /// A joining node has no certificate yet, so the peer port requires a join token from it instead.
     fn client_auth_mandatory(&self) -> bool {
         false
     }

@@ -1,5 +1,4 @@
-//! Files of a snapshot as a node that is asked for their keys, in this process and by function calls: `SCAN`, `DUMP` and the like tell what is
-//! in them.
+//! Loads snapshot files into an in-process node, so that commands such as `SCAN` and `DUMP` can read their keys.
 
 use super::opened::{Opened, SnapshotError};
 use dcache_core::{Node, Session, Step};
@@ -9,10 +8,12 @@ use dcache_protocol::resp::value::{Value, encode_request, parse_value};
 use dcache_protocol::snapshot::SnapshotFile;
 use std::sync::Arc;
 
-/// Entries take more in memory than in a file: this often the bytes of a file at most, and so many besides.
+/// The in-process node's memory limit is `MEMORY_EACH` times the file size plus `MEMORY_LEAST` bytes, because entries
+/// are larger in memory than on disk.
 const MEMORY_EACH: u64 = 4;
 const MEMORY_LEAST: u64 = 1 << 30;
 
+/// An in-process node that holds some of a snapshot's files.
 pub struct LoadedSnapshot {
     node: Arc<Node>,
     session: Session,
@@ -20,7 +21,8 @@ pub struct LoadedSnapshot {
 }
 
 impl LoadedSnapshot {
-    /// For files of that snapshot, `bytes` at a time at most, or one that is larger.
+    /// Creates an empty node with enough memory for `bytes` of snapshot files, or for the largest file if that is
+    /// larger.
     pub fn new(snapshot: &Opened, bytes: u64) -> LoadedSnapshot {
         let manifest = &snapshot.manifest;
         let most = manifest.files.iter().map(|file| file.bytes).max().unwrap_or(0).max(bytes);
@@ -30,7 +32,7 @@ impl LoadedSnapshot {
         LoadedSnapshot { node, session, held: Vec::new() }
     }
 
-    /// Loads a file, or its keys of one namespace.
+    /// Loads a file. If `only` is set, loads only the keys of that namespace.
     pub fn load(&mut self, snapshot: &Opened, file: &SnapshotFile, only: Option<&str>) -> Result<(), SnapshotError> {
         self.held.push(file.partition);
         let mut has_capacity = true;
@@ -44,21 +46,22 @@ impl LoadedSnapshot {
         }
     }
 
-    /// Forgets what was loaded.
+    /// Unloads all files.
     pub fn clear(&mut self) {
         self.held.drain(..).for_each(|number| self.node.unload(number));
     }
 
+    /// Returns the number of loaded keys.
     pub fn entries(&self) -> u64 {
         self.node.items()
     }
 
-    /// Hashes of a key's tags, which no command tells.
+    /// Returns the hashes of a key's tags, which no command exposes.
     pub fn tags_of(&self, database: u16, key: &[u8]) -> Vec<u32> {
         self.node.tags_of(database, key)
     }
 
-    /// Replies to requests of one database, in their order.
+    /// Runs `requests` against `database` and returns their replies in order.
     pub fn request(&mut self, database: u16, requests: &[Vec<Vec<u8>>]) -> Vec<Value> {
         let mut input = Vec::new();
         encode_request(&[&b"SELECT"[..], database.to_string().as_bytes()], &mut input);
@@ -77,7 +80,7 @@ impl LoadedSnapshot {
                 break;
             }
         }
-        // The first is that of SELECT.
+        // Drop the reply to `SELECT`.
         replies.drain(..1.min(replies.len()));
         replies
     }

@@ -1,4 +1,4 @@
-//! A snapshot's folder, read wherever it is, with no node running.
+//! Reads and verifies a snapshot directory, without a running node.
 
 use super::super::file;
 use super::super::key::KeySource;
@@ -11,36 +11,61 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::path::{Component, Path, PathBuf};
 
-/// Longest manifest: of 16384 partitions, with some room.
+/// Maximum manifest size, with a margin over what 16384 partitions need.
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 
-/// Bytes that are read at once.
+/// Size of the read buffer for verifying checksums.
 const READ_BYTES: usize = 1 << 20;
 
-/// Why a snapshot cannot be read.
+/// An error from reading a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
+    /// The directory does not contain a valid snapshot manifest.
     #[error("{} is no snapshot: {why}", dir.display())]
-    Foreign { dir: PathBuf, why: String },
+    Foreign {
+        /// The snapshot directory.
+        dir: PathBuf,
+        /// The problem with the directory or its manifest.
+        why: String,
+    },
+    /// The snapshot has a newer format or protocol level than this release supports.
     #[error("{} was written by a newer release: {why}", dir.display())]
-    Newer { dir: PathBuf, why: String },
-    /// The names of the keys are told, never the keys.
+    Newer {
+        /// The snapshot directory.
+        dir: PathBuf,
+        /// The release that wrote the snapshot, and the format that this one supports.
+        why: String,
+    },
+    /// The encryption key is missing or wrong. The message contains key names, never key material.
     #[error("{} cannot be opened: {why}", dir.display())]
-    Key { dir: PathBuf, why: String },
+    Key {
+        /// The directory that could not be decrypted.
+        dir: PathBuf,
+        /// The problem with the key.
+        why: String,
+    },
+    /// A partition file is missing or corrupt.
     #[error("{}: {why}", file.display())]
-    Damaged { file: PathBuf, why: String },
+    Damaged {
+        /// Path of the file.
+        file: PathBuf,
+        /// The problem with the file.
+        why: String,
+    },
 }
 
-/// A snapshot whose manifest was read.
+/// A snapshot whose manifest has been read and validated.
 #[derive(Clone, Debug)]
 pub struct Opened {
+    /// The snapshot directory.
     pub dir: PathBuf,
+    /// The parsed manifest.
     pub manifest: Manifest,
-    /// Of the folders of its nodes; none: their files are plain.
+    /// The data key of each node's subdirectory, or `None` if that node's files are unencrypted.
     keys: BTreeMap<String, Option<SecretKey>>,
 }
 
-/// Whole snapshots in a folder, the newest first.
+/// Returns the complete snapshots in `dir`, newest first.
 pub fn list(dir: &Path) -> io::Result<Vec<Opened>> {
     let mut whole: Vec<Opened> =
         fs::read_dir(dir)?.flatten().filter_map(|entry| Opened::read(&entry.path()).ok()).collect();
@@ -48,18 +73,18 @@ pub fn list(dir: &Path) -> io::Result<Vec<Opened>> {
     Ok(whole)
 }
 
-/// The folder of the node that wrote a file.
+/// Returns the subdirectory that contains `file`, which is named after the node that wrote it.
 fn owner_of(file: &SnapshotFile) -> &str {
     file.path.split('/').next().unwrap_or_default()
 }
 
-/// Whether a path stays below the folder that it is in.
+/// Returns `true` if `path` is relative and cannot escape its base directory.
 fn is_below(path: &str) -> bool {
     !path.is_empty() && Path::new(path).components().all(|part| matches!(part, Component::Normal(_)))
 }
 
 impl Opened {
-    /// Reads what a snapshot is of. Its files are not looked at.
+    /// Reads and validates the manifest in `dir`. The partition files are not checked.
     pub fn read(dir: &Path) -> Result<Opened, SnapshotError> {
         let foreign = |why: String| SnapshotError::Foreign { dir: dir.into(), why };
         let path = dir.join(MANIFEST_FILE);
@@ -70,7 +95,7 @@ impl Opened {
             io::ErrorKind::NotFound => foreign("there is no such folder".into()),
             _ => foreign(error.to_string()),
         })?;
-        // First what every format has.
+        // Check the version fields first, because the rest of a newer manifest may not parse.
         let known: serde_json::Value =
             serde_json::from_slice(&text).map_err(|error| foreign(format!("{MANIFEST_FILE}: {error}")))?;
         let number = |field: &str| known[field].as_u64().unwrap_or(0);
@@ -91,7 +116,7 @@ impl Opened {
         Ok(Opened { dir: dir.into(), manifest, keys: BTreeMap::new() })
     }
 
-    /// Takes the keys with which its files are sealed, if they are.
+    /// Decrypts the snapshot's data keys with the master keys in `keys`. An unencrypted snapshot needs none.
     pub fn unlock(&mut self, keys: &[KeySource]) -> Result<(), SnapshotError> {
         let failed = |dir: &Path, why| SnapshotError::Key { dir: dir.into(), why };
         let masters = keys.iter().map(KeySource::read).collect::<Result<Vec<SecretKey>, String>>();
@@ -107,6 +132,7 @@ impl Opened {
         Ok(())
     }
 
+    /// Returns `true` if any of the files are encrypted. Valid only after [`Opened::unlock`].
     pub fn is_sealed(&self) -> bool {
         self.keys.values().any(Option::is_some)
     }
@@ -115,7 +141,7 @@ impl Opened {
         self.dir.join(&file.path)
     }
 
-    /// An error that tells whose files are missing, unless all are there. What is in them is not looked at.
+    /// Checks that all partition files exist, without reading them. The error names the nodes whose files are missing.
     pub fn expect_files(&self) -> Result<(), SnapshotError> {
         let missing: Vec<&SnapshotFile> =
             self.manifest.files.iter().filter(|file| !self.path(file).is_file()).collect();
@@ -140,7 +166,7 @@ impl Opened {
         )
     }
 
-    /// Whether a file is there, and each of its bytes as it was written.
+    /// Verifies a file's size and checksum against the manifest.
     pub fn check(&self, file: &SnapshotFile) -> Result<(), SnapshotError> {
         let sum = || {
             let (mut input, mut buffer) = (File::open(self.path(file))?, vec![0; READ_BYTES]);
@@ -165,7 +191,8 @@ impl Opened {
         }
     }
 
-    /// Shows the pieces of a file in order. After an error what was shown is not to be used.
+    /// Calls `show` with the file's invalidation time and each of its frames, in order. After an error, the frames
+    /// already delivered must not be used.
     pub fn read_file(&self, file: &SnapshotFile, mut show: impl FnMut(u64, &[u8])) -> Result<(), SnapshotError> {
         let key = self.keys.get(owner_of(file)).and_then(Option::as_ref);
         let read = file::read(&self.path(file), key, |head, frame| show(head.logical_time, frame));

@@ -1,29 +1,30 @@
-//! How much memory this process may use: the machine's, or less where a container or a service has a limit.
+//! Determines how much memory this process may use: the machine's total, or a lower cgroup limit.
 //!
-//! Linux keeps such limits in groups of processes (cgroups), version 1 or 2 or both beside each other. A limit may stand at any
-//! group on the way from the process's own one up to the root, so the lowest one on that way counts:
+//! A system may use cgroup v1, v2 or both. Any cgroup from the process's own up to the root can set a limit, and the
+//! lowest one applies.
 //!
 //! ```text
-//!   /proc/self/cgroup      0::/system.slice/dcache.service          version 2
-//!                          4:memory:/docker/1f3a                    version 1
-//!   /proc/self/mountinfo   where the groups are shown, and which group is the topmost there
+//! /proc/self/cgroup      0::/system.slice/dcache.service     v2
+//!                        4:memory:/docker/1f3a               v1
+//! /proc/self/mountinfo   each hierarchy's mount point, and the cgroup at its root
 //! ```
 
 use std::collections::BTreeSet;
 use std::path::{Component, Path, PathBuf};
 
-/// Where groups are shown unless `mountinfo` says something else.
+/// Conventional cgroup mount points, which are checked in addition to those in `mountinfo`.
 const USUAL_PLACES: [&str; 3] = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified", "/sys/fs/cgroup/memory"];
 
-/// Files of a group that limit memory: above `high` the system slows processes down, above the others it ends one.
+/// The cgroup files that limit memory. Exceeding `memory.high` causes throttling; exceeding the others triggers the OOM
+/// killer.
 const LIMIT_FILES: [&str; 3] = ["memory.max", "memory.high", "memory.limit_in_bytes"];
 
-/// Memory this process may use in bytes; `None` where the system does not tell.
+/// Returns the memory that this process may use in bytes, or `None` if it is unknown.
 pub fn memory_bytes() -> Option<u64> {
     memory_bytes_below(Path::new("/"))
 }
 
-/// The same for a system whose files are below `root`.
+/// Implements [`memory_bytes`] for a file system rooted at `root`.
 fn memory_bytes_below(root: &Path) -> Option<u64> {
     let read = |path: &str| std::fs::read_to_string(below(root, path)).unwrap_or_default();
     let meminfo = read("/proc/meminfo");
@@ -32,7 +33,7 @@ fn memory_bytes_below(root: &Path) -> Option<u64> {
     let (groups, mounts) = (read("/proc/self/cgroup"), read("/proc/self/mountinfo"));
     let dirs = cgroup_dirs(&groups, &mounts);
     let limits = dirs.iter().flat_map(|dir| LIMIT_FILES.map(|file| below(root, dir).join(file)));
-    // "max" is no number; no limit of version 1 is one above any machine's memory.
+    // Unlimited cgroups have no effect: "max" (v2) does not parse, and v1 reports a number above any machine's memory.
     let limits = limits.filter_map(|file| std::fs::read_to_string(file).ok()?.trim().parse::<u64>().ok());
     Some(limits.filter(|limit| *limit > 0).fold(total, u64::min))
 }
@@ -41,9 +42,9 @@ fn below(root: &Path, path: impl AsRef<Path>) -> PathBuf {
     root.join(path.as_ref().strip_prefix("/").unwrap_or(path.as_ref()))
 }
 
-/// The folders of all groups from this process's own up to the topmost ones that are shown. Some may not exist.
+/// Returns the directories of this process's cgroups and all their visible ancestors. Some may not exist.
 fn cgroup_dirs(groups: &str, mounts: &str) -> BTreeSet<PathBuf> {
-    // "number:controllers:path"; version 2 names no controllers.
+    // Each line is "id:controllers:path". The controller list is empty for v2.
     let has_memory = |controllers: &str| controllers.is_empty() || controllers.split(',').any(|name| name == "memory");
     let own = groups.lines().filter_map(|line| {
         let mut parts = line.splitn(3, ':').skip(1);
@@ -57,7 +58,7 @@ fn cgroup_dirs(groups: &str, mounts: &str) -> BTreeSet<PathBuf> {
     {
         dirs.insert(place.clone());
         for path in &own {
-            // What a container's group is called outside of it is not part of the path within.
+            // A container's mount is rooted at its own cgroup, so strip that prefix from the path.
             let within = path.strip_prefix(&top).unwrap_or(path);
             let is_plain = within.components().all(|part| matches!(part, Component::Normal(_) | Component::RootDir));
             let within = within.strip_prefix("/").unwrap_or(within);
@@ -69,9 +70,9 @@ fn cgroup_dirs(groups: &str, mounts: &str) -> BTreeSet<PathBuf> {
     dirs
 }
 
-/// Where groups that limit memory are shown: the topmost group there, and the folder.
+/// Returns the root cgroup and the mount point of each mounted hierarchy that can limit memory.
 fn shown(mounts: &str) -> impl Iterator<Item = (PathBuf, PathBuf)> {
-    // "id parent device root folder options … - type source options of the type".
+    // Each line is "id parent device root mount-point options … - type source super-options".
     mounts.lines().filter_map(|line| {
         let (place, kind) = line.split_once(" - ")?;
         let mut kind = kind.split(' ');
@@ -91,7 +92,7 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    /// What a system of 24 GiB with these files says.
+    /// Returns the limit in MiB on a 24 GiB system that has these files.
     fn limit_from(files: &[(&str, &str)]) -> Option<u64> {
         let root = tempfile::tempdir().expect("a folder");
         let all = [("/proc/meminfo", "MemTotal:       25165824 kB\nMemFree: 1 kB\n")];
@@ -122,7 +123,7 @@ mod tests {
             ("/sys/fs/cgroup/memory.max", "536870912\n"),
         ];
         assert_eq!(limit_from(&second), Some(512));
-        // The path is the host's, and only the container's own group is shown.
+        // The path is relative to the host, but only the container's own cgroup is mounted.
         let first = [
             ("/proc/self/cgroup", "5:cpu,cpuacct:/docker/1f3a\n4:memory:/docker/1f3a\n"),
             ("/proc/self/mountinfo", "36 32 0:33 /docker/1f3a /sys/fs/cgroup/memory ro - cgroup cgroup rw,memory\n"),
@@ -140,7 +141,7 @@ mod tests {
                 ("/sys/fs/cgroup/system.slice/dcache.service/memory.max", own),
                 ("/sys/fs/cgroup/system.slice/memory.max", slice),
                 ("/sys/fs/cgroup/system.slice/memory.high", at_top),
-                // Another service's.
+                // Another service's limit, which must be ignored.
                 ("/sys/fs/cgroup/system.slice/other.service/memory.max", "1048576"),
             ]
         };
@@ -159,7 +160,7 @@ mod tests {
             ("/run/the groups/jobs/memory.limit_in_bytes", "268435456\n"),
         ];
         assert_eq!(limit_from(&files), Some(256));
-        // A path that leads out of what is shown leads nowhere.
+        // A path that escapes the mount point is ignored.
         let files = [("/proc/self/cgroup", "0::/../../other\n"), ("/sys/fs/cgroup/memory.max", "67108864\n")];
         assert_eq!(limit_from(&files), Some(64));
     }
