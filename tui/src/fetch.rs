@@ -115,7 +115,7 @@ mod tests {
     use dcache_protocol::control::ApiError;
 
     #[test]
-    fn a_failure_says_why_what_next_and_whether_it_may_have_happened() {
+    fn error_lines_include_cause_hints_and_unknown_outcome() {
         let refused = Error::Api(ApiError {
             code: ErrorCode::Conflict,
             message: "drain 0b57 is under way".into(),
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn failures_slow_polling_down_to_a_bound() {
+    fn poll_backoff_is_bounded() {
         let second = Duration::from_secs(1);
         let pauses: Vec<u64> = (0..6).map(|failures| pause(second, failures).as_secs()).collect();
         assert_eq!(pauses, [1, 2, 4, 5, 5, 5]);

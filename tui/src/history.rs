@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_come_from_differences_and_a_restart_is_a_gap() {
+    fn rates_use_deltas_and_restart_leaves_gap() {
         let mut history = SampleRing::default();
         for (second, uptime, ops) in [(1, 1000, 100), (2, 2000, 300), (3, 10, 5), (4, 1010, 15)] {
             history.push(Duration::from_secs(second), counters(uptime, ops), None, 0.5);
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nodes_answer_adds_up_to_what_clients_sent() {
+    fn node_rates_sum_to_client_requests() {
         // All clients connect to the first node, which forwards two thirds of their requests.
         let traffic = [(900, 600, 0), (0, 0, 300), (0, 0, 300)];
         let rates = traffic.map(|(commands, forwarded, served_for_peers)| {

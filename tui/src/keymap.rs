@@ -260,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_key_means_two_things_on_one_screen_and_every_key_has_help() {
+    fn bindings_are_unique_per_screen_and_have_help() {
         for screen in Screen::ALL {
             let mut seen = std::collections::BTreeSet::new();
             for binding in BINDINGS.iter().filter(|b| b.screens.is_empty() || b.screens.contains(&screen)) {

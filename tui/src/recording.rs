@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn polls_come_back_as_they_were_and_what_did_not_change_once_a_minute() {
+    fn polls_round_trip_and_unchanged_log_is_skipped() {
         let text = written(&[fetched(1, 7), fetched(2, 7), fetched(3, 8), fetched(64, 8)]);
         let mut recording = Recording::open(file_of(&text)).expect("a recording");
         assert_eq!((recording.head.context.as_str(), recording.ends_at().as_secs()), ("prod", 64));
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn a_recording_is_read_as_editors_save_it_and_one_that_was_cut_off_to_its_last_poll() {
+    fn open_accepts_bom_crlf_and_truncated_last_line() {
         let text = written(&[fetched(1, 7), fetched(2, 7)]);
         let text = String::from_utf8(text).expect("text");
         let saved = format!("\u{feff}{}\r\n\r\n", text.trim_end().replace('\n', "\r\n"));

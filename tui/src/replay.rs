@@ -159,7 +159,7 @@ mod tests {
     use std::io::Seek;
 
     #[test]
-    fn time_passes_at_the_speed_that_is_wanted_stands_still_and_goes_back() {
+    fn playback_supports_speed_pause_and_seek() {
         let mut file = tempfile::tempfile().expect("a file");
         let copy = file.try_clone().expect("a second handle");
         let mut recorder = Recorder::begin(copy, "prod", 5000, Duration::from_secs(1)).expect("begun");

@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn what_nodes_say_of_themselves_outlives_what_was_agreed_on_before() {
+    fn reported_address_overrides_older_committed_address() {
         let book = AddressBook::default();
         commit(&book, 2);
         assert_eq!(peer_address(&book), Some(at(2).peers), "the only hint there is");
@@ -457,7 +457,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_not_reached_is_looked_for_where_else_it_may_be() {
+    fn unreachable_node_falls_back_to_other_address() {
         let book = AddressBook::default();
         // An address remembered from the previous run.
         book.learn(OTHER, &at(1));
@@ -477,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nodes_own_word_counts_more_than_what_others_remember() {
+    fn first_hand_address_overrides_second_hand_report() {
         let book = AddressBook::default();
         book.learn(OTHER, &at(1));
         assert_eq!(book.met(), BTreeMap::new());

@@ -256,7 +256,7 @@ fn golden(name: &str, seen: &str) {
 }
 
 #[test]
-fn screens_look_as_agreed() {
+fn screens_match_golden_frames() {
     for (width, height) in [(120, 40), (80, 24), (200, 60), (60, 15), (40, 10)] {
         let mut app = app_with_a_lost_node();
         for (keys, name) in [("1", "overview"), ("2", "nodes"), ("\n", "node"), ("3", "slots"), ("4", "replication")] {
@@ -273,7 +273,7 @@ fn screens_look_as_agreed() {
 }
 
 #[test]
-fn a_lost_node_is_lost_and_not_idle() {
+fn down_node_shows_as_lost_not_idle() {
     let app = app_with_a_lost_node();
     let seen = frame(&app, 120, 40);
     let row = seen.lines().find(|line| line.contains("✖ lost")).expect("a row for the lost node");
@@ -286,7 +286,7 @@ fn a_lost_node_is_lost_and_not_idle() {
 }
 
 #[test]
-fn a_cluster_that_does_not_answer_is_stale_with_its_age_and_never_healthy() {
+fn unresponsive_cluster_shows_stale_never_healthy() {
     let mut app = app();
     for second in 31..=37 {
         tick(&mut app, second);
@@ -312,7 +312,7 @@ fn a_cluster_that_does_not_answer_is_stale_with_its_age_and_never_healthy() {
 }
 
 #[test]
-fn who_is_refused_is_told_how_to_log_in() {
+fn rejected_poll_shows_login_hint() {
     let refused = |second| match fetched(second, Err("this needs a login with the role view".into()), None) {
         Event::Fetched(fetched) => Event::Fetched(Box::new(PollResult { needs_login: true, ..*fetched })),
         other => other,
@@ -334,7 +334,7 @@ fn who_is_refused_is_told_how_to_log_in() {
 }
 
 #[test]
-fn pause_freezes_what_is_shown_and_says_so() {
+fn pause_freezes_display_and_marks_header() {
     let mut app = app();
     press(&mut app, " ");
     tick(&mut app, 31);
@@ -368,7 +368,7 @@ fn filter_sort_and_drill_down() {
 }
 
 #[test]
-fn going_to_a_partition_or_a_key() {
+fn go_to_selects_partition_by_number_or_key() {
     let mut app = app();
     assert_eq!(press(&mut app, "3"), LoopEffect::FetchNow);
     press(&mut app, "g700\n");
@@ -382,7 +382,7 @@ fn going_to_a_partition_or_a_key() {
 }
 
 #[test]
-fn the_reason_of_stale_data_is_said_in_full_and_its_age_survives_a_long_context() {
+fn stale_reason_and_age_survive_long_context() {
     let mut app = App::new(THEME, "10.0.0.1:7401,10.0.0.2:7401,10.0.0.3:7401,10.0.0.4:7401".into(), false, OPENED);
     tick(&mut app, 1);
     app.update(fetched(1, Ok(status(1)), None));
@@ -398,7 +398,7 @@ fn the_reason_of_stale_data_is_said_in_full_and_its_age_survives_a_long_context(
 }
 
 #[test]
-fn slow_polling_is_not_stale_before_three_polls_are_missed() {
+fn data_is_stale_after_three_missed_polls() {
     let mut app = app();
     app.stale_after = Duration::from_secs(90);
     tick(&mut app, 100);
@@ -408,7 +408,7 @@ fn slow_polling_is_not_stale_before_three_polls_are_missed() {
 }
 
 #[test]
-fn control_c_leaves_also_while_something_is_typed_and_any_key_closes_the_help() {
+fn ctrl_c_quits_input_and_any_key_closes_help() {
     let mut app = app();
     press(&mut app, "/ca");
     let leave = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
@@ -421,7 +421,7 @@ fn control_c_leaves_also_while_something_is_typed_and_any_key_closes_the_help() 
 }
 
 #[test]
-fn the_cursor_stays_with_its_node_when_the_order_changes() {
+fn selection_follows_node_when_order_changes() {
     let mut app = app();
     assert_eq!(app.listed()[app.selected].name, "cache-1");
     press(&mut app, "s");
@@ -431,7 +431,7 @@ fn the_cursor_stays_with_its_node_when_the_order_changes() {
 }
 
 #[test]
-fn the_cursor_moves_by_the_cells_that_are_drawn() {
+fn slot_cursor_moves_by_drawn_cells() {
     let mut app = app();
     app.update(Event::Resized { width: 120, height: 40 });
     press(&mut app, "3j");
@@ -446,14 +446,14 @@ fn the_cursor_moves_by_the_cells_that_are_drawn() {
 }
 
 #[test]
-fn a_lost_node_takes_one_sample_of_the_cluster_not_two() {
+fn lost_node_leaves_one_gap_in_cluster_samples() {
     let app = app_with_a_lost_node();
     let ops = app.cluster.last(4, |sample| Some(sample.ops_per_second));
     assert_eq!(ops.iter().map(Option::is_some).collect::<Vec<_>>(), [true, false, true, true]);
 }
 
 #[test]
-fn who_took_over_is_told_beside_what_the_cluster_says_itself() {
+fn failover_event_is_merged_with_cluster_log() {
     let mut app = app_with_a_lost_node();
     let mut served = with_a_lost_node(34);
     served.nodes[0].partitions += 200;
@@ -470,7 +470,7 @@ fn who_took_over_is_told_beside_what_the_cluster_says_itself() {
 }
 
 #[test]
-fn a_cluster_without_requests_has_no_latency() {
+fn idle_cluster_shows_no_latency() {
     let mut idle = status(31);
     for report in idle.nodes.iter_mut().filter_map(|node| node.report.as_mut()) {
         report.latency = Latency::default();
@@ -482,7 +482,7 @@ fn a_cluster_without_requests_has_no_latency() {
 }
 
 #[test]
-fn nobody_answers_is_dashes_and_unknown_heat_is_blank() {
+fn missing_metrics_show_dashes_or_blanks() {
     let mut gone = status(31);
     gone.nodes.iter_mut().for_each(|node| (node.reachable, node.report) = (false, None));
     let mut app = app();
@@ -501,7 +501,7 @@ fn nobody_answers_is_dashes_and_unknown_heat_is_blank() {
 }
 
 #[test]
-fn a_table_with_columns_cut_short_or_an_odd_count_is_drawn_all_the_same() {
+fn malformed_partition_table_does_not_panic() {
     let mut cut = table(31, true);
     cut.items.truncate(1);
     cut.memory_bytes.clear();

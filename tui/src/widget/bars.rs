@@ -46,7 +46,7 @@ mod tests {
     const THEME: Theme = Theme { colour: false, ascii: false };
 
     #[test]
-    fn the_newest_values_are_shown_and_gaps_are_blank() {
+    fn sparkline_shows_newest_values_and_blank_gaps() {
         let values = [Some(9.0), Some(1.0), None, Some(4.0), Some(8.0)];
         assert_eq!(sparkline(&THEME, &values, 4, None), "▁ ▄█");
         assert_eq!(sparkline(&THEME, &values[3..], 4, None), "  ▄█");
@@ -55,7 +55,7 @@ mod tests {
     }
 
     #[test]
-    fn gauges() {
+    fn gauge_fills_proportionally_and_clamps() {
         assert_eq!(gauge(&THEME, 0.5, 4), "██░░");
         assert_eq!(gauge(&THEME, 7.0, 2), "██");
     }

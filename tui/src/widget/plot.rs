@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_no_holes_and_ends_where_the_curve_does() {
+    fn line_is_continuous_and_ends_with_curve() {
         let theme = |ascii| Theme { colour: false, ascii };
         let falling = |x: f64| (x < 0.75).then_some(1.0 - x * 4.0 / 3.0);
         assert_eq!(plot(&theme(true), falling, 4, 3), ["*   ", " *  ", "  * "]);

@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn heat_is_logarithmic_and_idle_is_idle() {
+    fn heat_is_logarithmic_and_zero_is_idle() {
         assert_eq!([0.0, 1.0, 30.0, 999.0, 1000.0].map(|v| level(v, 1000.0)), [0, 1, 2, 4, 4]);
         assert_eq!(level(5.0, 0.0), 0);
     }

@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn text_is_broken_at_blanks_and_longer_words_anywhere() {
+    fn wraps_at_spaces_and_splits_long_words() {
         assert_eq!(wrap("one two three", 9, 2), ["one two", "  three"]);
         assert_eq!(wrap("fits", 4, 2), ["fits"]);
         assert_eq!(wrap("abcdef", 4, 2), ["abcd", "ef"]);

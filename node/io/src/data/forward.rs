@@ -495,7 +495,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_script_that_is_overdue_does_not_cost_the_link() {
+    fn overdue_script_does_not_break_link() {
         let link = Link { forward_timeout: dcache_protocol::FailureTimeout::DEFAULT.forward(), ..Link::default() };
         let fanout = Rc::new(RefCell::new(OpenFanout {
             fanout: None,

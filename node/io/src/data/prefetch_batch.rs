@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn requests_that_came_together_are_prefetched_once_and_keep_their_bytes() {
+    async fn batch_prefetches_once_and_preserves_requests() {
         let (round, prefetched) = (Round::default(), RefCell::new(Vec::new()));
         let prefetch = |keys: &[(u16, u64)]| prefetched.borrow_mut().push(keys.to_vec());
         let (first, second) = (round.join(b"one", (1, 1)).expect("empty"), round.join(b"three", (2, 2)).expect("open"));
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_round_is_bounded_and_begins_anew_when_all_have_left() {
+    fn batch_is_bounded_and_resets_when_empty() {
         let round = Round::default();
         let members: Vec<_> = (0..2 * REQUESTS_MAX).filter_map(|_| round.join(b"get", (0, 0))).collect();
         assert_eq!(members.len(), REQUESTS_MAX);

@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_leave_in_order_whatever_the_sizes_of_the_writes() {
+    fn partial_writes_preserve_byte_order() {
         for step in 1..12 {
             let (mut outbox, spares) = (Outbox::default(), Spares::default());
             let mut seen = Vec::new();
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn short_replies_of_other_nodes_go_into_the_buffer_before_their_place() {
+    fn short_forwarded_replies_join_preceding_buffer() {
         let (mut outbox, spares) = (Outbox::default(), Spares::default());
         outbox.tail(&spares).extend_from_slice(b"one");
         for bytes in [&b""[..], b"", b"four", b""] {

@@ -210,7 +210,7 @@ mod tests {
     use std::io::Write;
 
     #[tokio::test]
-    async fn a_short_read_waits_for_the_next_bytes_and_misses_neither_them_nor_the_end() -> io::Result<()> {
+    async fn short_read_clears_readiness_without_losing_events() -> io::Result<()> {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
         let mut other = std::net::TcpStream::connect(listener.local_addr()?)?;
         let mut stream = Stream::Plain(listener.accept().await?.0);

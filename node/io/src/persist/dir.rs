@@ -337,7 +337,7 @@ mod tests {
     use dcache_protocol::{Incarnation, NodeId};
 
     #[test]
-    fn a_large_disk_can_be_filled_but_for_one_gib() {
+    fn disk_reserve_is_capped_at_one_gib() {
         assert_eq!(kept_free(4 << 40), 1 << 30);
         assert_eq!(kept_free(252 << 30), 1 << 30);
         assert_eq!(kept_free(2_000_000_000), 100_000_000);
@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn only_whole_files_are_found_again() {
+    fn reopening_finds_only_complete_files() {
         let dir = tempfile::tempdir().expect("a folder");
         let directory = StoreDir::open(dir.path(), None, |_| true).expect("opened");
         assert!(directory.is_empty());
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_void_is_gone_also_when_it_was_being_written() {
+    fn discard_removes_files_and_unfinished_drafts() {
         let dir = tempfile::tempdir().expect("a folder");
         let directory = StoreDir::open(dir.path(), None, |_| true).expect("opened");
         write(&directory, 1);

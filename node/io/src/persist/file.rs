@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_reads_back_whole_or_not_at_all() {
+    fn file_round_trips_and_detects_corruption() {
         let dir = tempfile::tempdir().expect("a folder");
         let (path, cut) = (dir.path().join("3.part"), dir.path().join("cut"));
         for key in [None, SecretKey::of(&[7; 32])] {

@@ -151,7 +151,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_read_back_without_one_that_was_cut_and_not_at_all_when_damaged() {
+    fn read_skips_truncated_record_and_rejects_corruption() {
         let dir = tempfile::tempdir().expect("a folder");
         let log = InvalidationLog::new(dir.path(), None);
         assert!(log.read().is_none() && !log.is_open());

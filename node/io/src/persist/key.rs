@@ -103,7 +103,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_come_from_files_the_environment_and_commands_or_there_is_a_sentence() {
+    fn key_sources_return_key_or_clear_error() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("key");
         let text = "0f".repeat(KEY_BYTES);

@@ -214,7 +214,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_open_in_their_order_and_place_alone() {
+    fn frames_decrypt_only_in_original_order_and_file() {
         let (key, salt) = (SecretKey(random()), SecretKey::salt());
         let frames = || key.frames(&salt, b"head").expect("a salt");
         let mut sealing = frames();
@@ -230,7 +230,7 @@ mod tests {
     }
 
     #[test]
-    fn another_master_key_takes_the_place_of_the_one_before() {
+    fn master_key_rotation_preserves_data_key() {
         let dir = tempfile::tempdir().expect("a folder");
         let [old, new] = [(); 2].map(|()| SecretKey(random()));
         assert_eq!(data_key(dir.path(), &[]), Ok(None));

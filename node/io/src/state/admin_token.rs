@@ -58,7 +58,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn each_start_makes_a_new_one_that_its_owner_alone_can_read() {
+    fn each_start_creates_new_owner_only_token() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("admin.token");
         fs::write(&path, "").expect("written");

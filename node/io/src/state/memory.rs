@@ -153,7 +153,7 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn a_burst_is_taken_off_at_once_up_to_a_bound_and_given_back_by_and_by() {
+    fn burst_deduction_is_immediate_bounded_and_decays() {
         let (limit, allowed) = (64 * MIB, ALLOWED_BYTES + 4 * MIB);
         assert_eq!(burst_after(0, 60 * MIB + allowed, 60 * MIB, limit), 0);
         assert_eq!(burst_after(0, 65 * MIB + allowed, 60 * MIB, limit), 5 * MIB);
@@ -163,13 +163,13 @@ mod tests {
     }
 
     #[test]
-    fn buffers_of_clients_cost_entries_half_of_the_limit_at_most() {
+    fn client_buffers_take_at_most_half_the_limit() {
         let taken_off = |buffered: u64| (90 * MIB).min(outside_max(buffered, 96 * MIB));
         assert_eq!([0, 6 * MIB, 7 * MIB, 500 * MIB].map(taken_off), [90 * MIB, 90 * MIB, 48 * MIB, 48 * MIB]);
     }
 
     #[test]
-    fn what_lasts_above_the_allowance_is_taken_off_the_limit_and_given_back() {
+    fn only_sustained_excess_lowers_the_limit() {
         let mut excess = Excess::default();
         let limit = 160 * MIB;
         let allowed = ALLOWED_BYTES + 10 * MIB;

@@ -42,7 +42,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_machine_is_known_by_its_addresses() {
+    fn loopback_and_own_addresses_are_local() {
         let at = |text: &str| text.parse::<SocketAddr>().expect("an address");
         for (remote, local, elsewhere) in [
             ("127.0.0.1:5", "127.0.0.1:6379", false),

@@ -114,7 +114,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_stands_still_costs_the_lease_and_then_the_health() {
+    fn stalled_thread_stops_lease_then_fails_health() {
         let (ms, timeout) = (Duration::from_millis, FailureTimeout::DEFAULT);
         let watchdog = Watchdog::new(2, ms(0));
         let all = [Thread::Acceptor, Thread::Control, Thread::Heartbeat, Thread::Worker(0), Thread::Worker(1)];

@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_client_that_vanished_is_given_up_within_two_minutes() {
+    async fn keepalive_detects_dead_client_within_two_minutes() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("free port");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("it listens");
         tune_client(&stream).expect("a socket");
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn localhost_is_served_whichever_address_a_client_takes_for_it() {
+    fn localhost_listens_on_ipv4_and_ipv6() {
         let here = bind("gateway", "gateway", "127.0.0.1:0".parse().expect("address")).expect("free port");
         let port = here.local_addr().expect("bound").port();
         let mut both = with_beside(here);
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_taken_port_names_its_holder() {
+    fn port_in_use_error_names_holder() {
         let first = bind("gateway", "gateway", "127.0.0.1:0".parse().expect("address")).expect("free port");
         let taken = first.local_addr().expect("bound");
         let error = bind("gateway", "gateway", taken).expect_err("taken");

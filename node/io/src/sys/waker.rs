@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn a_nudge_is_seen_once_and_wakes_whoever_attached() {
+    fn notifications_coalesce_and_wake_attached_task() {
         let counter = Arc::new(Counter(AtomicUsize::new(0)));
         let waker = Waker::from(counter.clone());
         let notify = TaskNotify::default();

@@ -377,7 +377,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_lines_and_repeated_ones_are_counted() {
+    fn events_are_logged_and_repeats_counted() {
         let dir = tempfile::tempdir().expect("a folder");
         let audit = Audit::start(AuditTo::File, dir.path(), "n1").expect("started");
         audit.record(event("user.set"));
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_written_is_counted_and_told() {
+    fn lost_events_are_reported_as_gap() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("audit.log");
         fs::create_dir(&path).expect("in its way");
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn full_files_make_room_for_new_ones() {
+    fn full_files_are_rotated() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("audit.log");
         for number in 0..20 {

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_level_is_about_this_program_and_a_slip_is_told() {
+    fn levels_expand_and_typos_are_rejected() {
         assert_eq!(directives(" WARN "), Ok("warn,openraft=off".into()));
         assert!(
             directives("debug").is_ok_and(|filter| filter.starts_with("info,") && filter.contains("dcache_node=debug"))

@@ -197,7 +197,7 @@ fn at_cache_2() -> App {
 const SIZES: [(u16, u16); 6] = [(120, 40), (120, 30), (80, 24), (200, 60), (60, 15), (40, 10)];
 
 #[test]
-fn the_rebalance_screen_looks_as_agreed() {
+fn rebalance_screen_matches_golden_frames() {
     let held = OperationStatus {
         held: Some("cache-3 is down".into()),
         moving: Vec::new(),
@@ -217,7 +217,7 @@ fn the_rebalance_screen_looks_as_agreed() {
 }
 
 #[test]
-fn what_moves_is_seen_on_the_other_screens_too() {
+fn moving_partitions_appear_on_other_screens() {
     for (width, height) in [(120, 40), (80, 24)] {
         let mut app = app_with(running());
         for (keys, name) in [("1", "overview"), ("2", "nodes"), ("3", "slots")] {
@@ -230,7 +230,7 @@ fn what_moves_is_seen_on_the_other_screens_too() {
 }
 
 #[test]
-fn shares_and_maintenance_are_states_of_nodes() {
+fn node_state_shows_joined_drained_and_maintenance() {
     let mut app = app_of(last());
     let mut status = status(32);
     status.nodes[0].maintenance_until_unix_ms = OPENED + 1_800_000;
@@ -250,7 +250,7 @@ fn shares_and_maintenance_are_states_of_nodes() {
 }
 
 #[test]
-fn operations_that_are_not_known_fail_or_are_old_are_never_shown_as_fresh() {
+fn missing_or_stale_operations_never_look_fresh() {
     let mut unknown = app();
     press(&mut unknown, "5");
     assert!(frame(&unknown, 80, 24).contains("asking for operations"));
@@ -283,7 +283,7 @@ fn operations_that_are_not_known_fail_or_are_old_are_never_shown_as_fresh() {
 }
 
 #[test]
-fn a_running_operation_is_paused_a_paused_one_resumed_and_either_cancelled_once_confirmed() {
+fn pause_resume_and_cancel_require_confirmation() {
     let mut app = app_with(running());
     assert_eq!(press(&mut app, "p"), LoopEffect::None, "it is asked first");
     golden("ask-pause-80x24", &frame(&app, 80, 24));
@@ -318,7 +318,7 @@ fn a_running_operation_is_paused_a_paused_one_resumed_and_either_cancelled_once_
 }
 
 #[test]
-fn without_an_operation_there_is_nothing_to_pause() {
+fn pause_and_cancel_need_an_operation() {
     let mut app = app_of(last());
     for key in ["p", "c"] {
         assert_eq!(press(&mut app, key), LoopEffect::None);
@@ -327,7 +327,7 @@ fn without_an_operation_there_is_nothing_to_pause() {
 }
 
 #[test]
-fn enter_changes_nothing_unless_the_change_is_marked() {
+fn enter_confirms_only_when_change_is_selected() {
     let mut app = at_cache_2();
     press(&mut app, "\nD");
     planned(&mut app, Ok(plan(&[])));
@@ -346,7 +346,7 @@ fn enter_changes_nothing_unless_the_change_is_marked() {
 }
 
 #[test]
-fn declined_is_not_done() {
+fn declined_change_is_not_sent() {
     for no in ["n", "\x1b", "q", "\n"] {
         let mut app = app_with(running());
         assert_eq!(press(&mut app, "c"), LoopEffect::None);
@@ -363,7 +363,7 @@ fn declined_is_not_done() {
 }
 
 #[test]
-fn a_drain_shows_its_plan_and_carries_out_that_one() {
+fn drain_runs_the_plan_that_was_shown() {
     let mut app = at_cache_2();
     assert_eq!(press(&mut app, "D"), LoopEffect::Call(ApiCall::Plan { node: "cache-2".into() }));
     assert!(frame(&app, 80, 24).contains("asking the cluster what that would do"));
@@ -383,7 +383,7 @@ fn a_drain_shows_its_plan_and_carries_out_that_one() {
 }
 
 #[test]
-fn a_plan_for_whoever_left_or_asks_about_another_node_is_not_asked_about() {
+fn plan_for_dismissed_prompt_is_ignored() {
     let mut app = at_cache_2();
     press(&mut app, "D\x1b");
     planned(&mut app, Ok(plan(&[])));
@@ -394,7 +394,7 @@ fn a_plan_for_whoever_left_or_asks_about_another_node_is_not_asked_about() {
 }
 
 #[test]
-fn why_it_could_not_be_planned_or_begun_is_shown_and_what_to_do() {
+fn failed_plan_or_start_shows_error_and_hint() {
     let mut app = at_cache_2();
     press(&mut app, "D");
     planned(
@@ -416,7 +416,7 @@ fn why_it_could_not_be_planned_or_begun_is_shown_and_what_to_do() {
 }
 
 #[test]
-fn failover_of_the_opened_node_and_what_came_of_it() {
+fn failover_targets_open_node_and_shows_result() {
     let mut app = at_cache_2();
     press(&mut app, "\n");
     assert_eq!(press(&mut app, "F"), LoopEffect::None);
@@ -440,7 +440,7 @@ fn failover_of_the_opened_node_and_what_came_of_it() {
 }
 
 #[test]
-fn a_dashboard_that_only_looks_says_how_to_do_it_elsewhere() {
+fn read_only_dashboard_shows_cli_command() {
     for protected in [true, false] {
         let mut app = app_with(running());
         (app.protected, app.read_only) = (protected, true);
@@ -460,7 +460,7 @@ fn a_dashboard_that_only_looks_says_how_to_do_it_elsewhere() {
 }
 
 #[test]
-fn what_cannot_be_shown_is_not_confirmed() {
+fn small_terminal_disables_confirmation() {
     let mut app = app_with(running());
     press(&mut app, "c");
     app.update(Event::Resized { width: 59, height: 24 });
@@ -475,7 +475,7 @@ fn what_cannot_be_shown_is_not_confirmed() {
 }
 
 #[test]
-fn many_warnings_do_not_push_the_question_off_a_small_terminal() {
+fn many_warnings_keep_prompt_buttons_visible() {
     let mut app = at_cache_2();
     press(&mut app, "D");
     planned(&mut app, Ok(plan(&["a warning of some length that takes more than one line of the box"; 30])));
@@ -490,7 +490,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn nothing_panics_at_any_size_whatever_is_under_way(
+    fn operations_and_prompts_never_panic_at_any_size(
         width in 1u16..300,
         height in 1u16..100,
         keys in "[1235pcDFyn\n\tj ]{0,8}",

@@ -9,7 +9,7 @@ use std::net::TcpListener;
 use std::time::Duration;
 
 #[tokio::test]
-async fn a_status_is_not_as_old_as_the_slowest_answer_beside_it() {
+async fn status_is_refetched_after_slow_request() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("there is a port");
     let control = Control::new(&[listener.local_addr().expect("bound").to_string()], Duration::from_secs(30));
     std::thread::spawn(move || {

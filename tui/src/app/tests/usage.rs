@@ -71,7 +71,7 @@ fn polled(app: &mut App, second: u64, usage: KeyUsage) {
 }
 
 #[test]
-fn keys_and_events_look_as_agreed() {
+fn keys_and_events_match_golden_frames() {
     for (width, height) in [(120, 40), (80, 24)] {
         let mut app = app_with_a_lost_node();
         press(&mut app, "7");
@@ -113,7 +113,7 @@ fn advised(app: &mut App, second: u64, advice: Result<Advice, String>) {
 }
 
 #[test]
-fn the_curve_looks_as_agreed_and_follows_the_cursor() {
+fn curve_matches_golden_frames_and_follows_cursor() {
     let suggestion = Suggestion {
         id: "MEM-A1".into(),
         namespace: "default".into(),
@@ -143,7 +143,7 @@ fn the_curve_looks_as_agreed_and_follows_the_cursor() {
 }
 
 #[test]
-fn nodes_are_not_asked_for_keys_with_every_poll() {
+fn key_usage_is_not_fetched_on_every_poll() {
     let mut app = app();
     assert!(!app.wants().usage);
     press(&mut app, "6");
@@ -155,7 +155,7 @@ fn nodes_are_not_asked_for_keys_with_every_poll() {
 }
 
 #[test]
-fn who_may_not_see_names_sees_groups() {
+fn groups_are_shown_when_key_names_are_forbidden() {
     let mut app = app();
     press(&mut app, "6");
     polled(&mut app, 31, usage(Err("this needs the role operate, and viewer has view".into())));

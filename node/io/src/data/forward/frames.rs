@@ -89,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn frames_come_out_whole_whatever_the_pieces() {
+    fn frames_are_reassembled_from_any_chunk_size() {
         let mut bytes = Vec::new();
         for content in [&b"one"[..], b"", b"three"] {
             bytes.extend_from_slice(&(content.len() as u32).to_le_bytes());

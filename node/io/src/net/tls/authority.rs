@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_cluster_key_opens_the_authority() {
+    fn only_cluster_key_decrypts_ca_key() {
         let key = ClusterKey::random();
         let authority = authority(&key);
         let sealed = &authority.sealed_key;
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_names_its_node_and_is_renewed_in_time() {
+    fn certificate_names_node_and_renews_before_expiry() {
         let key = ClusterKey::random();
         let hosts = ["cache-a1".to_string(), "10.0.1.7".to_string()];
         let pair = certify(&authority(&key), &key, CLUSTER, NodeId(0xabc), &hosts).expect("a certificate");
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn hexadecimal_digits_read_back() {
+    fn hex_round_trips() {
         assert_eq!(from_hex(to_hex(&[0, 0x7f, 0xff])), Some(vec![0, 0x7f, 0xff]));
         assert!(from_hex("abc").is_none() && from_hex("zz").is_none());
     }

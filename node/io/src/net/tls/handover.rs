@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_receiver_opens_what_was_sealed_for_it() {
+    fn only_intended_receiver_decrypts_key() {
         let (cluster, key) = (NodeId(7), ClusterKey::random());
         let [receiver, other] = [(); 2].map(|()| Receiver::new().expect("a receiver"));
         let sealed = seal_for(&receiver.public().expect("a key"), &key, cluster).expect("sealed");

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_reads_back_and_one_that_is_cut_off_is_none() {
+    fn token_round_trips_and_rejects_truncated_input() {
         let token = JoinSecret { fingerprint: "ab".repeat(32), secret: "01".repeat(16) };
         assert!(JoinSecret::parse(&format!("{}\n", token.text())) == Ok(token.clone()));
         for wrong in ["", "secret", "dcj1-ab-01", &token.text()[..90]] {

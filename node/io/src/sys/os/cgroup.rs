@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_limit_it_is_the_machine_s_memory() {
+    fn unlimited_cgroup_uses_machine_memory() {
         assert_eq!(limit_from(&[]), Some(24576));
         let none = [
             ("/proc/self/cgroup", "0::/\n"),
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_has_its_limit_in_both_versions() {
+    fn container_limit_applies_in_v1_and_v2() {
         let second = [
             ("/proc/self/cgroup", "0::/\n"),
             ("/proc/self/mountinfo", "31 23 0:26 / /sys/fs/cgroup ro,nosuid - cgroup2 cgroup rw\n"),
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_has_the_lowest_limit_of_its_group_and_those_above() {
+    fn lowest_ancestor_limit_applies() {
         let files = |own, slice, at_top| {
             [
                 ("/proc/self/cgroup", "0::/system.slice/dcache.service\n"),
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn groups_are_found_where_they_are_shown() {
+    fn mount_points_are_read_from_mountinfo() {
         let mounts = "30 22 0:25 / /run/the\\040groups rw - cgroup cgroup rw,memory\n\
                       31 23 0:26 / /sys/fs/cgroup/unified rw - cgroup2 cgroup2 rw\n";
         let files = [
