@@ -376,8 +376,7 @@ impl App {
             _ if text.is_empty() => {}
             Ok(number) if number < usize::from(partitions) => self.partition = number,
             Ok(number) => {
-                self.notice =
-                    Some(format!("no partition {number}: they go from 0 to {}", partitions.saturating_sub(1)));
+                self.notice = Some(format!("no partition {number}: range is 0 to {}", partitions.saturating_sub(1)));
             }
             Err(_) if !partitions.is_power_of_two() || partitions > SLOTS => {
                 self.notice = Some("no partitions yet".into())
@@ -499,8 +498,7 @@ impl App {
             }
             Err(why) => {
                 if self.error.is_none() {
-                    let what =
-                        if self.needs_login { "the cluster wants a login" } else { "no answer from the cluster" };
+                    let what = if self.needs_login { "login required" } else { "cluster is not responding" };
                     self.see(Meaning::Critical, format!("{what}: {why}"));
                 }
                 self.error = Some(why);

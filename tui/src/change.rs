@@ -70,33 +70,30 @@ pub fn plan_notice(plan: &Plan) -> Notice {
     notice.extend(fullest.map(|share| {
         let [before, after] =
             [share.used_bytes_before, share.used_bytes_after].map(|used| fullness(used, share.memory_bytes));
-        of_those(format!("memory  fullest after it: {}, {before:.0} % -> {after:.0} %", share.node))
+        of_those(format!("memory  fullest node: {}, {before:.0} % -> {after:.0} %", share.node))
     }));
     notice.extend(plan.warnings.iter().map(|warning| (Meaning::Warning, warning.clone())));
     notice.push(of_those(format!(
-        "pace    at most {}/s a node, {} moves at once",
+        "limit   {}/s per node, {} concurrent moves",
         format_size(pace.rate_bytes),
         pace.moves_at_once
     )));
-    notice.push(of_those("after   it holds nothing and serves as a proxy, until it is removed".into()));
+    notice.push(of_those("after   the node is empty and only proxies until it is removed".into()));
     notice
 }
 
 pub fn failover_notice(status: &ClusterStatus, node: &NodeStatus) -> Notice {
     let mut notice = vec![
-        (
-            Meaning::Plain,
-            format!("moves   the {} partitions {} serves, to their other copies", node.partitions, node.name),
-        ),
-        (Meaning::Plain, "after   it keeps its copies and stays in the cluster".into()),
+        (Meaning::Plain, format!("moves   {} partitions from {} to their replicas", node.partitions, node.name)),
+        (Meaning::Plain, "after   it stays in the cluster as a replica".into()),
     ];
     if status.replicas == 0 {
-        notice.push((Meaning::Warning, "this cluster keeps no further copies: nothing can be taken over".into()));
+        notice.push((Meaning::Warning, "this cluster has no replicas, so failover is not possible".into()));
     } else if status.partitions_in_sync < status.partitions {
         let late = status.partitions - status.partitions_in_sync;
         notice.push((
             Meaning::Warning,
-            format!("{late} partitions lack a copy in sync; those of {} among them stay with it", node.name),
+            format!("{late} partitions are not fully in sync; those on {} may not move", node.name),
         ));
     }
     notice
@@ -107,20 +104,18 @@ pub fn steering_notice(change: &ClusterChange, operation: &OperationStatus) -> N
     let plain = |text: String| (Meaning::Plain, text);
     let moving = operation.moving.len();
     let mut notice = vec![plain(format!(
-        "{}  {} of {} moves are made, {moving} are under way",
+        "{}  {} of {} moves done, {moving} in progress",
         named(operation),
         operation.moves_done,
         operation.moves_total
     ))];
     match change {
-        ClusterChange::Pause { .. } => {
-            notice.push(plain("no further move begins; those under way are finished".into()))
-        }
-        ClusterChange::Resume { .. } => notice.push(plain("further moves begin again, at its pace".into())),
+        ClusterChange::Pause { .. } => notice.push(plain("no new moves start; running moves will finish".into())),
+        ClusterChange::Resume { .. } => notice.push(plain("moves resume at the configured rate".into())),
         _ => {
-            notice.push(plain("moves that are made stay; those under way are taken back, no other begins".into()));
+            notice.push(plain("finished moves stay; running moves are rolled back; no more start".into()));
             if matches!(operation.kind, OperationKind::Drain | OperationKind::Remove) {
-                notice.push(plain(format!("{} may hold its share again", operation.nodes.join(", "))));
+                notice.push(plain(format!("{} can hold data again", operation.nodes.join(", "))));
             }
         }
     }
@@ -140,10 +135,10 @@ pub fn result_notice(change: &ClusterChange, done: &Accepted) -> Notice {
             let mut notice = Vec::new();
             let seconds = *took_ms as f64 / 1000.0;
             if *moved > 0 || *kept == 0 {
-                notice.push((Meaning::Good, format!("{moved} partitions of {node} taken over in {seconds:.2} s")));
+                notice.push((Meaning::Good, format!("{moved} partitions moved off {node} in {seconds:.2} s")));
             }
             if *kept > 0 {
-                notice.push((Meaning::Warning, format!("{kept} partitions stay: no other copy of them is in sync")));
+                notice.push((Meaning::Warning, format!("{kept} partitions not moved: no in-sync replica")));
             }
             notice
         }
@@ -153,7 +148,7 @@ pub fn result_notice(change: &ClusterChange, done: &Accepted) -> Notice {
         (_, Accepted::Operation(operation)) => {
             // Report the actual state, because the operation may have ended before the request arrived.
             let meaning = if operation.state == OperationState::Failed { Meaning::Critical } else { Meaning::Good };
-            vec![(meaning, format!("{} is {} now", named(operation), operation.state))]
+            vec![(meaning, format!("{} is now {}", named(operation), operation.state))]
         }
     }
 }

@@ -97,7 +97,7 @@ fn error_lines(error: &Error) -> Vec<String> {
             lines.extend(error.hints.iter().cloned());
         }
         Error::Timeout { outcome_unknown: true, .. } | Error::Lost { outcome_unknown: true, .. } => {
-            lines.push("it may have happened all the same: look before asking again".into());
+            lines.push("the change may have been applied: check before retrying".into());
         }
         _ => {}
     }
@@ -118,16 +118,16 @@ mod tests {
     fn error_lines_include_cause_hints_and_unknown_outcome() {
         let refused = Error::Api(ApiError {
             code: ErrorCode::Conflict,
-            message: "drain 0b57 is under way".into(),
+            message: "drain 0b57 is in progress".into(),
             why: Some("one operation at a time".into()),
             hints: vec!["stop it: dcache op cancel 0b57".into()],
         });
-        let lines = ["drain 0b57 is under way", "one operation at a time", "stop it: dcache op cancel 0b57"];
+        let lines = ["drain 0b57 is in progress", "one operation at a time", "stop it: dcache op cancel 0b57"];
         assert_eq!(error_lines(&refused), lines);
         let late =
             |outcome_unknown| Error::Timeout { endpoint: "a:1".into(), after: Duration::from_secs(1), outcome_unknown };
         assert_eq!(error_lines(&late(false)).len(), 1);
-        assert!(error_lines(&late(true))[1].contains("may have happened"));
+        assert!(error_lines(&late(true))[1].contains("may have been applied"));
     }
 
     #[test]

@@ -156,7 +156,7 @@ mod tests {
         history.push(Duration::from_secs(6), counters(3010, 99), None, 0.5);
         let seen = history.last(10, |sample| Some(sample.ops_per_second));
         assert_eq!(seen, [None, Some(200.0), None, Some(10.0), None, None]);
-        assert_eq!(history.last(2, |_| Some(1.0)), [None, None], "the newest are asked for");
+        assert_eq!(history.last(2, |_| Some(1.0)), [None, None], "the newest samples are returned");
     }
 
     #[test]

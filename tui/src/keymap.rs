@@ -84,7 +84,7 @@ const CURVE: &[Screen] = &[Screen::Curve];
 const REBALANCE: &[Screen] = &[Screen::Rebalance];
 
 pub const BINDINGS: &[Binding] = &[
-    everywhere(&[KeyCode::Char('?')], "?", "help", "this page", Action::Help),
+    everywhere(&[KeyCode::Char('?')], "?", "help", "this help", Action::Help),
     everywhere(
         &[KeyCode::Char('1')],
         "1-8",
@@ -92,54 +92,27 @@ pub const BINDINGS: &[Binding] = &[
         "Overview: the cluster at a glance",
         Action::Show(Screen::Overview),
     ),
-    everywhere(&[KeyCode::Char('2')], "", "", "Nodes: one line a node", Action::Show(Screen::Nodes)),
-    everywhere(&[KeyCode::Char('3')], "", "", "Slots: heat and owners of partitions", Action::Show(Screen::Slots)),
-    everywhere(
-        &[KeyCode::Char('4')],
-        "",
-        "",
-        "Replication: lag and copies of nodes",
-        Action::Show(Screen::Replication),
-    ),
+    everywhere(&[KeyCode::Char('2')], "", "", "Nodes: per-node stats", Action::Show(Screen::Nodes)),
+    everywhere(&[KeyCode::Char('3')], "", "", "Slots: partition load and owners", Action::Show(Screen::Slots)),
+    everywhere(&[KeyCode::Char('4')], "", "", "Replication: replica status and lag", Action::Show(Screen::Replication)),
     everywhere(
         &[KeyCode::Char('5')],
         "",
         "",
-        "Rebalance: the operation under way, and the last ones",
+        "Rebalance: current and recent operations",
         Action::Show(Screen::Rebalance),
     ),
-    everywhere(&[KeyCode::Char('6')], "", "", "Keys: the hottest, the largest, and groups", Action::Show(Screen::Keys)),
-    everywhere(&[KeyCode::Char('7')], "", "", "Events: what happened to the cluster", Action::Show(Screen::Events)),
-    everywhere(
-        &[KeyCode::Char('8')],
-        "",
-        "",
-        "Curve: what other amounts of memory would bring",
-        Action::Show(Screen::Curve),
-    ),
+    everywhere(&[KeyCode::Char('6')], "", "", "Keys: hot keys, large keys and groups", Action::Show(Screen::Keys)),
+    everywhere(&[KeyCode::Char('7')], "", "", "Events: the cluster's event log", Action::Show(Screen::Events)),
+    everywhere(&[KeyCode::Char('8')], "", "", "Curve: miss ratio by memory size", Action::Show(Screen::Curve)),
     everywhere(&[KeyCode::Tab], "", "", "next screen", Action::NextScreen),
-    on(
-        LISTS,
-        everywhere(
-            &[KeyCode::Char('/')],
-            "/",
-            "filter",
-            "show only nodes whose name or zone contains a text",
-            Action::Filter,
-        ),
-    ),
+    on(LISTS, everywhere(&[KeyCode::Char('/')], "/", "filter", "filter nodes by name or zone", Action::Filter)),
     on(LISTS, everywhere(&[KeyCode::Char('s')], "s", "sort", "sort by the next column", Action::Sort)),
-    on(LISTS, everywhere(&[KeyCode::Char('S')], "", "", "turn the order round", Action::Reverse)),
+    on(LISTS, everywhere(&[KeyCode::Char('S')], "", "", "reverse the order", Action::Reverse)),
     on(LISTS, everywhere(&[KeyCode::Enter], "enter", "open", "open the selected node", Action::Enter)),
     on(
         NODES,
-        everywhere(
-            &[KeyCode::Char('D')],
-            "D",
-            "drain",
-            "move everything off the node; shows the plan and asks",
-            Action::Drain,
-        ),
+        everywhere(&[KeyCode::Char('D')], "D", "drain", "drain the node (shows the plan and prompts)", Action::Drain),
     ),
     on(
         NODES,
@@ -147,7 +120,7 @@ pub const BINDINGS: &[Binding] = &[
             &[KeyCode::Char('F')],
             "F",
             "failover",
-            "have other nodes take over what it serves; asks",
+            "fail over the node's partitions (prompts)",
             Action::Failover,
         ),
     ),
@@ -157,13 +130,13 @@ pub const BINDINGS: &[Binding] = &[
             &[KeyCode::Char('p')],
             "p",
             "pause op",
-            "pause the operation, or resume it; asks",
+            "pause or resume operation (prompts)",
             Action::PauseOperation,
         ),
     ),
     on(
         REBALANCE,
-        everywhere(&[KeyCode::Char('c')], "c", "cancel op", "cancel the operation; asks", Action::CancelOperation),
+        everywhere(&[KeyCode::Char('c')], "c", "cancel op", "cancel operation (prompts)", Action::CancelOperation),
     ),
     everywhere(&[KeyCode::Esc], "", "", "close, clear the filter, or go back", Action::Back),
     everywhere(&[KeyCode::Up], "", "", "up", Action::Up),
@@ -171,27 +144,24 @@ pub const BINDINGS: &[Binding] = &[
     everywhere(&[KeyCode::Down, KeyCode::Char('j')], "", "", "down", Action::Down),
     on(SLOTS, everywhere(&[KeyCode::Left, KeyCode::Char('h')], "arrows", "move", "left", Action::Left)),
     on(SLOTS, everywhere(&[KeyCode::Right], "", "", "right", Action::Right)),
-    on(
-        SLOTS,
-        everywhere(&[KeyCode::Char('g')], "g", "go to", "go to a partition by number, or to a key's", Action::Go),
-    ),
-    on(SLOTS, everywhere(&[KeyCode::Char('o')], "o m k w", "view", "heat by requests a second", Action::ViewOps)),
+    on(SLOTS, everywhere(&[KeyCode::Char('g')], "g", "go to", "go to a partition by number or by key", Action::Go)),
+    on(SLOTS, everywhere(&[KeyCode::Char('o')], "o m k w", "view", "heat by request rate", Action::ViewOps)),
     on(SLOTS, everywhere(&[KeyCode::Char('m')], "", "", "heat by memory", Action::ViewMemory)),
     on(SLOTS, everywhere(&[KeyCode::Char('k')], "", "", "heat by number of keys", Action::ViewKeys)),
-    on(SLOTS, everywhere(&[KeyCode::Char('w')], "", "", "who owns which partition", Action::ViewOwner)),
-    on(CURVE, everywhere(&[KeyCode::Left], "left/right", "size", "a smaller amount of memory", Action::Left)),
-    on(CURVE, everywhere(&[KeyCode::Right], "", "", "a larger amount of memory", Action::Right)),
-    on(CURVE, everywhere(&[KeyCode::Char('n')], "n", "namespace", "the next namespace", Action::NextNamespace)),
-    everywhere(&[KeyCode::Char('[')], "[ ]", "10 s back, on", "10 seconds back, in a recording", Action::Earlier),
-    everywhere(&[KeyCode::Char(']')], "", "", "10 seconds on, in a recording", Action::Later),
-    everywhere(&[KeyCode::Char(' ')], "space", "pause", "stop showing new figures; polling goes on", Action::Pause),
-    everywhere(&[KeyCode::Char('q')], "q", "quit", "leave", Action::Quit),
+    on(SLOTS, everywhere(&[KeyCode::Char('w')], "", "", "show partition owners", Action::ViewOwner)),
+    on(CURVE, everywhere(&[KeyCode::Left], "left/right", "size", "select a smaller size", Action::Left)),
+    on(CURVE, everywhere(&[KeyCode::Right], "", "", "select a larger size", Action::Right)),
+    on(CURVE, everywhere(&[KeyCode::Char('n')], "n", "namespace", "next namespace", Action::NextNamespace)),
+    everywhere(&[KeyCode::Char('[')], "[ ]", "skip 10 s", "rewind a recording by 10 s", Action::Earlier),
+    everywhere(&[KeyCode::Char(']')], "", "", "advance a recording by 10 s", Action::Later),
+    everywhere(&[KeyCode::Char(' ')], "space", "pause", "freeze the display; polling continues", Action::Pause),
+    everywhere(&[KeyCode::Char('q')], "q", "quit", "quit", Action::Quit),
     Binding {
         keys: &[KeyCode::Char('c')],
         modifiers: KeyModifiers::CONTROL,
         label: "",
         short: "",
-        help: "leave (Ctrl-C)",
+        help: "quit (Ctrl-C)",
         screens: &[],
         action: Action::Quit,
     },
@@ -266,7 +236,11 @@ mod tests {
             for binding in BINDINGS.iter().filter(|b| b.screens.is_empty() || b.screens.contains(&screen)) {
                 assert!(!binding.help.is_empty());
                 for key in binding.keys {
-                    assert!(seen.insert((name(*key), binding.modifiers.bits())), "{} twice on {screen:?}", name(*key));
+                    assert!(
+                        seen.insert((name(*key), binding.modifiers.bits())),
+                        "{} is bound twice on {screen:?}",
+                        name(*key)
+                    );
                 }
             }
         }

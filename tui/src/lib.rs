@@ -125,7 +125,7 @@ pub async fn run(options: Options) -> anyhow::Result<Left> {
     }
     let mut terminal = ratatui::try_init().context("setting up the terminal")?;
     let result = show(&options, &mut terminal).await;
-    let restored = ratatui::try_restore().context("giving the terminal back");
+    let restored = ratatui::try_restore().context("restoring the terminal");
     let left = result?;
     restored.map(|()| left)
 }
@@ -136,7 +136,7 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
     app.is_recorded = recorder.as_ref().map(|_| true);
     app.read_only |= options.read_only;
     app.screen = options.screen;
-    app.size = terminal.size().context("asking for the terminal's size")?;
+    app.size = terminal.size().context("reading the terminal size")?;
     app.stale_after = options.refresh.saturating_mul(3).max(app::STALE_AFTER_MIN);
     let opened = Instant::now();
     let mut keys = EventStream::new();
@@ -210,9 +210,9 @@ fn left(app: &App, by: LeftBy, recorder: Option<Recorder>) -> Left {
 
 fn begin_recording(options: &Options) -> anyhow::Result<Option<Recorder>> {
     let Some(file) = &options.record else { return Ok(None) };
-    let file = file.try_clone().context("beginning the recording")?;
+    let file = file.try_clone().context("starting the recording")?;
     let recorder = Recorder::begin(file, &options.context, unix_ms(), options.refresh);
-    Ok(Some(recorder.context("beginning the recording")?))
+    Ok(Some(recorder.context("starting the recording")?))
 }
 
 fn start(options: &Options, wants: Wants, recorder: &Option<Recorder>, opened: Instant) -> JoinHandle<PollResult> {
@@ -222,7 +222,7 @@ fn start(options: &Options, wants: Wants, recorder: &Option<Recorder>, opened: I
 
 /// Records polls without displaying them, until a signal arrives or a write fails.
 pub async fn record(options: Options) -> anyhow::Result<Left> {
-    let mut recorder = begin_recording(&options)?.context("there is no file to record into")?;
+    let mut recorder = begin_recording(&options)?.context("no recording file was specified")?;
     let mut signals = Signals::listen().context("listening for signals")?;
     let (opened, mut failures) = (Instant::now(), 0);
     let (mut last_error, mut needs_login) = (None, false);
@@ -239,7 +239,7 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
             action = signals.next() => match action {
                 SignalAction::Interrupt => break LeftBy::Interrupt,
                 SignalAction::Terminate => break LeftBy::Terminate,
-                SignalAction::Suspend => signals::stop_here().context("stopping this process")?,
+                SignalAction::Suspend => signals::stop_here().context("suspending the process")?,
                 SignalAction::Resume => {}
             },
             () = next => {}
@@ -267,8 +267,8 @@ async fn poll_result(poll: &mut Option<JoinHandle<PollResult>>) -> PollResult {
 
 /// Handles Ctrl-Z: restores the terminal, stops the process, and sets the terminal up again when the process resumes.
 fn suspend(terminal: &mut ratatui::DefaultTerminal) -> anyhow::Result<()> {
-    ratatui::try_restore().context("giving the terminal back")?;
-    signals::stop_here().context("stopping this process")?;
+    ratatui::try_restore().context("restoring the terminal")?;
+    signals::stop_here().context("suspending the process")?;
     take_again(terminal)
 }
 

@@ -122,13 +122,13 @@ impl Recording {
         let mut file = BufReader::new(file);
         let mut line = Vec::new();
         let mut offset = read_line(&mut file, &mut line)?;
-        anyhow::ensure!(!line.starts_with(b"\x1f\x8b"), "it is compressed: unpack it with gunzip first");
+        anyhow::ensure!(!line.starts_with(b"\x1f\x8b"), "the file is compressed: decompress it with gunzip first");
         let text = line.strip_prefix(b"\xef\xbb\xbf").unwrap_or(&line);
         let head: RecordingHead = serde_json::from_slice(text)
             .ok()
             .filter(|head: &RecordingHead| head.kind == KIND)
-            .ok_or_else(|| anyhow::anyhow!("this is no recording of dcache top"))?;
-        anyhow::ensure!(head.format <= FORMAT, "a newer dcache wrote this recording, and only such a one can play it");
+            .ok_or_else(|| anyhow::anyhow!("not a dcache top recording"))?;
+        anyhow::ensure!(head.format <= FORMAT, "this recording was written by a newer dcache: upgrade to play it");
         let mut polls: Vec<(Duration, u64)> = Vec::new();
         loop {
             let length = read_line(&mut file, &mut line)?;
@@ -140,11 +140,11 @@ impl Recording {
                 Ok(PollIndex { at }) => polls.push((Duration::from_millis(at), offset)),
                 Err(_) if text.is_empty() => {}
                 Err(_) if line.last() != Some(&b'\n') => break,
-                Err(error) => anyhow::bail!("line {} is not what dcache top writes: {error}", polls.len() + 2),
+                Err(error) => anyhow::bail!("line {} is not a valid poll record: {error}", polls.len() + 2),
             }
             offset += length;
         }
-        anyhow::ensure!(!polls.is_empty(), "this recording ends before its first poll");
+        anyhow::ensure!(!polls.is_empty(), "the recording contains no polls");
         Ok(Recording { head, file, polls })
     }
 
@@ -174,7 +174,7 @@ impl Recording {
 fn read_line(file: &mut BufReader<File>, line: &mut Vec<u8>) -> anyhow::Result<u64> {
     line.clear();
     let length = file.take(LINE_BYTES_MAX).read_until(b'\n', line)? as u64;
-    anyhow::ensure!(length < LINE_BYTES_MAX, "a line has more than {} MiB", LINE_BYTES_MAX >> 20);
+    anyhow::ensure!(length < LINE_BYTES_MAX, "a line is longer than {} MiB", LINE_BYTES_MAX >> 20);
     Ok(length)
 }
 
@@ -201,7 +201,7 @@ mod tests {
     fn file_of(text: &[u8]) -> File {
         let mut file = tempfile::tempfile().expect("a file");
         file.write_all(text).expect("written");
-        file.rewind().expect("at its begin");
+        file.rewind().expect("rewound");
         file
     }
 
@@ -211,7 +211,7 @@ mod tests {
         let mut recorder = Recorder::begin(file, "prod", 1000, Duration::from_secs(1)).expect("begun");
         polls.iter().for_each(|poll| recorder.write(poll).expect("written"));
         let mut text = Vec::new();
-        copy.rewind().expect("at its begin");
+        copy.rewind().expect("rewound");
         copy.read_to_end(&mut text).expect("read");
         assert_eq!(recorder.done.bytes, text.len() as u64);
         text
@@ -240,8 +240,8 @@ mod tests {
             assert!(recording.poll(polls - 1).is_ok());
         }
         let refused = |text: &str| Recording::open(file_of(text.as_bytes())).err().expect("refused").to_string();
-        assert!(refused("").contains("no recording"));
-        assert!(refused("{\"kind\":\"Cluster\"}").contains("no recording"));
+        assert!(refused("").contains("not a dcache top recording"));
+        assert!(refused("{\"kind\":\"Cluster\"}").contains("not a dcache top recording"));
         assert!(refused(&text.replace("\"format\":1", "\"format\":2")).contains("newer dcache"));
         assert!(refused(&text.replace("\"at\":1000", "\"at\":\"x\"")).starts_with("line 2 is not"));
     }

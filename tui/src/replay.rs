@@ -86,7 +86,7 @@ pub async fn replay(options: ReplayOptions) -> anyhow::Result<LeftBy> {
     let recording = Recording::open(options.file)?;
     let mut terminal = ratatui::try_init().context("setting up the terminal")?;
     let result = show(recording, (options.theme, options.screen, options.speed), &mut terminal).await;
-    let restored = ratatui::try_restore().context("giving the terminal back");
+    let restored = ratatui::try_restore().context("restoring the terminal");
     let left = result?;
     restored.map(|()| left)
 }
@@ -100,7 +100,7 @@ async fn show(
     let mut app = App::new(theme, head.context, false, head.opened_unix_ms);
     app.play(speed);
     app.screen = screen;
-    app.size = terminal.size().context("asking for the terminal's size")?;
+    app.size = terminal.size().context("reading the terminal size")?;
     app.stale_after = Duration::from_millis(head.refresh_ms).saturating_mul(3).max(crate::app::STALE_AFTER_MIN);
     // Start at the first poll, so that the screen is not empty.
     let first = recording.poll_at(0);
@@ -166,7 +166,7 @@ mod tests {
         for second in 1..=40 {
             recorder.note(&PollResult::failed(Duration::from_secs(second), format!("why {second}")));
         }
-        file.rewind().expect("at its begin");
+        file.rewind().expect("rewound");
         let recording = Recording::open(file).expect("a recording");
         let theme = Theme { colour: false, ascii: true };
         let mut app = App::new(theme, "prod".into(), false, 0);

@@ -65,8 +65,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>) {
     match (&app.status, app.screen) {
         (None, _) if app.needs_login => frame.render_widget(Paragraph::new(login_banner(app, body.width)), body),
         (None, _) => {
-            let text =
-                app.error.as_ref().map_or("asking the cluster ...".into(), |why| format!("no answer yet: {why}"));
+            let text = app.error.as_ref().map_or("connecting ...".into(), |why| format!("no response: {why}"));
             frame.render_widget(Paragraph::new(format!(" {text}")), body);
         }
         (Some(status), Screen::Overview) => overview::draw(app, status, frame, body),
@@ -89,7 +88,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>) {
         let area = centre(area, width, lines.len() as u16 + 2);
         frame.render_widget(Clear, area);
         frame.render_widget(
-            Paragraph::new(lines).block(app.theme.block(format!("Keys on {}, any key closes", app.screen.title()))),
+            Paragraph::new(lines).block(app.theme.block(format!("{} help (any key closes)", app.screen.title()))),
             area,
         );
     }
@@ -121,11 +120,11 @@ fn silence(app: &App, width: u16) -> Vec<Line<'static>> {
     let why = app.error.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
     let (seconds, at) = (age(app).as_secs(), clock(status.at_unix_ms));
     let what = match app.needs_login {
-        true => "the login has ended, log in anew with dcache login".to_owned(),
-        false => format!("nobody has answered for {seconds} s"),
+        true => "login expired; log in again with dcache login".to_owned(),
+        false => format!("no response for {seconds} s"),
     };
     let text = format!(
-        "{} {what}{why}. What is below is of {at}Z, by {}",
+        "{} {what}{why}. Showing data as of {at}Z from {}",
         app.theme.mark(Meaning::Critical),
         status.reported_by
     );
@@ -137,13 +136,13 @@ fn silence(app: &App, width: u16) -> Vec<Line<'static>> {
 /// Returns the login instructions. The dashboard does not prompt for a password, because it treats typed characters as
 /// commands.
 fn login_banner(app: &App, width: u16) -> Vec<Line<'static>> {
-    let title = format!(" {} the cluster wants a login", app.theme.mark(Meaning::Critical));
+    let title = format!(" {} login required", app.theme.mark(Meaning::Critical));
     let mut lines = vec![Line::from(""), Line::styled(title, app.theme.style(Meaning::Critical)), Line::from("")];
     let why = app.error.as_deref().unwrap_or_default();
     lines.extend(
         wrap(why, usize::from(width).saturating_sub(4), 4).into_iter().map(|line| Line::from(format!("   {line}"))),
     );
-    lines.extend(["", "   leave with q, then:  dcache login"].map(Line::from));
+    lines.extend(["", "   press q, then run:  dcache login"].map(Line::from));
     lines
 }
 
@@ -260,8 +259,8 @@ fn header(app: &App, width: u16) -> Line<'static> {
 fn played(app: &App) -> String {
     let Some(playing) = app.playing else { return String::new() };
     match playing {
-        _ if app.paused => "RECORDED, stands still".into(),
-        Playing { is_over: true, .. } => "RECORDED, its end".into(),
+        _ if app.paused => "RECORDED, paused".into(),
+        Playing { is_over: true, .. } => "RECORDED, ended".into(),
         Playing { speed, .. } if speed != 1.0 => format!("RECORDED x{speed}"),
         Playing { .. } => "RECORDED".into(),
     }
@@ -285,10 +284,10 @@ fn tab_line(app: &App, width: u16) -> Line<'static> {
 fn footer(app: &App, width: usize) -> Line<'static> {
     match &app.input {
         Some(LineInput::Filter(text)) => {
-            return Line::from(format!(" filter: {text}_   enter keeps it, esc clears it"));
+            return Line::from(format!(" filter: {text}_   enter: apply, esc: clear"));
         }
         Some(LineInput::Go(text)) => {
-            return Line::from(format!(" go to partition or key: {text}_   enter goes, esc leaves"));
+            return Line::from(format!(" go to partition or key: {text}_   enter: go, esc: cancel"));
         }
         None => {}
     }

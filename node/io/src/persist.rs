@@ -116,7 +116,7 @@ impl Store {
         let (is_ending, writing, snapshots, counts) = Default::default();
         let key_sum = key.map_or(0, |key| crc32fast::hash(key.name().as_bytes()));
         if let Some(why) = &locked {
-            tracing::error!("keys on disk are neither read nor written: {why}");
+            tracing::error!("persistence is disabled, and no data is loaded from disk: {why}");
             // Remove the invalidation log, because it would miss all further invalidations.
             invalidations.end();
             let store =
@@ -203,7 +203,7 @@ impl Store {
 
     fn sweep(&self) {
         if let Err(error) = self.dir.sweep() {
-            tracing::warn!("void files of keys cannot be removed: {error}");
+            tracing::warn!("cannot remove discarded partition files: {error}");
         }
     }
 
@@ -220,7 +220,7 @@ impl Store {
             // Enable logging before listing the existing invalidations, so that none is missed in between.
             self.core.set_invalidations_persisted(true);
             if let Err(error) = self.invalidations.begin(|| self.core.encode_all_invalidations()) {
-                tracing::error!("invalidations cannot be written to disk: {error}");
+                tracing::error!("cannot write the invalidation log: {error}");
             }
         }
         self.invalidations.sync();
@@ -278,7 +278,7 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
         if !changes.is_empty()
             && let Err(error) = cluster.propose(Command::Change { from: me, changes })
         {
-            tracing::debug!("what was read from disk is not served yet: {error}");
+            tracing::debug!("cannot start serving the partitions loaded from disk yet: {error}");
         }
         store.persist_invalidations(metadata.persists());
         store.write_due(&metadata);
@@ -287,7 +287,7 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
             for step in steps {
                 // A step that fails to commit is proposed again in a later iteration.
                 if let Err(error) = cluster.propose(Command::StepOperation { operation, step }) {
-                    tracing::debug!("what was written of a snapshot is not known yet: {error}");
+                    tracing::debug!("cannot report snapshot progress yet: {error}");
                 }
             }
         }

@@ -92,7 +92,7 @@ impl Shared {
     pub fn still_admits(&self, node: Option<NodeId>) -> io::Result<()> {
         match node.is_none_or(|node| self.is_of_cluster(node)) {
             true => Ok(()),
-            false => Err(io::Error::other("its node is no member any more")),
+            false => Err(io::Error::other("the peer is no longer a cluster member")),
         }
     }
 }
@@ -443,17 +443,17 @@ mod tests {
     fn reported_address_overrides_older_committed_address() {
         let book = AddressBook::default();
         commit(&book, 2);
-        assert_eq!(peer_address(&book), Some(at(2).peers), "the only hint there is");
+        assert_eq!(peer_address(&book), Some(at(2).peers), "the only known address");
         book.learn(OTHER, &at(3));
         commit(&book, 2);
-        assert_eq!(peer_address(&book), Some(at(3).peers), "nothing new is agreed on about where it is");
+        assert_eq!(peer_address(&book), Some(at(3).peers), "the committed address has not changed");
         commit(&book, 4);
         assert_eq!(peer_address(&book), Some(at(4).peers));
         book.follow(std::iter::empty());
-        assert_eq!(peer_address(&book), None, "it is a node of this cluster no more");
+        assert_eq!(peer_address(&book), None, "the node has left the cluster");
         book.learn(OTHER, &at(5));
         book.follow(std::iter::empty());
-        assert_eq!(peer_address(&book), Some(at(5).peers), "it never was one: it may become one");
+        assert_eq!(peer_address(&book), Some(at(5).peers), "the node was never a member and may still join");
     }
 
     #[test]
@@ -462,17 +462,17 @@ mod tests {
         // An address remembered from the previous run.
         book.learn(OTHER, &at(1));
         book.missed(OTHER, &at(1).peers);
-        assert_eq!(peer_address(&book), Some(at(1).peers), "there is nothing else");
+        assert_eq!(peer_address(&book), Some(at(1).peers), "there is no alternative address");
         commit(&book, 2);
-        assert_eq!(peer_address(&book), Some(at(2).peers), "it moved meanwhile");
+        assert_eq!(peer_address(&book), Some(at(2).peers), "the node has moved");
         // Another node reports an address that it remembers.
         book.learn(OTHER, &at(9));
         book.missed(OTHER, &at(2).peers);
-        assert_eq!(peer_address(&book), Some(at(9).peers), "that was not the place that is tried");
+        assert_eq!(peer_address(&book), Some(at(9).peers), "the failed address was not the current one");
         book.missed(OTHER, &at(9).peers);
         assert_eq!(peer_address(&book), Some(at(2).peers));
         book.missed(OTHER, &at(2).peers);
-        assert_eq!(peer_address(&book), Some(at(9).peers), "in turn");
+        assert_eq!(peer_address(&book), Some(at(9).peers), "the addresses alternate");
         assert_eq!(book.all(), BTreeMap::from([(OTHER, at(9))]));
     }
 
@@ -483,11 +483,19 @@ mod tests {
         assert_eq!(book.met(), BTreeMap::new());
         book.meet(OTHER, &at(2));
         book.learn(OTHER, &at(1));
-        assert_eq!(peer_address(&book), Some(at(2).peers), "another node knows only where it was");
+        assert_eq!(
+            peer_address(&book),
+            Some(at(2).peers),
+            "a second-hand report must not replace a first-hand address"
+        );
         assert_eq!(book.met(), BTreeMap::from([(OTHER, at(2))]));
         book.missed(OTHER, &at(2).peers);
         assert_eq!(book.met(), BTreeMap::new());
         book.learn(OTHER, &at(3));
-        assert_eq!(peer_address(&book), Some(at(3).peers), "it moved on, and another one met it there");
+        assert_eq!(
+            peer_address(&book),
+            Some(at(3).peers),
+            "a second-hand report applies once the first-hand address has failed"
+        );
     }
 }

@@ -46,7 +46,7 @@ impl App {
         let Some(before) = self.status.take() else { return };
         if before.leader != status.leader {
             match &status.leader {
-                Some(name) => self.see(Meaning::Plain, format!("{name} leads metadata")),
+                Some(name) => self.see(Meaning::Plain, format!("{name} is the leader")),
                 None => self.see(Meaning::Warning, "no metadata leader is known".into()),
             }
         }
@@ -59,7 +59,7 @@ impl App {
                     self.see(Meaning::Critical, text);
                 }
                 (true, false) => self.see(Meaning::Warning, format!("{name} {}", node.absence())),
-                (false, true) => self.see(Meaning::Good, format!("{name} answers again")),
+                (false, true) => self.see(Meaning::Good, format!("{name} is up again")),
                 _ => {}
             }
         }

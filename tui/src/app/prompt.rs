@@ -48,10 +48,10 @@ impl App {
         };
         if self.read_only {
             let why = if self.protected { "this context is protected" } else { "--read-only" };
-            return self.refuse(format!("only looking here, {why}; do it with: {}", change.command()));
+            return self.refuse(format!("changes disabled ({why}); run: {}", change.command()));
         }
         if self.is_too_small_to_prompt() {
-            return self.refuse(format!("too small to ask here; do it with: {}", change.command()));
+            return self.refuse(format!("terminal too small; run: {}", change.command()));
         }
         let notice = self.preview(&change);
         let call = match change.clone() {
@@ -83,7 +83,7 @@ impl App {
                 return LoopEffect::Call(call);
             }
             Stage::Running if is_no => {
-                self.notice = Some(format!("{}: what comes of it is said here", prompt.change.name()));
+                self.notice = Some(format!("{}: the result will appear here", prompt.change.name()));
             }
             _ if is_no => {}
             _ => {
@@ -130,7 +130,7 @@ impl App {
         };
         let first = notice.first().cloned();
         if let Some((meaning, text)) = first.clone() {
-            self.see(meaning, format!("asked for here: {}: {text}", change.name()));
+            self.see(meaning, format!("requested here: {}: {text}", change.name()));
         }
         let begun = matches!((&change, &result), (ClusterChange::Drain { .. }, Ok(_)));
         if let Ok(Accepted::Operation(status)) = result
@@ -170,23 +170,23 @@ impl App {
             Action::Drain => {
                 let node = self.current_node()?;
                 if node.share == Share::Drained && node.partitions == 0 && node.backups == 0 {
-                    return Err(format!("{} is drained and holds nothing", node.name));
+                    return Err(format!("{} is already drained", node.name));
                 }
                 Ok(ClusterChange::Drain { node: node.name.clone() })
             }
             Action::Failover => {
                 let node = self.current_node()?;
                 if node.partitions == 0 {
-                    return Err(format!("{} serves nothing", node.name));
+                    return Err(format!("{} owns no slots", node.name));
                 }
                 Ok(ClusterChange::Failover { node: node.name.clone() })
             }
             _ => {
-                let Some(operations) = &self.operations else { return Err("operations are not known yet".into()) };
-                let Some(operation) = operations.in_progress() else { return Err("no operation is under way".into()) };
+                let Some(operations) = &self.operations else { return Err("operations not loaded yet".into()) };
+                let Some(operation) = operations.in_progress() else { return Err("no operation in progress".into()) };
                 let id = operation.id;
                 match (operation.state, action) {
-                    (OperationState::Cancelling, _) => Err(format!("operation {id} is being cancelled already")),
+                    (OperationState::Cancelling, _) => Err(format!("operation {id} is already being cancelled")),
                     (_, Action::CancelOperation) => Ok(ClusterChange::Cancel { id }),
                     (OperationState::Paused, _) => Ok(ClusterChange::Resume { id }),
                     _ => Ok(ClusterChange::Pause { id }),

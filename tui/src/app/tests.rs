@@ -252,7 +252,7 @@ fn golden(name: &str, seen: &str) {
         std::fs::write(&path, seen).expect("writes the golden file");
     }
     let expected = std::fs::read_to_string(&path).unwrap_or_default();
-    assert_eq!(seen, expected, "{} differs; look, then run the test with UPDATE=1", path.display());
+    assert_eq!(seen, expected, "{} differs; review the change, then rerun the test with UPDATE=1", path.display());
 }
 
 #[test]
@@ -282,7 +282,7 @@ fn down_node_shows_as_lost_not_idle() {
     let mut app = app;
     tick(&mut app, 34);
     app.update(fetched(34, Ok(status(34)), None));
-    assert_eq!(app.events[0].text, "cache-3 answers again");
+    assert_eq!(app.events[0].text, "cache-3 is up again");
 }
 
 #[test]
@@ -297,8 +297,8 @@ fn unresponsive_cluster_shows_stale_never_healthy() {
             press(&mut app, screen);
             let seen = frame(&app, width, height);
             assert!(seen.contains("STALE") && seen.contains("refused"), "{seen}");
-            for lie in ["HEALTHY", "● up", "3/3 nodes", "0 critical", "quorum", "partitions served", "answered by"] {
-                assert!(!seen.contains(lie), "{lie} of a cluster that nobody answers for:\n{seen}");
+            for lie in ["HEALTHY", "● up", "3/3 nodes", "0 critical", "quorum", "partitions served", "reported by"] {
+                assert!(!seen.contains(lie), "{lie} is shown for an unresponsive cluster:\n{seen}");
             }
         }
     }
@@ -442,7 +442,7 @@ fn slot_cursor_moves_by_drawn_cells() {
     app.update(Event::Key(KeyEvent::new(KeyCode::Right, KeyModifiers::NONE)));
     assert_eq!(app.partition, 64 + 32 * 8 + 8);
     press(&mut app, "jjjjjj");
-    assert_eq!(app.partition, 64 + 3 * 256 + 8, "no further than the last row");
+    assert_eq!(app.partition, 64 + 3 * 256 + 8, "the cursor stops at the last row");
 }
 
 #[test]
@@ -466,7 +466,7 @@ fn failover_event_is_merged_with_cluster_log() {
     let is_reported = |words: &str| app.events().iter().any(|seen| seen.text.contains(words));
     assert!(is_reported("342 of its 342 partitions are served by other copies"), "the cluster's own log");
     let times: Vec<u64> = app.events().iter().map(|seen| seen.unix_ms).collect();
-    assert!(times.is_sorted_by(|a, b| a >= b), "the newest first: {times:?}");
+    assert!(times.is_sorted_by(|a, b| a >= b), "newest first: {times:?}");
 }
 
 #[test]
@@ -497,7 +497,7 @@ fn missing_metrics_show_dashes_or_blanks() {
     press(&mut fresh, "3");
     let seen = frame(&fresh, 120, 40);
     let row = seen.lines().find(|line| line.contains("   64 ")).expect("a row of the map");
-    assert!(!row.contains('·'), "one poll has no rates: {row}");
+    assert!(!row.contains('·'), "rates need two polls: {row}");
 }
 
 #[test]

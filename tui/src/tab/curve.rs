@@ -28,7 +28,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
         frame.render_widget(Paragraph::new(lines).block(app.theme.block("Miss ratio by memory (dcache advise)")), area);
     };
     let advice = match &app.curve.advice {
-        None => return draw_lines(vec![Line::from(" asking all nodes ...")], frame),
+        None => return draw_lines(vec![Line::from(" querying nodes ...")], frame),
         Some(Err(why)) => {
             return draw_lines(vec![Line::styled(format!(" {why}"), app.theme.style(Meaning::Warning))], frame);
         }
@@ -111,7 +111,7 @@ fn chart(app: &App, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
 fn sizes(app: &App, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
     let around = if app.theme.ascii { "+-" } else { "±" };
     let chosen = app.curve.chosen().map(|point| point.times);
-    let title = format!("What if {} had", super::short(&curve.namespace, 30, &app.theme));
+    let title = format!("Estimates: {}", super::short(&curve.namespace, 30, &app.theme));
     let mut lines = vec![Line::from(format!("  {:>9}{:>16}{:>8}  {:>12}", "MEMORY", "MISS", "HIT", "BACKEND LOAD"))];
     for point in &curve.points {
         let load = match point.times == 1.0 {
@@ -139,8 +139,8 @@ fn reading(app: &App, advice: &Advice, curve: &NamespaceCurve, frame: &mut Frame
         lines.extend(item.command.iter().flat_map(|command| wrap(&format!("try: {command}"), width, 2)));
     }
     if lines.is_empty() {
-        lines.push("nothing that would bring something for certain".into());
+        lines.push("no recommendation for this namespace".into());
     }
     let lines: Vec<Line<'static>> = lines.into_iter().map(|line| Line::from(format!(" {line}"))).collect();
-    frame.render_widget(Paragraph::new(lines).block(app.theme.block("Reading it")), area);
+    frame.render_widget(Paragraph::new(lines).block(app.theme.block("Advice")), area);
 }

@@ -17,7 +17,7 @@ const WIDE: u16 = 110;
 
 pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let Some(poll) = &app.usage else {
-        return frame.render_widget(Paragraph::new(" asking all nodes ...").block(app.theme.block("Keys")), area);
+        return frame.render_widget(Paragraph::new(" querying nodes ...").block(app.theme.block("Keys")), area);
     };
     let usage = &poll.usage;
     let [top, bottom] = Layout::vertical([Constraint::Fill(1); 2]).areas(area);
@@ -36,7 +36,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
         sampled => format!("{} of {} requests", format_count(sampled as f64), format_count(usage.requests as f64)),
     };
     let title = match &usage.hot {
-        Ok(hot) => format!("Hottest, from {} of the last {} s (dcache keys hot)", describe(hot), hot.window_ms / 1000),
+        Ok(hot) => format!("Hottest, from {} in the last {} s (dcache keys hot)", describe(hot), hot.window_ms / 1000),
         Err(_) => "Hottest (dcache keys hot)".into(),
     };
     let from = if area.width >= WIDE { 30 } else { 0 };
@@ -109,7 +109,7 @@ fn list<'a>(
     let (head, rows) = made(usize::from(area.width).saturating_sub(4));
     let mut lines = vec![Line::styled(format!(" {head}"), app.theme.style(Meaning::Dim))];
     match rows {
-        Ok(rows) if rows.is_empty() => lines.push(Line::from(" none stands out")),
+        Ok(rows) if rows.is_empty() => lines.push(Line::from(" none found")),
         Ok(rows) => {
             lines.extend(rows.into_iter().take(usize::from(area.height)).map(|row| Line::from(format!(" {row}"))))
         }

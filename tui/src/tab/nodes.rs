@@ -17,7 +17,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let [head, body] = Layout::vertical([Constraint::Length(identity.len() as u16), Constraint::Min(1)]).areas(area);
     frame.render_widget(Paragraph::new(identity), head);
     let Some(report) = node.report.as_ref().filter(|_| super::serves(app, node)) else {
-        frame.render_widget(Paragraph::new(lost(app, node)).block(app.theme.block("No figures")), body);
+        frame.render_widget(Paragraph::new(lost(app, node)).block(app.theme.block("No metrics")), body);
         return;
     };
     if body.width < 80 {
@@ -26,7 +26,7 @@ pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
         let mut lines: Vec<String> = memory(app, report).into_iter().take(1).collect();
         lines.extend(traffic(report).into_iter().take(2));
         lines.extend(latency(report, list));
-        boxed(app, frame, list, "Figures, latency of the last 10 s (ms)", lines);
+        boxed(app, frame, list, "Metrics and latency, last 10 s (ms)", lines);
         return;
     }
     let [top, bottom] = Layout::vertical([Constraint::Fill(1); 2]).areas(body);
@@ -70,9 +70,9 @@ fn identity(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
 fn lost(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
     let seen = match app.last_seen.get(&node.name) {
         _ if node.restarted => node.absence().into(),
-        _ if !super::is_current(app) => "whether it serves is not known".into(),
-        Some(at) => format!("last answered {} s ago", app.now.saturating_sub(*at).as_secs()),
-        None => "has not answered since this screen was opened".into(),
+        _ if !super::is_current(app) => "the node's state is unknown".into(),
+        Some(at) => format!("last seen {} s ago", app.now.saturating_sub(*at).as_secs()),
+        None => "no response since the dashboard was opened".into(),
     };
     let mut lines = vec![Line::styled(
         format!(" {} {seen}", app.theme.mark(Meaning::Critical)),
@@ -85,7 +85,7 @@ fn lost(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
     let ranges: Vec<String> = node.slot_ranges.iter().take(8).map(ToString::to_string).collect();
     lines.push(Line::from(format!("   {} slots are not served: {}", node.slots, ranges.join(", "))));
     if !node.restarted {
-        lines.push(Line::from("   start it again with its data directory; it will be empty"));
+        lines.push(Line::from("   restart it with its data directory; it will be empty"));
     }
     lines
 }

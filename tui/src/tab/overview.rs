@@ -145,7 +145,7 @@ fn draw_tile(app: &App, tile: &Tile, frame: &mut Frame<'_>, area: Rect) {
 pub fn operation(status: &ClusterStatus) -> Option<(Meaning, String)> {
     let moving = match status.partitions_moving {
         0 => String::new(),
-        moving => format!(", {moving} partitions on their way"),
+        moving => format!(", {moving} partitions moving"),
     };
     let Some(brief) = &status.operation else {
         let text = moving.strip_prefix(", ").map(str::to_string);
@@ -162,9 +162,9 @@ fn draw_attention(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area
     let block = app.theme.block("Needs attention");
     if !is_current(app) {
         let text = match app.needs_login {
-            true => [" leave with q, then: dcache login", ""],
+            true => [" press q, then run: dcache login", ""],
             false => {
-                [" look whether the nodes run, and at their logs", " ask another node: dcache top --endpoint HOST:PORT"]
+                [" check that nodes are up, and read their logs", " try another node: dcache top --endpoint HOST:PORT"]
             }
         };
         return frame.render_widget(Paragraph::new(text.map(Line::from).to_vec()).block(block), area);
@@ -185,7 +185,7 @@ fn draw_attention(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area
     let quorum = if status.quorum { "quorum" } else { "NO QUORUM" };
     summary.push((Meaning::Plain, format!("{served}/{all} partitions served, leader {leader}, {quorum}")));
     let (name, took) = (&status.reported_by, status.collected_in_ms);
-    summary.push((Meaning::Plain, format!("answered by {name} in {took} ms")));
+    summary.push((Meaning::Plain, format!("reported by {name} in {took} ms")));
     let available = usize::from(area.width).saturating_sub(4);
     let lines = |(meaning, text): (Meaning, String)| {
         let lines = wrap(&format!("{} {text}", app.theme.mark(meaning)), available, 2).into_iter();
@@ -199,7 +199,7 @@ fn draw_events(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let newest = app.events().into_iter().take(usize::from(area.height));
     let mut lines: Vec<Line<'_>> = newest.flat_map(|seen| event_lines(app, &seen, area.width)).collect();
     if lines.is_empty() {
-        lines.push(Line::from(" nothing happened yet"));
+        lines.push(Line::from(" no events yet"));
     }
-    frame.render_widget(Paragraph::new(lines).block(app.theme.block("Events, the newest first")), area);
+    frame.render_widget(Paragraph::new(lines).block(app.theme.block("Events, newest first")), area);
 }

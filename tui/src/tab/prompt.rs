@@ -51,12 +51,12 @@ pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect
 fn above(app: &App, prompt: &PendingChange) -> Vec<(Meaning, String)> {
     let mut lines = prompt.notice.clone();
     match prompt.stage {
-        Stage::Planning => lines.push((Meaning::Plain, "asking the cluster what that would do ...".into())),
-        Stage::Running => lines.push((Meaning::Plain, "asked; waiting for the answer ...".into())),
+        Stage::Planning => lines.push((Meaning::Plain, "requesting a plan ...".into())),
+        Stage::Running => lines.push((Meaning::Plain, "waiting for the response ...".into())),
         // A drain plan has just been fetched, so it is current even if the screen behind it is stale.
         Stage::Confirming(crate::event::ApiCall::Drain { .. }) | Stage::Done | Stage::Failed => {}
         Stage::Confirming(_) if app.error.is_some() || app.paused || is_stale(app) => {
-            let text = format!("by figures that are {} s old", age(app).as_secs());
+            let text = format!("this data is {} s old", age(app).as_secs());
             lines.push((Meaning::Warning, text));
         }
         Stage::Confirming(_) => {}
@@ -78,8 +78,8 @@ fn below(prompt: &PendingChange, available: usize) -> Vec<(Meaning, String)> {
 fn choices(prompt: &PendingChange) -> String {
     let name = capitalised(&prompt.change.name());
     match (&prompt.stage, prompt.is_yes_selected) {
-        (Stage::Confirming(_), false) => format!("[ Leave it ]    {name}"),
-        (Stage::Confirming(_), true) => format!("  Leave it    [ {name} ]"),
+        (Stage::Confirming(_), false) => format!("[ Go back ]    {name}"),
+        (Stage::Confirming(_), true) => format!("  Go back    [ {name} ]"),
         _ => keys(prompt).into(),
     }
 }
@@ -87,9 +87,9 @@ fn choices(prompt: &PendingChange) -> String {
 /// Returns the key hints for the prompt's current stage.
 pub fn keys(prompt: &PendingChange) -> &'static str {
     match prompt.stage {
-        Stage::Planning => "n or esc leaves",
-        Stage::Confirming(_) => "y does it  n or esc leaves  arrows and enter choose",
-        Stage::Running => "esc leaves this box, not what was asked",
+        Stage::Planning => "n or esc abort",
+        Stage::Confirming(_) => "y confirm  n or esc abort  arrows and enter choose",
+        Stage::Running => "esc closes this; the request continues",
         Stage::Done | Stage::Failed => "any key closes",
     }
 }

@@ -23,9 +23,9 @@ type StyledLines = Vec<(Meaning, String)>;
 pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
     let Some(operations) = &app.operations else {
         let text = match &app.operations_error {
-            _ if app.paused => "no operations yet: paused, space goes on".into(),
+            _ if app.paused => "no operations yet: paused, space resumes".into(),
             Some(why) => format!("no operations: {why}"),
-            None => "asking for operations ...".into(),
+            None => "loading operations ...".into(),
         };
         return frame.render_widget(Paragraph::new(format!(" {text}")), area);
     };
@@ -94,23 +94,23 @@ impl RebalanceView<'_> {
             (false, _) => Layout::vertical([Constraint::Fill(1); 2]).areas(bottom),
         };
         self.boxed("Notes, newest first", "", notes_of(operation), frame, notes);
-        self.boxed("Last operations", "", self.last(&over, last.width), frame, last);
+        self.boxed("Past operations", "", self.last(&over, last.width), frame, last);
     }
 
     fn draw_idle(&self, operations: &OperationPoll, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
-        let mut lines = vec![(Meaning::Plain, "nothing is asked to move".into())];
+        let mut lines = vec![(Meaning::Plain, "no moves are scheduled".into())];
         if status.partitions_moving > 0 {
-            lines.push((Meaning::Plain, format!("{} partitions are on their way still", status.partitions_moving)));
+            lines.push((Meaning::Plain, format!("{} partitions are still moving", status.partitions_moving)));
         }
-        lines.push((Meaning::Dim, "see what a rebalance would do: dcache rebalance --plan".into()));
+        lines.push((Meaning::Dim, "preview a rebalance: dcache rebalance --plan".into()));
         if !self.app.read_only {
             lines.push((Meaning::Dim, "drain a node: 2, select it, D".into()));
         }
         let top = u16::try_from(lines.len() + 2).unwrap_or(u16::MAX);
         let [top, bottom] = Layout::vertical([Constraint::Length(top), Constraint::Min(0)]).areas(area);
-        self.boxed("No operation under way", self.why_old(), lines, frame, top);
+        self.boxed("No active operation", self.why_old(), lines, frame, top);
         let over: Vec<&OperationStatus> = operations.all.iter().collect();
-        self.boxed("Last operations", "", self.last(&over, bottom.width), frame, bottom);
+        self.boxed("Past operations", "", self.last(&over, bottom.width), frame, bottom);
     }
 
     fn why_old(&self) -> &str {
@@ -179,7 +179,7 @@ impl RebalanceView<'_> {
             ),
         ));
         if is_tall {
-            let text = format!("leaving does not stop it; watch it again: dcache op watch {}", operation.id);
+            let text = format!("it continues if you quit; to follow it: dcache op watch {}", operation.id);
             lines.push((Meaning::Dim, text));
         }
         lines
@@ -199,9 +199,9 @@ impl RebalanceView<'_> {
         };
         let limit = match pace.rate_bytes {
             0 => "no limit".into(),
-            rate => format!("limit {}/s a node", format_size(rate)),
+            rate => format!("max {}/s per node", format_size(rate)),
         };
-        format!("rate  {rate}  eta {eta}  {limit}, {} moves at once", pace.moves_at_once)
+        format!("rate  {rate}  eta {eta}  {limit}, concurrency {}", pace.moves_at_once)
     }
 
     fn moving(&self, operation: &OperationStatus, area: Rect) -> StyledLines {
@@ -209,9 +209,9 @@ impl RebalanceView<'_> {
         let moving = &operation.moving;
         if moving.is_empty() {
             let why = match (operation.state, &operation.held) {
-                (OperationState::Paused, _) => "none: it is paused".to_string(),
+                (OperationState::Paused, _) => "none: paused".to_string(),
                 (_, Some(held)) => format!("none: {held}"),
-                _ => "none at this moment".into(),
+                _ => "none right now".into(),
             };
             return vec![(Meaning::Plain, why)];
         }
@@ -235,7 +235,7 @@ impl RebalanceView<'_> {
 
     fn last(&self, over: &[&OperationStatus], width: u16) -> StyledLines {
         if over.is_empty() {
-            return vec![(Meaning::Plain, "none that is known still".into())];
+            return vec![(Meaning::Plain, "no recent operations".into())];
         }
         let inner = usize::from(width.saturating_sub(4));
         let mut lines = Vec::new();
@@ -277,12 +277,12 @@ fn state(operation: &OperationStatus) -> String {
 fn guard(operation: &OperationStatus) -> (Meaning, String) {
     let guard = operation.pace.guard_p99_us;
     if guard == 0 {
-        return (Meaning::Plain, "guard off: the p99 of clients is not looked at".into());
+        return (Meaning::Plain, "guard off: client p99 is not monitored".into());
     }
     let (rise, allowed) = (operation.p99_rise_us as f64 / 1000.0, guard as f64 / 1000.0);
     let is_over = operation.p99_rise_us > i64::try_from(guard).unwrap_or(i64::MAX);
     let meaning = if is_over { Meaning::Warning } else { Meaning::Plain };
-    let slow = if is_over { ": it slows down" } else { "" };
+    let slow = if is_over { ": throttling" } else { "" };
     (meaning, format!("guard p99 {rise:+.1} ms of +{allowed:.1} ms allowed{slow}"))
 }
 
@@ -308,7 +308,7 @@ fn to_of(each: &MoveStatus) -> String {
 fn lacking(these: &[String], those: &[String]) -> String {
     let only: Vec<&str> = these.iter().filter(|name| !those.contains(name)).map(String::as_str).collect();
     match only.is_empty() {
-        true => these.first().map_or("nobody", String::as_str).to_string(),
+        true => these.first().map_or("none", String::as_str).to_string(),
         false => only.join(","),
     }
 }

@@ -15,7 +15,7 @@ const LATE_MS: u64 = 1000;
 
 pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
     if status.replicas == 0 {
-        let text = " this cluster keeps no further copies: what a node holds is lost with it";
+        let text = " this cluster has no replicas: if a node fails, its data is lost";
         return frame.render_widget(Paragraph::new(text).block(app.theme.block("Replication")), area);
     }
     let rows = u16::try_from(status.nodes.len()).unwrap_or(u16::MAX).saturating_add(3);
@@ -49,15 +49,14 @@ fn draw_log(app: &App, frame: &mut Frame<'_>, area: Rect) {
         )
     };
     let lines: Vec<Line<'_>> = match &app.log {
-        None => vec![Line::from(" not known yet")],
-        Some(Err(why)) => vec![Line::styled(format!(" no answer: {why}"), app.theme.style(Meaning::Critical))],
+        None => vec![Line::from(" loading ...")],
+        Some(Err(why)) => vec![Line::styled(format!(" error: {why}"), app.theme.style(Meaning::Critical))],
         Some(Ok(log)) => {
             let events = log.iter().rev().filter(is_about_replicas).take(usize::from(area.height)).map(seen_of);
             events.flat_map(|seen| super::event_lines(app, &seen, area.width)).collect()
         }
     };
-    frame
-        .render_widget(Paragraph::new(lines).block(app.theme.block("Last failovers and copies (dcache events)")), area);
+    frame.render_widget(Paragraph::new(lines).block(app.theme.block("Failovers and replicas (dcache events)")), area);
 }
 
 fn lag(node: &NodeStatus, to: &str) -> Option<LinkLag> {
@@ -91,7 +90,7 @@ fn draw_matrix(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: R
 }
 
 fn draw_replicas(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
-    let title = format!("Copies  {} of {} partitions have all in sync", status.partitions_in_sync, status.partitions);
+    let title = format!("Replicas  {} of {} partitions fully in sync", status.partitions_in_sync, status.partitions);
     let head = format!(" {:<12}{:>9}{:>9}{:>9}{:>10}", "NODE", "SERVES", "COPIES", "IN SYNC", "BUILDS");
     let mut lines = vec![Line::styled(head, app.theme.style(Meaning::Dim))];
     let available = usize::from(area.height).saturating_sub(3);
@@ -121,13 +120,13 @@ fn draw_counters(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area:
     };
     let behind: u64 = reports().flat_map(|report| &report.replication.links).map(|link| link.entries).sum();
     let lines = [
-        ("entries not yet copied", format_count(behind as f64)),
-        ("log kept for copies", format_size(sum(|r| r.log_bytes))),
-        ("partitions taken over", format_count(sum(|r| r.taken_over) as f64)),
-        ("entries discarded after it", format_count(sum(|r| r.discarded) as f64)),
-        ("messages sent again", format_count(sum(|r| r.overflowed) as f64)),
+        ("unreplicated entries", format_count(behind as f64)),
+        ("replication log", format_size(sum(|r| r.log_bytes))),
+        ("partitions promoted", format_count(sum(|r| r.taken_over) as f64)),
+        ("entries lost in failovers", format_count(sum(|r| r.discarded) as f64)),
+        ("messages resent", format_count(sum(|r| r.overflowed) as f64)),
     ];
     let lines: Vec<Line<'_>> =
         lines.into_iter().map(|(what, value)| Line::from(format!(" {what:<28}{value:>10}"))).collect();
-    frame.render_widget(Paragraph::new(lines).block(app.theme.block("Since the nodes' start")), area);
+    frame.render_widget(Paragraph::new(lines).block(app.theme.block("Since node startup")), area);
 }

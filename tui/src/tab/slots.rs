@@ -16,9 +16,9 @@ use std::collections::HashMap;
 pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
     let Some(partitions) = &app.partitions else {
         let text = match &app.partitions_error {
-            _ if app.paused => "no partitions yet: paused, space goes on".into(),
+            _ if app.paused => "no partitions yet: paused, space resumes".into(),
             Some(why) => format!("no partitions: {why}"),
-            None => "asking for partitions ...".into(),
+            None => "loading partitions ...".into(),
         };
         frame.render_widget(Paragraph::new(format!(" {text}")), area);
         return;
@@ -125,7 +125,7 @@ fn draw_map(app: &App, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: 
 
 fn owner(partitions: &PartitionPoll, partition: usize) -> &str {
     let index = partitions.table.primary.get(partition).copied().flatten();
-    index.and_then(|index| partitions.table.nodes.get(usize::from(index))).map_or("nobody", String::as_str)
+    index.and_then(|index| partitions.table.nodes.get(usize::from(index))).map_or("none", String::as_str)
 }
 
 fn is_served(partitions: &PartitionPoll, partition: usize) -> bool {
@@ -171,7 +171,7 @@ fn details_of(partitions: &PartitionPoll, partition: usize) -> Vec<String> {
     let slots = PartitionId(partition as u16).slots(count as u16);
     let mut lines = vec![format!(" owner   {}", owner(partitions, partition)), format!(" slots   {slots}")];
     if !is_served(partitions, partition) {
-        lines.push(" NOT SERVED: its owner is lost".into());
+        lines.push(" NOT SERVED: its owner is down".into());
         return lines;
     }
     if is_moving(partitions, partition) {

@@ -189,16 +189,15 @@ pub fn state(app: &App, node: &NodeStatus) -> (&'static str, Meaning) {
 /// Describes a node that is in maintenance, newly joined, draining or drained. Returns `None` for any other node.
 pub fn describe_state(node: &NodeStatus) -> Option<String> {
     if node.maintenance_until_unix_ms > 0 {
-        return Some(format!("is being worked on until {}Z", super::clock(node.maintenance_until_unix_ms)));
+        return Some(format!("in maintenance until {}Z", super::clock(node.maintenance_until_unix_ms)));
     }
     match node.share {
         Share::Full => None,
-        Share::Joined => Some("joined and holds nothing yet: dcache cluster add".into()),
-        Share::Drained if node.partitions > 0 || node.backups > 0 => Some(format!(
-            "is to hold nothing; still {} partitions and {} further copies",
-            node.partitions, node.backups
-        )),
-        Share::Drained => Some("is drained: it serves as a proxy only".into()),
+        Share::Joined => Some("joined, no partitions yet: dcache cluster add".into()),
+        Share::Drained if node.partitions > 0 || node.backups > 0 => {
+            Some(format!("draining: still holds {} partitions and {} replicas", node.partitions, node.backups))
+        }
+        Share::Drained => Some("drained: acts only as a proxy".into()),
     }
 }
 

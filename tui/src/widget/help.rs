@@ -29,12 +29,12 @@ pub fn lines(screen: Screen, theme: Theme, is_recorded: bool, available: usize) 
     let mut lines: Vec<Line<'_>> = rows.into_iter().map(line).collect();
     let mark = |meaning| theme.mark(meaning);
     lines.push(Line::from(format!(
-        " {} good  {} look  {} act now  > selected; no answer shows -, never 0",
+        " {} ok  {} warning  {} critical  > selected; - means no data, not 0",
         mark(Meaning::Good),
         mark(Meaning::Warning),
         mark(Meaning::Critical)
     )));
-    lines.push(Line::from(" ops/s: requests since the poll before; latency: of the last 10 s"));
+    lines.push(Line::from(" ops/s: rate since the last poll; latency: over the last 10 s"));
     if lines.len() > available {
         let hidden = lines.len() - available.saturating_sub(1);
         lines.truncate(available.saturating_sub(1));

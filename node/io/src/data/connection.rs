@@ -213,7 +213,7 @@ impl Connection {
                 if is_full && self.is_stalled() {
                     self.cut(
                         &self.shared.cut.buffers_full,
-                        "it stood still in a large request while others waited for room",
+                        "it stalled during a large request while other clients were waiting for buffer space",
                     );
                     return Ok(());
                 }
@@ -225,7 +225,7 @@ impl Connection {
                     Some(deadline) => match tokio::time::timeout_at(deadline.into(), event).await {
                         Ok(event) => event?,
                         Err(_) if unread == Some(deadline) => {
-                            self.cut(&self.shared.cut.stalled, "it left replies unread too long");
+                            self.cut(&self.shared.cut.stalled, "it did not read its replies in time");
                             return Ok(());
                         }
                         Err(_) => {

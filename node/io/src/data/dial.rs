@@ -62,7 +62,7 @@ pub async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
         None => task.await.map_err(io::Error::other)??,
     };
     if found.is_empty() {
-        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{address} has no address")));
+        return Err(io::Error::new(io::ErrorKind::NotFound, format!("{address} did not resolve to any address")));
     }
     Ok(found)
 }
@@ -96,7 +96,7 @@ pub async fn reach(shared: &Shared, to: Option<NodeId>, address: &str) -> io::Re
     let (stream, session) = tokio::time::timeout(timeout.handshake(), shaken).await??.into_inner();
     let there = peer_of(&session).filter(|there| shared.is_of_cluster(*there));
     if there.is_none_or(|there| to.is_some_and(|to| to != there)) {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "another node answers there, by its certificate"));
+        return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer's certificate belongs to a different node"));
     }
     Ok((Stream::Tls(Box::new(Encrypted::new(stream, session.into()))), link))
 }

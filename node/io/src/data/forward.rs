@@ -93,9 +93,9 @@ impl OpenFanout {
     ///
     /// Panics if the fan-out is incomplete or has already been taken.
     pub fn take(&mut self) -> (Fanout, Vec<SubReply>, Arc<TaskNotify>) {
-        let fanout = self.fanout.take().expect("a fan-out is taken once");
+        let fanout = self.fanout.take().expect("a fan-out is taken only once");
         let replies = std::mem::take(&mut self.replies).into_iter();
-        let replies = replies.map(|reply| reply.expect("an answered fan-out has every reply")).collect();
+        let replies = replies.map(|reply| reply.expect("a completed fan-out has all its replies")).collect();
         (fanout, replies, self.notify.clone())
     }
 
@@ -352,7 +352,7 @@ async fn run(link: Rc<Link>, to: NodeId, worker: Rc<Worker>) {
     let error = loop {
         let carried = match worker.shared.book.peer_address(to) {
             Some(address) => carry(&link, to, &address, &worker).await,
-            None => Err(io::Error::new(io::ErrorKind::NotFound, "no address is known")),
+            None => Err(io::Error::new(io::ErrorKind::NotFound, "the node's address is unknown")),
         };
         // `Ok` means that the stream was retired. The next stream sends the queued requests.
         if let Err(error) = carried {
@@ -429,7 +429,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                     }
                 } else if process() != known {
                     // The node will not reply, or not as the primary, so the requests are routed again.
-                    return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the node was taken for down"));
+                    return Err(io::Error::new(io::ErrorKind::ConnectionAborted, "the node was marked down"));
                 }
                 let has_sent = std::mem::replace(&mut sent, link.written.get()) != sent && !link.unsent.borrow().is_empty();
                 if has_sent || std::mem::take(&mut has_read) && input.is_within_frame() {
@@ -511,7 +511,7 @@ mod tests {
         assert!(link.expire(now));
         assert_eq!(fanout.borrow().missing, 1);
         link.open.borrow_mut().push_back(sub_request(1));
-        assert!(!link.expire(now), "a reply that does not come in time blocks all behind it");
+        assert!(!link.expire(now), "an overdue reply blocks all replies behind it");
         assert_eq!(fanout.borrow().missing, 0);
     }
 }

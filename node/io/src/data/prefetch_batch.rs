@@ -93,7 +93,7 @@ mod tests {
         first.wait(prefetch).await;
         assert_eq!(&*first.request(), b"one");
         drop(first);
-        assert!(round.join(b"late", (3, 3)).is_none(), "a round that has begun to run takes no more, so it ends");
+        assert!(round.join(b"late", (3, 3)).is_none(), "a running batch must reject new requests so that it finishes");
         second.wait(prefetch).await;
         assert_eq!(&*second.request(), b"three");
         assert_eq!(*prefetched.borrow(), [[(1, 1), (2, 2)]]);

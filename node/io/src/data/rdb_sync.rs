@@ -42,8 +42,11 @@ const CHUNK_TIMEOUT: Duration = Duration::from_secs(60);
 /// or the node is stopping.
 pub async fn send(stream: &mut Stream, worker: &Rc<Worker>, is_over: impl Fn() -> bool) -> io::Result<()> {
     let Ok(_place) = FILES.try_acquire() else {
-        return write(stream, format!("-ERR {FILES_MAX} files are being sent already: try again later\r\n").as_bytes())
-            .await;
+        return write(
+            stream,
+            format!("-ERR {FILES_MAX} SYNC transfers are already in progress: try again later\r\n").as_bytes(),
+        )
+        .await;
     };
     let eof_marker = format!("{:016x}{:016x}{:08x}", random_u64()?, random_u64()?, random_u64()? as u32);
     write(stream, format!("$EOF:{eof_marker}\r\n").as_bytes()).await?;
@@ -58,7 +61,7 @@ pub async fn send(stream: &mut Stream, worker: &Rc<Worker>, is_over: impl Fn() -
             return give_up(&why);
         }
         if owners(&worker.shared.core.view()) != before {
-            return give_up("partitions went to other nodes meanwhile, so keys may be missing");
+            return give_up("partitions moved during the transfer, so keys may be missing");
         }
         write(stream, &export.take_bytes()).await?;
     }
@@ -69,7 +72,7 @@ pub async fn send(stream: &mut Stream, worker: &Rc<Worker>, is_over: impl Fn() -
 }
 
 fn give_up(why: &str) -> io::Result<()> {
-    tracing::warn!("a file for SYNC is not whole, and its client closed: {why}");
+    tracing::warn!("SYNC aborted and the client disconnected: {why}");
     Ok(())
 }
 
@@ -95,7 +98,7 @@ async fn request_one(worker: &Rc<Worker>, database: u16, request: &[Vec<u8>]) ->
     let reply = replies.strip_prefix(b"+OK\r\n").unwrap_or(&replies);
     match parse_value(reply, &Limits::default()) {
         Ok(Some((value, _))) => value,
-        _ => Value::Error("ERR a node gave no whole answer".into()),
+        _ => Value::Error("ERR incomplete reply from a node".into()),
     }
 }
 

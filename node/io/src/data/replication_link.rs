@@ -61,7 +61,7 @@ async fn carry(node: NodeId, worker: Rc<Worker>) {
             // Replication continues on the old stream until the new one is connected.
             Ok(StreamEnd::Outdated) => continue,
             Ok(StreamEnd::Gone) => {}
-            Err(error) => tracing::debug!(peer = %node, "link for copies: {error}"),
+            Err(error) => tracing::debug!(peer = %node, "replication link: {error}"),
         }
         link.disconnect();
         tokio::time::sleep(RETRY_INTERVAL).await;
@@ -78,7 +78,7 @@ enum StreamEnd {
 
 async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io::Result<StreamEnd> {
     let shared = &worker.shared;
-    let address = shared.book.peer_address(node).ok_or_else(|| io::Error::other("no address is known"))?;
+    let address = shared.book.peer_address(node).ok_or_else(|| io::Error::other("the node's address is unknown"))?;
     let me = shared.core.config().member();
     let process = || shared.core.view().process_of(node);
     let known = process();
@@ -127,7 +127,7 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
 pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     if let Err(error) = receive(&mut stream, &worker).await {
         let peer = stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
-        tracing::debug!(peer, "link for copies from a peer: {error}");
+        tracing::debug!(peer, "replication link from a peer: {error}");
     }
 }
 

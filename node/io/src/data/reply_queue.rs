@@ -118,7 +118,7 @@ impl Outbox {
         }
         match self.queue.back_mut() {
             Some(OutboxEntry::Bytes(bytes)) => bytes,
-            _ => unreachable!("bytes were pushed just now"),
+            _ => unreachable!("a bytes entry was just pushed"),
         }
     }
 

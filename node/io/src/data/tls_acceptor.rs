@@ -38,7 +38,7 @@ const HANDSHAKES_MAX: usize = 1024;
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The error message for an unencrypted client on a port that requires TLS.
-pub const TLS_ONLY: &str = "this port takes TLS only";
+pub const TLS_ONLY: &str = "this port requires TLS";
 
 /// Detects TLS on new client connections and completes the handshake before passing them to a worker.
 pub struct ClientAcceptor {
@@ -52,7 +52,7 @@ pub struct ClientAcceptor {
 impl ClientAcceptor {
     /// Creates an acceptor that runs its handshakes on the runtime `handshakes`.
     pub fn new(tls: Arc<ListenerTls>, handshakes: Handle) -> ClientAcceptor {
-        let failures = Mutex::new(Refusals::of("a door that takes TLS"));
+        let failures = Mutex::new(Refusals::of("a TLS port"));
         ClientAcceptor { tls, handshakes, in_progress: Semaphore::new(HANDSHAKES_MAX), failures }
     }
 

@@ -277,7 +277,7 @@ fn run(
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build_local(Default::default()) {
         Ok(runtime) => runtime,
         Err(error) => {
-            tracing::error!("worker {index} has no runtime: {error}");
+            tracing::error!("cannot create the runtime for worker {index}: {error}");
             return;
         }
     };
@@ -349,7 +349,7 @@ fn run(
             }
         };
         if tokio::time::timeout(STOP_TIMEOUT, ended).await.is_err() {
-            tracing::warn!(worker = index, "connections did not end in time and are closed");
+            tracing::warn!(worker = index, "closing connections that did not finish before the shutdown timeout");
         }
     });
 }
@@ -377,7 +377,7 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
     };
     tokio::task::spawn_local(async move {
         if let Err(error) = served.await {
-            tracing::warn!("a new connection cannot be served: {error}");
+            tracing::warn!("cannot serve a new connection: {error}");
         }
     });
 }
@@ -417,10 +417,10 @@ async fn accept(
     };
     let mut stop = shared.stop.clone();
     let mut refusals = sockets::Refusals::of(match listener_kind {
-        ListenerKind::Gateway => "the gateway",
-        ListenerKind::Cluster => "the cluster door",
-        ListenerKind::Memcached => "memcached's door",
-        ListenerKind::Peer => "the peers door",
+        ListenerKind::Gateway => "the gateway port",
+        ListenerKind::Cluster => "the cluster port",
+        ListenerKind::Memcached => "the memcached port",
+        ListenerKind::Peer => "the peer port",
     });
     loop {
         let accepted = tokio::select! {
@@ -430,7 +430,7 @@ async fn accept(
         match accepted {
             Ok((stream, _)) => {
                 if let Err(error) = sockets::tune_client(&stream) {
-                    tracing::debug!("a client left at once: {error}");
+                    tracing::debug!("client disconnected immediately after connecting: {error}");
                     continue;
                 }
                 let Some(acceptor) = &acceptor else {

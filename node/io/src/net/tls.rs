@@ -110,7 +110,7 @@ impl ListenerTls {
         let left = certificate.expires_at - process::unix_seconds();
         let path = self.settings.cert.display();
         match left {
-            ..0 => Some(format!("the certificate {path} has expired: clients that check it refuse this node")),
+            ..0 => Some(format!("the certificate {path} has expired: clients that verify it will reject this node")),
             0..RUNS_OUT_SOON_S => Some(format!("the certificate {path} expires in {} days", left / (24 * 3600))),
             _ => None,
         }
@@ -158,8 +158,9 @@ impl Serving {
         let ca_digest = files.ca_digest();
         let tickets = match before.filter(|before| before.ca_digest == ca_digest) {
             Some(before) => before.tickets.clone(),
-            None => Ticketer::new()
-                .map_err(|error| ConfigError::failed("TLS has no random numbers").why(error.to_string()))?,
+            None => Ticketer::new().map_err(|error| {
+                ConfigError::failed("TLS setup failed: no random numbers are available").why(error.to_string())
+            })?,
         };
         let (config, certificate) = files.configure(settings, tickets.clone())?;
         Ok(Serving { config: Arc::new(config), certificate, tickets, ca_digest })
@@ -179,14 +180,14 @@ pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
         match tls.reload_if_changed(is_requested) {
             FileCheck::Renewed => {
                 core.set_certificate(tls.certificate());
-                tracing::info!(certificate = %tls.settings.cert.display(), "new connections have the new certificate");
+                tracing::info!(certificate = %tls.settings.cert.display(), "reloaded the certificate for new connections");
             }
             FileCheck::Refused(error) => {
                 let (cert, key) = (tls.settings.cert.display(), tls.settings.key.display());
                 let why = error.why.map(|why| format!(": {why}")).unwrap_or_default();
-                tracing::warn!(%cert, %key, "{}{why}; the certificate from before stays", error.message);
+                tracing::warn!(%cert, %key, "{}{why}; keeping the previous certificate", error.message);
             }
-            FileCheck::Unchanged if is_requested => tracing::info!("the certificate's files are as they were"),
+            FileCheck::Unchanged if is_requested => tracing::info!("the certificate files are unchanged"),
             FileCheck::Unchanged => {}
         }
         let warning = tls.warning();

@@ -45,7 +45,7 @@ pub fn require_free_space_in(dir: &Path, bytes: u64) -> io::Result<()> {
     };
     let mib = |bytes: u64| bytes >> 20;
     let why = format!(
-        "the disk has {} MiB free, {} MiB are wanted, {} of them to stay free",
+        "not enough disk space: {} MiB free, {} MiB needed, including a reserve of {} MiB",
         mib(free),
         mib(bytes + wanted),
         mib(wanted)
@@ -200,7 +200,7 @@ impl StoreDir {
         if self.free().is_some_and(|(free, wanted)| free < wanted / 2)
             && let Some(oldest) = self.files().into_values().min_by_key(|known| known.head.written_unix_ms)
         {
-            tracing::warn!("the disk is nearly full: partition {} is not kept there any more", oldest.head.partition.0);
+            tracing::warn!("the disk is nearly full: deleting the file of partition {}", oldest.head.partition.0);
             self.discard(oldest.head.partition);
         }
     }
@@ -271,7 +271,10 @@ impl StoreDir {
         if state.files.remove(&partition).is_some()
             && let Err(error) = fs::remove_file(self.path(partition))
         {
-            tracing::error!("cannot remove {}: {error}; its keys may come back", self.path(partition).display());
+            tracing::error!(
+                "cannot remove {}: {error}; its keys may reappear after a restart",
+                self.path(partition).display()
+            );
         }
     }
 
@@ -288,7 +291,7 @@ impl StoreDir {
             Ok(()) => {}
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             Err(error) => {
-                tracing::error!("cannot remove {}: {error}; its keys may come back", self.dir.display());
+                tracing::error!("cannot remove {}: {error}; its keys may reappear after a restart", self.dir.display());
             }
         }
     }
@@ -325,7 +328,7 @@ impl StoreDirState {
 }
 
 fn put_aside(path: &Path, error: &io::Error) {
-    tracing::error!("{} cannot be read ({error}) and is put aside", path.display());
+    tracing::error!("cannot read {} ({error}); renaming it to *.bad", path.display());
     if let Err(error) = fs::rename(path, path.with_extension("bad")) {
         tracing::error!("cannot rename {}: {error}", path.display());
     }
@@ -398,9 +401,9 @@ mod tests {
         let again = StoreDir::open(dir.path(), None, |head| head.partition.0 != 2).expect("opened");
         assert_eq!(names(&again), [3]);
         let left: usize = fs::read_dir(dir.path().join("store")).expect("there").count();
-        assert_eq!(left, 3, "one file, the damaged one, and what was last");
+        assert_eq!(left, 3, "the valid file, the damaged file and last.json");
         assert_eq!(again.last(), Some(last));
-        again.read(PartitionId(7), |_, _| panic!("it was empty")).expect("that is known");
+        again.read(PartitionId(7), |_, _| panic!("an empty partition has no frames")).expect("recorded as empty");
         assert!(again.read(PartitionId(8), |_, _| ()).is_err());
         assert!(dir.path().join("store/00004.bad").exists());
     }
@@ -413,9 +416,9 @@ mod tests {
         let drafts = [2, 3].map(|partition| directory.create(head(partition)).expect("created"));
         directory.discard(PartitionId(2));
         let [second, third] = drafts;
-        assert!(!directory.finish(second, Position::default()).expect("given up"));
+        assert!(!directory.finish(second, Position::default()).expect("discarded"));
         directory.discard_all();
-        assert!(directory.is_empty() && !directory.finish(third, Position::default()).expect("given up"));
+        assert!(directory.is_empty() && !directory.finish(third, Position::default()).expect("discarded"));
         write(&directory, 4);
         directory.sweep().expect("swept");
         assert_eq!(fs::read_dir(dir.path()).expect("there").count(), 1);

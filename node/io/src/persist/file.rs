@@ -174,7 +174,7 @@ impl PartitionWriter {
 
 fn write_framed(file: &mut impl Write, body: &[u8]) -> io::Result<()> {
     let length = u32::try_from(body.len()).ok().filter(|length| *length <= FRAME_BYTES_MAX);
-    let length = length.ok_or_else(|| damaged("a frame is too long"))?;
+    let length = length.ok_or_else(|| damaged("frame is too large"))?;
     file.write_all(&length.to_le_bytes())?;
     file.write_all(&crc32fast::hash(body).to_le_bytes())?;
     file.write_all(body)
@@ -189,17 +189,17 @@ fn read_framed(file: &mut impl Read, bytes_max: u32, body: &mut Vec<u8>) -> io::
         return Ok(false);
     }
     if length > bytes_max {
-        return Err(damaged("a length is wrong"));
+        return Err(damaged("invalid frame length"));
     }
     file.read_exact(&mut word)?;
     body.clear();
     // Grow the buffer as data is read, so that a corrupt length cannot cause a large allocation.
     if file.take(u64::from(length)).read_to_end(body)? < length as usize {
-        return Err(damaged("it ends too early"));
+        return Err(damaged("unexpected end of file"));
     }
     match crc32fast::hash(body) == u32::from_le_bytes(word) {
         true => Ok(true),
-        false => Err(damaged("a checksum is wrong")),
+        false => Err(damaged("frame checksum mismatch")),
     }
 }
 
@@ -207,7 +207,7 @@ fn read_framed(file: &mut impl Read, bytes_max: u32, body: &mut Vec<u8>) -> io::
 fn frames(key: Option<&SecretKey>, head: &FileHead, bytes: &[u8]) -> io::Result<Option<SealedFrames>> {
     match (&head.salt, key) {
         (Some(salt), Some(key)) => key.frames(salt, bytes).map(Some),
-        (Some(_), None) => Err(io::Error::other("it is sealed, and there is no key")),
+        (Some(_), None) => Err(io::Error::other("the file is encrypted, but no key was provided")),
         (None, _) => Ok(None),
     }
 }
@@ -221,7 +221,7 @@ fn read_head(file: &mut impl Read) -> io::Result<(FileHead, Vec<u8>)> {
     let mut first = [0; FIRST.len()];
     file.read_exact(&mut first)?;
     if first != FIRST {
-        return Err(damaged("it is not of this format"));
+        return Err(damaged("not a dcache partition file"));
     }
     let mut head = Vec::new();
     read_framed(file, HEAD_BYTES_MAX, &mut head)?;
@@ -238,7 +238,7 @@ pub fn inspect(path: &Path) -> io::Result<FileSummary> {
     let (numbers, rest) = foot.split_at(28);
     let (sum, last) = rest.split_at(4);
     if last != LAST || sum != crc32fast::hash(numbers).to_le_bytes() || numbers[..4] != [0; 4] {
-        return Err(damaged("its end is missing"));
+        return Err(damaged("the footer is missing or corrupt"));
     }
     let number = |at: usize| numbers[at..at + 8].iter().rev().fold(0, |number, byte| number << 8 | u64::from(*byte));
     Ok(FileSummary { head, position: Position { term: number(4), seq: number(12) }, bytes: number(20) })
@@ -266,7 +266,7 @@ pub fn read(path: &Path, key: Option<&SecretKey>, mut show: impl FnMut(&FileHead
     }
     match bytes == known.bytes && is_ended {
         true => Ok(()),
-        false => Err(damaged("a part is missing")),
+        false => Err(damaged("part of the file is missing")),
     }
 }
 

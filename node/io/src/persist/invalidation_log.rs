@@ -101,7 +101,7 @@ impl InvalidationLog {
             }
             Err(error) => {
                 tracing::error!(
-                    "cannot write {}: {error}; tagged keys will not come back from disk",
+                    "cannot write {}: {error}; tagged keys will not be restored from disk",
                     self.path.display()
                 );
                 *open = None;

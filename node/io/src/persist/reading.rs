@@ -29,7 +29,7 @@ impl Store {
                     Ok(()) => _ = self.counts.partitions_read.fetch_add(1, Relaxed),
                     Err(error) => {
                         self.counts.errors.fetch_add(1, Relaxed);
-                        tracing::error!("partition {} cannot be read from disk: {error}", partition.0);
+                        tracing::error!("cannot read partition {} from disk: {error}", partition.0);
                     }
                 }
                 // A standalone node has no replica to fall back on, so it keeps whatever it could read.
@@ -75,7 +75,7 @@ impl Store {
         let returned = returned.into_inner();
         self.counts.partitions_read.fetch_add(returned as u64, Relaxed);
         if returned > 0 {
-            tracing::info!("read {returned} copies from disk in {} ms", begun.elapsed().as_millis());
+            tracing::info!("read {returned} replicas from disk in {} ms", begun.elapsed().as_millis());
         }
     }
 }

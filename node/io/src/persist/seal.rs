@@ -47,7 +47,7 @@ fn random() -> [u8; KEY_BYTES] {
 }
 
 fn failed(_: Unspecified) -> io::Error {
-    io::Error::other("sealing failed")
+    io::Error::other("encryption failed")
 }
 
 impl SecretKey {
@@ -92,7 +92,8 @@ impl SecretKey {
 
     /// Returns the cipher for the frames of the file that has this `salt` and the header bytes `head`.
     pub fn frames(&self, salt: &str, head: &[u8]) -> io::Result<SealedFrames> {
-        let salt = from_hex(salt).ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "its salt is none"))?;
+        let salt = from_hex(salt)
+            .ok_or_else(|| io::Error::new(io::ErrorKind::InvalidData, "invalid salt in the file header"))?;
         let key = LessSafeKey::new(self.derived(&salt, b"dcache frames")?);
         Ok(SealedFrames { key, head: head.to_vec(), next: 0 })
     }
@@ -137,7 +138,9 @@ impl SealedFrames {
     pub fn open<'f>(&mut self, frame: &'f mut [u8], is_last: bool) -> io::Result<&'f [u8]> {
         let nonce = self.nonce(is_last)?;
         let opened = self.key.open_in_place(nonce, Aad::from(&self.head), frame);
-        opened.map(|text| &*text).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it was changed"))
+        opened
+            .map(|text| &*text)
+            .map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "decryption failed: the file has been modified"))
     }
 }
 
@@ -154,7 +157,8 @@ pub fn data_key(data_dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretK
         Err(error) => return Err(failed(error)),
     };
     let Some(current) = masters.first() else {
-        let sealed = |file: KeysFile| format!("they are sealed with the key {}; give it with --persist-key", file.name);
+        let sealed =
+            |file: KeysFile| format!("the files are encrypted with key {}; pass it with --persist-key", file.name);
         return before.map_or(Ok(None), |file| Err(sealed(file)));
     };
     let key = match &before {
@@ -162,11 +166,7 @@ pub fn data_key(data_dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretK
             let opened = masters.iter().find_map(|master| SecretKey::of(&master.open(&from_hex(&file.data_key)?)?));
             let names: Vec<String> = masters.iter().map(SecretKey::name).collect();
             opened.ok_or_else(|| {
-                format!(
-                    "they are sealed with the key {}, and the one that was given is {}",
-                    file.name,
-                    names.join(", ")
-                )
+                format!("the files are encrypted with key {}, but the key provided is {}", file.name, names.join(", "))
             })?
         }
         None => SecretKey(random()),
@@ -193,8 +193,8 @@ pub fn kept_key(dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretKey>, 
     let open = |master: &SecretKey| SecretKey::of(&master.open(&from_hex(&file.data_key)?)?);
     let given = masters.iter().map(SecretKey::name).collect::<Vec<_>>().join(", ");
     let key = masters.iter().find_map(open).ok_or_else(|| match given.is_empty() {
-        true => format!("it is sealed with the key {}", file.name),
-        false => format!("it is sealed with the key {}, and the one that was given is {given}", file.name),
+        true => format!("the files are encrypted with key {}", file.name),
+        false => format!("the files are encrypted with key {}, but the key provided is {given}", file.name),
     });
     key.map(Some)
 }
@@ -223,8 +223,8 @@ mod tests {
         let mut opening = frames();
         assert_eq!(opening.open(&mut first.clone(), false).expect("whole"), b"first");
         assert_eq!(opening.open(&mut last.clone(), true).expect("whole"), b"last");
-        assert!(frames().open(&mut last.clone(), true).is_err(), "one is missing before it");
-        assert!(frames().open(&mut first.clone(), true).is_err(), "it is not the last");
+        assert!(frames().open(&mut last.clone(), true).is_err(), "the preceding frame is missing");
+        assert!(frames().open(&mut first.clone(), true).is_err(), "this is not the last frame");
         assert!(key.frames(&salt, b"other").expect("a salt").open(&mut first.clone(), false).is_err());
         assert!(SecretKey(random()).frames(&salt, b"head").expect("a salt").open(&mut first.clone(), false).is_err());
     }
@@ -236,7 +236,7 @@ mod tests {
         assert_eq!(data_key(dir.path(), &[]), Ok(None));
         let key = data_key(dir.path(), std::slice::from_ref(&old)).expect("made").expect("there");
         assert_eq!(data_key(dir.path(), std::slice::from_ref(&old)), Ok(Some(key.clone())));
-        let wrong = data_key(dir.path(), std::slice::from_ref(&new)).expect_err("another one");
+        let wrong = data_key(dir.path(), std::slice::from_ref(&new)).expect_err("wrong master key");
         assert!(wrong.contains(&old.name()) && wrong.contains(&new.name()), "{wrong}");
         assert!(data_key(dir.path(), &[]).expect_err("none").contains(&old.name()));
         assert_eq!(data_key(dir.path(), &[new.clone(), old.clone()]), Ok(Some(key.clone())));

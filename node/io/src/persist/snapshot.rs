@@ -223,7 +223,7 @@ impl Store {
         let whole = list(dir).unwrap_or_default().into_iter().filter(|of| of.manifest.cluster == cluster);
         // `list` returns the newest snapshot first.
         for old in whole.skip(usize::from(schedule.keep)).filter(|old| old.dir != new) {
-            tracing::info!("{} is removed: {} newer snapshots stay", old.dir.display(), schedule.keep);
+            tracing::info!("removing snapshot {}; keeping the newest {}", old.dir.display(), schedule.keep);
             remove(&old.dir);
         }
     }
@@ -232,7 +232,7 @@ impl Store {
     pub fn probe_dir(&self, dir: &str, node: NodeId) -> Result<(), ApiError> {
         let failed = |code, why: String| ApiError { code, message: why, why: None, hints: Vec::new() };
         if let Some(why) = &self.locked {
-            return Err(failed(ErrorCode::Conflict, format!("its keys on disk are locked: {why}")));
+            return Err(failed(ErrorCode::Conflict, format!("the node cannot decrypt its persisted data: {why}")));
         }
         let (path, probe) = (Path::new(dir), Path::new(dir).join(format!(".dcache-{node}")));
         if !path.is_dir() {
@@ -241,16 +241,14 @@ impl Store {
         // A killed process may have left its probe directory behind.
         let _ = fs::remove_dir(&probe);
         let tried = DirBuilder::new().mode(0o700).create(&probe).and_then(|()| fs::remove_dir(&probe));
-        tried.map_err(|error| {
-            failed(ErrorCode::Conflict, format!("nothing can be written into the folder {dir}: {error}"))
-        })?;
+        tried.map_err(|error| failed(ErrorCode::Conflict, format!("cannot write to directory {dir}: {error}")))?;
         let bytes = self.core.partition_stats().memory_bytes.iter().sum();
         require_free_space_in(path, bytes).map_err(|error| failed(ErrorCode::Limit, format!("{dir}: {error}")))
     }
 }
 
 fn missing_dir(path: &Path) -> io::Error {
-    io::Error::new(io::ErrorKind::NotFound, format!("there is no folder {}", path.display()))
+    io::Error::new(io::ErrorKind::NotFound, format!("directory {} does not exist", path.display()))
 }
 
 impl RunningSnapshot<'_> {
@@ -304,7 +302,7 @@ fn remove(dir: &Path) {
     for left in (0..REMOVALS).rev() {
         match try_it() {
             Ok(()) => return,
-            Err(error) if left == 0 => tracing::warn!("{} cannot be removed: {error}", dir.display()),
+            Err(error) if left == 0 => tracing::warn!("cannot remove {}: {error}", dir.display()),
             Err(_) => {}
         }
     }

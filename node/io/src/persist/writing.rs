@@ -122,7 +122,7 @@ impl Store {
                 Err(error) => {
                     self.counts.errors.fetch_add(1, Relaxed);
                     if !std::mem::replace(&mut written.is_failing, true) {
-                        tracing::error!("keys cannot be written to disk: {error}; the files before stay");
+                        tracing::error!("cannot write partitions to disk: {error}; keeping the previous files");
                     }
                     written.not_before = now + AGAIN_AFTER;
                     return;
@@ -228,7 +228,7 @@ impl Store {
                 }
                 let written = self.write(metadata, *partition, *bytes, &rules, Some(begun + timeout));
                 let is_written = written.unwrap_or_else(|error| {
-                    tracing::error!("partition {} cannot be written to disk: {error}", partition.0);
+                    tracing::error!("cannot write partition {} to disk: {error}", partition.0);
                     false
                 });
                 failed.fetch_add(usize::from(!is_written), Relaxed);
@@ -240,12 +240,15 @@ impl Store {
         let last = Last { written_by, written_unix_ms: process::unix_ms(), partitions };
         self.invalidations.sync();
         if let Err(error) = self.dir.write_last(&last).and_then(|()| self.dir.sync()) {
-            tracing::error!("files of keys may be lost by a power cut: {error}");
+            tracing::error!("cannot sync the partition files, so a power loss could lose them: {error}");
         }
         let took_ms = begun.elapsed().as_millis();
         match failed {
-            0 => tracing::info!("wrote {written} partitions to disk in {took_ms} ms, the others had not changed"),
-            _ => tracing::warn!("wrote {written} partitions to disk in {took_ms} ms; {failed} keep their older files"),
+            0 => tracing::info!("wrote {written} partitions to disk in {took_ms} ms; the others were unchanged"),
+            _ => tracing::warn!(
+                "wrote {written} partitions to disk in {took_ms} ms; {failed} were not written and keep their \
+                 previous files"
+            ),
         }
     }
 }

@@ -29,7 +29,7 @@ impl AdminToken {
         write(&path, &text).map_err(|error| {
             ConfigError::failed(format!("cannot write {}", path.display()))
                 .why(error.to_string())
-                .hint("check its permissions and free space")
+                .hint("check the directory's permissions and free space")
         })?;
         Ok(AdminToken { path: std::path::absolute(&path).unwrap_or(path), hash: hash_password(text.as_bytes()) })
     }

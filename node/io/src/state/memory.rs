@@ -178,10 +178,10 @@ mod tests {
             excess.reported
         };
         assert_eq!(after(20, 100 * MIB + allowed, 100 * MIB), 0);
-        assert_eq!(after(CONSECUTIVE_SAMPLES - 1, 400 * MIB, 100 * MIB), 0, "a short peak costs no entry");
+        assert_eq!(after(CONSECUTIVE_SAMPLES - 1, 400 * MIB, 100 * MIB), 0, "a short peak evicts nothing");
         assert_eq!(after(1, 100 * MIB, 100 * MIB), 0);
         assert_eq!(after(CONSECUTIVE_SAMPLES, 130 * MIB + allowed, 100 * MIB), 30 * MIB);
-        assert_eq!(after(1, 100 * MIB + allowed, 70 * MIB), 30 * MIB, "the engine gave way, the others did not");
+        assert_eq!(after(1, 100 * MIB + allowed, 70 * MIB), 30 * MIB, "the engine shrank, but the overhead did not");
         assert_eq!(after(1, 80 * MIB, 70 * MIB), 0);
     }
 }

@@ -8,12 +8,12 @@ use dcache_core::ListenerKind;
 use std::net::SocketAddr;
 
 /// The error sent to a remote client while no password is set.
-pub const NO_PASSWORD: &str = "dcache has no password yet and serves this machine only. Set one: dcache user passwd default. On a network you \
-                               trust: --insecure";
+pub const NO_PASSWORD: &str = "dcache has no password yet and accepts local connections only. Set one with: dcache user passwd default. \
+     On a trusted network, start the node with --insecure instead";
 
 /// The error sent to a remote client before the node has opened its metadata log, when it cannot know whether a
 /// password is set.
-pub const NOT_KNOWN: &str = "dcache does not know its users yet. Try again in a moment";
+pub const NOT_KNOWN: &str = "dcache is still loading its users. Try again in a moment";
 
 /// Returns `true` if the client is on another machine. A local client that connects to one of this machine's addresses
 /// uses that same address as its source.

@@ -126,9 +126,9 @@ mod tests {
         assert_eq!(watchdog.longest_stall(ms(2000), timeout), None);
         assert_eq!(watchdog.longest_stall(ms(2001), timeout), Some((Thread::Worker(1), ms(2001))));
         watchdog.record_progress(Thread::Worker(1), ms(2001));
-        assert!(watchdog.may_renew(ms(2001), timeout), "it turns again");
+        assert!(watchdog.may_renew(ms(2001), timeout), "the worker has resumed");
         record_progress(Thread::Control, ms(7002));
-        assert!(!watchdog.may_renew(ms(7002), timeout), "it would not hear of what is agreed");
+        assert!(!watchdog.may_renew(ms(7002), timeout), "a stalled control thread cannot apply metadata");
         assert_eq!(watchdog.longest_stall(ms(7002), timeout), Some((Thread::Control, ms(5001))));
         assert!(watchdog.may_renew(ms(7002), FailureTimeout::MAX));
         assert_eq!(watchdog.longest_stall(ms(7002), FailureTimeout::MAX), None);

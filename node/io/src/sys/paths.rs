@@ -6,17 +6,20 @@ use std::path::PathBuf;
 /// Validates a path and expands a leading `~` to the home directory, for paths that did not pass through a shell.
 pub fn expand_dir(path: PathBuf) -> Result<PathBuf, ConfigError> {
     let Some(text) = path.to_str() else { return Ok(path) };
-    let wrong = |why: &str| ConfigError::usage(format!("invalid folder {text:?}")).why(why).hint("write it in full");
+    let wrong =
+        |why: &str| ConfigError::usage(format!("invalid directory {text:?}")).why(why).hint("specify the full path");
     if text.trim() != text || text.is_empty() {
-        return Err(wrong("it is empty, or has blanks around it"));
+        return Err(wrong("the path is empty or has leading or trailing whitespace"));
     }
     if text.starts_with('$') {
-        return Err(wrong("variables are not replaced here"));
+        return Err(wrong("environment variables are not expanded here"));
     }
     let Some(rest) = text.strip_prefix('~') else { return Ok(path) };
     match rest.strip_prefix('/') {
-        Some(rest) => dirs::home_dir().map(|home| home.join(rest)).ok_or_else(|| wrong("there is no home folder")),
-        None if rest.is_empty() => dirs::home_dir().ok_or_else(|| wrong("there is no home folder")),
-        None => Err(wrong("only one's own home folder is looked up")),
+        Some(rest) => {
+            dirs::home_dir().map(|home| home.join(rest)).ok_or_else(|| wrong("the home directory is unknown"))
+        }
+        None if rest.is_empty() => dirs::home_dir().ok_or_else(|| wrong("the home directory is unknown")),
+        None => Err(wrong("only ~ is expanded, not ~USER")),
     }
 }

@@ -19,15 +19,15 @@ const KEEPALIVE_PROBES: u32 = 3;
 /// `listener` and `flag` are the listener's name and command-line flag, for use in error messages.
 pub fn bind(listener: &str, flag: &str, address: SocketAddr) -> Result<TcpListener, ConfigError> {
     listen(address).map_err(|error| {
-        let failed = ConfigError::failed(format!("cannot listen on {address} ({listener} door): {}", plain(&error)));
+        let failed = ConfigError::failed(format!("cannot listen on {address} ({listener} port): {}", plain(&error)));
         if error.kind() != io::ErrorKind::AddrInUse {
-            return failed.hint(format!("choose another address: --{flag} 127.0.0.1:0 takes any free port"));
+            return failed.hint(format!("choose another address; --{flag} 127.0.0.1:0 picks a free port"));
         }
-        let holder =
-            os::holder_of(address.port()).map_or("another process holds it".into(), |who| format!("held by {who}"));
-        failed.why(holder).hint("talk to what runs there: dcache stats").hint(
-            "or start another beside it, on free ports; add to what you typed: --name NAME --gateway 127.0.0.1:0 \
-                 --listen 127.0.0.1:0 --control 127.0.0.1:0 --peers 127.0.0.1:0",
+        let holder = os::holder_of(address.port())
+            .map_or("another process is using the port".into(), |who| format!("held by {who}"));
+        failed.why(holder).hint("if a dcache node is already running there, check it with: dcache stats").hint(
+            "or start a second node on free ports by adding: --name NAME --gateway 127.0.0.1:0 --listen \
+                 127.0.0.1:0 --control 127.0.0.1:0 --peers 127.0.0.1:0",
         )
     })
 }
@@ -64,7 +64,7 @@ fn plain(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::AddrInUse => "address in use".into(),
         io::ErrorKind::PermissionDenied => "permission denied".into(),
-        io::ErrorKind::AddrNotAvailable => "this machine has no such address".into(),
+        io::ErrorKind::AddrNotAvailable => "the address does not belong to this machine".into(),
         _ => error.to_string(),
     }
 }
@@ -124,7 +124,7 @@ mod tests {
     #[tokio::test]
     async fn keepalive_detects_dead_client_within_two_minutes() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("free port");
-        let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("it listens");
+        let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
         tune_client(&stream).expect("a socket");
         let socket = socket2::SockRef::from(&stream);
         let probes = socket.tcp_keepalive_interval().expect("set") * socket.tcp_keepalive_retries().expect("set");
@@ -140,8 +140,8 @@ mod tests {
         if both.len() == 2 {
             let beside = both.remove(1);
             assert_eq!(beside.local_addr().expect("bound"), (Ipv6Addr::LOCALHOST, port).into());
-            std::net::TcpStream::connect((Ipv6Addr::LOCALHOST, port)).expect("is served");
-            assert_eq!(with_beside(beside).len(), 1, "only beside 127.0.0.1");
+            std::net::TcpStream::connect((Ipv6Addr::LOCALHOST, port)).expect("connected over IPv6");
+            assert_eq!(with_beside(beside).len(), 1, "only 127.0.0.1 gets a second listener");
         } else {
             listen((Ipv6Addr::LOCALHOST, 0).into()).expect_err("this machine has no ::1");
         }

@@ -55,7 +55,7 @@ pub fn spawn_task(name: &'static str, body: impl Future<Output = ()> + Send + 's
 }
 
 fn end(what: &str) -> ! {
-    tracing::error!("{what} panicked: the node ends with {PANICKED}, to be started again");
+    tracing::error!("{what} panicked; exiting with code {PANICKED} so that the node can be restarted");
     if let Some(flush) = BEFORE_EXIT.get() {
         flush();
     }

@@ -93,7 +93,7 @@ mod tests {
         assert!(!notify.take());
         notify.notify();
         notify.attach(&Context::from_waker(&waker));
-        assert!(notify.take() && !notify.take(), "one from before is not lost");
+        assert!(notify.take() && !notify.take(), "a notification sent before attaching is not lost");
         notify.notify();
         notify.notify();
         assert!(notify.take() && !notify.take());

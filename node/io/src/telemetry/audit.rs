@@ -276,7 +276,7 @@ impl AuditWriter {
         if let Err(error) = &written
             && !self.has_failed
         {
-            tracing::warn!("the audit log cannot be written: {error}; it will say how many events are missing");
+            tracing::warn!("cannot write the audit log: {error}; the number of lost events will be recorded");
         }
         self.has_failed = written.is_err();
         written.is_ok()
@@ -398,7 +398,7 @@ mod tests {
     fn lost_events_are_reported_as_gap() {
         let dir = tempfile::tempdir().expect("a folder");
         let path = dir.path().join("audit.log");
-        fs::create_dir(&path).expect("in its way");
+        fs::create_dir(&path).expect("a directory blocks the log file");
         let missing = Arc::new(AtomicU64::new(3));
         let sink = Sink::File(AuditFiles::new(path.clone(), FILE_BYTES_MAX));
         let mut writer = AuditWriter {
@@ -410,7 +410,7 @@ mod tests {
         };
         writer.write(0, &event("a"), None);
         assert_eq!(missing.load(Relaxed), 4);
-        fs::remove_dir(&path).expect("out of its way");
+        fs::remove_dir(&path).expect("removed");
         writer.write(0, &event("b"), None);
         let lines = lines(&path);
         assert_eq!((lines[0]["event"].as_str(), lines[0]["count"].as_u64()), (Some("gap"), Some(4)));

@@ -67,7 +67,7 @@ fn startup_filter(variable: Result<String, VarError>) -> (String, Vec<String>) {
 fn directives(words: &str) -> Result<String, String> {
     let words = words.trim();
     if words.len() > FILTER_BYTES_MAX {
-        return Err(format!("a filter has at most {FILTER_BYTES_MAX} bytes"));
+        return Err(format!("the filter must be at most {FILTER_BYTES_MAX} bytes"));
     }
     if let Ok(level) = words.parse::<LogLevel>() {
         // Raise the level only for dcache, because debug output from libraries is verbose and rarely useful.
@@ -83,7 +83,8 @@ fn directives(words: &str) -> Result<String, String> {
     match words.split(',').map(str::trim).all(is_known) {
         true => Ok(words.into()),
         false => Err(format!(
-            "{words:?} is neither error, warn, info, debug or trace nor a list like dcache_node=debug,info"
+            "invalid log filter {words:?}: use error, warn, info, debug, trace, or a list such as \
+                 dcache_node=debug,info"
         )),
     }
 }
@@ -100,11 +101,11 @@ pub fn change(words: Option<&str>, lasts: Duration) -> Result<(), String> {
         None => None,
     };
     let mut log = LOG.lock();
-    let log = log.as_mut().ok_or("this node has no log")?;
+    let log = log.as_mut().ok_or("logging is not initialized on this node")?;
     let filter = changed.as_ref().map_or(&log.at_start, |changed| &changed.filter);
     let filter = directive::parse(filter).map_err(|error| error.to_string())?;
     if !(log.reload)(filter) {
-        return Err("the log of this node has ended".into());
+        return Err("logging has shut down on this node".into());
     }
     log.changed = changed;
     Ok(())
@@ -116,7 +117,7 @@ pub fn go_back_when_due() {
     if LOG.lock().as_ref().is_some_and(is_due) {
         // The startup filter was accepted before, so it is still valid.
         let _ = change(None, Duration::ZERO);
-        tracing::info!("the log is as it was at the start again");
+        tracing::info!("restored the startup log filter");
     }
 }
 

@@ -50,7 +50,8 @@ impl AuditTo {
             Some("stderr") => Ok(AuditTo::Stderr),
             Some("off") => Ok(AuditTo::Off),
             Some(other) => {
-                Err(ConfigError::usage(format!("the audit log cannot go to {other:?}")).hint("use file, stderr or off"))
+                Err(ConfigError::usage(format!("unknown audit log destination {other:?}"))
+                    .hint("use file, stderr or off"))
             }
         }
     }

@@ -53,9 +53,9 @@ fn running() -> OperationStatus {
         ],
         moves: Vec::new(),
         notes: vec![
-            note(0, "began by plan 9c1e0a77"),
-            note(9, "p99 of clients rose by 2.3 ms, 2.0 ms are allowed"),
-            note(14, "goes on"),
+            note(0, "started with plan 9c1e0a77"),
+            note(9, "client p99 rose by 2.3 ms; the limit is 2.0 ms"),
+            note(14, "resumed"),
         ],
     }
 }
@@ -76,14 +76,7 @@ fn last() -> Vec<OperationStatus> {
     };
     vec![
         over(0xb56, OperationKind::Rebalance, &[], OperationState::Done, None, 12),
-        over(
-            0xb55,
-            OperationKind::Drain,
-            &["cache-3"],
-            OperationState::Failed,
-            Some("225 of 256 moves could not be made"),
-            95,
-        ),
+        over(0xb55, OperationKind::Drain, &["cache-3"], OperationState::Failed, Some("225 of 256 moves failed"), 95),
         over(0xb54, OperationKind::Add, &["cache-2", "cache-3"], OperationState::Cancelled, None, 1500),
     ]
 }
@@ -242,20 +235,20 @@ fn node_state_shows_joined_drained_and_maintenance() {
     let seen = frame(&app, 120, 40);
     assert!(seen.contains("▲ maint.") && seen.contains("▲ joined") && seen.contains("▲ drained"), "{seen}");
     press(&mut app, "\n");
-    assert!(frame(&app, 120, 40).contains("is being worked on until 11:36:40Z"));
+    assert!(frame(&app, 120, 40).contains("in maintenance until 11:36:40Z"));
     status.nodes[0].state = NodeState::Down;
     app.update(fetched(33, Ok(status), None));
     press(&mut app, "\x1b");
-    assert!(frame(&app, 80, 24).contains("▲ away"), "planned, and not lost");
+    assert!(frame(&app, 80, 24).contains("▲ away"), "a node in maintenance is not shown as lost");
 }
 
 #[test]
 fn missing_or_stale_operations_never_look_fresh() {
     let mut unknown = app();
     press(&mut unknown, "5");
-    assert!(frame(&unknown, 80, 24).contains("asking for operations"));
+    assert!(frame(&unknown, 80, 24).contains("loading operations"));
     assert_eq!(press(&mut unknown, "p"), LoopEffect::None);
-    assert!(frame(&unknown, 80, 24).contains("operations are not known yet"));
+    assert!(frame(&unknown, 80, 24).contains("operations not loaded yet"));
     unknown.update(operations(31, Err("no such path".into())));
     assert!(frame(&unknown, 80, 24).contains("no operations: no such path"));
 
@@ -269,7 +262,7 @@ fn missing_or_stale_operations_never_look_fresh() {
     assert!(seen.contains("12 s: connection refused") && seen.contains("rate  -  eta -"), "{seen}");
     golden("rebalance-stale-80x24", &seen);
     press(&mut app, "p");
-    assert!(frame(&app, 80, 24).contains("by figures that are 12 s old"));
+    assert!(frame(&app, 80, 24).contains("this data is 12 s old"));
 
     // Stay on another screen for a minute, so that the operations are not polled.
     let mut back = app_with(running());
@@ -285,15 +278,15 @@ fn missing_or_stale_operations_never_look_fresh() {
 #[test]
 fn pause_resume_and_cancel_require_confirmation() {
     let mut app = app_with(running());
-    assert_eq!(press(&mut app, "p"), LoopEffect::None, "it is asked first");
+    assert_eq!(press(&mut app, "p"), LoopEffect::None, "confirmation is required first");
     golden("ask-pause-80x24", &frame(&app, 80, 24));
     assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Pause { id: ID }));
-    assert!(frame(&app, 80, 24).contains("waiting for the answer"));
-    assert_eq!(press(&mut app, "y"), LoopEffect::None, "it is asked for once");
+    assert!(frame(&app, 80, 24).contains("waiting for the response"));
+    assert_eq!(press(&mut app, "y"), LoopEffect::None, "the request is sent only once");
     let paused = OperationStatus { state: OperationState::Paused, ..running() };
     assert_eq!(changed(&mut app, ClusterChange::Pause { id: ID }, done(paused)), LoopEffect::FetchNow);
     let seen = frame(&app, 80, 24);
-    assert!(seen.contains("drain 0b57 of cache-2 is paused now") && seen.contains("PAUSED"), "{seen}");
+    assert!(seen.contains("drain 0b57 of cache-2 is now paused") && seen.contains("PAUSED"), "{seen}");
     press(&mut app, "x");
     assert_eq!(app.prompt, None);
 
@@ -303,18 +296,18 @@ fn pause_resume_and_cancel_require_confirmation() {
     press(&mut app, "\x1b");
     press(&mut app, "c");
     let seen = frame(&app, 80, 24);
-    assert!(seen.contains("taken back") && seen.contains("cache-2 may hold its share again"), "{seen}");
+    assert!(seen.contains("rolled back") && seen.contains("cache-2 can hold data again"), "{seen}");
     assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Cancel { id: ID }));
     // The response to the dismissed prompt must not replace the current prompt.
     changed(&mut app, ClusterChange::Resume { id: ID }, done(running()));
-    assert!(frame(&app, 80, 24).contains("waiting for the answer"));
+    assert!(frame(&app, 80, 24).contains("waiting for the response"));
     let cancelling = OperationStatus { state: OperationState::Cancelling, ..running() };
     changed(&mut app, ClusterChange::Cancel { id: ID }, done(cancelling));
-    assert!(frame(&app, 80, 24).contains("is cancelling now"));
+    assert!(frame(&app, 80, 24).contains("is now cancelling"));
     press(&mut app, " ");
-    assert!(!app.paused, "that key only closed the box");
+    assert!(!app.paused, "the key only closed the prompt");
     press(&mut app, "c");
-    assert!(frame(&app, 80, 24).contains("is being cancelled already"));
+    assert!(frame(&app, 80, 24).contains("is already being cancelled"));
 }
 
 #[test]
@@ -322,7 +315,7 @@ fn pause_and_cancel_need_an_operation() {
     let mut app = app_of(last());
     for key in ["p", "c"] {
         assert_eq!(press(&mut app, key), LoopEffect::None);
-        assert!(app.prompt.is_none() && frame(&app, 80, 24).contains("no operation is under way"));
+        assert!(app.prompt.is_none() && frame(&app, 80, 24).contains("no operation in progress"));
     }
 }
 
@@ -331,11 +324,11 @@ fn enter_confirms_only_when_change_is_selected() {
     let mut app = at_cache_2();
     press(&mut app, "\nD");
     planned(&mut app, Ok(plan(&[])));
-    assert_eq!(press(&mut app, "\n"), LoopEffect::None, "enter is what opened the node");
+    assert_eq!(press(&mut app, "\n"), LoopEffect::None, "enter also opens the node, so it must not confirm by default");
     assert_eq!(app.prompt, None);
     press(&mut app, "D");
     planned(&mut app, Ok(plan(&[])));
-    assert!(frame(&app, 80, 24).contains("[ Leave it ]"));
+    assert!(frame(&app, 80, 24).contains("[ Go back ]"));
     press(&mut app, "\t");
     assert!(frame(&app, 80, 24).contains("[ Drain cache-2 ]"));
     press(&mut app, "\t");
@@ -352,12 +345,15 @@ fn declined_change_is_not_sent() {
         assert_eq!(press(&mut app, "c"), LoopEffect::None);
         assert_eq!(press(&mut app, no), LoopEffect::None);
         assert_eq!(app.prompt, None);
-        assert_eq!(press(&mut app, "y\n"), LoopEffect::None, "nothing is asked any more");
+        assert_eq!(press(&mut app, "y\n"), LoopEffect::None, "the prompt is closed");
     }
     let mut app = app_with(running());
     press(&mut app, "c");
     assert_eq!(press(&mut app, "x123 ?"), LoopEffect::None);
-    assert!(app.prompt.is_some() && app.screen == Screen::Rebalance && !app.help, "other keys mean nothing meanwhile");
+    assert!(
+        app.prompt.is_some() && app.screen == Screen::Rebalance && !app.help,
+        "other keys are ignored while the prompt is open"
+    );
     let leave = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
     assert_eq!(app.update(Event::Key(leave)), LoopEffect::Quit);
 }
@@ -366,8 +362,8 @@ fn declined_change_is_not_sent() {
 fn drain_runs_the_plan_that_was_shown() {
     let mut app = at_cache_2();
     assert_eq!(press(&mut app, "D"), LoopEffect::Call(ApiCall::Plan { node: "cache-2".into() }));
-    assert!(frame(&app, 80, 24).contains("asking the cluster what that would do"));
-    assert_eq!(press(&mut app, "y\n"), LoopEffect::None, "nothing to confirm before it is shown");
+    assert!(frame(&app, 80, 24).contains("requesting a plan"));
+    assert_eq!(press(&mut app, "y\n"), LoopEffect::None, "a drain cannot be confirmed before its plan is shown");
     let plan = plan(&["cache-3 would be 93 % full, over 90 %: about 300 MiB are evicted"]);
     planned(&mut app, Ok(plan.clone()));
     for (width, height) in [(120, 40), (80, 24), (60, 15)] {
@@ -378,7 +374,7 @@ fn drain_runs_the_plan_that_was_shown() {
     assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Drain { node: "cache-2".into(), plan }));
     let begun = OperationStatus { id: OperationId(0xb58), ..running() };
     assert_eq!(changed(&mut app, ClusterChange::Drain { node: "cache-2".into() }, done(begun)), LoopEffect::FetchNow);
-    assert_eq!((app.screen, app.prompt.is_none()), (Screen::Rebalance, true), "to where it goes on");
+    assert_eq!((app.screen, app.prompt.is_none()), (Screen::Rebalance, true), "switches to the Rebalance screen");
     assert!(frame(&app, 80, 24).contains("drain 0b58 of cache-2 began"));
 }
 
@@ -407,12 +403,12 @@ fn failed_plan_or_start_shows_error_and_hint() {
     press(&mut app, "D");
     planned(&mut app, Ok(plan(&[])));
     press(&mut app, "y");
-    let why = vec!["rebalance 0b56 is under way".into(), "watch it: dcache op watch 0b56".into()];
+    let why = vec!["rebalance 0b56 is in progress".into(), "watch it: dcache op watch 0b56".into()];
     assert_eq!(changed(&mut app, ClusterChange::Drain { node: "cache-2".into() }, Err(why)), LoopEffect::FetchNow);
     let seen = frame(&app, 80, 24);
-    assert!(seen.contains("✖ rebalance 0b56 is under way") && seen.contains("dcache op watch 0b56"), "{seen}");
+    assert!(seen.contains("✖ rebalance 0b56 is in progress") && seen.contains("dcache op watch 0b56"), "{seen}");
     assert_eq!(app.screen, Screen::Nodes);
-    assert!(app.events[0].text.contains("drain cache-2: rebalance 0b56 is under way"), "{:?}", app.events[0]);
+    assert!(app.events[0].text.contains("drain cache-2: rebalance 0b56 is in progress"), "{:?}", app.events[0]);
 }
 
 #[test]
@@ -423,20 +419,20 @@ fn failover_targets_open_node_and_shows_result() {
     golden("ask-failover-120x40", &frame(&app, 120, 40));
     assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Failover { node: "cache-2".into() }));
     press(&mut app, "\x1b");
-    assert!(frame(&app, 80, 24).contains("failover of cache-2: what comes of it is said here"));
+    assert!(frame(&app, 80, 24).contains("failover of cache-2: the result will appear here"));
     let result = FailoverResult { node: "cache-2".into(), moved: 340, kept: 1, took_ms: 212 };
     changed(&mut app, ClusterChange::Failover { node: "cache-2".into() }, Ok(Accepted::Failover(result.clone())));
-    assert!(frame(&app, 80, 24).contains("340 partitions of cache-2 taken over in 0.21 s"));
+    assert!(frame(&app, 80, 24).contains("340 partitions moved off cache-2 in 0.21 s"));
     press(&mut app, "Fy");
     changed(&mut app, ClusterChange::Failover { node: "cache-2".into() }, Ok(Accepted::Failover(result)));
-    assert!(frame(&app, 80, 24).contains("▲ 1 partitions stay"));
+    assert!(frame(&app, 80, 24).contains("▲ 1 partitions not moved"));
 
     let mut serves_nothing = status(32);
     serves_nothing.nodes[1].partitions = 0;
     press(&mut app, " ");
     app.update(fetched(32, Ok(serves_nothing), None));
     press(&mut app, "F");
-    assert!(app.prompt.is_none() && frame(&app, 80, 24).contains("cache-2 serves nothing"));
+    assert!(app.prompt.is_none() && frame(&app, 80, 24).contains("cache-2 owns no slots"));
 }
 
 #[test]
@@ -451,9 +447,9 @@ fn read_only_dashboard_shows_cli_command() {
             assert!(app.prompt.is_none() && last.contains(command) && last.contains(why), "{last}");
         }
         press(&mut app, "\x1b");
-        assert!(!frame(&app, 120, 24).contains("D drain"), "keys that do nothing are not offered");
+        assert!(!frame(&app, 120, 24).contains("D drain"), "disabled keys are not shown");
     }
-    assert!(App::new(THEME, "prod".into(), true, OPENED).read_only, "protected contexts only look");
+    assert!(App::new(THEME, "prod".into(), true, OPENED).read_only, "protected contexts are read-only");
     let mut app = at_cache_2();
     press(&mut app, "\x1b");
     assert!(frame(&app, 120, 24).contains("D drain  F failover"));
@@ -482,7 +478,7 @@ fn many_warnings_keep_prompt_buttons_visible() {
     for (width, height) in [(80, 24), (60, 15)] {
         let seen = frame(&app, width, height);
         assert!(seen.contains("more lines need a larger terminal"), "{seen}");
-        assert!(seen.contains("[ Leave it ]") && seen.contains("Drain cache-2"), "{seen}");
+        assert!(seen.contains("[ Go back ]") && seen.contains("Drain cache-2"), "{seen}");
     }
 }
 

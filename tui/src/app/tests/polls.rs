@@ -10,7 +10,7 @@ use std::time::Duration;
 
 #[tokio::test]
 async fn status_is_refetched_after_slow_request() {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("there is a port");
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let control = Control::new(&[listener.local_addr().expect("bound").to_string()], Duration::from_secs(30));
     std::thread::spawn(move || {
         let mut second = 0;
@@ -21,13 +21,13 @@ async fn status_is_refetched_after_slow_request() {
                 std::thread::sleep(STATUS_AGE_MAX * 2);
                 second = 2;
             }
-            let mut body = serde_json::to_value(status(second)).expect("it is JSON");
+            let mut body = serde_json::to_value(status(second)).expect("serializable");
             (body["apiVersion"], body["kind"]) = ("dcache/v1".into(), "ClusterStatus".into());
             // The client may open a connection and close it unused.
             let _ = stream.write_all(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}").as_bytes());
         }
     });
     let wants = Wants { partitions: false, log: false, operations: false, usage: false, advice: true };
-    let fetched = poll(control.expect("it is an endpoint"), wants, tokio::time::Instant::now()).await;
+    let fetched = poll(control.expect("a valid endpoint"), wants, tokio::time::Instant::now()).await;
     assert_eq!(fetched.cluster.map(|cluster| cluster.at_unix_ms), Ok(status(2).at_unix_ms));
 }

@@ -77,7 +77,7 @@ fn keys_and_events_match_golden_frames() {
         press(&mut app, "7");
         golden(&format!("events-{width}x{height}"), &frame(&app, width, height));
         press(&mut app, "6");
-        assert!(frame(&app, width, height).contains("asking all nodes"));
+        assert!(frame(&app, width, height).contains("querying nodes"));
         polled(&mut app, 34, usage(Ok(())));
         golden(&format!("keys-{width}x{height}"), &frame(&app, width, height));
     }
@@ -125,21 +125,21 @@ fn curve_matches_golden_frames_and_follows_cursor() {
     for (width, height) in [(120, 40), (80, 24), (60, 15)] {
         let mut app = app();
         press(&mut app, "8");
-        assert!(app.wants().advice && frame(&app, width, height).contains("asking all nodes"));
+        assert!(app.wants().advice && frame(&app, width, height).contains("querying nodes"));
         advised(&mut app, 31, Ok(advice.clone()));
         assert!(!app.wants().advice);
         golden(&format!("curve-{width}x{height}"), &frame(&app, width, height));
         app.update(Event::Key(KeyEvent::new(KeyCode::Right, KeyModifiers::NONE)));
         assert!(frame(&app, width, height).contains("> 6.00 GiB"), "{}", frame(&app, width, height));
         press(&mut app, "n");
-        assert!(frame(&app, width, height).contains("What if sess had"));
+        assert!(frame(&app, width, height).contains("Estimates: sess"));
         press(&mut app, "n");
-        assert!(frame(&app, width, height).contains("What if default had"));
+        assert!(frame(&app, width, height).contains("Estimates: default"));
     }
     let mut app = app();
     press(&mut app, "8");
-    advised(&mut app, 31, Ok(Advice { open: vec!["default: nothing had to go".into()], ..Advice::default() }));
-    assert!(frame(&app, 80, 24).contains("nothing had to go"));
+    advised(&mut app, 31, Ok(Advice { open: vec!["default: no recent evictions".into()], ..Advice::default() }));
+    assert!(frame(&app, 80, 24).contains("no recent evictions"));
 }
 
 #[test]

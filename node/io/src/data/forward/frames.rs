@@ -105,11 +105,11 @@ mod tests {
                         seen.push(frame.to_vec());
                         Ok(())
                     })
-                    .expect("whole frames");
+                    .expect("valid frames");
             }
             assert_eq!(seen, [b"one".to_vec(), b"".to_vec(), b"three".to_vec()]);
         }
         let mut frames = Frames { buffer: vec![0xff; 8], ..Frames::default() };
-        assert!(frames.each(|_| Ok(())).is_err(), "a hostile length ends the link");
+        assert!(frames.each(|_| Ok(())).is_err(), "an oversized length is an error");
     }
 }

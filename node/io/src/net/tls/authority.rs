@@ -77,7 +77,7 @@ impl ClusterKey {
     /// Encrypts `secret` and returns the nonce and ciphertext as hex. `cluster` is associated data: it is not stored,
     /// but is required for decryption.
     pub fn seal(&self, secret: &str, cluster: NodeId) -> Result<String, String> {
-        let failed = |_| "the root's key cannot be sealed".to_string();
+        let failed = |_| "cannot encrypt the CA's private key".to_string();
         let mut bytes = secret.as_bytes().to_vec();
         let key = RandomizedNonceKey::new(&AES_256_GCM, &self.0).map_err(failed)?;
         let about = Aad::from(cluster.0.to_le_bytes());
@@ -118,13 +118,13 @@ impl Serialize for ClusterKey {
 impl<'de> Deserialize<'de> for ClusterKey {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<ClusterKey, D::Error> {
         let key = from_hex(&String::deserialize(deserializer)?).and_then(|bytes| ClusterKey::of(&bytes));
-        key.ok_or_else(|| D::Error::custom("no cluster key"))
+        key.ok_or_else(|| D::Error::custom("invalid cluster key"))
     }
 }
 
 /// Creates a root CA. Returns its PEM certificate, and its private key encrypted with the cluster key.
 pub fn make_root(cluster: NodeId, key: &ClusterKey) -> Result<(String, String), String> {
-    let failed = |error: rcgen::Error| format!("cannot make a root certificate: {error}");
+    let failed = |error: rcgen::Error| format!("cannot create a root certificate: {error}");
     let pair = KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256).map_err(failed)?;
     let certificate = root_params(cluster).self_signed(&pair).map_err(failed)?;
     Ok((certificate.pem(), key.seal(&pair.serialize_pem(), cluster)?))
@@ -172,8 +172,9 @@ pub fn certify(
     node: NodeId,
     hosts: &[String],
 ) -> Result<CertificatePair, String> {
-    let failed = |error: rcgen::Error| format!("cannot make a certificate: {error}");
-    let root_key = key.open(&authority.sealed_key, cluster).ok_or("the cluster key is not that of the root")?;
+    let failed = |error: rcgen::Error| format!("cannot create a certificate: {error}");
+    let root_key =
+        key.open(&authority.sealed_key, cluster).ok_or("the cluster key cannot decrypt the CA's private key")?;
     let issuer = Issuer::new(root_params(cluster), KeyPair::from_pem(&root_key).map_err(failed)?);
     let mut params = CertificateParams::new(hosts).map_err(failed)?;
     let uri = format!("{NODE_URI}{node}").try_into().map_err(failed)?;

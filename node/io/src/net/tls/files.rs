@@ -70,10 +70,11 @@ impl TlsFileContents {
         check_names(settings, &chain[0])?;
         let private = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| {
             let why = match error {
-                pem::Error::NoItemsFound => "it has no private key in PEM form without a passphrase".into(),
+                pem::Error::NoItemsFound => "the file contains no unencrypted PEM private key".into(),
                 error => error.to_string(),
             };
-            unusable(&settings.key, why).hint(format!("take a passphrase off: openssl pkey -in {key} -out node.key"))
+            unusable(&settings.key, why)
+                .hint(format!("if the key has a passphrase, remove it: openssl pkey -in {key} -out node.key"))
         })?;
         let provider = Arc::new(default_provider());
         let verifier = match (&settings.ca, &self.ca) {
@@ -88,14 +89,14 @@ impl TlsFileContents {
             }
             _ => Arc::new(NoClientAuth),
         };
-        let unfit = |error: rustls::Error| ConfigError::failed("cannot make TLS ready").why(error.to_string());
+        let unfit = |error: rustls::Error| ConfigError::failed("cannot initialize TLS").why(error.to_string());
         let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let builder = builder.map_err(unfit)?.with_client_cert_verifier(verifier);
         let mut config = builder.with_single_cert(chain, private).map_err(|error| match error {
-            rustls::Error::InconsistentKeys(_) => ConfigError::usage(format!("{cert} and {key} do not fit together"))
-                .why("the key is that of another certificate")
-                .hint("the node's own certificate comes first in its file, those of authorities behind it"),
-            error => ConfigError::usage(format!("{cert} and {key} cannot be used")).why(error.to_string()),
+            rustls::Error::InconsistentKeys(_) => ConfigError::usage(format!("{cert} and {key} do not match"))
+                .why("the key belongs to a different certificate")
+                .hint("put the node's certificate first in the file, followed by any intermediate certificates"),
+            error => ConfigError::usage(format!("cannot use {cert} and {key}")).why(error.to_string()),
         })?;
         config.ticketer = tickets;
         config.session_storage = rustls::server::ServerSessionMemoryCache::new(SESSIONS_MAX);
@@ -108,9 +109,10 @@ fn read(path: &Path) -> Result<Vec<u8>, ConfigError> {
     let file = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     match file {
         Err(error) => Err(unusable(path, error.to_string()).hint("check the path and its permissions")),
-        Ok(_) if bytes.len() as u64 > FILE_BYTES_MAX => {
-            Err(unusable(path, format!("it has more than {FILE_BYTES_MAX} bytes, and is no certificate")))
-        }
+        Ok(_) if bytes.len() as u64 > FILE_BYTES_MAX => Err(unusable(
+            path,
+            format!("the file is larger than {FILE_BYTES_MAX} bytes, so it cannot be a certificate or key"),
+        )),
         Ok(_) => Ok(bytes),
     }
 }
@@ -124,7 +126,7 @@ fn certificates(path: &Path, bytes: &[u8]) -> Result<Vec<CertificateDer<'static>
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
     match found {
         Ok(found) if found.is_empty() => {
-            Err(unusable(path, "it has no certificate in PEM form (-----BEGIN CERTIFICATE-----)"))
+            Err(unusable(path, "the file contains no PEM certificate (-----BEGIN CERTIFICATE-----)"))
         }
         Ok(found) => Ok(found),
         Err(error) => Err(unusable(path, error.to_string())),
@@ -159,8 +161,11 @@ fn describe(certificate: &CertificateDer<'_>) -> Result<Certificate, String> {
 fn check_names(settings: &TlsSettings, certificate: &CertificateDer<'_>) -> Result<(), ConfigError> {
     match settings.names.iter().find(|name| !is_good_for(certificate, name)) {
         None => Ok(()),
-        Some(name) => Err(unusable(&settings.cert, format!("it is not for {name}, by which clients call this node"))
-            .hint(format!("ask for a certificate with the subject alternative name {name}, or change --tls-names"))),
+        Some(name) => Err(unusable(
+            &settings.cert,
+            format!("the certificate is not valid for {name}, which clients use to reach this node"),
+        )
+        .hint(format!("obtain a certificate with the subject alternative name {name}, or change --tls-names"))),
     }
 }
 

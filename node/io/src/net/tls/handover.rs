@@ -25,7 +25,7 @@ pub struct SealedKey {
 impl Receiver {
     /// Generates a new X25519 key pair.
     pub fn new() -> Result<Receiver, String> {
-        PrivateKey::generate(&X25519).map(Receiver).map_err(|_| "cannot make a key to receive others with".into())
+        PrivateKey::generate(&X25519).map(Receiver).map_err(|_| "cannot generate a key for the key exchange".into())
     }
 
     /// Returns the public key as hex.
@@ -44,12 +44,12 @@ impl Receiver {
 pub fn seal_for(public: &str, key: &ClusterKey, cluster: NodeId) -> Result<SealedKey, String> {
     let mine = Receiver::new()?.0;
     let from = public_of(&mine)?;
-    let common = common_key(&mine, public, public, &from).ok_or("the other node sent no public key")?;
+    let common = common_key(&mine, public, public, &from).ok_or("the other node sent an invalid public key")?;
     Ok(SealedKey { sealed: common.seal(&to_hex(key.bytes()), cluster)?, from })
 }
 
 fn public_of(key: &PrivateKey) -> Result<String, String> {
-    let public = key.compute_public_key().map_err(|_| "cannot make a public key".to_string())?;
+    let public = key.compute_public_key().map_err(|_| "cannot compute the public key".to_string())?;
     Ok(to_hex(public.as_ref()))
 }
 

@@ -109,14 +109,14 @@ impl LinkTls {
     pub fn open(data_dir: &Path, me: NodeId) -> Result<LinkTls, ConfigError> {
         let dir = data_dir.join("tls");
         let unusable = |name: &str, why: String| {
-            ConfigError::failed(format!("{} cannot be used", dir.join(name).display()))
+            ConfigError::failed(format!("cannot use {}", dir.join(name).display()))
                 .why(why)
-                .hint("restore the file; or join as a new node, with an empty data directory")
+                .hint("restore the file, or join as a new node with an empty data directory")
         };
         let key = read(&dir.join("cluster.key")).map_err(|error| unusable("cluster.key", error.to_string()))?;
         let key = key.unwrap_or_default();
         let keys: Option<Vec<ClusterKey>> = key.chunks(ClusterKey::BYTES).map(ClusterKey::of).collect();
-        let keys = keys.ok_or_else(|| unusable("cluster.key", "it is cut off".into()))?;
+        let keys = keys.ok_or_else(|| unusable("cluster.key", "the file is truncated".into()))?;
         let stored = read(&dir.join("links.json")).map_err(|error| unusable("links.json", error.to_string()))?;
         let stored = stored.map(|bytes| serde_json::from_slice(&bytes)).transpose();
         let stored: LinksFile = stored.map_err(|error| unusable("links.json", error.to_string()))?.unwrap_or_default();
@@ -190,7 +190,7 @@ impl LinkTls {
     pub fn enter_with(&self, enrollment: &Enrollment, hosts: &[String]) -> Result<(), String> {
         let written = self.take_key(enrollment.key.clone());
         let written = written.and_then(|()| self.follow(enrollment.cluster, &enrollment.authority));
-        written.map_err(|error| format!("{} cannot be written: {error}", self.dir.display()))?;
+        written.map_err(|error| format!("cannot write to {}: {error}", self.dir.display()))?;
         self.renew(hosts)
     }
 
@@ -212,13 +212,13 @@ impl LinkTls {
         let _writing = self.writing.lock();
         let before = self.state.read().stored.clone();
         let Some(authority) = &before.authority else {
-            return Err("links of this cluster are not encrypted".into());
+            return Err("TLS between nodes is not enabled in this cluster".into());
         };
         let key = self.key_of(before.cluster, &authority.sealed_key);
-        let key = key.ok_or("this node does not have the key of the cluster's authority")?;
+        let key = key.ok_or("this node does not have the key of the cluster CA")?;
         let pair = certify(authority, &key, before.cluster, self.me, hosts)?;
         self.keep(LinksFile { pair: Some(pair), ..before })
-            .map_err(|error| format!("{} cannot be written: {error}", self.dir.display()))
+            .map_err(|error| format!("cannot write to {}: {error}", self.dir.display()))
     }
 
     /// Writes `stored` to disk and then applies it. In this order, any state that peers rely on survives a restart.

@@ -54,8 +54,8 @@ impl JoinSecret {
             [KIND, fingerprint, secret] if is_hex(fingerprint, 32) && is_hex(secret, SECRET_BYTES) => {
                 Ok(JoinSecret { fingerprint: fingerprint.to_lowercase(), secret: secret.to_lowercase() })
             }
-            [KIND, ..] => Err("the token is cut off or changed".into()),
-            _ => Err(format!("a token to join with begins with {KIND}-")),
+            [KIND, ..] => Err("the token is truncated or corrupt".into()),
+            _ => Err(format!("a join token must start with {KIND}-")),
         }
     }
 
@@ -63,9 +63,9 @@ impl JoinSecret {
     pub fn from_file(path: PathBuf) -> Result<JoinSecret, ConfigError> {
         let path = expand_dir(path)?;
         let wrong = |why: String| {
-            ConfigError::usage(format!("no token in {}", path.display()))
+            ConfigError::usage(format!("cannot read a join token from {}", path.display()))
                 .why(why)
-                .hint("make one at a node of the cluster: dcache cluster token create > FILE")
+                .hint("create one on a cluster node: dcache cluster token create > FILE")
         };
         let mut text = String::new();
         let file = std::fs::File::open(&path).map_err(|error| wrong(error.to_string()))?;

@@ -77,7 +77,7 @@ impl LinkVerifier {
 /// Returns the error for TLS 1.2 signatures. It is unreachable in practice, because peer connections negotiate only TLS
 /// 1.3.
 fn only_tls13() -> Error {
-    Error::General("links between nodes speak TLS 1.3".into())
+    Error::General("peer connections require TLS 1.3".into())
 }
 
 impl ServerCertVerifier for LinkVerifier {

@@ -42,7 +42,7 @@ impl LoadedSnapshot {
         })?;
         match has_capacity {
             true => Ok(()),
-            false => Err(snapshot.damaged(file, "it has what no node could hold")),
+            false => Err(snapshot.damaged(file, "the file contains data that no node could store")),
         }
     }
 

@@ -21,7 +21,7 @@ const READ_BYTES: usize = 1 << 20;
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// The directory does not contain a valid snapshot manifest.
-    #[error("{} is no snapshot: {why}", dir.display())]
+    #[error("{} is not a snapshot: {why}", dir.display())]
     Foreign {
         /// The snapshot directory.
         dir: PathBuf,
@@ -37,7 +37,7 @@ pub enum SnapshotError {
         why: String,
     },
     /// The encryption key is missing or wrong. The message contains key names, never key material.
-    #[error("{} cannot be opened: {why}", dir.display())]
+    #[error("cannot open {}: {why}", dir.display())]
     Key {
         /// The directory that could not be decrypted.
         dir: PathBuf,
@@ -91,8 +91,8 @@ impl Opened {
         let mut text = Vec::new();
         let read = File::open(&path).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_end(&mut text));
         read.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound if dir.is_dir() => foreign(format!("it has no {MANIFEST_FILE}")),
-            io::ErrorKind::NotFound => foreign("there is no such folder".into()),
+            io::ErrorKind::NotFound if dir.is_dir() => foreign(format!("{MANIFEST_FILE} is missing")),
+            io::ErrorKind::NotFound => foreign("the directory does not exist".into()),
             _ => foreign(error.to_string()),
         })?;
         // Check the version fields first, because the rest of a newer manifest may not parse.
@@ -100,8 +100,8 @@ impl Opened {
             serde_json::from_slice(&text).map_err(|error| foreign(format!("{MANIFEST_FILE}: {error}")))?;
         let number = |field: &str| known[field].as_u64().unwrap_or(0);
         if number("format") > u64::from(FORMAT) || number("level") > u64::from(LEVEL) {
-            let version = known["version"].as_str().unwrap_or("another one");
-            let why = format!("{version}; this one reads format {FORMAT} up to level {LEVEL}");
+            let version = known["version"].as_str().unwrap_or("unknown version");
+            let why = format!("{version}; this release reads format {FORMAT} up to protocol level {LEVEL}");
             return Err(SnapshotError::Newer { dir: dir.into(), why });
         }
         let manifest: Manifest =
@@ -111,7 +111,7 @@ impl Opened {
             && manifest.partitions <= dcache_protocol::SLOTS
             && (0..).zip(&manifest.files).all(|(number, file)| file.partition.0 == number && is_below(&file.path));
         if !has_all {
-            return Err(foreign(format!("{MANIFEST_FILE} does not name a file for each partition")));
+            return Err(foreign(format!("{MANIFEST_FILE} does not list one valid file per partition")));
         }
         Ok(Opened { dir: dir.into(), manifest, keys: BTreeMap::new() })
     }
@@ -148,7 +148,10 @@ impl Opened {
         let owners: BTreeSet<&str> = missing.iter().map(|file| owner_of(file)).collect();
         let Some(first) = missing.first() else { return Ok(()) };
         let (count, owners) = (missing.len(), owners.into_iter().collect::<Vec<_>>().join(", "));
-        Err(self.damaged(first, format!("it is missing, as {count} files in all: copy the folders of {owners} here")))
+        Err(self.damaged(
+            first,
+            format!("the file is missing ({count} missing in total); copy the directories of {owners} here"),
+        ))
     }
 
     pub(super) fn damaged(&self, file: &SnapshotFile, why: impl Into<String>) -> SnapshotError {
@@ -159,8 +162,8 @@ impl Opened {
         self.damaged(
             file,
             match error.kind() {
-                io::ErrorKind::NotFound => format!("it is missing; node {} wrote it", owner_of(file)),
-                io::ErrorKind::UnexpectedEof => "it ends too early".into(),
+                io::ErrorKind::NotFound => format!("the file is missing; it was written by node {}", owner_of(file)),
+                io::ErrorKind::UnexpectedEof => "unexpected end of file".into(),
                 _ => error.to_string(),
             },
         )
@@ -186,8 +189,8 @@ impl Opened {
         let (bytes, crc32) = sum().map_err(|error: io::Error| self.unreadable(file, &error))?;
         match (bytes == file.bytes, crc32 == file.crc32) {
             (true, true) => Ok(()),
-            (false, _) => Err(self.damaged(file, format!("it has {bytes} bytes, and {} were written", file.bytes))),
-            (true, false) => Err(self.damaged(file, "its checksum is wrong: it was changed after it was written")),
+            (false, _) => Err(self.damaged(file, format!("the file has {bytes} bytes, expected {}", file.bytes))),
+            (true, false) => Err(self.damaged(file, "checksum mismatch: the file was modified after it was written")),
         }
     }
 

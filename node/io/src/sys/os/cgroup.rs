@@ -98,7 +98,7 @@ mod tests {
         let all = [("/proc/meminfo", "MemTotal:       25165824 kB\nMemFree: 1 kB\n")];
         for (path, text) in all.iter().chain(files) {
             let path = below(root.path(), path);
-            std::fs::create_dir_all(path.parent().expect("it has one")).expect("a folder");
+            std::fs::create_dir_all(path.parent().expect("a parent directory")).expect("a folder");
             std::fs::write(path, text).expect("a file");
         }
         memory_bytes_below(root.path()).map(|bytes| bytes / MIB)
