@@ -1,9 +1,11 @@
-//! The top of the command line: the global flags and the list of verbs; each noun's flags are in a file of their own here.
-//! Parsing, `--help`, `completions/` and `man/` all come from these; the examples and the groups of the top help page are in
-//! `help.rs`.
+//! The root of the command line: the global flags and the list of commands.
 //!
-//! Rules: noun then verb, bare verbs for what is typed a hundred times a day; a flag means the same everywhere; short flags
-//! only for `-o -f -n -c -q -v -y -w`. A verb that does not work yet is not here.
+//! Each command group defines its flags in a submodule. Parsing, `--help`, `completions/` and `man/` are all generated
+//! from these definitions. `help.rs` adds the examples and the top-level help page.
+//!
+//! Commands are written as a noun followed by a verb, except for the most frequently used ones, which are bare verbs. A
+//! flag has the same meaning in every command. The only short flags are `-o -f -n -c -q -v -y -w`. Commands that are
+//! not implemented are not listed.
 
 pub mod bundle;
 pub mod cert;
@@ -45,7 +47,7 @@ use dcache_app::flags::Global;
 use dcache_bulk::args::{ExportArgs, Import};
 use dcache_bulk::bench::args::Bench;
 
-/// A distributed cache that speaks the Redis protocol: nodes, clusters and the data in them.
+/// A distributed, Redis-compatible cache: run nodes, manage clusters and work with keys.
 #[derive(Debug, Parser)]
 #[command(name = "dcache", version = dcache_protocol::VERSION, disable_help_subcommand = true, max_term_width = 100)]
 pub struct Cli {
@@ -57,95 +59,95 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Print the value of a key, exactly its bytes
+    /// Print the value of a key, byte for byte
     Get(Get),
-    /// Get many keys at once
+    /// Get the values of several keys
     Mget(Mget),
-    /// Set a key to a value, the bytes of stdin or those of a file
+    /// Set a key to a value from an argument, stdin or a file
     Set(Set),
-    /// Delete keys, or all keys that match a pattern
+    /// Delete keys by name or by pattern
     Del(Del),
-    /// End all values with a tag, under keys that begin alike, or under keys, on all nodes at once
+    /// Invalidate keys by tag, prefix or name across the cluster
     Invalidate(Invalidate),
-    /// Tell whether keys exist
+    /// Check whether keys exist
     Exists(Exists),
-    /// Show or change how long a key has to live
+    /// Show or change the TTL of a key
     Ttl(Ttl),
-    /// Add to the number a key holds, 0 if it does not exist
+    /// Increment the number stored at a key; a missing key counts as 0
     Incr(Incr),
     /// List keys
     Scan(Scan),
-    /// Bring the keys of a file that Redis, Valkey or KeyDB saved, or of rows of text
+    /// Import keys from an RDB file, a running Redis server, CSV or NDJSON
     Import(Import),
-    /// Write all keys into a file that Redis and Valkey load, or as rows of text
+    /// Export keys as an RDB file for Redis and Valkey, or as CSV or NDJSON
     Export(ExportArgs),
-    /// Start a node on this machine, list and show nodes
+    /// Start a node on this machine, or inspect the cluster's nodes
     #[command(subcommand, disable_help_subcommand = true)]
     Node(NodeVerb),
-    /// Form, watch, grow, shrink and take down clusters
+    /// Create, monitor, scale and destroy clusters
     #[command(subcommand, disable_help_subcommand = true)]
     Cluster(ClusterVerb),
-    /// Give every node its share: plan, look, apply, watch
+    /// Redistribute partitions evenly across the nodes
     Rebalance(Box<Rebalance>),
-    /// Long work the cluster does: list, watch, pause, cancel
+    /// List, watch, pause and cancel long-running operations
     #[command(subcommand, disable_help_subcommand = true)]
     Op(OpVerb),
-    /// All keys of the cluster in a folder, and back
+    /// Back up and restore the cluster
     #[command(subcommand, disable_help_subcommand = true)]
     Snapshot(SnapshotVerb),
-    /// Policies of sets of keys: eviction, memory, time to live
+    /// Manage eviction, memory and TTL policies for groups of keys
     #[command(subcommand, disable_help_subcommand = true)]
     Namespace(NamespaceVerb),
-    /// Who may log in, and what each may do
+    /// Manage users and their permissions
     #[command(subcommand, disable_help_subcommand = true)]
     User(UserVerb),
-    /// Log in once, for the commands of some hours
+    /// Log in and save a token for later commands
     Login(LoginArgs),
-    /// Forget that login, here and in the cluster
+    /// Log out and revoke the saved token
     Logout,
-    /// Passwords for programs, made by the cluster, with an end
+    /// Manage expiring API tokens
     #[command(subcommand, disable_help_subcommand = true)]
     Token(TokenVerb),
-    /// Certificates by which the nodes of a cluster know each other
+    /// Manage the certificates that nodes use for mutual TLS
     #[command(subcommand, disable_help_subcommand = true)]
     Cert(Cert),
-    /// Which keys are asked for most, are largest, and what they are like
+    /// Find hot keys and large keys, and analyze the keyspace
     #[command(subcommand, disable_help_subcommand = true)]
     Keys(KeysVerb),
-    /// Figures of the cluster or of one node
+    /// Show statistics for the cluster or one node
     Stats(StatsArgs),
-    /// Requests that took long or were large, of all nodes
+    /// Show slow and large requests from all nodes
     Slowlog(SlowLog),
-    /// Requests as they are answered, of all nodes: by client, key, or how long they take
+    /// Trace live requests on all nodes, filtered by client, key or latency
     Trace(TraceArgs),
-    /// What happened to the cluster, oldest first
+    /// Show cluster events, oldest first
     Events(EventsArgs),
-    /// What Prometheus and Grafana need: metrics, scrape section, alert rules, dashboard
+    /// List metrics, and generate Prometheus and Grafana configuration
     #[command(subcommand, disable_help_subcommand = true)]
     Metrics(MetricsVerb),
-    /// What is wrong with the cluster, why that matters, and what to do
+    /// Diagnose cluster problems and suggest fixes
     Doctor(Doctor),
-    /// What more memory, less memory or longer times to live would bring
+    /// Estimate the effect of more memory, less memory or longer TTLs
     Advise,
-    /// What to send along when asking for help
+    /// Collect diagnostics into a support bundle
     #[command(subcommand, disable_help_subcommand = true)]
     Bundle(BundleVerb),
-    /// The live dashboard
+    /// Open the live dashboard
     Top(Top),
-    /// Put load on the cluster, and tell how long clients wait
+    /// Benchmark the cluster's throughput and latency
     Bench(Bench),
-    /// Settings of the cluster, which hold on all nodes: read, change, take back
+    /// Show, change and roll back cluster-wide settings
     #[command(subcommand, disable_help_subcommand = true)]
     Config(ConfigVerb),
-    /// Named clusters in the config file
+    /// Manage the named clusters in the config file
     #[command(subcommand, disable_help_subcommand = true, visible_alias = "ctx")]
     Context(ContextVerb),
-    /// Completions for a shell
+    /// Generate shell completions
     Completions(Completions),
-    /// Manual pages
+    /// Show or generate man pages
     Man(Man),
-    /// Versions of this program and of the node it talks to
+    /// Show the client and server versions
     Version,
-    /// Help on a command or a topic
+    /// Show help for a command or topic
     Help(Help),
 }

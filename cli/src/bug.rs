@@ -1,7 +1,8 @@
-//! What happens at a bug: a panic writes a report file, names it on stderr, and the program ends with exit code 70.
+//! Crash reports: a panic writes a report file and prints its path to stderr, and the process exits with code 70.
 //!
-//! The report holds the version, the message, the place and a backtrace; of the command line only the verb, as arguments may be
-//! data. In a node a panic in one thread does not end the others; only the first one is reported.
+//! The report contains the version, the panic message, its location and a backtrace. It includes only the command name
+//! from the command line, because arguments may contain user data. In a node, a panic in one thread does not stop the
+//! other threads, and only the first panic writes a report.
 
 use dcache_app::auth::profile::{state_dir, write_private};
 use dcache_app::output::write_panic_message;
@@ -11,12 +12,12 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// Makes panics end as bugs do. Called once, first of all.
+/// Installs the panic hook. Must be called once, at the start of `main`.
 pub fn install() {
     std::panic::set_hook(Box::new(report));
 }
 
-/// Panics when `DCACHE_TEST_PANIC` is set: the only way to see a report without a bug.
+/// Panics if `DCACHE_TEST_PANIC` is set, so that tests can trigger a crash report.
 pub fn on_demand() {
     if std::env::var_os("DCACHE_TEST_PANIC").is_some() {
         panic!("asked to by DCACHE_TEST_PANIC");

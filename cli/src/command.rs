@@ -25,14 +25,14 @@ use dcache_app::{App, signals};
 use dcache_bulk::{bench, export, import};
 use observe::{advise, bundle, doctor, events, key_usage, metrics, slowlog, stats, top, trace};
 
-/// Runs one command to its end.
+/// Runs the parsed command to completion and returns its exit code.
 pub fn run(cli: Cli, out: &Output) -> Result<Exit> {
     let app = App { global: cli.global, out: out.clone() };
     let Some(verb) = cli.verb else {
         out.data(help::top_page(&help::tree()).as_bytes())?;
         return Ok(Exit::Ok);
     };
-    // A node makes its own runtimes, so it starts outside of one.
+    // A node creates its own runtimes, so it must be started outside of one.
     match verb {
         Verb::Node(NodeVerb::Start(args)) => node::start(&app, *args),
         Verb::Node(NodeVerb::CheckConfig(args)) => node::check_config(&app, args.file),

@@ -1,14 +1,14 @@
-//! A text that is changed in the operator's editor.
+//! Opens text in the user's editor.
 
 use dcache_app::error::{CliError, Result};
 use std::io::IsTerminal;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-/// What is used where neither VISUAL nor EDITOR says more.
+/// The editor to use if neither `VISUAL` nor `EDITOR` is set.
 const EDITOR: &str = "vi";
 
-/// The file as the editor left it. It is deleted when this is dropped, unless it was kept.
+/// A temporary file that holds the edited text. It is deleted on drop unless [`Edited::keep`] is called.
 pub struct Edited {
     file: tempfile::NamedTempFile,
 }
@@ -18,14 +18,14 @@ impl Edited {
         self.file.path()
     }
 
-    /// Leaves the file where it is, so that nothing typed is lost.
+    /// Keeps the file on disk so that the user's edits are not lost, and returns its path.
     pub fn keep(self) -> Result<PathBuf> {
         let kept = self.file.keep().map_err(|error| CliError::failed("the edited file cannot be kept").why(error))?;
         Ok(kept.1)
     }
 }
 
-/// Has `text` changed; none: it was left as it was.
+/// Opens `text` in the user's editor. Returns `None` if the user made no changes.
 pub fn edit(text: &str, no_input: bool) -> Result<Option<Edited>> {
     if no_input || !std::io::stdin().is_terminal() {
         return Err(CliError::usage("an editor needs a terminal").hint("use the verb `set` instead"));
@@ -35,7 +35,7 @@ pub fn edit(text: &str, no_input: bool) -> Result<Option<Edited>> {
     std::fs::write(file.path(), text).map_err(failed)?;
     let named = ["VISUAL", "EDITOR"].into_iter().filter_map(std::env::var_os).find(|editor| !editor.is_empty());
     let editor = named.map_or_else(|| EDITOR.into(), |editor| editor.to_string_lossy().into_owned());
-    // It may have arguments, as `code --wait`, so a shell reads it, and gets the file apart.
+    // The editor may include arguments, as in `code --wait`, so run it through a shell and pass the path separately.
     let status = Command::new("sh").arg("-c").arg(format!("{editor} \"$1\"")).arg("sh").arg(file.path()).status();
     match status {
         Ok(status) if status.success() => {}

@@ -1,6 +1,6 @@
-//! Help that clap does not make by itself: the top page with its groups, examples, and topics.
+//! Help content that clap does not generate: the grouped top-level page, examples and topics.
 //!
-//! [`tree`] is the whole command tree with all of it put in; parsing, completions and man pages use that one.
+//! [`tree`] returns the command tree with this content added. Parsing, completions and man pages all use that tree.
 
 pub mod complete;
 pub mod docs;
@@ -19,7 +19,7 @@ use examples::{EXAMPLES, Example};
 use layout::wrapped;
 use std::fmt::Write as _;
 
-/// The first things to try, on the top page.
+/// Getting-started examples for the top-level help page.
 const FIRST_STEPS: &[(&str, &str)] = &[
     ("dcache cluster init --local 3 --detach", "three nodes on this machine, in the background"),
     ("dcache set greeting hello --ttl 10m", "cache a value for ten minutes"),
@@ -28,7 +28,7 @@ const FIRST_STEPS: &[(&str, &str)] = &[
     ("dcache top", "watch it"),
 ];
 
-/// The command tree with help, examples and the top page in place.
+/// Returns the command tree, with the examples and the top-level help page added.
 pub fn tree() -> Command {
     let tree = with_examples(Cli::command(), "");
     let page = top_page(&tree);
@@ -56,12 +56,12 @@ fn with_examples(mut command: Command, path: &str) -> Command {
     command.after_help(text.trim_end().to_string())
 }
 
-/// Examples of a leaf, by its words after `dcache`.
+/// Returns the examples for a command. `path` is the command line after `dcache`, such as `cluster init`.
 pub fn examples_of(path: &str) -> Option<&'static [Example]> {
     EXAMPLES.iter().find(|(of, _)| *of == path).map(|(_, examples)| *examples)
 }
 
-/// What `dcache` alone prints.
+/// Returns the top-level help page, which `dcache` prints when run without arguments.
 pub fn top_page(tree: &Command) -> String {
     let about = tree.get_about().map(ToString::to_string).unwrap_or_default();
     let mut page = format!("{about}\n\nUsage: dcache [OPTIONS] <COMMAND>\n");
@@ -95,7 +95,7 @@ pub fn top_page(tree: &Command) -> String {
     page
 }
 
-/// The text of a topic.
+/// Returns the text of a help topic, or `None` if there is no such topic.
 pub fn topic(name: &str) -> Option<String> {
     Some(match name {
         "exit-codes" => exit_codes(),
@@ -124,7 +124,7 @@ fn exit_codes() -> String {
     text
 }
 
-/// Every variable, those that stand in for flags first, as the command tree has them.
+/// Returns the `environment` topic. Variables that are declared on flags are read from the command tree.
 fn environment() -> String {
     let tree = Cli::command();
     let mut text = String::from("Environment; a flag beats it\n\n");
@@ -218,7 +218,7 @@ mod tests {
     fn leaves(command: &Command, path: &str, found: &mut Vec<String>) {
         for sub in command.get_subcommands() {
             let path = if path.is_empty() { sub.get_name().to_string() } else { format!("{path} {}", sub.get_name()) };
-            // One that does something by itself has examples of its own.
+            // A command that can run without a subcommand needs its own examples.
             if !sub.is_subcommand_required_set() {
                 found.push(path.clone());
             }

@@ -1,4 +1,4 @@
-//! The binary `dcache`: parse, run, print what went wrong, end with the exit code that says so.
+//! The `dcache` binary: parses the command line, runs the command, prints any error and sets the exit code.
 
 mod args;
 mod bug;
@@ -42,7 +42,8 @@ fn run() -> Exit {
     }
 }
 
-/// Parses the command line; prints help, the version, or what is wrong with it.
+/// Parses the command line. For `--help`, `--version` or a usage error, prints the message and returns the exit code as
+/// `Err`.
 fn parse() -> Result<(Cli, Output), Exit> {
     let args: Vec<std::ffi::OsString> = std::env::args_os().collect();
     let (format, colour) = guess(&args, std::env::var("DCACHE_OUTPUT").ok().as_deref());
@@ -75,7 +76,8 @@ fn parse() -> Result<(Cli, Output), Exit> {
     }
 }
 
-/// For a word of another tool: what does its job here, instead of a word that only looks like it.
+/// If an unknown subcommand is a familiar name from another tool, replaces clap's spelling suggestions with the dcache
+/// equivalent.
 fn pointed(cli_error: CliError, error: &clap::Error, args: &[std::ffi::OsString]) -> CliError {
     let args: Vec<&str> = args.iter().filter_map(|arg| arg.to_str()).collect();
     let unknown = match error.get(ContextKind::InvalidSubcommand) {
@@ -88,7 +90,8 @@ fn pointed(cli_error: CliError, error: &clap::Error, args: &[std::ffi::OsString]
     }
 }
 
-/// clap's message in our form: its first line is what failed, tips are hints, the usage comes last.
+/// Converts clap's error text to a [`CliError`]. The first line becomes the message, and the tips and the usage line
+/// become hints.
 fn usage_error(text: &str) -> CliError {
     let mut lines = text.lines();
     let message = lines.next().unwrap_or_default().trim_start_matches("error: ");
@@ -107,7 +110,7 @@ fn usage_error(text: &str) -> CliError {
     error
 }
 
-/// Output format and colour as far as they can be told from words that may not parse.
+/// Extracts the output format and color mode from arguments that may fail to parse.
 fn guess(args: &[std::ffi::OsString], default_format: Option<&str>) -> (Format, Colour) {
     let args: Vec<&str> = args.iter().filter_map(|arg| arg.to_str()).collect();
     let value_of = |names: &[&str]| {

@@ -8,30 +8,34 @@ use crate::output::{Output, show_bytes};
 use dcache_client::{Control, Exchange};
 use std::time::Duration;
 
-/// What every command is given.
+/// The global flags and output handle that are passed to every command.
 #[derive(Clone, Debug)]
 pub struct App {
+    /// The global flags.
     pub global: Global,
+    /// The handle for writing to stdout and stderr.
     pub out: Output,
 }
 
 impl App {
+    /// Returns the cluster selected by the flags, the environment or the config file.
     pub fn target(&self) -> Result<Target> {
         Profiles::load()?.target(&self.global)
     }
 
-    /// The control API of the cluster that is meant.
+    /// Returns a control API client for the selected cluster.
     pub fn control(&self) -> Result<Control> {
         let target = self.target()?;
         self.control_of(&target, &target.endpoints, self.global.timeout)
     }
 
-    /// The control API at these endpoints of the cluster that is meant.
+    /// Returns a control API client for `endpoints`, using the selected cluster's credentials.
     pub fn control_at(&self, endpoints: &[String], timeout: Duration) -> Result<Control> {
         self.control_of(&self.target()?, endpoints, timeout)
     }
 
-    /// The same, for another cluster than the selected one.
+    /// Returns a control API client for `endpoints`, using the credentials of `target`. With `--verbose`, it logs each
+    /// request.
     pub fn control_of(&self, target: &Target, endpoints: &[String], timeout: Duration) -> Result<Control> {
         let control = target.control(endpoints, timeout)?.scale_timeout(self.global.scales_timeout);
         if self.out.verbose == 0 {
@@ -41,7 +45,7 @@ impl App {
         Ok(control.watched(move |exchange| trace(&out, exchange)))
     }
 
-    /// Asks before something dangerous; in a protected context by that context's name.
+    /// Asks the user to confirm a dangerous action. In a protected context, the user must type the context's name.
     pub fn confirm(&self, question: &str, danger: Danger<'_>, target: &Target) -> Result<()> {
         confirm(&self.global, &self.out, question, danger, target.protected_name())
     }
@@ -54,7 +58,7 @@ fn trace(out: &Output, exchange: &Exchange<'_>) {
         Err(why) => why.to_string(),
     };
     out.trace(&format!("{} {}: {result}, {ms:.1} ms", exchange.method, exchange.url));
-    // The answer to whoever makes a token, for a user or for a new node, has the token.
+    // Never log the bodies of token requests, because the response contains the new API token or join token.
     if out.verbose > 1 && !exchange.url.ends_with("tokens") {
         let received = exchange.response.map_or(&[][..], |(_, body)| body);
         for (arrow, body) in [(">", exchange.sent), ("<", received)] {
@@ -65,7 +69,7 @@ fn trace(out: &Output, exchange: &Exchange<'_>) {
     }
 }
 
-/// Whether only a description of the command's output is asked for.
+/// Returns whether `-o help` was given, in which case a command describes its output instead of running.
 pub fn is_describing(app: &App) -> bool {
     app.global.output == Format::Help
 }

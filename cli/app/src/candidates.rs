@@ -16,29 +16,29 @@ use std::time::Duration;
 
 const BUDGET: Duration = Duration::from_millis(150);
 
-/// How long names of nodes and namespaces are remembered.
+/// Maximum age of the cached node and namespace names.
 const CACHE_AGE_MAX: Duration = Duration::from_secs(5);
 
-/// Most key names offered.
+/// Maximum number of key names to offer.
 const KEYS_MAX: usize = 100;
 
-/// Names of the contexts in the config file.
+/// Returns the names of the contexts in the config file.
 pub fn contexts() -> Vec<CompletionCandidate> {
     let profiles = Profiles::load();
     profiles.into_iter().flat_map(|profiles| profiles.contexts.into_keys()).map(CompletionCandidate::new).collect()
 }
 
-/// Names of the cluster's nodes.
+/// Returns the names of the cluster's nodes.
 pub fn nodes() -> Vec<CompletionCandidate> {
     names().nodes.into_iter().map(CompletionCandidate::new).collect()
 }
 
-/// Names of the cluster's namespaces.
+/// Returns the names of the cluster's namespaces.
 pub fn namespaces() -> Vec<CompletionCandidate> {
     names().namespaces.into_iter().map(CompletionCandidate::new).collect()
 }
 
-/// Names of the cluster's users.
+/// Returns the names of the cluster's users.
 pub fn users() -> Vec<CompletionCandidate> {
     let fetched = target().and_then(|(target, _)| {
         within_budget(async move { target.control(&target.endpoints, BUDGET).ok()?.users().await.ok() })
@@ -46,7 +46,7 @@ pub fn users() -> Vec<CompletionCandidate> {
     fetched.unwrap_or_default().into_iter().map(|user| CompletionCandidate::new(user.name)).collect()
 }
 
-/// Names of the cluster's settings, with what they decide.
+/// Returns the names of the cluster's settings, with their descriptions.
 pub fn settings() -> Vec<CompletionCandidate> {
     let fetched = target().and_then(|(target, _)| {
         within_budget(async move { target.control(&target.endpoints, BUDGET).ok()?.settings().await.ok() })
@@ -58,9 +58,9 @@ pub fn settings() -> Vec<CompletionCandidate> {
         .collect()
 }
 
-/// Ids of the operations, with what they are.
+/// Returns the ids of the cluster's operations, each described by its kind, nodes and state.
 pub fn operations() -> Vec<CompletionCandidate> {
-    // Not remembered: which one is under way changes, and there are few.
+    // Operations are not cached, because there are few of them and their state changes quickly.
     let fetched = target().and_then(|(target, _)| {
         within_budget(async move { target.control(&target.endpoints, BUDGET).ok()?.operations().await.ok() })
     });
@@ -74,7 +74,7 @@ pub fn operations() -> Vec<CompletionCandidate> {
     fetched.unwrap_or_default().into_iter().map(candidate).collect()
 }
 
-/// Keys that begin with what is typed, if the context allows looking.
+/// Returns keys that start with `current`, if the context enables key completion.
 pub fn keys(current: &OsStr) -> Vec<CompletionCandidate> {
     let (Some(typed), Some((target, profiles))) = (current.to_str(), target()) else { return Vec::new() };
     let allowed = target.context.as_ref().and_then(|name| profiles.contexts.get(name)).is_some_and(|c| c.complete_keys);
@@ -103,7 +103,7 @@ async fn scan_keys(target: &Target, typed: &str) -> Option<Vec<String>> {
     }
     pattern.push(b'*');
     let (mut cursor, mut keys) = (b"0".to_vec(), Vec::new());
-    // As far as the budget goes: what was found until then is offered.
+    // If a request fails, offer the keys found so far.
     while keys.len() < KEYS_MAX {
         let args: [&[u8]; 6] = [b"SCAN", &cursor, b"MATCH", &pattern, b"COUNT", b"1000"];
         let Ok(Value::Array(parts)) = data.call(&args).await else { break };
@@ -127,7 +127,7 @@ struct CompletionNames {
     namespaces: Vec<String>,
 }
 
-/// Names as of at most five seconds ago.
+/// Returns the node and namespace names, from the cache file if it is younger than [`CACHE_AGE_MAX`].
 fn names() -> CompletionNames {
     let Some((target, _)) = target() else { return CompletionNames::default() };
     let cache = cache_path(&target);
@@ -144,14 +144,14 @@ fn names() -> CompletionNames {
     if let (Some(names), Some(path)) = (&fetched, &cache)
         && let Ok(text) = serde_json::to_vec(names)
     {
-        // Without the file the next TAB asks again.
+        // Ignore errors. Without the cache file, the next completion queries the cluster again.
         let _ = crate::auth::profile::write_private(path, &text);
     }
     fetched.unwrap_or_default()
 }
 
 fn cache_path(target: &Target) -> Option<PathBuf> {
-    // One file a target: the name is what is asked, made safe for a file name.
+    // Each target has its own cache file, named after its sanitized endpoints.
     let name: String =
         target.endpoints.join("-").chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '_' }).collect();
     let short: String = name.chars().take(100).collect();
@@ -167,7 +167,7 @@ fn read_fresh<T: DeserializeOwned>(path: &Path) -> Option<T> {
         .and_then(|bytes| serde_json::from_slice(&bytes).ok())
 }
 
-/// What environment and config file say; flags on the line being typed are not looked at.
+/// Returns the cluster selected by the environment or the config file. Flags on the line being completed are ignored.
 fn target() -> Option<(Target, Profiles)> {
     let profiles = Profiles::load().ok()?;
     let global = Global::parse_from(&[])?;

@@ -1,7 +1,10 @@
-//! Questions before danger. Moderate: a plan and `[y/N]`. Severe, or in a protected context: type the name.
+//! Confirmation prompts for dangerous actions.
 //!
-//! In a script nobody can be asked: moderate needs `--yes`, severe `--yes` and `--confirm NAME`. What is declined is exit code 11,
-//! what could not be asked is exit code 2 with the missing flag named.
+//! A moderate action asks `[y/N]`. A severe action, or any action in a protected context, requires typing a name.
+//! Without a terminal, a moderate action needs `--yes`, and the others need `--yes --confirm NAME`.
+//!
+//! Declining exits with code 11. If a prompt is needed but not possible, the error names the missing flags and the exit
+//! code is 2.
 
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
@@ -9,18 +12,20 @@ use crate::flags::Global;
 use crate::output::{Output, quoted};
 use std::io::{self, BufRead, IsTerminal, Read};
 
-/// How bad a mistake would be.
+/// The severity of an action that needs confirmation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Danger<'a> {
+    /// An action that the user confirms by answering yes.
     Moderate,
-    /// The name to type.
+    /// An action that the user confirms by typing this name.
     Severe(&'a str),
 }
 
-/// Longest answer that is read.
+/// Maximum length of an answer to a prompt, in bytes.
 const ANSWER_BYTES_MAX: u64 = 4096;
 
-/// Asks unless the flags answer. `protected` is the name of the context when it is a protected one.
+/// Asks `question` unless `--yes` and `--confirm` already confirm the action. `protected` is the context's name if the
+/// context is protected.
 pub fn confirm(
     global: &Global,
     out: &Output,

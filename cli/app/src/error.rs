@@ -1,6 +1,6 @@
-//! What a failed command says: what failed, why, what to do next, and its exit code. Printing it is `output.rs`'s business.
+//! The CLI's error type, which holds a message, a cause, hints and an exit code. `output.rs` prints it.
 //!
-//! Every other error becomes one of these here: the client's, the control API's, a node's error reply, the configuration's.
+//! This module also converts client, control API, error reply and configuration errors to that type.
 
 use crate::exit::Exit;
 use dcache_client::{Distrust, Error as ClientError};
@@ -9,38 +9,47 @@ use dcache_node::{ConfigError, StartError};
 use dcache_protocol::control::{ApiError, ErrorCode};
 use std::fmt::Display;
 
-/// A command's failure, ready to be told.
+/// A command failure, in the form that is shown to the user.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CliError {
+    /// The exit code.
     pub exit: Exit,
+    /// A description of what failed.
     pub message: String,
+    /// The cause of the failure, if known.
     pub why: Option<String>,
+    /// Suggestions for what to do next.
     pub hints: Vec<String>,
-    /// An everyday answer of a data verb, told in one line and not at all with `--quiet`.
+    /// Whether this is a routine result of a data command, such as a missing key. It is printed as one line, or not at
+    /// all with `--quiet`.
     pub is_brief: bool,
 }
 
+/// A result whose error type is [`CliError`].
 pub type Result<T> = std::result::Result<T, CliError>;
 
 impl CliError {
+    /// Creates an error with the given exit code and message.
     pub fn new(exit: Exit, message: impl Into<String>) -> CliError {
         CliError { exit, message: message.into(), why: None, hints: Vec::new(), is_brief: false }
     }
 
+    /// Creates a general error, with exit code 1.
     pub fn failed(message: impl Into<String>) -> CliError {
         CliError::new(Exit::Failed, message)
     }
 
+    /// Creates a usage error, with exit code 2.
     pub fn usage(message: impl Into<String>) -> CliError {
         CliError::new(Exit::Usage, message)
     }
 
-    /// One line, as data verbs answer.
+    /// Creates a one-line error for a routine result of a data command.
     pub fn brief(exit: Exit, message: impl Into<String>) -> CliError {
         CliError { is_brief: true, ..CliError::new(exit, message) }
     }
 
-    /// Something named that is not there; suggests the names nearest to it.
+    /// Creates a not-found error for the `what` named `name`, suggesting similar names from `known`.
     pub fn no_such<'a>(what: &str, name: &str, known: impl IntoIterator<Item = &'a str>) -> CliError {
         let known: Vec<&str> = known.into_iter().collect();
         let mut error = CliError::new(Exit::NotFound, format!("no {what} named {name:?}"));
@@ -57,22 +66,25 @@ impl CliError {
         error
     }
 
+    /// Sets the cause of the error.
     pub fn why(mut self, why: impl Display) -> CliError {
         self.why = Some(why.to_string());
         self
     }
 
+    /// Adds a hint.
     pub fn hint(mut self, hint: impl Into<String>) -> CliError {
         self.hints.push(hint.into());
         self
     }
 
-    /// An error reply of a node, by its code word.
+    /// Converts a node's error reply, choosing the exit code from its first word.
     pub fn from_reply(text: &str) -> CliError {
         let code = text.split(' ').next().unwrap_or_default();
         let rest = text.get(code.len()..).unwrap_or_default().trim();
         match code {
-            // A script that tries again on other codes must not do a change twice.
+            // An unknown outcome must use the timeout code, so that a script that retries on other codes does not apply
+            // a write twice.
             _ if code == "TIMEOUT" || rest.contains("outcome unknown") => {
                 CliError::new(Exit::Timeout, rest).hint("read the key back before trying again")
             }
@@ -100,14 +112,14 @@ impl CliError {
     }
 }
 
-/// Whether a node refuses a request for its size.
+/// Returns whether an error reply means that the request was too large.
 fn is_too_large(text: &str) -> bool {
     ["exceeds maximum allowed size", "too large", "too big", "invalid bulk length"]
         .iter()
         .any(|words| text.contains(words))
 }
 
-/// The names nearest to a mistyped one, at most three, best first; none when nothing is near.
+/// Returns up to three names from `known` that are similar to `name`, closest first.
 pub fn nearest<'a>(name: &str, known: &[&'a str]) -> Vec<&'a str> {
     let lower = name.to_lowercase();
     let mut near: Vec<(usize, &str)> = known
@@ -159,7 +171,7 @@ impl From<ClientError> for CliError {
     }
 }
 
-/// What to do when a node and this program do not trust each other.
+/// Adds hints for fixing a failed TLS handshake to `error`.
 fn hint_of(why: &Distrust, error: CliError) -> CliError {
     let error = error.why("nothing was asked or changed");
     match why {
@@ -207,7 +219,7 @@ impl From<StartError> for CliError {
     }
 }
 
-/// A chain of causes: the outermost is the message, the others are why.
+/// Uses the outermost error as the message and the rest of the chain as the cause.
 impl From<anyhow::Error> for CliError {
     fn from(error: anyhow::Error) -> CliError {
         let causes: Vec<String> = error.chain().skip(1).map(ToString::to_string).collect();

@@ -1,30 +1,49 @@
-//! Exit codes: the one table that `dcache help exit-codes`, the man page and the code itself use.
+//! The CLI's exit codes. The code, `dcache help exit-codes` and the man page all use this table.
 
-/// How the program ends. The discriminant is the code.
+/// A process exit code. The discriminant is the numeric code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Exit {
+    /// The command succeeded, or there was nothing to do.
     Ok = 0,
+    /// A failure that has no more specific code.
     Failed = 1,
+    /// A flag or argument is invalid, or a required prompt was not possible.
     Usage = 2,
+    /// The key or other named object does not exist.
     NotFound = 3,
+    /// No endpoint responded, or the key's slot is not being served.
     Unreachable = 4,
+    /// A request timed out or a change was not confirmed. The outcome may be unknown.
     Timeout = 5,
+    /// Authentication failed or permission was denied.
     Auth = 6,
+    /// A precondition was not met.
     Conflict = 7,
+    /// A health or integrity check found a problem.
     Unhealthy = 8,
+    /// The command failed for some nodes or keys and succeeded for the rest.
     Partial = 9,
+    /// `--exit-code` was given and there are changes to make.
     Changes = 10,
+    /// The user declined a confirmation prompt.
     Declined = 11,
+    /// The node is out of memory, or the value is too large.
     Limit = 12,
+    /// The client and server versions are incompatible.
     Version = 13,
+    /// An internal error, such as a panic.
     Bug = 70,
+    /// The command was interrupted by SIGINT.
     Interrupted = 130,
+    /// The reader of stdout closed the pipe.
     ClosedPipe = 141,
+    /// The command was terminated by SIGTERM or SIGHUP.
     Terminated = 143,
 }
 
 impl Exit {
+    /// All exit codes, in numeric order.
     pub const ALL: [Exit; 18] = [
         Exit::Ok,
         Exit::Failed,
@@ -46,11 +65,12 @@ impl Exit {
         Exit::Terminated,
     ];
 
+    /// Returns the numeric exit code.
     pub fn code(self) -> u8 {
         self as u8
     }
 
-    /// The stable word for programs.
+    /// Returns the stable, machine-readable name of the code, such as `NOT_FOUND`.
     pub fn name(self) -> &'static str {
         match self {
             Exit::Ok => "OK",
@@ -74,6 +94,7 @@ impl Exit {
         }
     }
 
+    /// Returns the description that `dcache help exit-codes` shows for the code.
     pub fn meaning(self) -> &'static str {
         match self {
             Exit::Ok => "done, or already so",

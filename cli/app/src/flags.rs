@@ -12,18 +12,19 @@ use std::time::Duration;
 use tls::TrustFlags;
 use value::duration;
 
-/// Flags every verb takes.
+/// The flags that every command accepts.
 #[derive(Clone, Debug, Args)]
 #[command(next_help_heading = "Global options")]
 pub struct Global {
-    /// Named cluster of the config file; environment: DCACHE_CONTEXT
+    /// Use this named cluster from the config file; environment: DCACHE_CONTEXT
     #[arg(short, long, global = true, value_name = "NAME", add = ArgValueCandidates::new(candidates::contexts))]
     pub context: Option<String>,
 
-    /// Control door of any node, instead of a context; may be repeated; environment: DCACHE_ENDPOINTS
+    /// Connect to this control API address instead of a context; may be repeated; environment: DCACHE_ENDPOINTS
     #[arg(long = "endpoint", global = true, value_name = "HOST:PORT", value_hint = ValueHint::Hostname)]
     pub endpoints: Vec<String>,
 
+    /// The TLS flags for connections to nodes.
     #[command(flatten)]
     pub trust: TrustFlags,
 
@@ -31,27 +32,28 @@ pub struct Global {
     #[arg(long, global = true, value_name = "NAME")]
     pub user: Option<String>,
 
-    /// File with the user's password in one line; environment: DCACHE_PASSWORD_FILE
+    /// File containing the user's password on one line; environment: DCACHE_PASSWORD_FILE
     #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub password_file: Option<PathBuf>,
 
-    /// File with a token instead, which you alone can read; environment: DCACHE_TOKEN_FILE
+    /// File containing a token to use instead of a password; must be readable only by you; environment:
+    /// DCACHE_TOKEN_FILE
     #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub token_file: Option<PathBuf>,
 
-    /// How answers are printed; `help` lists the columns and fields of this command
+    /// Output format; `help` lists the command's columns and fields
     #[arg(short, long, global = true, env = "DCACHE_OUTPUT", value_name = "FORMAT", default_value = "table")]
     pub output: Format,
 
-    /// Leave out the header line of tables
+    /// Omit the header row of tables
     #[arg(long, global = true)]
     pub no_headers: bool,
 
-    /// Only these columns of a table, in this order
+    /// Show only these table columns, in this order
     #[arg(long, global = true, value_name = "A,B", value_delimiter = ',')]
     pub columns: Vec<String>,
 
-    /// Wait this long for a response, as 500ms, 10s or 2m; the default grows with the cluster's failure-timeout
+    /// Request timeout, such as 500ms, 10s or 2m; the default scales with the cluster's failure-timeout
     #[arg(long, global = true, env = "DCACHE_TIMEOUT", value_name = "DUR", default_value = "10s", value_parser = duration)]
     pub timeout: Duration,
 
@@ -59,64 +61,70 @@ pub struct Global {
     #[arg(skip)]
     pub scales_timeout: bool,
 
-    /// Answer yes to ordinary questions
+    /// Answer yes to confirmation prompts; highly destructive actions also need --confirm
     #[arg(short, long, global = true, env = "DCACHE_YES", value_parser = FalseyValueParser::new())]
     pub yes: bool,
 
-    /// Confirm what is severe by the name it asks for, where nobody can be asked
+    /// With --yes, supply the name that a highly destructive action or a protected context asks you to type
     #[arg(long, global = true, value_name = "NAME")]
     pub confirm: Option<String>,
 
-    /// Never ask; a question that would be needed is exit code 2
+    /// Never prompt; exit with code 2 if a prompt is needed
     #[arg(long, global = true, env = "DCACHE_NO_INPUT", value_parser = FalseyValueParser::new())]
     pub no_input: bool,
 
-    /// Only data and errors
+    /// Print only data and errors
     #[arg(short, long, global = true)]
     pub quiet: bool,
 
-    /// Tell each request and how long it took; twice: bodies too
+    /// Log each request and its duration; repeat to include bodies
     #[arg(short, long, global = true, action = clap::ArgAction::Count)]
     pub verbose: u8,
 
-    /// Colours; also NO_COLOR, CLICOLOR_FORCE and TERM=dumb, which the flag beats
+    /// When to use color; overrides NO_COLOR, CLICOLOR_FORCE and TERM=dumb
     #[arg(long, global = true, value_name = "WHEN", default_value = "auto")]
     pub color: Colour,
 }
 
+/// The output format selected by `--output`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Aligned columns for people
+    /// Human-readable table
     Table,
-    /// A table with more columns
+    /// Table with additional columns
     Wide,
     /// One JSON object
     Json,
+    /// One YAML document
     Yaml,
-    /// One JSON object a line
+    /// One JSON object per line
     Ndjson,
-    /// Names only, one a line
+    /// Names only, one per line
     Name,
-    /// Lists the columns and fields of this command
+    /// Description of the command's columns and fields
     Help,
 }
 
+/// The color mode selected by `--color`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Colour {
+    /// Use color on a terminal, unless the environment overrides it
     Auto,
+    /// Always use color
     Always,
+    /// Never use color
     Never,
 }
 
 impl Global {
-    /// Parses the global flags alone, from `args` and not from the environment.
+    /// Parses only the global flags from `args`, ignoring environment variables. Returns `None` if they are invalid.
     pub fn parse_from(args: &[&str]) -> Option<Global> {
         let command = without_environment(Global::augment_args(Command::new("dcache").no_binary_name(true)));
         clap::FromArgMatches::from_arg_matches(&command.try_get_matches_from(args).ok()?).ok()
     }
 }
 
-/// Returns `command` with no flag, at any depth, reading an environment variable.
+/// Returns `command` with environment variables disabled for all of its flags, including those of subcommands.
 pub fn without_environment(command: Command) -> Command {
     command.mut_args(|arg| arg.env(None)).mut_subcommands(without_environment)
 }

@@ -1,7 +1,8 @@
-//! The way to the data: a connection to a gateway door, which answers for the whole cluster.
+//! The connection that data commands use: a client of a gateway port, which serves keys for the whole cluster.
 //!
-//! It is the door of the node that answers the control API, and if that cannot be reached those of the other nodes in turn.
-//! Nothing is remembered between runs. With `--namespace` it knows which keys are inside.
+//! The client connects to the gateway of the node that responds to the control API. If that fails, it tries the other
+//! nodes in turn. Nothing is cached between runs. With `--namespace`, it also checks which keys belong to the
+//! namespace.
 
 use super::App;
 use crate::auth::login::spoken;
@@ -13,18 +14,19 @@ use dcache_protocol::namespace::{DATABASES, DEFAULT, Match};
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
-/// Requests sent at once.
+/// Maximum number of requests in one pipelined batch.
 pub const BATCH: usize = 1000;
 
-/// A connection to a gateway door, and what was asked to find it.
+/// A connection to a gateway, with the control API client that was used to find it.
 pub struct GatewayClient {
     data: Data,
+    /// The control API client for the same cluster.
     pub control: Control,
     tls: Option<Tls>,
-    /// User and password.
+    /// The user name and password for `AUTH`.
     login: Option<(String, String)>,
     app: App,
-    /// With `--namespace`: its name and all specs, to tell which keys are in it.
+    /// With `--namespace`, the selected name and all namespace specs, which are needed to classify keys.
     namespace: Option<(String, Vec<NamespaceSpec>)>,
     database: u16,
 }
@@ -98,17 +100,17 @@ impl GatewayClient {
         Gateways { addresses, tls, login, database, timeout: self.control.timeout() }
     }
 
-    /// The numbered database that requests are of.
+    /// Returns the number of the selected database.
     pub fn database(&self) -> u16 {
         self.database
     }
 
-    /// Whether a key is in the namespace that was asked for; always, when none was.
+    /// Returns whether `key` is in the selected namespace. Always `true` if no namespace is selected.
     pub fn is_inside(&self, key: &[u8]) -> bool {
         self.is_inside_of(self.database, key)
     }
 
-    /// The prefix of the namespace that was asked for.
+    /// Returns the key prefix of the selected namespace, if it has one.
     pub fn prefix(&self) -> Option<&str> {
         let (name, specs) = self.namespace.as_ref()?;
         match &specs.iter().find(|spec| spec.name == *name)?.matches {
@@ -117,12 +119,12 @@ impl GatewayClient {
         }
     }
 
-    /// Whether a key of any database is in the namespace that was asked for.
+    /// Returns whether `key` in `database` is in the selected namespace. Always `true` if no namespace is selected.
     pub fn is_inside_of(&self, database: u16, key: &[u8]) -> bool {
         self.namespace.as_ref().is_none_or(|(name, specs)| namespace_of(specs, database, key) == name)
     }
 
-    /// The databases that the namespace that was asked for may have keys in; all, when none was.
+    /// Returns the databases that can contain keys of the selected namespace, or all databases if none is selected.
     pub fn databases(&self) -> Vec<u16> {
         let spec = self.namespace.as_ref().and_then(|(name, specs)| specs.iter().find(|spec| spec.name == *name));
         match spec.and_then(|spec| spec.matches.as_ref()) {
@@ -131,7 +133,7 @@ impl GatewayClient {
         }
     }
 
-    /// An error that names the key's own namespace, unless it is in the one that was asked for.
+    /// Checks that `key` is in the selected namespace. If it is not, the error names the namespace that it belongs to.
     pub fn check_inside(&self, key: &[u8]) -> Result<()> {
         if self.is_inside(key) {
             return Ok(());
@@ -146,7 +148,7 @@ impl GatewayClient {
         })
     }
 
-    /// One command. An error reply becomes an error.
+    /// Sends one command and returns its reply. An error reply is returned as `Err`.
     pub async fn call<A: AsRef<[u8]>>(&mut self, args: &[A]) -> Result<Value> {
         let begun = Instant::now();
         let result = self.data.call(args).await;
@@ -154,7 +156,7 @@ impl GatewayClient {
         checked(result.map_err(|error| of(args.first(), error))?)
     }
 
-    /// Many commands; error replies stay values.
+    /// Sends commands in pipelined batches and returns their replies. Error replies are returned as values.
     pub async fn pipeline<A: AsRef<[u8]>>(&mut self, requests: &[Vec<A>]) -> Result<Vec<Value>> {
         let mut values = Vec::with_capacity(requests.len());
         for batch in requests.chunks(BATCH) {
@@ -176,9 +178,10 @@ impl GatewayClient {
     }
 }
 
-/// Doors to the same data, and how they are entered.
+/// The gateway addresses of a cluster, with the settings for connecting to them.
 #[derive(Clone, Debug)]
 pub struct Gateways {
+    /// The gateway addresses, starting with that of the original connection.
     pub addresses: Vec<String>,
     tls: Option<Tls>,
     login: Option<(String, String)>,
@@ -187,7 +190,7 @@ pub struct Gateways {
 }
 
 impl Gateways {
-    /// Connects to the gateway with this number, counted round and round, or to the first one behind it that is there.
+    /// Connects to gateway `number`, modulo the number of gateways, or to the next one that is reachable.
     pub async fn connect(&self, number: usize) -> Result<Data> {
         let mut addresses = self.addresses.clone();
         addresses.rotate_left(number % self.addresses.len().max(1));
@@ -207,7 +210,7 @@ async fn log_in(data: &mut Data, login: Option<&(String, String)>) -> Result<()>
     Ok(())
 }
 
-/// Commands of this program that change nothing.
+/// The commands that the CLI sends only to read data.
 const READS: [&[u8]; 11] =
     [b"GET", b"EXISTS", b"PTTL", b"SCAN", b"SELECT", b"MEMORY", b"TYPE", b"STRLEN", b"DBSIZE", b"DUMP", b"FUNCTION"];
 
@@ -215,7 +218,7 @@ fn name<A>(batch: &[Vec<A>]) -> Option<&A> {
     batch.first().and_then(|args| args.first())
 }
 
-/// An error of a request with that name: after a read there is no doubt whether something was changed.
+/// Adjusts the error of a failed command `name`. A read changes nothing, so its outcome is never reported as unknown.
 fn of<A: AsRef<[u8]>>(name: Option<&A>, error: ClientError) -> ClientError {
     match name.is_some_and(|name| READS.contains(&name.as_ref())) {
         true => error.of_read(),
@@ -223,7 +226,7 @@ fn of<A: AsRef<[u8]>>(name: Option<&A>, error: ClientError) -> ClientError {
     }
 }
 
-/// Connects to the gateway of the node that answers, or of any other node.
+/// Connects to the gateway of the node that responds to `control`, falling back to the other reachable nodes.
 async fn connect(app: &App, control: &Control) -> Result<(Data, Option<Tls>)> {
     let node = control.node().await?;
     let timeout = control.timeout();
@@ -247,7 +250,7 @@ async fn connect(app: &App, control: &Control) -> Result<(Data, Option<Tls>)> {
     Ok((data?, tls))
 }
 
-/// An error reply as an error.
+/// Converts an error reply to `Err`, and returns any other value unchanged.
 pub fn checked(value: Value) -> Result<Value> {
     match value {
         Value::Error(text) => Err(CliError::from_reply(&text)),
@@ -255,7 +258,8 @@ pub fn checked(value: Value) -> Result<Value> {
     }
 }
 
-/// Longest matching prefix, then the database, then `default`: as a node decides.
+/// Returns the namespace of `key`, using the same order as a node: the longest matching prefix, the database, then
+/// `default`.
 fn namespace_of<'a>(specs: &'a [NamespaceSpec], database: u16, key: &[u8]) -> &'a str {
     let by_prefix = specs.iter().filter_map(|spec| match &spec.matches {
         Some(Match::Prefix(prefix)) if key.starts_with(prefix.as_bytes()) => Some((prefix.len(), spec.name.as_str())),
@@ -265,6 +269,7 @@ fn namespace_of<'a>(specs: &'a [NamespaceSpec], database: u16, key: &[u8]) -> &'
     by_prefix.max().map(|(_, name)| name).or(by_database.map(|spec| spec.name.as_str())).unwrap_or(DEFAULT)
 }
 
+/// Returns a glob pattern that matches all keys that start with `prefix`, with special characters escaped.
 pub fn glob_of_prefix(prefix: &[u8]) -> Vec<u8> {
     let mut pattern = Vec::with_capacity(prefix.len() + 1);
     for &byte in prefix {

@@ -1,8 +1,11 @@
-//! The only place that prints. Data goes to stdout, talk to stderr; tables for people, JSON, YAML or lines for programs.
+//! All output of the CLI: data to stdout and status messages to stderr, as tables, JSON, YAML or NDJSON.
 //!
-//! A reader that has gone (`| head -1`) ends the program quietly with its own exit code; any other failure to write is an
-//! error like others. Colour is put into text as marks of zero width ([`paint`]), so that columns still align, and becomes
-//! escape codes or nothing at the moment of writing. What users stored is cleaned of control characters before it is shown.
+//! If the reader closes the pipe, as `| head -1` does, the command exits silently with a dedicated exit code. Any other
+//! write failure is an ordinary error.
+//!
+//! [`paint`] represents colors as zero-width marker characters, so that table columns still align. The markers are
+//! replaced with escape codes, or removed, when the text is written. Control characters in user data are escaped before
+//! it is displayed.
 
 mod progress;
 
@@ -17,15 +20,18 @@ use serde::Serialize;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 
-/// How and where this run prints.
+/// The output settings of a command, and the methods that print with them.
 #[derive(Clone, Debug)]
 pub struct Output {
+    /// The format selected by `--output`.
     pub format: Format,
-    /// Stdout is a terminal.
+    /// Whether stdout is a terminal.
     pub is_terminal: bool,
-    /// Stderr is a terminal.
+    /// Whether stderr is a terminal.
     pub stderr_is_terminal: bool,
+    /// Whether `--quiet` suppresses status messages.
     pub quiet: bool,
+    /// The number of times that `--verbose` was given.
     pub verbose: u8,
     headers: bool,
     columns: Vec<String>,
@@ -34,6 +40,7 @@ pub struct Output {
 }
 
 impl Output {
+    /// Creates the output for the given global flags.
     pub fn new(global: &Global) -> Output {
         let (is_terminal, stderr_is_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
         Output {
@@ -49,7 +56,7 @@ impl Output {
         }
     }
 
-    /// For what goes wrong before the flags are known.
+    /// Creates an output for reporting errors before the flags have been parsed.
     pub fn before_parsing(format: Format, colour: Colour) -> Output {
         let (is_terminal, stderr_is_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
         Output {
@@ -65,46 +72,48 @@ impl Output {
         }
     }
 
-    /// The same, showing these columns unless others were asked for by name.
+    /// Sets the table columns to show, unless the user has selected columns with `--columns`.
     pub fn with_columns(self, columns: Vec<String>) -> Output {
         if self.columns.is_empty() { Output { columns, ..self } } else { self }
     }
 
+    /// Disables the header row of tables.
     pub fn without_headers(self) -> Output {
         Output { headers: false, ..self }
     }
 
-    /// Whether only rows are wanted, as for awk: no headers, and nothing around the table.
+    /// Returns whether `--no-headers` is set, in which case commands print only table rows, for tools such as awk.
     pub fn is_bare(&self) -> bool {
         !self.headers
     }
 
-    /// Whether stdout gets colour.
+    /// Returns whether color is enabled on stdout.
     pub fn has_colour(&self) -> bool {
         self.colour_data
     }
 
-    /// Whether a program reads this: JSON, YAML or NDJSON.
+    /// Returns whether the format is machine-readable: JSON, YAML or NDJSON.
     pub fn is_machine(&self) -> bool {
         matches!(self.format, Format::Json | Format::Yaml | Format::Ndjson)
     }
 
+    /// Returns whether `-o wide` is selected.
     pub fn is_wide(&self) -> bool {
         self.format == Format::Wide
     }
 
-    /// Bytes to stdout, exactly.
+    /// Writes `bytes` to stdout unchanged.
     pub fn data(&self, bytes: &[u8]) -> Result<()> {
         let mut stdout = io::stdout().lock();
         stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|error| write_failed(&error))
     }
 
-    /// Text that may be painted, to stdout, with a line end.
+    /// Writes a line to stdout, rendering any colors added by [`paint`].
     pub fn line(&self, text: &str) -> Result<()> {
         self.data(format!("{}\n", render(text, self.colour_data)).as_bytes())
     }
 
-    /// Help and other pages, colour codes and all, as clap renders them.
+    /// Writes styled text from clap, such as a help page, to stdout.
     pub fn page(&self, text: &clap::builder::StyledStr) -> Result<()> {
         match self.colour_data {
             true => self.data(text.ansi().to_string().as_bytes()),
@@ -112,26 +121,26 @@ impl Output {
         }
     }
 
-    /// A line of talk to stderr; nothing with `--quiet`.
+    /// Writes a status line to stderr, unless `--quiet` is set.
     pub fn status(&self, text: &str) {
         if !self.quiet {
             self.write_stderr(text);
         }
     }
 
-    /// A hint at the obvious next step, for people only.
+    /// Suggests a next step on stderr, but only if it is a terminal.
     pub fn next(&self, text: &str) {
         if self.stderr_is_terminal {
             self.status(&format!("  next: {text}"));
         }
     }
 
-    /// A question, without a line end.
+    /// Writes a prompt to stderr without a trailing newline.
     pub fn prompt(&self, text: &str) {
         write_stderr_bytes(render(text, self.colour_stderr).as_bytes());
     }
 
-    /// A line that `-v` asked for.
+    /// Writes a dimmed line of `--verbose` output to stderr.
     pub fn trace(&self, text: &str) {
         self.write_stderr(&paint(Style::Dim, text));
     }
@@ -141,12 +150,12 @@ impl Output {
         write_stderr_bytes(format!("{}\n", render(&text, self.colour_stderr)).as_bytes());
     }
 
-    /// One object, wrapped as the control API wraps it.
+    /// Writes one object to stdout, in the same envelope that the control API uses.
     pub fn object<T: Serialize>(&self, kind: &str, body: &T) -> Result<()> {
         self.serialized(&Envelope::new(kind, body))
     }
 
-    /// A list: one object around it, or one line an item as NDJSON.
+    /// Writes a list to stdout: as one object with an `items` field, or as one line per item for NDJSON.
     pub fn list<T: Serialize>(&self, kind: &str, items: &[T]) -> Result<()> {
         match self.format {
             Format::Ndjson => items.iter().try_for_each(|item| self.json_line(item)),
@@ -154,7 +163,7 @@ impl Output {
         }
     }
 
-    /// One item of a stream as one line of JSON.
+    /// Writes one item of a stream to stdout as a line of JSON.
     pub fn json_line<T: Serialize>(&self, item: &T) -> Result<()> {
         let mut text = serde_json::to_string(item).map_err(|error| CliError::new(Exit::Bug, error.to_string()))?;
         text.push('\n');
@@ -173,13 +182,13 @@ impl Output {
         self.data(text.as_bytes())
     }
 
-    /// A table, or its first column with `-o name`.
+    /// Writes a table to stdout. With `-o name`, writes only the first column.
     pub fn table(&self, table: &Table) -> Result<()> {
         let text = self.table_text(table)?;
         self.data(render(&text, self.colour_data).as_bytes())
     }
 
-    /// A table as text with line ends, still with the marks of [`paint`].
+    /// Formats a table as newline-terminated lines, which still contain the color markers from [`paint`].
     pub fn table_text(&self, table: &Table) -> Result<String> {
         if self.format == Format::Name {
             return Ok(table.rows.iter().map(|row| format!("{}\n", row[0])).collect());
@@ -212,7 +221,7 @@ impl Output {
         Ok(text)
     }
 
-    /// Indices of the columns to show.
+    /// Returns the indices of the columns to show.
     fn choose(&self, columns: &[Column]) -> Result<Vec<usize>> {
         if self.columns.is_empty() {
             let shown = columns.iter().enumerate().filter(|(_, column)| !column.is_wide || self.is_wide());
@@ -231,7 +240,7 @@ impl Output {
         self.columns.iter().map(find).collect()
     }
 
-    /// What `-o help` prints: the columns of a verb's table and the kind of its JSON, with its fields.
+    /// Prints the output of `-o help`: a command's table columns, and the kind and fields of its JSON object.
     pub fn describe(&self, columns: &[Column], kind: &str, fields: &[&str]) -> Result<()> {
         let mut text = String::new();
         let width = columns.iter().map(|column| column.name.len()).max().unwrap_or_default();
@@ -246,7 +255,7 @@ impl Output {
         self.data(text.as_bytes())
     }
 
-    /// Tells a failure on stderr in the form the output format asks for.
+    /// Writes an error to stderr, as JSON if the format is JSON or NDJSON, and as text otherwise.
     pub fn error(&self, error: &CliError) {
         match self.format {
             _ if error.exit == Exit::ClosedPipe => {}
@@ -258,11 +267,11 @@ impl Output {
     }
 }
 
-/// An error in words: what failed, why, what to do, and its code.
+/// Formats an error as text, with its message, cause, hints and exit code.
 fn error_text(error: &CliError) -> String {
     let mut text = format!("{} {}\n", paint(Style::Red, "error:"), clean_lines(&error.message));
     match &error.why {
-        // An excerpt of a file, which stands on lines of its own.
+        // A cause that starts with a newline is a file excerpt, and is printed without a label.
         Some(why) if why.starts_with('\n') => {
             why.lines().skip(1).for_each(|line| {
                 let _ = writeln!(text, "  {}", clean(line));
@@ -298,15 +307,16 @@ fn error_json(error: &CliError) -> String {
     format!("{value}\n")
 }
 
-/// This program as a shell finds it: by its path when it was called by one.
+/// Returns the name to use for this program in suggested commands: its path if it was invoked by path, or else
+/// `dcache`.
 fn program() -> String {
-    // A path that is no text cannot be shown as one that can be copied.
+    // A path that is not valid UTF-8 cannot be displayed in a form that can be copied.
     let called = std::env::args_os().next().and_then(|called| called.into_string().ok());
     let called = called.filter(|called| called.contains('/'));
     called.map_or_else(|| "dcache".into(), |path| quoted(&path))
 }
 
-/// Command lines in a text, with the program called as it was: what is proposed is to run when it is copied.
+/// Replaces `dcache` with `program` in the command lines within `text`, so that they work when copied and pasted.
 fn as_called(text: &str, program: &str) -> String {
     let is_verb = |word: &str| crate::verbs::GROUPS.iter().any(|(_, verbs)| verbs.contains(&word));
     let mut changed = String::with_capacity(text.len());
@@ -323,7 +333,7 @@ fn as_called(text: &str, program: &str) -> String {
     changed + rest
 }
 
-/// A word as a shell takes it back unchanged.
+/// Quotes `word` for a POSIX shell, if it needs quoting.
 pub fn quoted(word: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c);
     match !word.is_empty() && word.chars().all(is_plain) {
@@ -332,12 +342,12 @@ pub fn quoted(word: &str) -> String {
     }
 }
 
-/// A line for stderr when nothing else is known any more: from the panic hook.
+/// Writes `text` to stderr from the panic hook, where no [`Output`] is available.
 pub fn write_panic_message(text: &str) {
     write_stderr_bytes(text.as_bytes());
 }
 
-/// Talk has no exit code of its own: when stderr is gone there is nobody left to tell.
+/// Writes to stderr and ignores errors, because there is nowhere else to report them.
 fn write_stderr_bytes(bytes: &[u8]) {
     let mut stderr = io::stderr().lock();
     let _ = stderr.write_all(bytes).and_then(|()| stderr.flush());
@@ -351,7 +361,8 @@ fn write_failed(error: &io::Error) -> CliError {
     }
 }
 
-/// Whether a stream gets colour. The flag beats the environment; `NO_COLOR` beats `CLICOLOR_FORCE`.
+/// Returns whether to use color on a stream. The flag overrides the environment, and `NO_COLOR` overrides
+/// `CLICOLOR_FORCE`.
 fn colour_for(flag: Colour, is_terminal: bool) -> bool {
     let set = |name: &str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     match flag {
@@ -363,17 +374,23 @@ fn colour_for(flag: Colour, is_terminal: bool) -> bool {
     }
 }
 
+/// A text style for [`paint`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Style {
+    /// Bold text, for names and headings.
     Bold,
+    /// Dim text, for verbose output.
     Dim,
+    /// Green text, for success.
     Green,
+    /// Yellow text, for warnings.
     Yellow,
+    /// Red text, for errors.
     Red,
 }
 
-/// Invisible characters of zero width, with what they become. Unicode's "invisible operators" and deprecated format
-/// characters; [`clean`] takes them out of what users stored.
+/// The zero-width marker and ANSI escape code of each style. The markers are Unicode invisible operators and deprecated
+/// format characters, which [`clean`] removes from user data.
 const MARKS: [(char, Style, &str); 5] = [
     ('\u{2061}', Style::Bold, "\x1b[1m"),
     ('\u{2062}', Style::Dim, "\x1b[2m"),
@@ -383,7 +400,7 @@ const MARKS: [(char, Style, &str); 5] = [
 ];
 const END_MARK: char = '\u{2060}';
 
-/// Text that will be in colour where colour is wanted.
+/// Marks `text` to be shown in `style` if color is enabled.
 pub fn paint(style: Style, text: &str) -> String {
     let mark = MARKS.iter().find(|(_, marked, _)| *marked == style).map_or(END_MARK, |(mark, ..)| *mark);
     format!("{mark}{text}{END_MARK}")
@@ -407,7 +424,7 @@ fn render(text: &str, in_colour: bool) -> String {
     rendered
 }
 
-/// Text of unknown origin made safe to show on one line: control characters as escapes.
+/// Makes untrusted text safe to display on one line, by escaping control characters and removing color markers.
 pub fn clean(text: &str) -> String {
     let is_mark = |c: char| c == END_MARK || MARKS.iter().any(|(mark, ..)| *mark == c);
     let mut cleaned = String::with_capacity(text.len());
@@ -425,37 +442,40 @@ fn clean_lines(text: &str) -> String {
     text.lines().map(clean).collect::<Vec<_>>().join("\n")
 }
 
-/// Bytes as text for people; what is no UTF-8 is replaced, control characters are escaped.
+/// Converts bytes to displayable text, replacing invalid UTF-8 and escaping control characters.
 pub fn show_bytes(bytes: &[u8]) -> String {
     clean(&String::from_utf8_lossy(bytes))
 }
 
-/// One column of a table.
+/// The definition of a table column.
 #[derive(Clone, Copy, Debug)]
 pub struct Column {
+    /// The column's header, which is also its name for `--columns`.
     pub name: &'static str,
+    /// The description that `-o help` shows.
     pub about: &'static str,
     is_wide: bool,
     is_number: bool,
 }
 
 impl Column {
+    /// Creates a left-aligned column that is shown by default.
     pub const fn new(name: &'static str, about: &'static str) -> Column {
         Column { name, about, is_wide: false, is_number: false }
     }
 
-    /// Shown only with `-o wide` or when asked for by name.
+    /// Hides the column unless `-o wide` is set or `--columns` selects it.
     pub const fn wide(self) -> Column {
         Column { is_wide: true, ..self }
     }
 
-    /// Aligned to the right.
+    /// Aligns the column to the right.
     pub const fn number(self) -> Column {
         Column { is_number: true, ..self }
     }
 }
 
-/// Rows under columns; the first cell of a row is its name.
+/// A table of text cells. The first cell of a row is its name, which `-o name` prints.
 #[derive(Clone, Debug)]
 pub struct Table {
     columns: &'static [Column],
@@ -463,23 +483,24 @@ pub struct Table {
 }
 
 impl Table {
+    /// Creates an empty table with the given columns.
     pub fn new(columns: &'static [Column]) -> Table {
         Table { columns, rows: Vec::new() }
     }
 
-    /// Number of rows.
+    /// Returns the number of rows.
     pub fn rows(&self) -> usize {
         self.rows.len()
     }
 
-    /// `cells` has one cell a column.
+    /// Appends a row. Panics unless `cells` has exactly one cell per column.
     pub fn row(&mut self, cells: Vec<String>) {
         assert_eq!(cells.len(), self.columns.len(), "one cell a column");
         self.rows.push(cells);
     }
 }
 
-/// `0.21ms`, `7.8ms`, `1.2s`.
+/// Formats a latency given in microseconds, such as `0.21ms`, `18ms` or `1.2s`.
 pub fn format_us(us: f64) -> String {
     match us {
         us if us < 9_995.0 => format!("{:.2}ms", us / 1000.0),

@@ -1,4 +1,6 @@
-//! SIGINT, SIGTERM and SIGHUP for commands that have something to say or to stop before they end. Any other command just ends by them.
+//! SIGINT, SIGTERM and SIGHUP handling for commands that must clean up or print a message before exiting.
+//!
+//! All other commands are terminated by the signal's default action.
 
 use crate::error::Result;
 use crate::exit::Exit;
@@ -7,18 +9,19 @@ use anyhow::Context as _;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Whether the command that runs listens to signals itself.
+/// Whether the running command handles signals itself.
 static IS_HANDLED: AtomicBool = AtomicBool::new(false);
 
-/// The signals, listened to instead of ending this process.
+/// Listeners for SIGINT, SIGTERM and SIGHUP, which replace the default action of terminating the process.
 pub struct CliSignals {
     interrupt: Signal,
     terminate: Signal,
-    /// The terminal was closed; none where `nohup` says that it does not matter.
+    /// The SIGHUP listener, or `None` if the signal is ignored, as it is under `nohup`.
     hangup: Option<Signal>,
 }
 
 impl CliSignals {
+    /// Starts listening for the signals. The calling command becomes responsible for exiting when one arrives.
     pub fn listen() -> Result<CliSignals> {
         leave_to_command();
         CliSignals::new()
@@ -34,7 +37,7 @@ impl CliSignals {
         Ok(CliSignals { interrupt, terminate, hangup })
     }
 
-    /// The next signal, as the exit code of a command that it ends.
+    /// Waits for the next signal and returns the corresponding exit code.
     pub async fn next(&mut self) -> Exit {
         let hangup = async {
             match &mut self.hangup {
@@ -50,13 +53,15 @@ impl CliSignals {
     }
 }
 
-/// The command that runs listens to signals in its own way.
+/// Records that the running command handles signals itself, so that [`end_first_process`] does not exit on its behalf.
 pub fn leave_to_command() {
     IS_HANDLED.store(true, Relaxed);
 }
 
-/// Sees to it that signals end process 1 too, as the only process of a container is: the kernel spares it those that it does not
-/// handle. They find it whatever it waits for, so they have a thread.
+/// Makes signals terminate this process when it runs as PID 1, as in a container. Does nothing otherwise.
+///
+/// The kernel does not deliver unhandled signals to PID 1. The handler runs on its own thread, so that it works even
+/// while the command is blocked.
 pub fn end_first_process() -> Result<()> {
     if std::process::id() != 1 {
         return Ok(());

@@ -1,6 +1,6 @@
 //! The names of the top-level commands, grouped as the help page shows them.
 
-/// Groups of the top page; every verb and noun is in exactly one.
+/// The command groups of the top-level help page. Every top-level command is in exactly one group.
 pub const GROUPS: &[(&str, &[&str])] = &[
     ("Data", &["get", "mget", "set", "del", "invalidate", "exists", "ttl", "incr", "scan", "import", "export"]),
     ("Node (this machine)", &["node"]),

@@ -1,20 +1,20 @@
-//! `cert`: certificates by which the nodes of a cluster know each other.
+//! Arguments of `dcache cert`, which manages the certificates for mutual TLS between nodes.
 
 use super::operation::WaitFlags;
 use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub enum Cert {
-    /// List the certificate of each node, and until when it is good
+    /// List each node's certificate and its expiry time
     #[command(visible_alias = "ls")]
     List,
-    /// Have every node make itself a new one now; links that are open go on
+    /// Renew every node's certificate now; open peer connections are not interrupted
     Rotate(CertRotate),
 }
 
 #[derive(Debug, Args)]
 pub struct CertRotate {
-    /// Of a new authority, with a new key: from then on, nobody gets in with a copy of an old one
+    /// Also rotate the cluster CA and its key; certificates from the old CA stop working
     #[arg(long)]
     pub root: bool,
 

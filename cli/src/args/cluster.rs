@@ -1,4 +1,4 @@
-//! `cluster`: forming one, its health, who is in it, and running another build.
+//! Arguments of `dcache cluster`: creation, health, membership and upgrades.
 
 use super::operation::{OpCancel, OpName, OpWatch, SafetyCheck, StartFlags, WaitFlags};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
@@ -11,54 +11,55 @@ use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterVerb {
-    /// Form a cluster, of new nodes on this machine or of nodes started elsewhere
+    /// Create a cluster from new local nodes, or from nodes that are already running
     Init(Box<ClusterInit>),
-    /// Show the cluster's health and its nodes
+    /// Show the cluster's health and nodes
     Status(ClusterStatusArgs),
-    /// Give nodes that joined their share
+    /// Assign partitions to newly joined nodes
     Add(ClusterAdd),
-    /// Move everything off a node, which stays as a proxy
+    /// Move all partitions off a node; it stays in the cluster as a proxy
     Drain(ClusterDrain),
-    /// Let a drained node hold its share again
+    /// Allow a drained node to hold partitions again
     Undrain(ClusterUndrain),
-    /// Remove an empty node from the cluster; with --drain, empty it first
+    /// Remove an empty node from the cluster; with --drain, drain it first
     #[command(visible_alias = "rm")]
     Remove(ClusterRemove),
-    /// Remove a dead node from the cluster
+    /// Remove a permanently failed node from the cluster
     Forget(ClusterForget),
-    /// Go on with the nodes that are left after most of the voters are gone for good
+    /// Recover from permanent loss of quorum using the surviving nodes
     Recover(ClusterRecover),
-    /// Say that a node is being worked on: it serves nothing, and its copies are not built elsewhere
+    /// Turn maintenance mode on or off; a node in maintenance serves no partitions, and its replicas are not rebuilt
+    /// elsewhere
     Maintenance(ClusterMaintenance),
-    /// Have other nodes take over what a node serves, without losing a write
+    /// Switch a node's partitions over to their replicas without losing writes
     Failover(ClusterFailover),
-    /// Have all nodes run another build, one after the other: plan, start, watch
+    /// Plan, start and watch a rolling upgrade
     #[command(subcommand, disable_help_subcommand = true)]
     Upgrade(ClusterUpgrade),
-    /// Have nodes start again one after the other, while the others serve
+    /// Perform a rolling restart
     Restart(ClusterRestart),
-    /// Encrypt the links between nodes, while the cluster serves
+    /// Enable mutual TLS between nodes, without downtime
     Secure(ClusterSecure),
-    /// Tokens with which nodes join a cluster whose links are encrypted
+    /// Manage join tokens, which new nodes need once peer connections are encrypted
     #[command(subcommand, disable_help_subcommand = true)]
     Token(ClusterToken),
-    /// Stop a local cluster and drop its data
+    /// Stop a local cluster and delete its data
     Destroy(ClusterDestroy),
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterToken {
-    /// Make a token and print it; it is shown only once
+    /// Create a join token and print it; it is shown only once
     Create(JoinTokenCreate),
 }
 
 #[derive(Debug, Args)]
 pub struct JoinTokenCreate {
-    /// How long it is good for
+    /// Validity period of the token
     #[arg(long = "for", value_name = "DURATION", value_parser = duration, default_value = "24h")]
     pub time: Duration,
 
-    /// How many nodes may join with it
+    /// Number of nodes that can join with the token
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub uses: u16,
 }
@@ -67,52 +68,52 @@ pub struct JoinTokenCreate {
 #[group(skip)]
 #[command(group = ArgGroup::new("what").required(true).args(["local", "file"]))]
 pub struct ClusterInit {
-    /// Start this many nodes on this machine; 3 without a number
+    /// Start N nodes on this machine, or 3 if N is omitted
     #[arg(long, value_name = "N", num_args = 0..=1, default_missing_value = "3", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub local: Option<u16>,
 
-    /// Form the cluster that cluster.yaml describes, of nodes that run already
+    /// Create the cluster from the running nodes listed in a cluster.yaml file
     #[arg(short, long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,
 
-    /// Name of the local cluster and of its context
+    /// Name of the local cluster and its context
     #[arg(long, value_name = "NAME", default_value = "local", conflicts_with = "file")]
     pub name: String,
 
-    /// Leave the nodes running in the background
+    /// Run the nodes in the background
     #[arg(long, conflicts_with = "file")]
     pub detach: bool,
 
-    /// Memory for entries of each node [default: 256MiB]
+    /// Memory limit for cached data on each node [default: 256MiB]
     #[arg(long, value_name = "SIZE", conflicts_with = "file", value_parser = size_text)]
     pub memory: Option<String>,
 
-    /// Number of partitions, a power of two, fixed for the cluster's life [default: 1024]
+    /// Number of partitions; must be a power of two, and cannot be changed later [default: 1024]
     #[arg(long, value_name = "N", conflicts_with = "file")]
     pub partitions: Option<u16>,
 
-    /// Further copies of each partition on other nodes, 0 to 4, as far as there are nodes [default: 1]
+    /// Replicas per partition, not counting the primary: 0 to 4, limited by the number of nodes [default: 1]
     #[arg(id = "copies", long = "copies", value_name = "N", conflicts_with = "file")]
     #[arg(value_parser = clap::value_parser!(u8).range(0..=4))]
     pub replicas: Option<u8>,
 
-    /// Fail over a node that is unresponsive for this long, 1500ms to 1m; fixed for the cluster's life [default: 1500ms]
+    /// Fail over a node that is unresponsive for this long, 1500ms to 1m; cannot be changed later [default: 1500ms]
     #[arg(long, env = "DCACHE_FAILURE_TIMEOUT", value_name = "DUR")]
     pub failure_timeout: Option<FailureTimeout>,
 
-    /// Keep the nodes' data in this folder when the cluster stops
+    /// Store the nodes' data in this directory and keep it when the cluster stops
     #[arg(long, value_name = "DIR", conflicts_with = "file", value_hint = ValueHint::DirPath)]
     pub data_dir: Option<PathBuf>,
 
-    /// Go on although a node already holds keys, which are lost
+    /// Continue even if a node already holds keys; those keys are lost
     #[arg(long, requires = "file")]
     pub drop_keys: bool,
 
-    /// Show the plan and change nothing
+    /// Show the plan without making changes
     #[arg(long)]
     pub dry_run: bool,
 
-    /// With --dry-run: exit code 10 when there is something to do
+    /// With --dry-run, exit with code 10 if there are changes to make
     #[arg(long, requires = "dry_run")]
     pub exit_code: bool,
 
@@ -130,22 +131,23 @@ impl ClusterInit {
 
 #[derive(Debug, Args)]
 pub struct ClusterStatusArgs {
-    /// Exit code 8 when something is critical, a copy is missing, a node does not answer, or an operation is not finished
+    /// Exit with code 8 if a finding is critical, a replica is missing, a node is unreachable or an operation is
+    /// unfinished
     #[arg(long)]
     pub check: bool,
 
-    /// With --check: any warning counts
+    /// With --check, treat any warning as a failure
     #[arg(long, requires = "check")]
     pub strict: bool,
 
-    /// Draw again every so often, 2s without a number
+    /// Refresh at this interval, or every 2s if DUR is omitted
     #[arg(short, long, value_name = "DUR", num_args = 0..=1, default_missing_value = "2s", value_parser = duration, conflicts_with = "check")]
     pub watch: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
 pub struct ClusterAdd {
-    /// Names of nodes that joined, or any of their doors as HOST:PORT; all that joined without one
+    /// Nodes to add, by name or by any of their HOST:PORT addresses [default: all newly joined nodes]
     #[arg(value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub nodes: Vec<String>,
 
@@ -155,7 +157,7 @@ pub struct ClusterAdd {
 
 #[derive(Debug, Args)]
 pub struct ClusterDrain {
-    /// The node that is to hold nothing
+    /// Node to drain
     #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
@@ -165,22 +167,22 @@ pub struct ClusterDrain {
 
 #[derive(Debug, Args)]
 pub struct ClusterUndrain {
-    /// The node
+    /// Node to undrain
     #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
-    /// Say what would change and change nothing
+    /// Show what would change without making changes
     #[arg(long)]
     pub dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct ClusterRemove {
-    /// The node
+    /// Node to remove
     #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
-    /// Move what it holds to other nodes first
+    /// Move the node's partitions to other nodes first
     #[arg(long)]
     pub drain: bool,
 
@@ -190,98 +192,99 @@ pub struct ClusterRemove {
 
 #[derive(Debug, Args)]
 pub struct ClusterForget {
-    /// The node that will not come back
+    /// Node that has failed permanently
     #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
-    /// Override a safety check: `last-replica` gives up the keys of which the node has the only copy
+    /// Override a safety check: `last-replica` accepts the loss of keys that no other node holds
     #[arg(long, value_name = "CHECK", require_equals = true)]
     pub force: Option<SafetyCheck>,
 
-    /// Say what would change and change nothing
+    /// Show what would change without making changes
     #[arg(long)]
     pub dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct ClusterMaintenance {
-    /// Whether it is being worked on
+    /// Whether to start or end maintenance
     pub what: OnOff,
 
-    /// The node
+    /// Name of the node
     #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
-    /// How long at most [default: 30m]
+    /// Maximum duration of the maintenance window [default: 30m]
     #[arg(long = "for", value_name = "DUR", value_parser = duration)]
     pub time: Option<Duration>,
 
-    /// Say what would change and change nothing
+    /// Show what would change without making changes
     #[arg(long)]
     pub dry_run: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OnOff {
-    /// Hands over what it serves; until it is off, or the time is over
+    /// Switch the node's partitions over until maintenance is turned off or the window ends
     On,
     Off,
 }
 
 #[derive(Debug, Args)]
 pub struct ClusterFailover {
-    /// The node that is to serve nothing any more
+    /// Node that should stop serving as a primary
     #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
 
-    /// Say what would be handed over and change nothing
+    /// Show what would be switched over without making changes
     #[arg(long)]
     pub dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct ClusterRecover {
-    /// Say who would go on and what is lost, and change nothing
+    /// Show which nodes would remain and what would be lost, without making changes
     #[arg(long)]
     pub dry_run: bool,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum ClusterUpgrade {
-    /// Show the order of the nodes, what they run now, and what to heed
+    /// Show the upgrade order, each node's current version and any warnings
     Plan(UpgradePlan),
-    /// Begin: one node after the other hands over what it serves, and is waited for until it runs the version
+    /// Start the upgrade: each node in turn switches its partitions over, then waits for you to restart it with the new
+    /// version
     Start(UpgradeStart),
-    /// Show how far it is, and what is to be done now
+    /// Show the upgrade's progress and the next action to take
     Status(OpName),
-    /// Watch it until it is over
+    /// Watch the upgrade until it finishes
     Watch(OpWatch),
-    /// Pause the upgrade; upgraded nodes may return to the previous build
+    /// Pause the upgrade; upgraded nodes may be rolled back to the previous version
     Pause(OpName),
-    /// Go on
+    /// Resume a paused upgrade
     Resume(OpName),
-    /// Stop; every node goes on with the build it has
+    /// Cancel the upgrade; every node keeps its current version
     Cancel(OpCancel),
 }
 
 #[derive(Debug, Args)]
 pub struct UpgradePlan {
-    /// The version that nodes are to run, as 0.2.0
+    /// Target version, such as 0.2.0
     #[arg(long, value_name = "VERSION", value_parser = version)]
     pub to: String,
 
-    /// Exit code 10 when a node runs another one
+    /// Exit with code 10 if any node runs a different version
     #[arg(long)]
     pub exit_code: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct UpgradeStart {
-    /// The version that nodes are to run, as 0.2.0
+    /// Target version, such as 0.2.0
     #[arg(long, value_name = "VERSION", value_parser = version)]
     pub to: String,
 
-    /// Show the plan and change nothing
+    /// Show the plan without making changes
     #[arg(long)]
     pub dry_run: bool,
 
@@ -291,11 +294,11 @@ pub struct UpgradeStart {
 
 #[derive(Debug, Args)]
 pub struct ClusterRestart {
-    /// Only these nodes [default: all]
+    /// Nodes to restart [default: all]
     #[arg(value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub nodes: Vec<String>,
 
-    /// Show the order and change nothing
+    /// Show the restart order without making changes
     #[arg(long)]
     pub dry_run: bool,
 
@@ -305,7 +308,7 @@ pub struct ClusterRestart {
 
 #[derive(Debug, Args)]
 pub struct ClusterSecure {
-    /// Say what would change and change nothing
+    /// Show what would change without making changes
     #[arg(long)]
     pub dry_run: bool,
 
@@ -319,7 +322,7 @@ pub struct ClusterDestroy {
     #[arg(add = ArgValueCandidates::new(crate::local::record::candidates))]
     pub name: String,
 
-    /// Tell what would be stopped and removed, and do nothing
+    /// Show what would be stopped and deleted, without making changes
     #[arg(long)]
     pub dry_run: bool,
 }

@@ -1,4 +1,4 @@
-//! `config`: settings that hold on all nodes, changed while these run.
+//! Arguments of `dcache config`, which manages cluster-wide settings at run time.
 
 use clap::{Args, Subcommand};
 use clap_complete::engine::ArgValueCandidates;
@@ -6,32 +6,32 @@ use dcache_app::candidates;
 
 #[derive(Debug, Subcommand)]
 pub enum ConfigVerb {
-    /// Show settings of the cluster, all or those whose names match
+    /// Show all cluster settings, or those whose names match
     Get(ConfigGet),
-    /// Change settings on all nodes, at once and for good
+    /// Change settings on all nodes, immediately and persistently
     Set(ConfigSet),
-    /// Let settings be again what they are when nobody sets them
+    /// Reset settings to their defaults
     Unset(ConfigUnset),
-    /// Show the settings that somebody changed, beside what they would be otherwise
+    /// Show the settings that differ from their defaults
     Diff(ConfigDiff),
-    /// Change settings in your editor
+    /// Edit the settings in your editor
     Edit,
     /// Show who changed which settings, newest first
     History,
-    /// Take changes back
+    /// Roll the settings back to an earlier revision
     Rollback(ConfigRollback),
 }
 
 #[derive(Debug, Args)]
 pub struct ConfigGet {
-    /// Names, or patterns as 'slowlog*' [default: all]
+    /// Setting names, or patterns such as 'slowlog*' [default: all]
     #[arg(value_name = "NAME", add = ArgValueCandidates::new(candidates::settings))]
     pub names: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct ConfigSet {
-    /// What each is to be, as timeout=5m; one alone also as two words
+    /// New values, such as timeout=5m; a single setting can also be written as NAME VALUE
     #[arg(required = true, value_name = "NAME=VALUE", allow_negative_numbers = true, add = ArgValueCandidates::new(candidates::settings))]
     pub settings: Vec<String>,
 
@@ -41,7 +41,7 @@ pub struct ConfigSet {
 
 #[derive(Debug, Args)]
 pub struct ConfigUnset {
-    /// Names of settings
+    /// Settings to reset
     #[arg(required = true, value_name = "NAME", add = ArgValueCandidates::new(candidates::settings))]
     pub names: Vec<String>,
 
@@ -51,28 +51,28 @@ pub struct ConfigUnset {
 
 #[derive(Debug, Args)]
 pub struct ConfigDiff {
-    /// End with 10 when somebody changed a setting
+    /// Exit with code 10 if any setting differs from its default
     #[arg(long)]
     pub exit_code: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct ConfigRollback {
-    /// Revision that settings are to be as at, from `dcache config history` [default: the one before the last]
+    /// Revision to restore, from `dcache config history` [default: the previous revision]
     pub revision: Option<u64>,
 
     #[command(flatten)]
     pub trial: DryRunFlag,
 }
 
-/// Whether anything is changed at all.
+/// Flags for previewing a change to the settings.
 #[derive(Clone, Copy, Debug, Args)]
 pub struct DryRunFlag {
-    /// Tell what would change, and change nothing
+    /// Show what would change without making changes
     #[arg(long)]
     pub dry_run: bool,
 
-    /// With --dry-run, end with 10 when something would change
+    /// With --dry-run, exit with code 10 if anything would change
     #[arg(long, requires = "dry_run")]
     pub exit_code: bool,
 }

@@ -1,4 +1,4 @@
-//! `context`: named clusters in the config file.
+//! Arguments of `dcache context`, which manages the named clusters in the config file.
 
 use clap::{Args, Subcommand, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
@@ -6,70 +6,70 @@ use dcache_app::candidates;
 
 #[derive(Debug, Subcommand)]
 pub enum ContextVerb {
-    /// List the contexts; a star marks the selected one
+    /// List contexts; * marks the selected one
     #[command(visible_alias = "ls")]
     List,
-    /// Show one context, the one in use without a name
+    /// Show a context
     Show(ContextMaybeName),
     /// Add a context
     Add(ContextAdd),
     /// Select a context
     Use(ContextName),
-    /// Give a context another name
+    /// Rename a context
     Rename(ContextRename),
-    /// Remove a context; the cluster is not touched
+    /// Remove a context without affecting its cluster
     #[command(visible_alias = "rm")]
     Remove(ContextName),
-    /// Try every endpoint of a context
+    /// Test the connection to each endpoint of a context
     Test(ContextMaybeName),
 }
 
 #[derive(Debug, Args)]
 pub struct ContextName {
-    /// The context's name
+    /// Name of the context
     #[arg(add = ArgValueCandidates::new(candidates::contexts))]
     pub name: String,
 }
 
 #[derive(Debug, Args)]
 pub struct ContextMaybeName {
-    /// The context's name
+    /// Name of the context [default: the context in use]
     #[arg(add = ArgValueCandidates::new(candidates::contexts))]
     pub name: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct ContextAdd {
-    /// The context's name
+    /// Name of the new context
     pub name: String,
 
-    /// Control doors of its nodes, one or more
+    /// Control API addresses of one or more of the cluster's nodes
     #[arg(id = "doors", value_name = "HOST:PORT", required = true, value_hint = ValueHint::Hostname)]
     pub endpoints: Vec<String>,
 
-    /// Ask for its name before anything dangerous
+    /// Require the context's name as confirmation for dangerous commands
     #[arg(long)]
     pub protected: bool,
 
-    /// Complete key names on TAB, which scans the cluster
+    /// Enable tab completion of key names, which scans the cluster
     #[arg(long)]
     pub complete_keys: bool,
 
-    /// Log in with the token that this shell command prints
+    /// Log in with the token printed by this shell command
     #[arg(long, value_name = "COMMAND", value_hint = ValueHint::CommandString)]
     pub token_command: Option<String>,
 
-    /// Select it as well
+    /// Also select the new context
     #[arg(long = "use")]
     pub select: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct ContextRename {
-    /// The context's name
+    /// Current name of the context
     #[arg(add = ArgValueCandidates::new(candidates::contexts))]
     pub name: String,
 
-    /// Its new name
+    /// New name
     pub new_name: String,
 }

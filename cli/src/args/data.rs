@@ -1,4 +1,4 @@
-//! The verbs without a noun, for data: `get`, `mget`, `set`, `del`, `exists`, `ttl`, `incr` and `scan`.
+//! Arguments of the data commands: `get`, `mget`, `set`, `del`, `invalidate`, `exists`, `ttl`, `incr` and `scan`.
 
 use clap::{Args, ValueEnum, ValueHint};
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter};
@@ -9,33 +9,33 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Which keys, and how they are written.
+/// Flags that select the namespace and the encoding of key arguments.
 #[derive(Clone, Debug, Args)]
 pub struct KeyOptions {
-    /// Namespace the keys must be in; selects its database when it has one
+    /// Require the keys to be in this namespace, and select its database if it has one
     #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(candidates::namespaces))]
     pub namespace: Option<String>,
 
-    /// How keys are written, for those a shell cannot carry
+    /// Encoding of key arguments, for keys that cannot be typed in a shell
     #[arg(long, value_name = "ENCODING", default_value = "plain")]
     pub key_encoding: KeyEncoding,
 }
 
 #[derive(Debug, Args)]
 pub struct Get {
-    /// The key
+    /// Key to read
     #[arg(add = ArgValueCompleter::new(candidates::keys))]
     pub key: OsString,
 
-    /// Print this, with exit code 0, when the key does not exist
+    /// Print this value and exit with code 0 if the key does not exist
     #[arg(long, value_name = "VALUE")]
     pub default: Option<OsString>,
 
-    /// Print binary values on a terminal too
+    /// Print a binary value even if stdout is a terminal
     #[arg(long)]
     pub raw: bool,
 
-    /// Set its time to live as well
+    /// Also set the key's TTL
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub touch: Option<Duration>,
 
@@ -45,11 +45,11 @@ pub struct Get {
 
 #[derive(Debug, Args)]
 pub struct Mget {
-    /// The keys
+    /// Keys to read
     #[arg(value_name = "KEY", required = true, add = ArgValueCompleter::new(candidates::keys))]
     pub keys: Vec<OsString>,
 
-    /// Print the values in order, each followed by a NUL byte; a missing one is empty
+    /// Print the values in order, each followed by a NUL byte; a missing key has an empty value
     #[arg(long)]
     pub null: bool,
 
@@ -59,11 +59,11 @@ pub struct Mget {
 
 #[derive(Debug, Args)]
 pub struct Set {
-    /// The key
+    /// Key to set
     #[arg(add = ArgValueCompleter::new(candidates::keys))]
     pub key: OsString,
 
-    /// The value; `-` reads stdin to its end
+    /// Value to store, or `-` to read it from stdin
     #[arg(required_unless_present = "file", conflicts_with = "file", allow_negative_numbers = true)]
     pub value: Option<OsString>,
 
@@ -71,23 +71,23 @@ pub struct Set {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,
 
-    /// Time to live, as 500ms, 30s, 10m or 1h30m; without it the key stays
+    /// TTL, such as 500ms, 30s, 10m or 1h30m; if omitted, the key expires only if its namespace sets a TTL
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub ttl: Option<Duration>,
 
-    /// Only if the key does not exist; otherwise exit code 7
+    /// Set the key only if it does not exist; otherwise exit with code 7
     #[arg(long, conflicts_with = "if_present")]
     pub if_absent: bool,
 
-    /// Only if the key exists; otherwise exit code 7
+    /// Set the key only if it exists; otherwise exit with code 7
     #[arg(long)]
     pub if_present: bool,
 
-    /// Print the value before, exactly its bytes
+    /// Print the previous value, byte for byte
     #[arg(long)]
     pub get: bool,
 
-    /// A tag, by which it can be invalidated with others; may be given several times
+    /// Tag the key so that it can be invalidated together with others; may be repeated
     #[arg(long = "tag", value_name = "TAG")]
     pub tags: Vec<OsString>,
 
@@ -97,19 +97,19 @@ pub struct Set {
 
 #[derive(Debug, Args)]
 pub struct Del {
-    /// The keys
+    /// Keys to delete
     #[arg(value_name = "KEY", required_unless_present = "pattern", add = ArgValueCompleter::new(candidates::keys))]
     pub keys: Vec<OsString>,
 
-    /// Every key that matches, as `tmp:*`; asks first
+    /// Delete every key that matches a pattern such as `tmp:*`, after confirmation
     #[arg(long, value_name = "PATTERN", conflicts_with = "keys")]
     pub pattern: Option<OsString>,
 
-    /// At most this many keys
+    /// Maximum number of keys to delete
     #[arg(long, value_name = "N", requires = "pattern", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
 
-    /// Count the keys and delete none
+    /// Count the matching keys without deleting them
     #[arg(long, requires = "pattern")]
     pub dry_run: bool,
 
@@ -119,7 +119,7 @@ pub struct Del {
 
 #[derive(Debug, Args)]
 pub struct Invalidate {
-    /// The keys
+    /// Keys to invalidate
     #[arg(
         value_name = "KEY",
         required_unless_present_any = ["tags", "prefixes"],
@@ -127,15 +127,15 @@ pub struct Invalidate {
     )]
     pub keys: Vec<OsString>,
 
-    /// Whatever has this tag; may be given several times
+    /// Invalidate all keys with this tag; may be repeated
     #[arg(long = "tag", value_name = "TAG")]
     pub tags: Vec<OsString>,
 
-    /// All keys that begin so; may be given several times
+    /// Invalidate all keys with this prefix; may be repeated
     #[arg(long = "prefix", value_name = "TEXT")]
     pub prefixes: Vec<OsString>,
 
-    /// Where a namespace has a grace, readers get the old value until there is a new one
+    /// In namespaces with a stale-while-revalidate window, keep serving the stale value until it is refreshed
     #[arg(long)]
     pub soft: bool,
 
@@ -145,7 +145,7 @@ pub struct Invalidate {
 
 #[derive(Debug, Args)]
 pub struct Exists {
-    /// The keys
+    /// Keys to check
     #[arg(value_name = "KEY", required = true, add = ArgValueCompleter::new(candidates::keys))]
     pub keys: Vec<OsString>,
 
@@ -155,15 +155,15 @@ pub struct Exists {
 
 #[derive(Debug, Args)]
 pub struct Ttl {
-    /// The key
+    /// Key to inspect or change
     #[arg(add = ArgValueCompleter::new(candidates::keys))]
     pub key: OsString,
 
-    /// Set the time to live
+    /// Set the TTL
     #[arg(long, value_name = "DUR", value_parser = duration, conflicts_with = "persist")]
     pub set: Option<Duration>,
 
-    /// Let the key stay without end
+    /// Remove the TTL, so that the key does not expire
     #[arg(long)]
     pub persist: bool,
 
@@ -173,15 +173,15 @@ pub struct Ttl {
 
 #[derive(Debug, Args)]
 pub struct Incr {
-    /// The key
+    /// Key to increment
     #[arg(add = ArgValueCompleter::new(candidates::keys))]
     pub key: OsString,
 
-    /// How much to add; may be negative
+    /// Amount to add; may be negative
     #[arg(long, value_name = "N", default_value_t = 1, allow_negative_numbers = true)]
     pub by: i64,
 
-    /// Time to live, if the key has none yet
+    /// Set this TTL if the key does not have one
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub ttl: Option<Duration>,
 
@@ -191,36 +191,36 @@ pub struct Incr {
 
 #[derive(Debug, Args)]
 pub struct Scan {
-    /// Which keys, with `*`, `?`, `[a-z]` and `\` to escape [default: all]
+    /// Glob pattern: supports `*`, `?`, `[a-z]` and `\` to escape [default: all]
     pub pattern: Option<OsString>,
 
-    /// Only keys of this namespace
+    /// List only keys in this namespace
     #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(candidates::namespaces))]
     pub namespace: Option<String>,
 
-    /// What to show beside each key
+    /// Extra fields to show for each key
     #[arg(long, value_name = "FIELDS", value_delimiter = ',')]
     pub with: Vec<With>,
 
-    /// Stop after about this many keys, and say where to go on
+    /// Stop after about this many keys and print a cursor to resume from
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
     pub limit: Option<u64>,
 
-    /// Go on where a scan with --limit stopped
+    /// Resume from the cursor printed by a scan with --limit
     #[arg(long, value_name = "CURSOR", default_value = "0")]
     pub cursor: String,
 
-    /// End each key with a NUL byte instead of a line; for `xargs -0`
+    /// End each key with a NUL byte instead of a newline, for `xargs -0`
     #[arg(long)]
     pub null: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum With {
-    /// Bytes of the value
+    /// Size of the value in bytes
     Size,
-    /// Time to live
+    /// Remaining TTL
     Ttl,
-    /// Node that owns the key
+    /// Primary node for the key
     Node,
 }

@@ -1,4 +1,4 @@
-//! `keys`: which keys are asked for, and which are there.
+//! Arguments of `dcache keys`, which reports on key traffic and the keyspace.
 
 use clap::{Args, Subcommand};
 use clap_complete::engine::ArgValueCandidates;
@@ -6,23 +6,23 @@ use dcache_app::candidates;
 
 #[derive(Debug, Subcommand)]
 pub enum KeysVerb {
-    /// The keys that clients asked for most in the last minute
+    /// Show the most requested keys of the last minute
     Hot(KeysOptions),
-    /// Keys by what their names have in common, as user:*:profile: requests, memory, time to live
+    /// Show requests, memory and TTLs by key pattern, such as user:*:profile
     Groups(KeysOptions),
-    /// The largest keys
+    /// Show the largest keys
     Big(KeysOptions),
-    /// What keys are like by namespace: size, type, time to live
+    /// Show the distribution of key sizes, types and TTLs in each namespace
     Sample,
 }
 
 #[derive(Debug, Args)]
 pub struct KeysOptions {
-    /// Rows to show, at most
+    /// Maximum number of rows to show
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub limit: u16,
 
-    /// Only keys of this namespace
+    /// Show only keys in this namespace
     #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(candidates::namespaces))]
     pub namespace: Option<String>,
 }

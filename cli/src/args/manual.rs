@@ -1,4 +1,4 @@
-//! `help`, `man` and `completions`: what this program tells of itself.
+//! Arguments of `dcache help`, `dcache man` and `dcache completions`.
 
 use crate::help::complete;
 use clap::{Args, ValueHint};
@@ -7,34 +7,35 @@ use std::path::PathBuf;
 
 #[derive(Debug, Args)]
 pub struct Help {
-    /// A command, as `cluster init`, or a topic: exit-codes, environment, formats, patterns, config, glossary, or commands with the
-    /// name of one that clients send or of an @group
+    /// A command such as `cluster init`, or a topic such as exit-codes, environment, formats, patterns, config or
+    /// glossary; for Redis commands, `commands NAME` or `commands @GROUP`
     #[arg(value_name = "TOPIC", add = ArgValueCandidates::new(complete::topics))]
     pub topic: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct Man {
-    /// Page to read, as `get`, `cluster init` or `commands`; dcache(1) without one
+    /// Page to show, such as `get`, `cluster init` or `commands` [default: dcache(1)]
     #[arg(value_name = "COMMAND", add = ArgValueCandidates::new(complete::topics))]
     pub page: Vec<String>,
 
-    /// Write every page into this folder
+    /// Write all man pages to this directory
     #[arg(long, value_name = "DIR", conflicts_with = "page", value_hint = ValueHint::DirPath)]
     pub out: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub struct Completions {
-    /// The shell
+    /// Shell to generate completions for
     #[arg(required_unless_present = "out")]
     pub shell: Option<clap_complete::Shell>,
 
-    /// Ask this very binary, by its path, and not the `dcache` in the PATH: to source at shell start, not to store
+    /// Call this binary by its full path instead of the `dcache` in PATH; source the script at shell startup rather
+    /// than saving it
     #[arg(long)]
     pub dynamic: bool,
 
-    /// Write the completions of every shell into this folder
+    /// Write the completions for every shell to this directory
     #[arg(long, value_name = "DIR", conflicts_with_all = ["shell", "dynamic"], value_hint = ValueHint::DirPath)]
     pub out: Option<PathBuf>,
 }

@@ -1,15 +1,15 @@
-//! `metrics`: what Prometheus and Grafana need to watch a cluster.
+//! Arguments of `dcache metrics`, which sets up monitoring with Prometheus and Grafana.
 
 use clap::Subcommand;
 
 #[derive(Clone, Copy, Debug, Subcommand)]
 pub enum MetricsVerb {
-    /// Names of all metrics that the answering node has now, and what each says
+    /// List the metrics that the responding node currently exports, with descriptions
     List,
-    /// The section of prometheus.yml that reads all nodes of the cluster
+    /// Print a prometheus.yml section that scrapes every node
     Scrape,
-    /// Alert rules for Prometheus, with the ids that dcache doctor has
+    /// Print Prometheus alerting rules, which use the same check ids as dcache doctor
     Alerts,
-    /// A dashboard for Grafana: import the JSON
+    /// Print a Grafana dashboard as JSON, ready to import
     Grafana,
 }

@@ -1,4 +1,4 @@
-//! `namespace`: the policies of sets of keys.
+//! Arguments of `dcache namespace`, which manages the policies for groups of keys.
 
 use clap::{Args, Subcommand, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
@@ -12,125 +12,136 @@ use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub enum NamespaceVerb {
-    /// List the namespaces with their figures
+    /// List namespaces and their statistics
     #[command(visible_alias = "ls")]
     List,
-    /// Show one namespace
+    /// Show a namespace's policy and statistics
     Show(NamespaceName),
-    /// Create a namespace, or change what the flags name
+    /// Create a namespace, or update the properties that the flags specify
     Set(Box<NamespaceSet>),
-    /// Change a namespace in your editor
+    /// Edit a namespace in your editor
     Edit(NamespaceName),
-    /// Delete a namespace; its keys fall to the next match, or to `default`
+    /// Delete a namespace; its keys move to the next matching namespace, or to `default`
     Delete(NamespaceDelete),
 }
 
 #[derive(Debug, Args)]
 pub struct NamespaceName {
-    /// The namespace's name
+    /// Name of the namespace
     #[arg(add = ArgValueCandidates::new(candidates::namespaces))]
     pub name: String,
 }
 
 #[derive(Debug, Args)]
 pub struct NamespaceSet {
-    /// The namespace's name
+    /// Name of the namespace
     #[arg(required_unless_present = "file", add = ArgValueCandidates::new(candidates::namespaces))]
     pub name: Option<String>,
 
-    /// Keys that begin with this
+    /// Match keys with this prefix
     #[arg(long, value_name = "TEXT", conflicts_with = "database")]
     pub prefix: Option<String>,
 
-    /// Keys of this numbered database, 1 to 15
+    /// Match keys in this numbered database, 1 to 15
     #[arg(long, value_name = "N")]
     pub database: Option<u16>,
 
-    /// What goes when space is needed: `auto` picks by itself, `none` refuses writes
+    /// Eviction policy; `auto` selects one automatically, and `none` rejects writes when memory is full
     #[arg(long, value_name = "POLICY", value_parser = words(Eviction::ALL, Eviction::name))]
     pub eviction: Option<Eviction>,
 
-    /// Most memory of its entries on each node, as 512MiB; `none` for no maximum
+    /// Memory limit on each node, such as 512MiB; `none` for no limit
     #[arg(long, value_name = "SIZE", value_parser = maybe_size)]
     pub memory_max: Option<Maybe>,
 
-    /// Memory on each node that no other namespace can take from it; `none` for none
+    /// Memory on each node that other namespaces cannot take from this one; `none` for no minimum
     #[arg(long, value_name = "SIZE", value_parser = maybe_size)]
     pub memory_min: Option<Maybe>,
 
-    /// Time to live of writes that give none; `none` for none
+    /// TTL for writes that do not specify one; `none` for no default
     #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
     pub default_ttl: Option<Maybe>,
 
-    /// Longest time to live; longer ones are cut to it; `none` for no limit
+    /// Maximum TTL; longer TTLs are capped to it; `none` for no limit
     #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
     pub max_ttl: Option<Maybe>,
 
-    /// Shorten the time to live of each write by up to so many percent, at random, so that not all expire at once; `none`
+    /// Randomly shorten each TTL by up to this percentage, so that keys do not all expire together; `none` to disable
     #[arg(long, value_name = "PERCENT", value_parser = maybe_percent)]
     pub ttl_jitter: Option<Maybe>,
 
-    /// How long an expired value stays: one reader misses it and makes it anew, the others get the old one; `none` for not at all
+    /// Stale-while-revalidate window: serve an expired value for this long while one client gets a miss and refreshes
+    /// it; `none` to disable
     #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
     pub grace: Option<Maybe>,
 
-    /// With --grace: how long that reader has before the next one is to make the value; `none` for 10s
+    /// With --stale-while-revalidate, the time that a client has to refresh a value before another client gets the
+    /// miss; `none` for 10s
     #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
     pub lease: Option<Maybe>,
 
-    /// With --grace: make a value anew that long before it expires; `none` for not before
+    /// With --stale-while-revalidate, start refreshing a value this long before it expires; `none` to disable
     #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
     pub ahead: Option<Maybe>,
 
-    /// The longest a client takes from a miss to its write: a value is not kept if its key was invalidated in between; `none` for off
+    /// Stale-write protection: drop a write if its key was invalidated after the client's miss; set it to the longest
+    /// time from a miss to its write; `none` to disable
     #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
     pub fills: Option<Maybe>,
 
-    /// How far the source may lag: what is written that soon after its invalidation lives no longer than this; `none` for off
+    /// Maximum lag of the data source: a value written within this time of its invalidation lives no longer than this;
+    /// `none` to disable
     #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
     pub settle: Option<Maybe>,
 
-    /// A tag that keys have by their names, as 'page:{id}:*=product:{id}'; may be given several times; `none` for no such
+    /// Rule that derives a tag from a key's name, such as 'page:{id}:*=product:{id}'; may be repeated; `none` removes
+    /// all rules
     #[arg(long = "tags", value_name = "RULE", value_parser = tag_rule)]
     pub tags: Vec<String>,
 
-    /// `strong`: what is acknowledged is not lost while a copy in sync lives, and reads are never stale; `eventual` is faster
+    /// Consistency level: with `strong`, reads are never stale and acknowledged writes survive as long as one in-sync
+    /// node does; `eventual` is faster
     #[arg(long, value_name = "WORD", value_parser = words(Consistency::ALL, Consistency::name))]
     pub consistency: Option<Consistency>,
 
-    /// Further copies of its entries, 0 to 4; `none` for as many as the cluster keeps
+    /// Number of replicas, not counting the primary, 0 to 4; `none` for the cluster's replica count
     #[arg(long, value_name = "N", value_parser = maybe_replicas)]
     pub replicas: Option<Maybe>,
 
-    /// Copies that must be in sync for a write to be taken, the first included; `none` for 1
+    /// Number of in-sync nodes, including the primary, required to accept a write; `none` for 1
     #[arg(long, value_name = "N", value_parser = maybe_replicas)]
     pub min_in_sync: Option<Maybe>,
 
-    /// Reads of a strong namespace: by the primary's `lease`, or `confirm`ed by all copies in sync, which trusts no clock
+    /// Read mode of a strong namespace: `lease` relies on the primary's lease; `confirm` checks with all in-sync
+    /// replicas and does not depend on clocks
     #[arg(long, value_name = "WORD", value_parser = words(StrongRead::ALL, StrongRead::name))]
     pub strong_read: Option<StrongRead>,
 
-    /// Reads of an eventual namespace: by the `primary`, or by `any` copy that is not too far behind
+    /// Read mode of an eventual namespace: read from the `primary` only, or also from `any` replica within
+    /// --max-staleness
     #[arg(long, value_name = "WORD", value_parser = words(Reads::ALL, Reads::name))]
     pub reads: Option<Reads>,
 
-    /// How far behind a copy may be that answers a read, 50ms to 60s; `none` for 200ms
+    /// Maximum lag of a replica that serves reads, 50ms to 60s; `none` for 200ms
     #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
     pub max_staleness: Option<Maybe>,
 
-    /// Whether a node cut off from the majority goes on taking writes of an eventual namespace; they are lost in the end
+    /// In an eventual namespace, let a node that is cut off from the majority keep accepting writes; those writes are
+    /// eventually lost
     #[arg(long, value_name = "BOOL")]
     pub minority_writes: Option<bool>,
 
-    /// Of a database: `sharded` over all nodes, or `pinned` to one partition, where transactions, scripts and queues are as on one server
+    /// Placement of a database: `sharded` across all nodes, or `pinned` to one partition so that transactions, scripts
+    /// and queues behave as on a single server
     #[arg(long, value_name = "WORD", value_parser = words(Placement::ALL, Placement::name))]
     pub placement: Option<Placement>,
 
-    /// Write keys to disk: at an interval such as 15m, only at an orderly `stop`, or `off`; `default` follows that namespace
+    /// When to write keys to disk: at an interval such as 15m, only on a graceful `stop`, or `off`; `default` inherits
+    /// from the default namespace
     #[arg(long, value_name = "WHEN", value_parser = persist)]
     pub persist: Option<PersistOr>,
 
-    /// Read the whole namespace from a file
+    /// Read the complete namespace definition from a file
     #[arg(
         short,
         long,
@@ -140,22 +151,22 @@ pub struct NamespaceSet {
     )]
     pub file: Option<PathBuf>,
 
-    /// Show what would change and change nothing
+    /// Show what would change without making changes
     #[arg(long)]
     pub dry_run: bool,
 
-    /// With --dry-run: exit code 10 when there is something to change
+    /// With --dry-run, exit with code 10 if anything would change
     #[arg(long, requires = "dry_run")]
     pub exit_code: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct NamespaceDelete {
-    /// The namespace's name
+    /// Name of the namespace
     #[arg(add = ArgValueCandidates::new(candidates::namespaces))]
     pub name: String,
 
-    /// Tell what would be deleted and delete nothing
+    /// Show what would be deleted without making changes
     #[arg(long)]
     pub dry_run: bool,
 }

@@ -1,4 +1,4 @@
-//! `stats`, `events` and `top`: what one looks at while a cluster runs.
+//! Arguments of the monitoring commands: `stats`, `events`, `slowlog`, `trace`, `doctor` and `top`.
 
 use clap::{Args, ValueEnum, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
@@ -10,47 +10,47 @@ use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub struct StatsArgs {
-    /// Which parts; all without one
+    /// Sections to show [default: all that can be combined]
     #[arg(value_name = "SECTION")]
     pub sections: Vec<Section>,
 
-    /// Show this node only
+    /// Show only this node
     #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub node: Option<String>,
 
-    /// Print again every so often, 2s without a number
+    /// Refresh at this interval, or every 2s if DUR is omitted
     #[arg(short, long, value_name = "DUR", num_args = 0..=1, default_missing_value = "2s", value_parser = duration)]
     pub watch: Option<Duration>,
 
-    /// The text Prometheus reads, of one node
+    /// Print one node's metrics in the Prometheus text format
     #[arg(long, conflicts_with_all = ["watch", "sections"])]
     pub prometheus: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Section {
-    /// Rates over recent time
+    /// Recent request and traffic rates
     Rates,
-    /// Latency of requests
+    /// Request latency
     Latency,
     /// Memory, items and evictions
     Memory,
     /// Calls by command
     Commands,
-    /// Figures by namespace
+    /// Statistics by namespace
     Namespaces,
-    /// How far copies are behind, and what failovers did
+    /// Replication lag and failover counts
     Replication,
-    /// Who asks most, by the clients' names or addresses; only by itself
+    /// Busiest clients, by name or address; cannot be combined with other sections
     Clients,
-    /// Why reads find nothing, by namespace; only by itself
+    /// Causes of cache misses, by namespace; cannot be combined with other sections
     Misses,
-    /// Which errors clients were answered, by command and client; only by itself
+    /// Error replies, by command and client; cannot be combined with other sections
     Errors,
 }
 
 impl Section {
-    /// The name of one that is of all nodes, and is shown by itself.
+    /// Returns the section's name if it always covers the whole cluster and cannot be combined with other sections.
     pub fn alone(self) -> Option<&'static str> {
         match self {
             Section::Clients => Some("clients"),
@@ -63,19 +63,19 @@ impl Section {
 
 #[derive(Debug, Args)]
 pub struct EventsArgs {
-    /// Go on with what happens, until interrupted
+    /// Keep printing new events until interrupted
     #[arg(long)]
     pub follow: bool,
 
-    /// Only events of the last DUR
+    /// Show only events from the last DUR
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub since: Option<Duration>,
 
-    /// Only events of this level and above
+    /// Show only events at this level or above
     #[arg(long, value_name = "LEVEL")]
     pub level: Option<EventLevel>,
 
-    /// Only events about this node
+    /// Show only events about this node
     #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub node: Option<String>,
 }
@@ -83,9 +83,9 @@ pub struct EventsArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum EventLevel {
     Info,
-    /// Something an operator should know
+    /// Conditions that need an operator's attention
     Warning,
-    /// Slots that nobody serves
+    /// Outages, such as slots that no node serves
     Critical,
 }
 
@@ -101,127 +101,127 @@ impl EventLevel {
 
 #[derive(Debug, Args)]
 pub struct SlowLog {
-    /// What they stood out by
+    /// Kind of slow log entry to show
     #[arg(value_name = "BY", default_value = "time")]
     pub by: SlowBy,
 
-    /// Requests to show, at most
+    /// Maximum number of requests to show
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u16).range(1..=1000))]
     pub limit: u16,
 
-    /// Only those of the last DUR
+    /// Show only requests from the last DUR
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub since: Option<Duration>,
 
-    /// Only those of clients of this node
+    /// Show only requests from clients of this node
     #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub node: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum SlowBy {
-    /// They ran long
+    /// Requests with a long execution time
     Time,
-    /// They took long, and waited for most of it: for their turn, another node or copies
+    /// Slow requests that spent most of their time queued, or waiting for another node or for replicas
     Waited,
-    /// The request was large
+    /// Large requests
     Request,
-    /// The reply was large
+    /// Requests with large replies
     Reply,
 }
 
 #[derive(Debug, Args)]
 pub struct TraceArgs {
-    /// Only those of clients with this name or address
+    /// Trace only clients with this name or address
     #[arg(long, value_name = "CLIENT")]
     pub client: Option<String>,
 
-    /// Only those about this key
+    /// Trace only requests for this key
     #[arg(long, value_name = "KEY")]
     pub key: Option<String>,
 
-    /// Only those about keys like this, as 'user:*:profile'
+    /// Trace only keys that match a pattern, such as 'user:*:profile'
     #[arg(long, value_name = "PATTERN")]
     pub group: Option<String>,
 
-    /// Only those that took DUR or longer
+    /// Trace only requests that took at least DUR
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub slower: Option<Duration>,
 
-    /// End after this time; without it, when interrupted
+    /// Stop after this long [default: run until interrupted]
     #[arg(long = "for", value_name = "DUR", value_parser = duration)]
     pub lasts: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
 pub struct Doctor {
-    /// Only these checks, by id or by the word before the dash: MEM-01, copy
+    /// Checks to report, by id (MEM-01) or by the prefix before the dash (copy) [default: all]
     #[arg(value_name = "CHECK")]
     pub only: Vec<String>,
 
-    /// Exit with 8 also for what is only worth knowing
+    /// Exit with code 8 for informational findings too
     #[arg(long)]
     pub strict: bool,
 
-    /// One line and the exit codes of a Nagios plugin: 0 well, 1 warning, 2 critical
+    /// Run as a Nagios plugin: print one line and exit with 0 (OK), 1 (warning) or 2 (critical)
     #[arg(long, conflicts_with = "list")]
     pub nagios: bool,
 
-    /// List all checks, and ask nobody
+    /// List all checks without contacting the cluster
     #[arg(long)]
     pub list: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct Top {
-    /// How often figures are fetched
+    /// Refresh interval
     #[arg(long, value_name = "DUR", default_value = "1s", value_parser = duration)]
     pub refresh: Duration,
 
-    /// Fetch once, print and end; -o json for programs
+    /// Print the current state once and exit; add -o json for scripts
     #[arg(long)]
     pub once: bool,
 
-    /// Screen to begin with
+    /// Screen to open first
     #[arg(long, value_name = "SCREEN", default_value = "overview")]
     pub screen: TopScreen,
 
-    /// Only look: no drain, failover, pause or cancel; so it is in a protected context anyway
+    /// Disable drain, failover, pause and cancel; always on in a protected context
     #[arg(long)]
     pub read_only: bool,
 
-    /// Only ASCII marks and borders; without it, where the locale is not UTF-8
+    /// Use only ASCII symbols and borders; automatic if the locale is not UTF-8
     #[arg(long)]
     pub ascii: bool,
 
-    /// Write what is fetched into a new file, for --replay; without a terminal nothing is shown meanwhile
+    /// Record the session to a new file for --replay; without a terminal, record without displaying anything
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, conflicts_with_all = ["once", "replay"])]
     pub record: Option<PathBuf>,
 
-    /// Show a recording instead of the cluster
+    /// Replay a recording instead of connecting to the cluster
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, conflicts_with = "once")]
     pub replay: Option<PathBuf>,
 
-    /// So many times faster than it was, 0.1 to 1000
+    /// Playback speed multiplier, 0.1 to 1000
     #[arg(long, value_name = "N", default_value_t = 1.0, requires = "replay")]
     pub speed: f64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum TopScreen {
-    /// The cluster
+    /// Cluster overview
     Overview,
-    /// Its nodes
+    /// Node details
     Nodes,
-    /// Its slots
+    /// Slot ownership
     Slots,
     Replication,
-    /// The operation under way, and the last ones
+    /// Current and recent operations
     Rebalance,
-    /// The hottest and the largest keys, and groups of them
+    /// Hot keys, large keys and key groups
     Keys,
-    /// What happened to the cluster
+    /// Cluster events
     Events,
-    /// What other amounts of memory would bring
+    /// Estimated miss ratio at other memory sizes
     Curve,
 }

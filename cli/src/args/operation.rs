@@ -1,4 +1,4 @@
-//! `op`, and the flags of every verb that starts long work or waits for it.
+//! Arguments of `dcache op`, and the flags shared by all commands that start or wait for an operation.
 
 use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use clap_complete::engine::ArgValueCandidates;
@@ -9,26 +9,26 @@ use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub enum OpVerb {
-    /// List the operations, the newest first
+    /// List operations, newest first
     #[command(visible_alias = "ls")]
     List,
-    /// Show one operation
+    /// Show the details of an operation
     Show(OpShow),
-    /// Watch an operation until it is over
+    /// Watch an operation until it finishes
     Watch(OpWatch),
-    /// Begin no further moves
+    /// Pause an operation; no new moves are started
     Pause(OpName),
-    /// Go on
+    /// Resume a paused operation
     Resume(OpName),
-    /// Stop, and take back what has not taken over
+    /// Cancel an operation and roll back unfinished moves
     Cancel(OpCancel),
-    /// Change how fast it goes
+    /// Change the rate and concurrency limits of an operation
     Throttle(OpThrottle),
 }
 
 #[derive(Debug, Args)]
 pub struct OpName {
-    /// The operation [default: the one under way]
+    /// Operation id [default: the operation in progress]
     #[arg(add = ArgValueCandidates::new(candidates::operations))]
     pub id: Option<String>,
 }
@@ -38,7 +38,7 @@ pub struct OpShow {
     #[command(flatten)]
     pub name: OpName,
 
-    /// List its moves, as long as it is under way
+    /// List the individual moves; available only while the operation is in progress
     #[arg(long)]
     pub moves: bool,
 }
@@ -72,14 +72,15 @@ pub struct OpThrottle {
     pub pace: PaceFlags,
 }
 
-/// Flags of every verb that starts an operation.
+/// Flags shared by the commands that start an operation to move partitions.
 #[derive(Clone, Debug, Args)]
 pub struct StartFlags {
-    /// Show the plan and change nothing
+    /// Show the plan without making changes
     #[arg(long)]
     pub dry_run: bool,
 
-    /// Override a safety check: `last-replica` leaves partitions with one copy where there is no node for another
+    /// Override a safety check: `last-replica` allows partitions to be left without a replica if no other node can hold
+    /// one
     #[arg(long, value_name = "CHECK", require_equals = true)]
     pub force: Option<SafetyCheck>,
 
@@ -90,14 +91,14 @@ pub struct StartFlags {
     pub wait: WaitFlags,
 }
 
-/// A safety check that can be overridden by its name.
+/// A safety check that `--force` can override.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum SafetyCheck {
     LastReplica,
 }
 
 impl SafetyCheck {
-    /// As the control API calls it.
+    /// Returns the name of the check in the control API.
     pub fn name(self) -> &'static str {
         match self {
             SafetyCheck::LastReplica => "last-replica",
@@ -105,18 +106,18 @@ impl SafetyCheck {
     }
 }
 
-/// How fast long work may go. What is not given stays as it is, or as the cluster has it by itself.
+/// Flags that throttle an operation. An omitted flag keeps the current value, or the default for a new operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct PaceFlags {
-    /// Bytes a second that one node sends at most, as 40MiB/s; `unlimited` [default: 32MiB/s]
+    /// Maximum send rate per node, such as 40MiB/s, or `unlimited` [default: 32MiB/s]
     #[arg(long, value_name = "SIZE/s", value_parser = rate)]
     pub rate: Option<u64>,
 
-    /// Moves that one node takes part in at once, 1 to 64 [default: 2]
+    /// Maximum number of concurrent moves per node, 1 to 64 [default: 2]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
     pub moves_at_once: Option<u16>,
 
-    /// Slow down when the p99 of clients rises by more than this, as 2ms; `off` [default: 2ms]
+    /// Slow down if client p99 latency rises by more than this, such as 2ms; `off` to disable [default: 2ms]
     #[arg(long, value_name = "DUR", value_parser = guard)]
     pub guard_p99: Option<u64>,
 }
@@ -131,10 +132,10 @@ impl PaceFlags {
     }
 }
 
-/// Whether the end of long work is waited for, and what is told meanwhile.
+/// Flags that control whether a command waits for its operation and how it reports progress.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct WaitFlags {
-    /// Print the operation's id and do not wait for its end
+    /// Print the operation id and exit without waiting for the operation to finish
     #[arg(long, conflicts_with = "wait_timeout")]
     pub no_wait: bool,
 
@@ -144,11 +145,11 @@ pub struct WaitFlags {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct WatchFlags {
-    /// How long to wait for the end, then exit code 5; the work goes on [default: as long as it takes]
+    /// Stop waiting after this long and exit with code 5; the operation continues [default: no limit]
     #[arg(long, value_name = "DUR", value_parser = duration)]
     pub wait_timeout: Option<Duration>,
 
-    /// How progress is told: bars on a terminal and lines elsewhere, or JSON lines on stderr
+    /// Progress format: auto shows bars on a terminal and lines otherwise; json writes JSON lines to stderr
     #[arg(long, value_name = "FORM")]
     pub progress: Option<ProgressForm>,
 }
@@ -156,7 +157,7 @@ pub struct WatchFlags {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum ProgressForm {
     Auto,
-    /// Lines on a terminal too
+    /// Print plain lines, even on a terminal
     Lines,
     Json,
 }

@@ -1,4 +1,4 @@
-//! `rebalance`, and what a plan of one is to heed.
+//! Arguments of `dcache rebalance`, including the flags that constrain its plan.
 
 use super::operation::{OpCancel, OpName, OpThrottle, OpWatch, PaceFlags, StartFlags, WaitFlags};
 use clap::{Args, Subcommand, ValueHint};
@@ -12,15 +12,15 @@ pub struct Rebalance {
     #[command(subcommand)]
     pub verb: Option<RebalanceVerb>,
 
-    /// Only show the plan
+    /// Show the plan without applying it
     #[arg(long, visible_alias = "dry-run")]
     pub plan: bool,
 
-    /// With --plan: write it to this file, for `rebalance apply`
+    /// With --plan, save the plan to this file for `rebalance apply`
     #[arg(long, value_name = "FILE", requires = "plan", value_hint = ValueHint::FilePath)]
     pub out: Option<PathBuf>,
 
-    /// With --plan: exit code 10 when there is something to move
+    /// With --plan, exit with code 10 if any partition would move
     #[arg(long, requires = "plan")]
     pub exit_code: bool,
 
@@ -36,26 +36,26 @@ pub struct Rebalance {
 
 #[derive(Debug, Subcommand)]
 pub enum RebalanceVerb {
-    /// Carry out a plan: that of a file, or a new one
+    /// Apply a saved plan, or create and apply a new one
     Apply(RebalanceApply),
-    /// Watch a rebalance until it is over
+    /// Watch a rebalance until it finishes
     Watch(OpWatch),
-    /// Begin no further moves
+    /// Pause a rebalance; no new moves are started
     Pause(OpName),
-    /// Go on
+    /// Resume a paused rebalance
     Resume(OpName),
-    /// Stop, and take back what has not taken over
+    /// Cancel a rebalance and roll back unfinished moves
     Cancel(OpCancel),
-    /// Change how fast it goes
+    /// Change the rate and concurrency limits of a rebalance
     Throttle(OpThrottle),
-    /// List the rebalances under way and past
+    /// List current and past rebalances
     #[command(visible_alias = "ls")]
     List,
 }
 
 #[derive(Debug, Args)]
 pub struct RebalanceApply {
-    /// A plan that `rebalance --plan --out FILE` wrote [default: plans anew]
+    /// Plan file written by `rebalance --plan --out FILE` [default: create a new plan]
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,
 
@@ -66,14 +66,14 @@ pub struct RebalanceApply {
     pub start: StartFlags,
 }
 
-/// What a plan of a rebalance is to heed.
+/// Flags that constrain a rebalance plan.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Args)]
 pub struct PlanFlags {
-    /// What is to be even: partitions, their memory, or the requests they get; each by the nodes' weights [default: `count`]
+    /// Balance partition count, memory or request load, in proportion to node weights [default: `count`]
     #[arg(long, value_name = "WHAT", value_parser = words(BALANCES, balance_name))]
     pub by: Option<Balance>,
 
-    /// A partition that stays where it is; may be repeated
+    /// Do not move this partition; may be repeated
     #[arg(long = "pin", value_name = "PARTITION")]
     pub pins: Vec<u16>,
 }

@@ -1,4 +1,4 @@
-//! `snapshot`: all keys of the cluster in a folder, and back.
+//! Arguments of `dcache snapshot`, which backs up and restores the cluster.
 
 use super::operation::WaitFlags;
 use clap::{ArgGroup, Args, Subcommand, ValueHint};
@@ -10,30 +10,31 @@ use std::time::Duration;
 
 #[derive(Debug, Subcommand)]
 pub enum SnapshotVerb {
-    /// Write all keys of the cluster into a folder
+    /// Write a snapshot of all keys to a directory
     ///
-    /// Each node writes the partitions that it serves, below its own name in a folder that is named by the time. When DIR is one that all
-    /// nodes share, the snapshot is whole there. When it is on a disk of each node, copy the snapshot's folders of all nodes into one, as with
-    /// `rsync -a`, before you check or restore it; none of their files have the same name.
+    /// The snapshot's directory is named after the current time. Each node writes the partitions that it serves to a
+    /// subdirectory named after the node. If all nodes share DIR, it holds the complete snapshot. If DIR is local to
+    /// each node, merge the nodes' snapshot directories into one, for example with `rsync -a`, before you verify or
+    /// restore the snapshot. File names never collide.
     Create(SnapshotCreate),
-    /// List the whole snapshots in a folder of this machine, the newest first
+    /// List the complete snapshots in a local directory, newest first
     #[command(visible_alias = "ls")]
     List(SnapshotList),
-    /// Check that a snapshot is whole; no node is needed
+    /// Verify that a snapshot is complete and intact; does not need a running node
     Verify(SnapshotVerify),
-    /// Bring the keys of a snapshot into the cluster, which may be another one
+    /// Restore a snapshot into the same cluster or a different one
     Restore(SnapshotRestore),
-    /// Have the cluster make snapshots by itself, or show when it does
+    /// Show or change the schedule for automatic snapshots
     Schedule(SnapshotSchedule),
 }
 
 #[derive(Debug, Args)]
 pub struct SnapshotCreate {
-    /// Folder that is there on every node, and that its user can write to
+    /// Destination directory; must exist on every node and be writable by the node's user
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub to: String,
 
-    /// Bytes a second that one node writes at most, as 40MiB/s; `unlimited` [default: 64MiB/s]
+    /// Maximum write rate per node, such as 40MiB/s, or `unlimited` [default: 64MiB/s]
     #[arg(long, value_name = "SIZE/s", value_parser = rate)]
     pub rate: Option<u64>,
 
@@ -43,26 +44,27 @@ pub struct SnapshotCreate {
 
 #[derive(Debug, Args)]
 pub struct SnapshotList {
-    /// Where snapshots were written to
+    /// Directory that contains the snapshots
     #[arg(value_name = "DIR", default_value = ".", value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,
 }
 
-/// With which sealed files are opened.
+/// Flags that supply the keys for encrypted snapshots.
 #[derive(Debug, Args)]
 pub struct KeyFlags {
-    /// Key of sealed snapshots, as the nodes had it: file:PATH, env:NAME or command:LINE; repeat it if nodes had others
+    /// Encryption key that the nodes used for the snapshot: file:PATH, env:NAME or command:LINE; repeat it if they used
+    /// different keys
     #[arg(long, env = "DCACHE_PERSIST_KEY", value_name = "WHERE")]
     pub persist_key: Vec<KeySource>,
 }
 
 #[derive(Debug, Args)]
 pub struct SnapshotVerify {
-    /// Folder of the snapshot
+    /// Snapshot directory
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,
 
-    /// Read every key too, as restoring it would
+    /// Also load every key, as a restore would
     #[arg(long)]
     pub deep: bool,
 
@@ -72,23 +74,23 @@ pub struct SnapshotVerify {
 
 #[derive(Debug, Args)]
 pub struct SnapshotRestore {
-    /// Folder of the snapshot
+    /// Snapshot directory
     #[arg(value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub dir: PathBuf,
 
-    /// Only keys of this namespace
+    /// Restore only keys in this namespace
     #[arg(long)]
     pub namespace: Option<String>,
 
-    /// What becomes of a key that is in the cluster already
+    /// Action to take if a key already exists in the cluster
     #[arg(long, value_name = "WHAT", default_value = "replace")]
     pub on_conflict: OnConflict,
 
-    /// Read the whole snapshot and tell what is in it; change nothing
+    /// Read the whole snapshot and report its contents without making changes
     #[arg(long)]
     pub dry_run: bool,
 
-    /// Begin anew, even if restoring this snapshot was interrupted
+    /// Start from the beginning instead of resuming an interrupted restore
     #[arg(long)]
     pub from_start: bool,
 
@@ -99,19 +101,19 @@ pub struct SnapshotRestore {
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("new").multiple(true).args(["every", "keep", "to"]).conflicts_with("off"))]
 pub struct SnapshotSchedule {
-    /// How often one is made, as 6h
+    /// Interval between snapshots, such as 6h
     #[arg(long, value_name = "DUR", value_parser = duration, requires_all = ["keep", "to"])]
     pub every: Option<Duration>,
 
-    /// How many whole ones stay in the folder; older ones are removed once a new one is whole
+    /// Number of complete snapshots to keep; older ones are deleted once a new one is complete
     #[arg(long, value_name = "N", requires_all = ["every", "to"])]
     pub keep: Option<u16>,
 
-    /// Folder that is there on every node, and that its user can write to
+    /// Destination directory; must exist on every node and be writable by the node's user
     #[arg(long, value_name = "DIR", requires_all = ["every", "keep"], value_hint = ValueHint::DirPath)]
     pub to: Option<String>,
 
-    /// Make none any more; those that there are stay
+    /// Disable automatic snapshots; existing snapshots are kept
     #[arg(long)]
     pub off: bool,
 }

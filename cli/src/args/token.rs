@@ -1,4 +1,4 @@
-//! `login`, `logout` and `token`: passwords that the cluster makes, with an end.
+//! Arguments of `dcache login` and `dcache token`, which issue expiring tokens.
 
 use clap::{Args, Subcommand, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
@@ -9,43 +9,43 @@ use std::time::Duration;
 
 #[derive(Debug, Args)]
 pub struct LoginArgs {
-    /// How long the login is good, as 30m, 12h or 7d
+    /// Validity period of the login, such as 30m, 12h or 7d
     #[arg(long = "for", value_name = "DUR", default_value = "12h", value_parser = duration)]
     pub life: Duration,
 }
 
 #[derive(Debug, Subcommand)]
 pub enum TokenVerb {
-    /// Make a token: a password for a program, shown once
+    /// Create an API token; it is shown only once
     Create(TokenCreate),
-    /// List tokens; an admin sees those of all users
+    /// List your tokens, or all users' tokens if you are an admin
     #[command(visible_alias = "ls")]
     List,
-    /// Delete a token, which lets nobody in from then on
+    /// Revoke a token
     #[command(visible_alias = "rm")]
     Delete(TokenId),
 }
 
 #[derive(Debug, Args)]
 pub struct TokenCreate {
-    /// What it is for, in your words
+    /// Name that describes the token's purpose
     pub name: String,
 
-    /// User whom it lets in [default: yourself]
+    /// User that the token authenticates as [default: the current user]
     #[arg(long, value_name = "NAME", add = ArgValueCandidates::new(candidates::users))]
     pub owner: Option<String>,
 
-    /// How long the token is good, at most 366d
+    /// Validity period of the token, up to 366d
     #[arg(long = "for", value_name = "DUR", default_value = "90d", value_parser = duration)]
     pub life: Duration,
 
-    /// Write the token to this new file, which you alone can read, and do not show it
+    /// Write the token to this new file, readable only by you, instead of printing it
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub out: Option<PathBuf>,
 }
 
 #[derive(Debug, Args)]
 pub struct TokenId {
-    /// The token's id, as `dcache token list` shows it
+    /// Token id, as shown by `dcache token list`
     pub id: String,
 }

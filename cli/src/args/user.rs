@@ -1,4 +1,4 @@
-//! `user`: who may log in, and what each may do.
+//! Arguments of `dcache user`, which manages users and their permissions.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Subcommand, ValueHint};
@@ -9,24 +9,24 @@ use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
 pub enum UserVerb {
-    /// List the users and their rules
+    /// List users and their ACL rules
     #[command(visible_alias = "ls")]
     List,
-    /// Show one user
+    /// Show a user's role and ACL rules
     Show(UserName),
-    /// Create a user, or change its rules; they are the words of Redis's ACL SETUSER
+    /// Create a user or change its rules, using the syntax of Redis's ACL SETUSER
     Set(UserSet),
-    /// Delete a user and end its connections
+    /// Delete a user and close its connections
     Delete(UserDelete),
-    /// Give a user a password; it is asked for, or read from stdin
+    /// Set a user's password from a prompt or from stdin
     Passwd(UserPasswd),
-    /// Tell whether a user may run a command; nothing is run
+    /// Check whether a user may run a command, without running it
     Can(UserCan),
-    /// List what users were refused, on all nodes
+    /// List denied commands and failed logins from all nodes
     Log(UserLog),
-    /// Take the users of a Redis server's ACL file, or of the `user` lines of its redis.conf
+    /// Import users from a Redis ACL file, or from the `user` lines of a redis.conf
     Import(UserImport),
-    /// Write all users as a Redis server's ACL file, with hashes of their passwords
+    /// Export all users as a Redis ACL file, including password hashes
     Export(UserExportArgs),
 }
 
@@ -37,85 +37,85 @@ fn roles() -> impl TypedValueParser<Value = Role> {
 
 #[derive(Debug, Args)]
 pub struct UserName {
-    /// The user's name
+    /// Name of the user
     #[arg(add = ArgValueCandidates::new(candidates::users))]
     pub name: String,
 }
 
 #[derive(Debug, Args)]
 pub struct UserSet {
-    /// Show what would change and change nothing
+    /// Show what would change without making changes
     #[arg(long)]
     pub dry_run: bool,
 
-    /// What the user may do by the control API, as an operator
+    /// Role that sets the user's permissions in the control API
     #[arg(long, value_name = "ROLE", value_parser = roles())]
     pub role: Option<Role>,
 
-    /// The user's name
+    /// Name of the user
     #[arg(add = ArgValueCandidates::new(candidates::users))]
     pub name: String,
 
-    /// Rules, applied in this order: on, off, ~PATTERN of keys, namespace=NAME,…, &PATTERN of channels, +COMMAND, -COMMAND,
-    /// +@CATEGORY …
+    /// ACL rules, applied in order: on, off, ~PATTERN for keys, namespace=NAME,…, &PATTERN for channels, +COMMAND,
+    /// -COMMAND, +@CATEGORY …
     #[arg(value_name = "RULE", trailing_var_arg = true, allow_hyphen_values = true)]
     pub rules: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct UserDelete {
-    /// The user's name
+    /// Name of the user
     #[arg(add = ArgValueCandidates::new(candidates::users))]
     pub name: String,
 }
 
 #[derive(Debug, Args)]
 pub struct UserPasswd {
-    /// The user's name
+    /// Name of the user
     #[arg(add = ArgValueCandidates::new(candidates::users))]
     pub name: String,
 
-    /// Make a password that nobody can guess, and write it to this new file
+    /// Generate a strong random password and write it to this new file
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub generate: Option<PathBuf>,
 
-    /// Keep the passwords that the user has, so that clients can change over
+    /// Keep the user's existing passwords, so that clients can switch to the new one gradually
     #[arg(long)]
     pub add: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct UserCan {
-    /// The user's name
+    /// Name of the user
     #[arg(add = ArgValueCandidates::new(candidates::users))]
     pub name: String,
 
-    /// The command and its arguments
+    /// Command to check, with its arguments
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     pub command: Vec<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct UserLog {
-    /// Show this user only
+    /// Show only entries for this user
     #[arg(long, value_name = "NAME", add = ArgValueCandidates::new(candidates::users))]
     pub of: Option<String>,
 }
 
 #[derive(Debug, Args)]
 pub struct UserImport {
-    /// The file; - for stdin
+    /// File to import, or - for stdin
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
 
-    /// Show which users would be set and change nothing
+    /// Show which users would be imported without making changes
     #[arg(long)]
     pub dry_run: bool,
 }
 
 #[derive(Debug, Args)]
 pub struct UserExportArgs {
-    /// The new file, which the user alone can read [default: stdout]
+    /// Output file, readable only by you [default: stdout]
     #[arg(value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,
 }

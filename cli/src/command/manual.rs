@@ -1,5 +1,6 @@
-//! Completions, man pages and help, all made from the command tree. `completions/` and `man/` are what `--out` writes; a test
-//! sees to it that they are fresh.
+//! `dcache completions`, `man` and `help`, all generated from the command tree.
+//!
+//! The `completions/` and `man/` directories hold the output of `--out`, and a test checks that they are up to date.
 
 use crate::args::manual::{Completions, Man};
 use crate::help::complete;
@@ -45,7 +46,8 @@ pub fn completions(app: &App, args: &Completions) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// What packages install: asks the `dcache` that is in the PATH, so that it knows keys, nodes and contexts too.
+/// Returns the completion script that packages install. It calls the `dcache` in `PATH`, so that it can also complete
+/// keys, nodes and contexts.
 fn stored_completions(shell: Shell) -> Result<Vec<u8>> {
     let mut script = complete::registration(shell, "dcache").context("cannot make the completions")?;
     if shell == Shell::Zsh {
@@ -54,7 +56,8 @@ fn stored_completions(shell: Shell) -> Result<Vec<u8>> {
     Ok(script)
 }
 
-/// zsh runs a file of its fpath as the function of its name: the first time it is to complete, and not only to register.
+/// Suffix for the zsh script. zsh autoloads a file in its `fpath` as the completion function itself, so the first call
+/// must complete the word as well as register the completer.
 const ZSH_AUTOLOADED: &str =
     "\nif [[ $funcstack[1] == _dcache ]]; then\n    _clap_dynamic_completer_dcache \"$@\"\nfi\n";
 
@@ -91,12 +94,12 @@ pub fn man(app: &App, args: &Man) -> Result<Exit> {
     }
 }
 
-/// Shows a page to a person: by `man`, else as text.
+/// Displays a page with `man`, falling back to plain-text help if that fails.
 fn read(app: &App, page: &[u8], words: &[String]) -> Result<Exit> {
     let mut reader = Command::new("man");
     let Ok(mut child) = reader.args(["-l", "-"]).stdin(Stdio::piped()).spawn() else { return help(app, words) };
     if let Some(mut stdin) = child.stdin.take() {
-        // A reader who leaves early has seen enough.
+        // Ignore write errors, because the user may quit the pager early.
         let _ = stdin.write_all(page);
     }
     match child.wait() {
@@ -105,7 +108,7 @@ fn read(app: &App, page: &[u8], words: &[String]) -> Result<Exit> {
     }
 }
 
-/// The command of these words.
+/// Finds the subcommand that `words` names. If there is none, the error suggests similar names.
 fn find<'a>(tree: &'a Tree, words: &[String]) -> Result<&'a Tree> {
     words.iter().try_fold(tree, |command, word| {
         command.find_subcommand(word).ok_or_else(|| {
@@ -134,7 +137,8 @@ fn page_name(path: &str) -> String {
     if path.is_empty() { "dcache".into() } else { format!("dcache-{}", path.replace(' ', "-")) }
 }
 
-/// One page, its sections put together here: clap_mangen would put examples into a section called EXTRA.
+/// Renders a command's man page section by section, because clap_mangen would put the examples in a section named
+/// EXTRA.
 fn page(command: &Tree, path: &str) -> Result<Vec<u8>> {
     let man = clap_mangen::Man::new(command.clone());
     let mut bytes = Vec::new();
@@ -157,13 +161,15 @@ fn page(command: &Tree, path: &str) -> Result<Vec<u8>> {
     Ok(tidied(&bytes))
 }
 
-/// Without what formatters warn of: a break beside an empty line, and a title of which a missing date moves the rest.
+/// Fixes two constructs that roff formatters warn about: a line break next to an empty line, and a missing date in the
+/// title, which shifts the fields after it.
 fn tidied(page: &[u8]) -> Vec<u8> {
     let text = String::from_utf8_lossy(page).replace("\n.br\n\n.br\n", "\n.sp\n");
     text.replacen("  \"dcache ", " \"\" \"dcache ", 1).into_bytes()
 }
 
-/// What must be there, and that there are options; each stands with its value below.
+/// Returns a SYNOPSIS section with only the required arguments and `[OPTIONS]`. The options are listed in their own
+/// section.
 fn synopsis(command: &Tree) -> Roff {
     let usage = command.clone().render_usage().to_string();
     let usage = usage.trim_start_matches("Usage: ").trim();
@@ -204,7 +210,7 @@ fn see_also(path: &str) -> Roff {
     roff.text([roman("See dcache-exit-codes(7).")]);
     roff.control("SH", ["SEE ALSO"]);
     let parent = path.rsplit_once(' ').map(|(noun, _)| format!("dcache-{noun}(1), "));
-    // The first page leads to all topics, those of commands to what each of them needs.
+    // The main page links to every topic. A command's page links to its parent and the reference pages.
     let parent = parent.unwrap_or_else(|| match path {
         "" => docs::names().filter(|name| *name != "config").map(|name| docs::reference(name) + ", ").collect(),
         _ => "dcache(1), ".into(),

@@ -1,7 +1,7 @@
-//! `dcache version`: this program's, the node's, and whether the two get along.
+//! `dcache version`: shows the client and server versions and whether they are compatible.
 //!
-//! The rule: a client works with nodes of the same and of the previous minor version. A node that cannot be reached is no
-//! failure here; the answer then says so.
+//! A client is compatible with nodes of the same or the previous minor version. An unreachable node is reported, but
+//! does not make the command fail.
 
 use dcache_app::error::Result;
 use dcache_app::exit::Exit;
@@ -17,11 +17,11 @@ use serde::Serialize;
 struct Versions {
     client: String,
     api: &'static str,
-    /// The Redis version whose behaviour clients may expect.
+    /// The Redis version whose behavior dcache implements.
     redis: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     server: Option<ServerVersion>,
-    /// None when no node answered.
+    /// `None` if no node responded.
     compatible: Option<bool>,
 }
 
@@ -66,7 +66,7 @@ pub async fn version(app: &App) -> Result<Exit> {
     Ok(if compatible == Some(false) { Exit::Version } else { Exit::Ok })
 }
 
-/// Same or previous minor version of the server; the patch does not matter.
+/// Returns whether `server` has the same minor version as `client` or the previous one. Patch versions are ignored.
 fn is_compatible(client: &str, server: &str) -> bool {
     let parts = |version: &str| {
         let mut numbers = version.split(['.', '-', '+']).map(|part| part.parse::<u32>().ok());

@@ -1,8 +1,10 @@
-//! Shell completion: the entry point that shells call, and a bash registration that handles keys with a colon.
+//! Shell completion: the entry point that shells call, and a bash script that supports keys containing a colon.
 //!
-//! Bash splits words at `:`, so after `dcache get user:` and TAB clap's own script completes an empty word and inserts `--`.
-//! Ours joins the split words again from the raw line, and trims from the candidates what bash considers written already,
-//! without touching the user's COMP_WORDBREAKS. Candidates from the cluster are in `dcache_app::candidates`.
+//! Bash splits words at `:`, so with clap's script, pressing Tab after `dcache get user:` completes an empty word and
+//! inserts `--`. The script here rejoins the words using the raw command line, then strips from each candidate the
+//! prefix that bash treats as already typed. It does not modify the user's `COMP_WORDBREAKS`.
+//!
+//! Candidates that come from the cluster are in `dcache_app::candidates`.
 
 use clap::Command;
 use clap_complete::engine::CompletionCandidate;
@@ -12,20 +14,20 @@ use std::ffi::OsString;
 use std::io::{self, Write};
 use std::path::Path;
 
-/// Variable that asks for completions instead of a run.
+/// Environment variable that a shell sets to request completions instead of running a command.
 const VARIABLE: &str = "COMPLETE";
 
 const SHELLS: &[&dyn EnvCompleter] = &[&ColonBash, &Elvish, &Fish, &Powershell, &Zsh];
 
-/// Answers a shell that asks for completions. `true`: this run is over.
+/// Handles a completion request from a shell. Returns `true` if there was one, in which case the process should exit.
 pub fn handle_request(tree: fn() -> Command) -> bool {
     let complete = CompleteEnv::with_factory(tree).var(VARIABLE).shells(Shells(SHELLS));
     let is_requested = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty() && value != "0");
-    // A completion that fails offers nothing; telling why would garble the line being typed.
+    // Ignore errors, because printing one would garble the line being typed.
     complete.try_complete(std::env::args_os(), std::env::current_dir().ok().as_deref()).unwrap_or(is_requested)
 }
 
-/// The script a shell sources at its start. `program` is what it will run to get completions.
+/// Returns the script that `shell` sources at startup. The script runs `program` to get completions.
 pub fn registration(shell: Shell, program: &str) -> io::Result<Vec<u8>> {
     let name = match shell {
         Shell::Bash => "bash",
@@ -42,7 +44,7 @@ pub fn registration(shell: Shell, program: &str) -> io::Result<Vec<u8>> {
     Ok(script)
 }
 
-/// Bash with keys like `user:1`.
+/// A bash completer that supports keys containing a colon, such as `user:1`.
 struct ColonBash;
 
 impl EnvCompleter for ColonBash {
@@ -78,8 +80,11 @@ impl EnvCompleter for ColonBash {
     }
 }
 
-/// `COMP_WORDS` holds `user`, `:` and `1` for one word `user:1`. Words that stand without a space between them in `COMP_LINE`
-/// are one; what precedes the last `:` or `=` of it is on the line already and is cut from each answer.
+/// Template of the bash completion script.
+///
+/// Bash splits `user:1` into `user`, `:` and `1` in `COMP_WORDS`. The script rejoins words that have no whitespace
+/// between them in `COMP_LINE`. Everything up to the last `:` or `=` of the current word is already on the line, so it
+/// is stripped from each candidate.
 const BASH: &str = r#"
 _dcache_complete_@NAME@() {
     local IFS=$'\013'
@@ -140,9 +145,9 @@ else
 fi
 "#;
 
-/// What help tells of: commands and topics, and behind `commands` those that clients send.
+/// Returns completions for `dcache help`: command names and topics, or Redis command names after `help commands`.
 pub fn topics() -> Vec<CompletionCandidate> {
-    // What is being completed is not said to this function; the line is in the arguments.
+    // clap does not pass the command line to this function, so read it from the process arguments.
     if ["help", "commands"].iter().all(|wanted| std::env::args_os().any(|word| word == **wanted)) {
         return crate::help::redis_commands::names().into_iter().map(CompletionCandidate::new).collect();
     }

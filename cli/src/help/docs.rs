@@ -1,18 +1,19 @@
-//! The pages of `cli/docs`: one text for readers of the repository, for `dcache help NAME` and for a man page.
+//! Renders the Markdown pages in `cli/docs` as `dcache help NAME` topics and as man pages.
 //!
-//! They keep to a part of Markdown that a few lines read:
+//! The pages use only a small subset of Markdown, which keeps the parser short:
 //!
 //! ```text
-//! # Title     ## Heading     a paragraph     - an item     a table     code between fences
-//! `code`      **strong**     [copies](copies.md), which names another page
+//! # Title     ## Heading     a paragraph     - an item     a table     fenced code
+//! `code`      **strong**     [name](name.md), a link to another page
 //! ```
 //!
-//! A terminal has no room for wide tables, so each becomes a list: the first column, and behind it what the others say.
+//! Wide tables do not fit in a terminal, so each table is rendered as a list, with the first column as the term and the
+//! remaining columns as its description.
 
 use crate::help::layout::{beside, wrapped, wrapped_after};
 use clap_mangen::roff::{Inline, Roff, bold, roman};
 
-/// By the names of their topics.
+/// The Markdown source of each page, keyed by topic name.
 const PAGES: [(&str, &str); 16] = [
     ("install", include_str!("../../docs/install.md")),
     ("nodes", include_str!("../../docs/nodes.md")),
@@ -32,7 +33,7 @@ const PAGES: [(&str, &str); 16] = [
     ("config", include_str!("../../docs/config.md")),
 ];
 
-/// Where what is said behind the first column of a table begins.
+/// Terminal column at which the description of a table row starts.
 const ABOUT_AT: usize = 18;
 
 enum Block {
@@ -41,7 +42,7 @@ enum Block {
     Paragraph(String),
     Item(String),
     Code(Vec<String>),
-    /// A row of a table: its first cell, and the others.
+    /// A table row: its first cell and the remaining cells.
     Row(String, Vec<String>),
 }
 
@@ -49,7 +50,7 @@ pub fn names() -> impl Iterator<Item = &'static str> {
     PAGES.iter().map(|(name, _)| *name)
 }
 
-/// A page in blocks; other pages are called as `reference` says.
+/// Parses the page `name` into blocks. Links to other pages are replaced with the result of `reference`.
 fn read(name: &str, reference: fn(&str) -> String) -> Option<Vec<Block>> {
     let (_, text) = PAGES.iter().find(|(known, _)| *known == name)?;
     let text =
@@ -69,7 +70,7 @@ fn read(name: &str, reference: fn(&str) -> String) -> Option<Vec<Block>> {
             _ if line.starts_with('|') => {
                 let cells: Vec<&str> = line.trim_matches('|').split('|').map(str::trim).collect();
                 match columns.is_empty() {
-                    // Below the heads there is a line of dashes.
+                    // Skip the separator line below the header row.
                     true => (columns, _) = (cells, lines.next()),
                     false => blocks.push(row(&columns, &cells)),
                 }
@@ -87,7 +88,7 @@ fn read(name: &str, reference: fn(&str) -> String) -> Option<Vec<Block>> {
     Some(blocks)
 }
 
-/// Where there are more than two columns, each cell says which it is of.
+/// Builds a table row. If the table has more than two columns, each cell is prefixed with its column header.
 fn row(columns: &[&str], cells: &[&str]) -> Block {
     let mut cells = columns.iter().zip(cells).map(|(column, cell)| match columns.len() {
         0..=2 => (*cell).to_string(),
@@ -97,7 +98,7 @@ fn row(columns: &[&str], cells: &[&str]) -> Block {
     Block::Row(first.trim_start_matches(": ").into(), cells.collect())
 }
 
-/// What `dcache help` prints.
+/// Renders a page as plain text for `dcache help`.
 pub fn text(name: &str) -> Option<String> {
     let plain = |text: &str| text.replace("**", "");
     let mut text = String::new();
@@ -122,7 +123,7 @@ pub fn text(name: &str) -> Option<String> {
     Some(text)
 }
 
-/// What a page's man page is called, with its section.
+/// Returns the name and section of a topic's man page, such as `dcache-tls(7)`.
 pub fn reference(name: &str) -> String {
     match name {
         "config" => "dcache.yaml(5)".into(),
@@ -130,7 +131,7 @@ pub fn reference(name: &str) -> String {
     }
 }
 
-/// The name of the man page's file, and the page.
+/// Renders a topic as a man page. Returns the file name and the page.
 pub fn man(name: &str) -> Option<(String, Roff)> {
     let blocks = read(name, reference)?;
     let reference = reference(name);
@@ -167,20 +168,20 @@ pub fn man(name: &str) -> Option<(String, Roff)> {
     Some((format!("{man}.{section}"), roff))
 }
 
-/// Every second part of a text stands between marks, and in bold.
+/// Splits `text` at its code and strong markers, and sets the marked spans in bold.
 fn spans(text: &str) -> Vec<Inline> {
     let text = text.replace("**", "`");
     text.split('`').enumerate().map(|(index, part)| if index % 2 == 0 { roman(part) } else { bold(part) }).collect()
 }
 
-/// How each man page begins.
+/// Starts a man page with its title header.
 pub fn title(name: &str, section: &str) -> Roff {
     let mut roff = Roff::new();
     roff.control("TH", [name, section, "", &format!("dcache {}", dcache_protocol::VERSION), "dcache"]);
     roff
 }
 
-/// Names of the topics of `dcache help`: the pages of `cli/docs`, then lists to look things up in.
+/// The topics of `dcache help`: the pages in `cli/docs`, followed by the reference lists.
 pub const TOPICS: [&str; 22] = [
     "install",
     "nodes",
@@ -229,7 +230,7 @@ mod tests {
         }
     }
 
-    /// The file is what an administrator sees first, so it must not fall behind the program.
+    /// The packaged `node.yaml` is the first thing an administrator reads, so it must stay in sync with the flags.
     #[test]
     fn the_settings_of_packages_explain_every_flag_and_no_other() {
         let settings = include_str!("../../package/node.yaml");

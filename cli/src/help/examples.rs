@@ -1,9 +1,9 @@
-//! Examples of every command, for its help and its man page. A test parses each.
+//! Usage examples for each command's `--help` and man page. A test checks that every example parses.
 
-/// A command line and what it does.
+/// A command line and its description.
 pub type Example = (&'static str, &'static str);
 
-/// Examples of every leaf, by its words after `dcache`.
+/// The examples for each command, keyed by the command line after `dcache`.
 pub const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "get",

@@ -1,4 +1,4 @@
-//! Help as lines for a terminal: paragraphs, and texts beside what they are about. Tables of figures are in `output.rs`.
+//! Word wrapping and two-column layout for help text. Data tables are rendered by `dcache_app::output`.
 
 use std::fmt::Write as _;
 
@@ -8,7 +8,7 @@ pub fn wrapped(text: &str, indent: usize) -> String {
     wrapped_after(text, indent, indent)
 }
 
-/// Lines of at most [`WIDTH`], the first behind `first` spaces and others behind `rest`.
+/// Wraps `text` at [`WIDTH`] columns, indenting the first line by `first` spaces and later lines by `rest`.
 pub fn wrapped_after(text: &str, first: usize, rest: usize) -> String {
     let mut lines = String::new();
     let mut line = " ".repeat(first);
@@ -29,13 +29,13 @@ pub fn wrapped_after(text: &str, first: usize, rest: usize) -> String {
     lines
 }
 
-/// `what` behind a mark of one character and a blank, and what there is to say about it from column `at` on: on the same line, or
-/// below it where there is no room.
+/// Formats a two-column entry: the one-character `mark`, the term `what`, and the description `about` starting at
+/// column `at`. The description starts on the next line if the term is too long.
 pub fn beside(mark: &str, what: &str, about: &str, at: usize) -> String {
     let about = wrapped(about, at);
     match what.chars().count() + 4 <= at {
         true => format!("{:at$}{}", format!("{mark} {what}"), about.trim_start()),
-        // What does not fit on its line goes on below, further in.
+        // A term that is longer than one line wraps with a hanging indent.
         false => format!("{mark} {}{about}", wrapped(what, 6).trim_start()),
     }
 }

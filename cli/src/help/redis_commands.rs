@@ -1,4 +1,4 @@
-//! The list of the commands that clients may send, made from the node's table: `dcache help commands`, and the man page.
+//! The Redis command reference for `dcache help commands` and its man page, generated from the node's command table.
 
 use crate::help::docs;
 use crate::help::layout::{beside, wrapped, wrapped_after};
@@ -9,15 +9,15 @@ use dcache_node::commands::manual::{GROUPS, at_gateway, in_group, syntax, title}
 use dcache_node::commands::{COMMANDS, Command};
 use std::fmt::Write as _;
 
-/// Where summaries begin.
+/// Terminal column at which command summaries start.
 const SUMMARY_AT: usize = 36;
 
-/// What marks a command that differs.
+/// Marker for a command whose behavior differs from Redis.
 const MARK: &str = "~";
 
-/// `help commands`, with the words behind it.
+/// Returns the text of `dcache help commands`. `words` names a command or group, or is empty for the overview.
 pub fn text(words: &[String]) -> Result<String> {
-    // Words may come as one, in quotes.
+    // A quoted argument may contain several words.
     let words: Vec<&str> = words.iter().flat_map(|word| word.split_whitespace()).collect();
     let name = words.join("|").to_ascii_lowercase();
     let group_name = name.trim_start_matches('@');
@@ -46,7 +46,7 @@ fn unknown(name: &str) -> CliError {
     }
 }
 
-/// All that `help commands` takes.
+/// Returns every group and command name that `dcache help commands` accepts.
 pub fn names() -> Vec<String> {
     let groups = GROUPS.iter().filter(|(group, _)| !in_group(group).is_empty()).map(|(group, _)| format!("@{group}"));
     let commands = COMMANDS.iter().map(|command| command.name.replace('|', " "));
@@ -75,7 +75,7 @@ fn overview() -> String {
     text
 }
 
-/// A command in one line, or in as many as its arguments need.
+/// Formats a command's overview entry, which wraps if its syntax does not fit on one line.
 fn line(command: &Command) -> String {
     let mark = if is_different(command) { MARK } else { " " };
     beside(mark, &syntax(command), command.docs.summary, SUMMARY_AT)
@@ -86,7 +86,7 @@ fn group_text(group: &str, heading: &str) -> String {
     format!("{heading}\n\n{}", entries.join("\n"))
 }
 
-/// Everything about a command.
+/// Formats the full description of a command.
 fn entry(command: &Command) -> String {
     let docs = &command.docs;
     let mut text = wrapped_after(&syntax(command), 0, 4);
@@ -108,7 +108,7 @@ fn entry(command: &Command) -> String {
     text
 }
 
-/// `dcache-commands(7)`
+/// Returns the `dcache-commands(7)` man page.
 pub fn page() -> Roff {
     let mut roff = docs::title("DCACHE-COMMANDS", "7");
     roff.control("SH", ["NAME"]);

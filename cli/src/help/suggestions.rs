@@ -1,9 +1,10 @@
-//! Words that people bring from other tools, and what does their job here. A slip of the pen is clap's business.
+//! Suggests the dcache equivalent of a command name from another tool. Plain typos are left to clap.
 
 use crate::args::Cli;
 use clap::CommandFactory;
 
-/// Behind which noun (none: behind `dcache`), the words, what to type instead.
+/// Suggestions as (parent command, unknown words, hint). The parent is empty for top-level commands, and `WORD` in a
+/// hint is replaced with the word that was typed.
 const POINTERS: &[(&str, &[&str], &str)] = &[
     ("", &["status", "health", "info", "cluster-info"], "dcache cluster status"),
     ("", &["check", "diagnose", "healthcheck"], "what needs attention: dcache cluster status --check --strict"),
@@ -94,7 +95,7 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
     ("context", &["delete", "unset"], "dcache context remove NAME"),
 ];
 
-/// What does the job of a word that is no command, on this command line.
+/// Returns a hint for the unrecognized subcommand `unknown` in the command line `args`, if there is one.
 pub fn to(args: &[&str], unknown: &str) -> Option<String> {
     let at = args.iter().position(|arg| *arg == unknown)?;
     let tree = Cli::command();

@@ -1,30 +1,32 @@
-//! Other processes of this machine: is that id still the node we started, and how to end it.
+//! Identifies and signals the node processes of local clusters.
 
 use dcache_app::os::command_line;
 use rustix::process::{Pid, Signal, kill_process};
 use std::path::Path;
 
-/// Whether process `pid` is a node that was started with this data directory. An id may since belong to somebody else, so the
-/// command line is looked at; a process that ended and was not yet collected has none.
+/// Returns whether process `pid` is a node that was started with `data_dir`.
+///
+/// This checks the command line, because the process id may have been reused. A zombie process has no command line, so
+/// it does not count as running.
 pub fn is_node(pid: u32, data_dir: &Path) -> bool {
     let Some(args) = command_line(pid) else { return false };
     let dir = data_dir.to_string_lossy();
     args.iter().any(|arg| arg == "start") && args.iter().any(|arg| *arg == dir)
 }
 
-/// Asks a process to end in order.
+/// Sends SIGTERM to a process to request a graceful shutdown.
 pub fn terminate(pid: u32) {
     send(pid, Signal::TERM);
 }
 
-/// Ends a process at once.
+/// Sends SIGKILL to a process.
 pub fn kill(pid: u32) {
     send(pid, Signal::KILL);
 }
 
 fn send(pid: u32, signal: Signal) {
     if let Some(pid) = i32::try_from(pid).ok().and_then(Pid::from_raw) {
-        // A process that is gone meanwhile is what was wanted.
+        // Ignore errors, because the process may have exited already.
         let _ = kill_process(pid, signal);
     }
 }

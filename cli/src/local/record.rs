@@ -1,4 +1,6 @@
-//! What is written down about a local cluster, before anything is started: its nodes, their processes, doors and folders.
+//! The on-disk record of a local cluster: its nodes, with their process ids, ports and directories.
+//!
+//! The record is written before any node starts.
 
 use crate::local::process;
 use anyhow::Context as _;
@@ -13,15 +15,16 @@ use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 
-/// First ports: a node takes its cluster door here and every ten above, control and peers beside it.
+/// The first cluster port to try. Later nodes use ports in steps of `CLUSTER_STEP`, and a node's control API and peer
+/// ports follow its cluster port.
 const CLUSTER_PORT: u16 = 7400;
 const CLUSTER_STEP: u16 = 10;
 pub const GATEWAY_PORT: u16 = 6379;
 
-/// Version of the file's form.
+/// Version of the `cluster.json` format.
 pub const FORMAT: u32 = 1;
 
-/// Content of `cluster.json`.
+/// The contents of `cluster.json`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LocalCluster {
@@ -34,13 +37,14 @@ pub struct LocalCluster {
     pub failure_timeout: FailureTimeout,
     pub memory: String,
     pub data_dir: PathBuf,
-    /// The data outlives a stop in the foreground.
+    /// Whether the data is kept when a foreground cluster stops.
     pub keeps_data: bool,
-    /// Context that was selected before this one.
+    /// The context that was selected before this cluster was created.
     #[serde(default)]
     pub context_before: Option<String>,
     pub nodes: Vec<LocalNode>,
-    /// It was started before. A node that lost its data must find the others then, or it would be a cluster of its own.
+    /// Whether the cluster has been started before. If so, nodes start with `--join`, so that one that lost its data
+    /// rejoins the others instead of running on its own.
     #[serde(skip)]
     pub is_known: bool,
 }
@@ -82,7 +86,7 @@ pub fn local_address(port: u16) -> String {
     format!("127.0.0.1:{port}")
 }
 
-/// The lowest ports of the pattern that nobody has, not even in `taken`, which they are added to.
+/// Returns the lowest set of ports that are free and not in `taken`, and adds them to `taken`.
 pub fn choose_ports(taken: &mut BTreeSet<u16>, is_free: &dyn Fn(u16) -> bool) -> Result<Ports> {
     let none = || CliError::failed("no free ports are left on this machine");
     let free = |port: u16, taken: &BTreeSet<u16>| !taken.contains(&port) && is_free(port);
@@ -100,7 +104,7 @@ pub fn root() -> Result<PathBuf> {
     Ok(profile::state_dir()?.join("local"))
 }
 
-/// Names of the local clusters of this user; none when that cannot be told.
+/// Returns the names of this user's local clusters, or an empty list if the state directory cannot be read.
 pub fn names() -> Vec<String> {
     let Ok(entries) = root().and_then(|root| fs::read_dir(root).map_err(|e| CliError::failed(e.to_string()))) else {
         return Vec::new();
@@ -168,17 +172,17 @@ impl LocalCluster {
         }
     }
 
-    /// Removes everything that was written for this cluster: the nodes' data too.
+    /// Removes all of the cluster's files, including the nodes' data, and its context.
     pub fn remove(&self) -> Result<()> {
         for node in &self.nodes {
             remove_dir(&node.data_dir)?;
         }
-        // Somebody else's files in a folder that was given stay.
+        // This fails if the directory is not empty, which preserves unrelated files in a user-supplied directory.
         let _ = fs::remove_dir(&self.data_dir);
         self.forget()
     }
 
-    /// Removes state, logs and context, and leaves the nodes' data.
+    /// Removes the cluster's record, logs and context, but keeps the nodes' data.
     pub fn forget(&self) -> Result<()> {
         self.forget_context()?;
         remove_dir(&LocalCluster::dir(&self.name)?)
@@ -214,7 +218,7 @@ pub fn remove_dir(dir: &Path) -> Result<()> {
     }
 }
 
-/// Keeps a second `init` or `destroy` of the same cluster out until dropped.
+/// Locks the cluster `name` against a concurrent `init` or `destroy` until the returned file is dropped.
 pub fn lock(name: &str) -> Result<File> {
     let path = root()?.join(format!("{name}.lock"));
     let failed = |error: std::io::Error| CliError::failed(format!("cannot open {}", path.display())).why(error);

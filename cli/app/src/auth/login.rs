@@ -1,5 +1,7 @@
-//! Who this program logs in as: by flags, then the environment, then the context, then `dcache login`. Control doors and doors of data are
-//! told the same.
+//! Resolves the credentials that the CLI logs in with.
+//!
+//! The order of precedence is flags, environment variables, the context, and the token saved by `dcache login`. The
+//! control API and the gateway use the same credentials.
 
 use crate::auth::profile::Context;
 use crate::auth::saved::SavedLogins;
@@ -11,9 +13,10 @@ use dcache_client::{Control, Login};
 use dcache_protocol::user::DEFAULT_USER;
 use std::path::PathBuf;
 
-/// Where a login is found. No file is read before it is needed.
+/// The source of the user's credentials. Files are not read until the credentials are needed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Logins {
+    /// The user name from `--user`, `DCACHE_USER` or the context, if any.
     pub user: Option<String>,
     source: SecretSource,
 }
@@ -22,9 +25,9 @@ pub struct Logins {
 enum SecretSource {
     PasswordFile(PathBuf),
     TokenFile(PathBuf),
-    /// Prints a token.
+    /// A shell command that prints a token.
     TokenCommand(String),
-    /// What `dcache login` kept for these endpoints.
+    /// The token that `dcache login` saved for these endpoints.
     Saved(Vec<String>),
 }
 
@@ -35,6 +38,7 @@ impl Default for SecretSource {
 }
 
 impl Logins {
+    /// Selects the source of the credentials for `endpoints`, in order of precedence.
     pub fn of(global: &Global, context: Option<&Context>, endpoints: &[String]) -> Logins {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
         let file = |name: &str| variable(name).map(PathBuf::from);
@@ -53,7 +57,7 @@ impl Logins {
         }
     }
 
-    /// The same for completions, which must neither wait for a program nor ask anything.
+    /// Drops a `token-command` source. Used by shell completion, which must not wait for a command or prompt the user.
     pub fn without_command(self) -> Logins {
         match self.source {
             SecretSource::TokenCommand(_) => Logins { source: SecretSource::default(), ..self },
@@ -61,7 +65,7 @@ impl Logins {
         }
     }
 
-    /// None: nobody logs in.
+    /// Loads the credentials. Returns `None` if there are none.
     pub fn find(&self) -> Result<Option<Login>> {
         let dir = |path: &PathBuf| dcache_node::expand_dir(path.clone());
         Ok(match &self.source {
@@ -78,14 +82,16 @@ impl Logins {
         })
     }
 
-    /// The password alone, which is worth more than a token.
+    /// Loads the user name and password if the source is a password file. Tokens are ignored, because they grant less
+    /// than a password.
     pub fn password(&self) -> Result<Option<Login>> {
         let SecretSource::PasswordFile(file) = &self.source else { return Ok(None) };
         let password = secret::from_file(&dcache_node::expand_dir(file.clone())?)?;
         Ok(Some(Login::Password { user: self.user.clone().unwrap_or_else(|| DEFAULT_USER.into()), password }))
     }
 
-    /// The same for doors of data, where a user without a password is a mistake.
+    /// Loads the credentials for the gateway. Unlike [`Logins::find`], this fails if a user is specified without a
+    /// password or token.
     pub fn find_for_data(&self) -> Result<Option<Login>> {
         match (self.find()?, &self.user) {
             (None, Some(user)) => Err(CliError::usage(format!("user {user} has to log in with a password"))
@@ -96,7 +102,7 @@ impl Logins {
     }
 }
 
-/// User and password as doors of data want them.
+/// Returns the user name and password for `AUTH`. For a token, asks the control API which user it belongs to.
 pub async fn spoken(control: &Control, login: Login) -> Result<(String, String)> {
     let token = match login {
         Login::Password { user, password } => return Ok((user, password)),

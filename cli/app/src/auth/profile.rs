@@ -1,7 +1,9 @@
-//! Which cluster is meant: flag, then environment, then the config file's selected context, then this machine.
+//! Contexts, and the selection of the cluster that a command connects to.
 //!
-//! Contexts are kept in `dcache/config.yaml` in the user's config folder, readable by the user alone. State (local clusters,
-//! reports) goes to the state folder, never here.
+//! The order of precedence is flags, environment variables, the selected context, and the node on this machine.
+//!
+//! Contexts are stored in `dcache/config.yaml` in the user's config directory, readable only by that user. State such
+//! as local clusters and crash reports belongs in the state directory instead.
 
 use crate::auth::login::Logins;
 use crate::auth::trust::TrustFiles;
@@ -18,44 +20,45 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-/// Control door asked when nothing says otherwise.
+/// The control API address to use if no cluster is selected.
 pub const BUILT_IN: &str = "127.0.0.1:7401";
 
-/// A named cluster.
+/// A named cluster, with the settings for connecting to it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct Context {
-    /// Control doors, `host:port`.
+    /// Control API addresses, as `host:port`.
     pub endpoints: Vec<String>,
-    /// Dangerous verbs ask for the context's name.
+    /// Whether dangerous commands require the context's name as confirmation.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub protected: bool,
-    /// TAB may scan for key names.
+    /// Whether tab completion may scan the cluster for key names.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub complete_keys: bool,
-    /// Authorities of the nodes' certificates.
+    /// Path of the CA certificates for verifying nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cacert: Option<PathBuf>,
-    /// The user's own certificate and its key.
+    /// Path of the client certificate.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cert: Option<PathBuf>,
+    /// Path of the client certificate's private key.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cert_key: Option<PathBuf>,
-    /// Who logs in.
+    /// The user to log in as.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub user: Option<String>,
-    /// Its password, in one line.
+    /// Path of a file that contains the user's password on one line.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub password_file: Option<PathBuf>,
-    /// Has a token instead.
+    /// Path of a file that contains a token, used instead of a password.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_file: Option<PathBuf>,
-    /// Prints a token; run by `sh`.
+    /// A command that prints a token. It is run with `sh -c`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub token_command: Option<String>,
 }
 
-/// Content of `config.yaml`.
+/// The contents of `config.yaml`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 struct ConfigFile {
@@ -70,42 +73,48 @@ struct ConfigFile {
     contexts: BTreeMap<String, Context>,
 }
 
-/// The contexts, as read from the file.
+/// The contexts loaded from the config file.
 #[derive(Clone, Debug)]
 pub struct Profiles {
     path: PathBuf,
+    /// Name of the selected context, if any.
     pub current: Option<String>,
+    /// All contexts, by name.
     pub contexts: BTreeMap<String, Context>,
 }
 
-/// The cluster this run talks to.
+/// The cluster that a command connects to, with its credentials.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Target {
+    /// The cluster's control API addresses.
     pub endpoints: Vec<String>,
-    /// Name of the context, when it comes from one.
+    /// Name of the context, if the target comes from one.
     pub context: Option<String>,
+    /// Whether the target comes from a protected context.
     pub protected: bool,
-    /// Where this was found, in words.
+    /// A short description of how the target was selected, such as `--endpoint`.
     pub source: &'static str,
-    /// What nodes are trusted by, and this user's certificate.
+    /// The CA certificates and client certificate for TLS.
     pub trust: TrustFiles,
-    /// Who this user is.
+    /// The source of the login credentials.
     pub logins: Logins,
 }
 
 impl Target {
-    /// The context's name when dangerous verbs must ask for it.
+    /// Returns the context's name if the context is protected.
     pub fn protected_name(&self) -> Option<&str> {
         self.context.as_deref().filter(|_| self.protected)
     }
 
-    /// The control API at these endpoints of it.
+    /// Returns a control API client for `endpoints`, using this target's TLS settings and credentials.
     pub fn control(&self, endpoints: &[String], timeout: Duration) -> Result<Control> {
         Ok(self.trust.control(endpoints, timeout)?.logged_in(self.logins.find()?))
     }
 
-    /// Whoever names an authority means https, where an endpoint does not say. What the environment names is not meant for contexts,
-    /// which have a field for it.
+    /// Merges the TLS files from the flags and the environment into the target.
+    ///
+    /// If a CA is configured, endpoints without a scheme use `https`. A CA from the environment does not switch a
+    /// context to `https`, because contexts have their own `cacert` field.
     fn trusting(self, global: &Global, environment: TrustFiles) -> Target {
         let chosen = TrustFiles::of_flags(&global.trust).or(self.trust);
         let is_https = chosen.cacert.is_some() || self.context.is_none() && environment.cacert.is_some();
@@ -119,7 +128,7 @@ impl Target {
 }
 
 impl Profiles {
-    /// Reads the file; without one there are no contexts.
+    /// Loads the config file. A missing file is treated as having no contexts.
     pub fn load() -> Result<Profiles> {
         let dir = dcache_node::xdg::config_dir().ok_or_else(|| {
             CliError::failed("no config folder").why("neither XDG_CONFIG_HOME nor HOME is set").hint("set HOME")
@@ -142,7 +151,7 @@ impl Profiles {
         Ok(Profiles { path, current: file.current, contexts: file.contexts })
     }
 
-    /// Writes the file whole, so that a crash leaves the old or the new one.
+    /// Writes the config file atomically, so that a crash leaves either the old or the new contents.
     pub fn save(&self) -> Result<()> {
         let file = ConfigFile {
             api_version: Some(API_VERSION.into()),
@@ -157,7 +166,7 @@ impl Profiles {
         })
     }
 
-    /// The context of that name, or an error with the names nearest to it.
+    /// Returns the context `name`. If there is none, the error suggests similar names.
     pub fn context(&self, name: &str) -> Result<&Context> {
         self.contexts.get(name).ok_or_else(|| {
             CliError::no_such("context", name, self.contexts.keys().map(String::as_str))
@@ -165,14 +174,14 @@ impl Profiles {
         })
     }
 
-    /// The cluster to talk to, by the order of precedence.
+    /// Returns the cluster selected by the flags, the environment or the config file, in that order of precedence.
     pub fn target(&self, global: &Global) -> Result<Target> {
         let variable = |name: &str| std::env::var(name).ok().filter(|value| !value.trim().is_empty());
         let target = self.choose(global, variable("DCACHE_CONTEXT"), variable("DCACHE_ENDPOINTS"))?;
         Ok(self.logging_in(target.trusting(global, TrustFiles::of_environment()), global))
     }
 
-    /// The cluster of a context, whatever is selected.
+    /// Returns the cluster of the context `name`, regardless of which context is selected.
     pub fn target_named(&self, name: &str, global: &Global) -> Result<Target> {
         Ok(self.logging_in(self.named(name, "its name")?.trusting(global, TrustFiles::of_environment()), global))
     }
@@ -182,7 +191,7 @@ impl Profiles {
         Target { logins: Logins::of(global, context, &target.endpoints), ..target }
     }
 
-    /// The context of that name, as it is in the file.
+    /// Returns the context `name` as a target, without applying flags or environment variables.
     fn named(&self, name: &str, source: &'static str) -> Result<Target> {
         let context = self.context(name)?;
         let (endpoints, protected, trust) =
@@ -212,7 +221,7 @@ impl Profiles {
     }
 }
 
-/// Writes a file that only the user can read, by way of a temporary one beside it.
+/// Atomically writes a file that only its owner can read, using a temporary file in the same directory.
 pub fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     let dir = path.parent().unwrap_or(Path::new("."));
     fs::create_dir_all(dir)?;
@@ -228,14 +237,14 @@ pub fn write_private(path: &Path, bytes: &[u8]) -> std::io::Result<()> {
     match written.and_then(|()| fs::rename(&temporary, path)) {
         Ok(()) => Ok(()),
         Err(error) => {
-            // What is left over is only a temporary file.
+            // Ignore errors, because at worst a temporary file is left behind.
             let _ = fs::remove_file(&temporary);
             Err(error)
         }
     }
 }
 
-/// A name a context may have.
+/// Checks that `name` is a valid context name.
 pub fn check_name(name: &str) -> Result<()> {
     if is_name(name) {
         return Ok(());
@@ -244,7 +253,7 @@ pub fn check_name(name: &str) -> Result<()> {
         .why("a name has 1 to 64 letters, digits, '-', '_' or '.'"))
 }
 
-/// Folder for what this program remembers: local clusters and reports of bugs.
+/// Returns the CLI's state directory, which holds local clusters, saved logins and crash reports.
 pub fn state_dir() -> Result<PathBuf> {
     let dir = dcache_node::xdg::state_dir();
     dir.map(|dir| dir.join("dcache")).ok_or_else(|| CliError::failed("no folder for state").hint("set HOME"))

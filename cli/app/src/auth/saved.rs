@@ -1,5 +1,7 @@
-//! What `dcache login` keeps: tokens in the state folder, in a file that the user alone can read. A token is shown to the very endpoints that
-//! it was made at, whatever context names them.
+//! The tokens saved by `dcache login`.
+//!
+//! They are stored in the state directory, in a file that only the user can read. A token is looked up by the endpoints
+//! that it was created for, regardless of which context lists them.
 
 use crate::auth::profile::{state_dir, write_private};
 use crate::error::{CliError, Result};
@@ -10,16 +12,22 @@ use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 
+/// A token saved by `dcache login`.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SavedLogin {
+    /// The control API addresses that the token was created for.
     pub endpoints: Vec<String>,
+    /// The user that the token authenticates as.
     pub user: String,
+    /// The secret token.
     pub token: String,
+    /// Expiry time, in milliseconds since the Unix epoch.
     pub ends_unix_ms: u64,
 }
 
 impl SavedLogin {
+    /// Returns the token's public id, or an empty string if the token is malformed.
     pub fn id(&self) -> &str {
         id_in(self.token.as_bytes()).unwrap_or_default()
     }
@@ -29,12 +37,14 @@ impl SavedLogin {
     }
 }
 
+/// The unexpired logins in `logins.json`.
 pub struct SavedLogins {
     path: PathBuf,
     all: Vec<SavedLogin>,
 }
 
 impl SavedLogins {
+    /// Loads the saved logins, skipping expired ones. A missing file is treated as empty.
     pub fn load() -> Result<SavedLogins> {
         SavedLogins::load_from(state_dir()?.join("logins.json"))
     }
@@ -53,20 +63,23 @@ impl SavedLogins {
         Ok(SavedLogins { path, all })
     }
 
+    /// Returns the login that was saved for any of `endpoints`.
     pub fn find(&self, endpoints: &[String]) -> Option<&SavedLogin> {
         self.all.iter().find(|saved| saved.is_for(endpoints))
     }
 
+    /// Removes and returns the login that was saved for any of `endpoints`.
     pub fn take(&mut self, endpoints: &[String]) -> Option<SavedLogin> {
         let place = self.all.iter().position(|saved| saved.is_for(endpoints))?;
         Some(self.all.remove(place))
     }
 
+    /// Adds a login. It is not written to disk until [`SavedLogins::save`] is called.
     pub fn add(&mut self, saved: SavedLogin) {
         self.all.push(saved);
     }
 
-    /// Whole, so that a crash leaves the old or the new file.
+    /// Writes the file atomically, so that a crash leaves either the old or the new contents.
     pub fn save(&self) -> Result<()> {
         let failed = |why: String| CliError::failed(format!("cannot write {}", shown(&self.path))).why(why);
         let bytes = serde_json::to_vec_pretty(&self.all).map_err(|error| failed(error.to_string()))?;

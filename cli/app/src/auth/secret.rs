@@ -1,5 +1,7 @@
-//! Passwords and tokens on their way in: typed without being shown, or the one line of a file or of stdin. They are never arguments, which others on
-//! the machine can read, and never printed.
+//! Reads passwords and tokens from a hidden prompt, a file, stdin or a command.
+//!
+//! Secrets are never accepted as arguments, which other users of the machine can see, and this module never prints
+//! them.
 
 use crate::error::{CliError, Result};
 use crate::exit::Exit;
@@ -17,7 +19,7 @@ use std::process::{Command, Stdio};
 use std::sync::{Mutex, PoisonError, mpsc};
 use std::time::Duration;
 
-/// The one line of a file.
+/// Reads a password from a file that contains a single line.
 pub fn from_file(path: &Path) -> Result<String> {
     let failed = |why: String| {
         CliError::usage(format!("no password in {}", path.display())).why(why).hint("write it there, in one line")
@@ -26,12 +28,12 @@ pub fn from_file(path: &Path) -> Result<String> {
     line_of(file).map_err(failed)
 }
 
-/// The token of a file, which must be its owner's alone.
+/// Reads a token from a file. Fails if the file is accessible to anyone but its owner.
 pub fn token_from_file(path: &Path) -> Result<String> {
     let failed = |why: String| CliError::usage(format!("no token in {}", path.display())).why(why);
     let file = File::open(path).map_err(|error| failed(error.to_string()))?;
     let metadata = file.metadata().map_err(|error| failed(error.to_string()))?;
-    // A pipe of the shell has no others who could read it.
+    // Check only regular files. Other users cannot read a pipe that the shell created.
     if metadata.is_file() && metadata.mode() & 0o077 != 0 {
         let path = path.display();
         return Err(CliError::usage(format!("others can read the token file {path}")).hint(format!("chmod 600 {path}")));
@@ -39,13 +41,13 @@ pub fn token_from_file(path: &Path) -> Result<String> {
     token_in(line_of(file)).map_err(|why| failed(why).hint("make one: dcache token create NAME --out FILE"))
 }
 
-/// What programs that print a token printed: each is run once, however many nodes are asked.
+/// Tokens cached by command, so that each `token-command` runs only once even if several nodes are contacted.
 static PRINTED: Mutex<BTreeMap<String, String>> = Mutex::new(BTreeMap::new());
 
-/// How long such a program may take: it may ask its user something.
+/// Timeout for a `token-command`. It is long because the command may prompt the user.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The token that a context's `token-command` prints.
+/// Runs a context's `token-command` and returns the token that it prints.
 pub fn token_of_command(command: &str) -> Result<String> {
     let mut printed = PRINTED.lock().unwrap_or_else(PoisonError::into_inner);
     if let Some(token) = printed.get(command) {
@@ -64,11 +66,11 @@ pub fn token_of_command(command: &str) -> Result<String> {
         .map_err(|error| failed(error.to_string()))?;
     let (sender, receiver) = mpsc::channel();
     if let Some(stdout) = child.stdout.take() {
-        // Ends with the program's output, or with this process.
+        // The thread ends when the command closes its output, or when this process exits.
         std::thread::spawn(move || sender.send(line_of(stdout)));
     }
     let Ok(line) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
-        // It may have ended by itself just now.
+        // Ignore errors, because the command may have just exited.
         let _ = child.kill();
         return Err(failed(format!("it printed nothing within {} s", COMMAND_TIMEOUT.as_secs())));
     };
@@ -89,7 +91,7 @@ fn token_in(line: std::result::Result<String, String>) -> std::result::Result<St
     }
 }
 
-/// The name of whoever logs in.
+/// Prompts for a user name. Returns the default user if the answer is empty or prompting is not possible.
 pub fn prompt_user(out: &Output, no_input: bool) -> Result<String> {
     if no_input || !io::stdin().is_terminal() {
         return Ok(DEFAULT_USER.into());
@@ -104,7 +106,7 @@ pub fn prompt_user(out: &Output, no_input: bool) -> Result<String> {
     })
 }
 
-/// The password of somebody who has one: typed once on a terminal, else the one line of stdin.
+/// Prompts for an existing password, or reads it from stdin if stdin is not a terminal.
 pub fn prompt_password(out: &Output, whose: &str, no_input: bool) -> Result<String> {
     if !io::stdin().is_terminal() {
         return of_stdin();
@@ -120,7 +122,7 @@ fn of_stdin() -> Result<String> {
     line_of(io::stdin().lock()).map_err(failed)
 }
 
-/// A new password: typed twice on a terminal, else the one line of stdin.
+/// Prompts twice for a new password, or reads it from stdin if stdin is not a terminal.
 pub fn prompt_new_password(out: &Output, whose: &str, no_input: bool) -> Result<String> {
     if !io::stdin().is_terminal() {
         return of_stdin();
@@ -143,17 +145,17 @@ fn line_of(source: impl Read) -> std::result::Result<String, String> {
     String::from_utf8(password_in(&bytes)?.to_vec()).map_err(|_| "it is not UTF-8".into())
 }
 
-/// The terminal is as before when this is dropped.
+/// A guard that takes the terminal out of raw mode when dropped.
 struct Hidden;
 
 impl Drop for Hidden {
     fn drop(&mut self) {
-        // Nothing else can be done about a terminal that is gone.
+        // Ignore errors, because a closed terminal cannot be restored.
         let _ = disable_raw_mode();
     }
 }
 
-/// Reads a line that the terminal does not show.
+/// Prints `question` and reads a line from the terminal without echoing it.
 fn prompt(out: &Output, question: &str) -> Result<String> {
     let failed = |error: io::Error| CliError::failed("cannot read the password").why(error);
     out.prompt(question);

@@ -1,4 +1,6 @@
-//! Whom this program trusts when it speaks to nodes by TLS, and who it says it is: by flags, then the context, then the environment.
+//! TLS settings for connections to nodes: the trusted CAs and the client certificate.
+//!
+//! The order of precedence is flags, the context, and environment variables.
 
 use crate::auth::profile::Context;
 use crate::error::{CliError, Result};
@@ -9,29 +11,35 @@ use dcache_protocol::tls::TlsMode;
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Files in PEM form.
+/// Paths of the PEM files for TLS connections to nodes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TrustFiles {
+    /// The CA certificates for verifying nodes. If `None`, the system's CAs are used.
     pub cacert: Option<PathBuf>,
+    /// The client certificate.
     pub cert: Option<PathBuf>,
+    /// The client certificate's private key.
     pub cert_key: Option<PathBuf>,
 }
 
 impl TrustFiles {
+    /// Returns the paths from `--cacert`, `--cert` and `--cert-key`.
     pub fn of_flags(flags: &TrustFlags) -> TrustFiles {
         TrustFiles { cacert: flags.cacert.clone(), cert: flags.client_cert.clone(), cert_key: flags.client_key.clone() }
     }
 
+    /// Returns the paths stored in `context`.
     pub fn of_context(context: &Context) -> TrustFiles {
         TrustFiles { cacert: context.cacert.clone(), cert: context.cert.clone(), cert_key: context.cert_key.clone() }
     }
 
+    /// Returns the paths from `DCACHE_CACERT`, `DCACHE_CERT` and `DCACHE_CERT_KEY`.
     pub fn of_environment() -> TrustFiles {
         let file = |name: &str| std::env::var_os(name).filter(|value| !value.is_empty()).map(PathBuf::from);
         TrustFiles { cacert: file("DCACHE_CACERT"), cert: file("DCACHE_CERT"), cert_key: file("DCACHE_CERT_KEY") }
     }
 
-    /// What `other` says where this says nothing. A certificate and its key come from one place.
+    /// Fills unset paths from `other`. The certificate and its key are always taken from the same source.
     pub fn or(self, other: TrustFiles) -> TrustFiles {
         let cacert = self.cacert.or(other.cacert);
         match (self.cert, self.cert_key) {
@@ -40,7 +48,7 @@ impl TrustFiles {
         }
     }
 
-    /// The same with whole paths, for a file that is read from other folders too.
+    /// Makes the paths absolute, so that they can be saved in a context and used from any directory.
     pub fn in_full(self) -> Result<TrustFiles> {
         let full = |path: Option<PathBuf>| path.map(std::path::absolute).transpose();
         let whole =
@@ -48,14 +56,15 @@ impl TrustFiles {
         whole().map_err(|error: std::io::Error| CliError::usage("a path is of no use").why(error))
     }
 
-    /// The control API at these endpoints. The files are read only if one of them is https.
+    /// Returns a control API client for `endpoints`. The files are read only if an endpoint uses `https`.
     pub fn control(&self, endpoints: &[String], timeout: Duration) -> Result<Control> {
         let is_any_https = endpoints.iter().any(|endpoint| is_https(endpoint));
         let tls = is_any_https.then(|| self.tls()).transpose()?;
         Ok(Control::new_by(endpoints, timeout, tls.as_ref())?)
     }
 
-    /// How the gateway of the node that answered is reached: by TLS if the control API is and the gateway can, or if it must be.
+    /// Returns the TLS settings for connecting to the gateway of `node`, or `None` for an unencrypted connection. If
+    /// TLS is optional on the gateway, it is used only if the control API connection uses it.
     pub fn gateway(&self, control: &Control, node: &NodeIdentity) -> Result<Option<Tls>> {
         let is_encrypted = match node.tls.gateway {
             TlsMode::Off => false,
@@ -65,7 +74,7 @@ impl TrustFiles {
         is_encrypted.then(|| self.tls()).transpose()
     }
 
-    /// Reads the files.
+    /// Loads the files into a TLS client configuration.
     fn tls(&self) -> Result<Tls> {
         let identity = match (self.cert.clone(), self.cert_key.clone()) {
             (Some(cert), Some(key)) => Some((cert, key)),
@@ -79,6 +88,7 @@ impl TrustFiles {
     }
 }
 
+/// Returns whether `endpoint` has the `https` scheme.
 pub fn is_https(endpoint: &str) -> bool {
     endpoint.trim_start().starts_with("https://")
 }

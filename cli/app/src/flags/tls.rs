@@ -1,22 +1,23 @@
-//! Flags about encryption: those of every verb, which speaks to nodes, and those of a node that starts.
+//! TLS flags: the client flags that every command accepts, and the server flags of `dcache node start`.
 
 use clap::builder::PossibleValuesParser;
 use clap::{Args, ValueHint};
 use dcache_protocol::tls::TlsMode;
 use std::path::PathBuf;
 
-/// Whom this program trusts, and who it is.
+/// The TLS flags for the CLI's connections to nodes.
 #[derive(Clone, Debug, Default, Args)]
 pub struct TrustFlags {
-    /// Authorities that signed the nodes' certificates, instead of this machine's; endpoints are https then; environment: DCACHE_CACERT
+    /// CA certificates for verifying nodes, instead of the system's CAs; endpoints then default to https; environment:
+    /// DCACHE_CACERT
     #[arg(long, global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub cacert: Option<PathBuf>,
 
-    /// Certificate of yours, for nodes that want one; environment: DCACHE_CERT
+    /// Client certificate, for nodes that require one; environment: DCACHE_CERT
     #[arg(long = "cert", global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub client_cert: Option<PathBuf>,
 
-    /// Private key of that certificate; environment: DCACHE_CERT_KEY
+    /// Private key of the client certificate; environment: DCACHE_CERT_KEY
     #[arg(long = "cert-key", global = true, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub client_key: Option<PathBuf>,
 }
@@ -25,47 +26,47 @@ fn modes() -> PossibleValuesParser {
     PossibleValuesParser::new(TlsMode::ALL.map(TlsMode::name))
 }
 
-/// What a node proves itself with, and where it takes TLS.
+/// The flags that set a node's certificate and the TLS mode of each port.
 #[derive(Debug, Args)]
 #[command(next_help_heading = "Encryption (dcache help tls)")]
 pub struct NodeTls {
-    /// The node's certificate in PEM form, authorities between behind it
+    /// PEM certificate chain: server certificate first, then intermediates
     #[arg(long, env = "DCACHE_TLS_CERT", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub tls_cert: Option<PathBuf>,
 
-    /// Private key of that certificate
+    /// Private key of the server certificate
     #[arg(long, env = "DCACHE_TLS_KEY", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub tls_key: Option<PathBuf>,
 
-    /// Authorities of clients' certificates
+    /// CA certificates for verifying client certificates
     #[arg(long, env = "DCACHE_TLS_CA", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub tls_ca: Option<PathBuf>,
 
-    /// Names that clients use for every node; the certificate must have them
+    /// Hostnames that clients use to reach any node; the certificate must include them
     #[arg(long, env = "DCACHE_TLS_NAMES", value_name = "NAME", value_delimiter = ',')]
     pub tls_names: Vec<String>,
 
-    /// Whether clients show a certificate [default: off]
+    /// Whether clients must present a certificate [default: off]
     #[arg(long, env = "DCACHE_TLS_CLIENT_CERTIFICATES", value_name = "MODE", value_parser = modes())]
     pub tls_client_certificates: Option<String>,
 
-    /// Whether doors take TLS on their ports [default: optional with a certificate]
+    /// TLS mode of the gateway, cluster, control API and memcached ports [default: optional if a certificate is set]
     #[arg(long, env = "DCACHE_TLS_MODE", value_name = "MODE", value_parser = modes())]
     pub tls_mode: Option<String>,
 
-    /// The same of the gateway alone
+    /// TLS mode of the gateway port; overrides --tls-mode
     #[arg(long, env = "DCACHE_TLS_GATEWAY", value_name = "MODE", value_parser = modes())]
     pub tls_gateway: Option<String>,
 
-    /// The same of the door for cluster-aware clients
+    /// TLS mode of the cluster port; overrides --tls-mode
     #[arg(long, env = "DCACHE_TLS_LISTEN", value_name = "MODE", value_parser = modes())]
     pub tls_listen: Option<String>,
 
-    /// The same of the control API
+    /// TLS mode of the control API port; overrides --tls-mode
     #[arg(long, env = "DCACHE_TLS_CONTROL", value_name = "MODE", value_parser = modes())]
     pub tls_control: Option<String>,
 
-    /// The same of memcached's door
+    /// TLS mode of the memcached port; overrides --tls-mode
     #[arg(long, env = "DCACHE_TLS_MEMCACHED", value_name = "MODE", value_parser = modes())]
     pub tls_memcached: Option<String>,
 }

@@ -1,4 +1,4 @@
-//! What the values of flags may be, beyond what the parser knows by itself: durations, sizes, rates, versions, `none`.
+//! Parsers for flag values that clap does not support directly: durations, sizes, rates, versions and `none`.
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use dcache_protocol::Persist;
@@ -7,18 +7,20 @@ use dcache_protocol::size::{parse_duration_ms, parse_size};
 use dcache_protocol::tag_rule::TagRule;
 use std::time::Duration;
 
-/// A number, or `none`: bytes or milliseconds.
+/// A numeric flag value, or `None` for `none`. The unit depends on the flag.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Maybe(pub Option<u64>);
 
-/// When keys go to disk; none: as the namespace `default` says.
+/// The value of `--persist`. `None` inherits the setting of the `default` namespace.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PersistOr(pub Option<Persist>);
 
+/// Parses a persistence schedule, or `default`.
 pub fn persist(text: &str) -> Result<PersistOr, String> {
     if text == "default" { Ok(PersistOr(None)) } else { text.parse().map(|persist| PersistOr(Some(persist))) }
 }
 
+/// Parses a non-zero duration, such as `500ms` or `1h30m`.
 pub fn duration(text: &str) -> Result<Duration, String> {
     match parse_duration_ms(text)? {
         0 => Err("a duration here is above 0".into()),
@@ -26,7 +28,7 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     }
 }
 
-/// As builds say theirs: a slip in it would be waited for in vain.
+/// Parses a version such as `0.2.0`, with an optional suffix. An upgrade to a mistyped version would wait forever.
 pub fn version(text: &str) -> Result<String, String> {
     let numbers = text.split(['-', '+']).next().unwrap_or_default();
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
@@ -36,7 +38,7 @@ pub fn version(text: &str) -> Result<String, String> {
     }
 }
 
-/// Bytes a second; 0: no limit.
+/// Parses a rate such as `40MiB/s` into bytes per second. `unlimited` is 0.
 pub fn rate(text: &str) -> Result<u64, String> {
     match text {
         "unlimited" => Ok(0),
@@ -44,7 +46,7 @@ pub fn rate(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Microseconds; 0: off.
+/// Parses the duration of `--guard-p99` into microseconds. `off` is 0.
 pub fn guard(text: &str) -> Result<u64, String> {
     match text {
         "off" => Ok(0),
@@ -52,19 +54,22 @@ pub fn guard(text: &str) -> Result<u64, String> {
     }
 }
 
-/// A size checked here and passed on as text.
+/// Validates a size and returns it unchanged as text.
 pub fn size_text(text: &str) -> Result<String, String> {
     parse_size(text).map(|_| text.to_string())
 }
 
+/// Parses a size into bytes, or `none`.
 pub fn maybe_size(text: &str) -> Result<Maybe, String> {
     if text == "none" { Ok(Maybe(None)) } else { parse_size(text).map(|bytes| Maybe(Some(bytes))) }
 }
 
+/// Parses a duration into milliseconds, or `none`.
 pub fn maybe_duration(text: &str) -> Result<Maybe, String> {
     if text == "none" { Ok(Maybe(None)) } else { parse_duration_ms(text).map(|ms| Maybe(Some(ms))) }
 }
 
+/// Parses a TTL jitter percentage such as `10%`, or `none`.
 pub fn maybe_percent(text: &str) -> Result<Maybe, String> {
     if text == "none" {
         return Ok(Maybe(None));
@@ -76,7 +81,7 @@ pub fn maybe_percent(text: &str) -> Result<Maybe, String> {
     }
 }
 
-/// A tag that follows from a key's name, or `none`.
+/// Validates a rule that derives a tag from a key's name, or `none`, and returns it unchanged.
 pub fn tag_rule(text: &str) -> Result<String, String> {
     if text != "none" {
         text.parse::<TagRule>()?;
@@ -84,6 +89,8 @@ pub fn tag_rule(text: &str) -> Result<String, String> {
     Ok(text.to_owned())
 }
 
+/// Parses a node count of up to `REPLICAS_MAX + 1`, or `none`. The extra one allows for counts that include the
+/// primary.
 pub fn maybe_replicas(text: &str) -> Result<Maybe, String> {
     if text == "none" {
         return Ok(Maybe(None));
@@ -94,7 +101,7 @@ pub fn maybe_replicas(text: &str) -> Result<Maybe, String> {
     }
 }
 
-/// One of an enumeration's values, by its name.
+/// Returns a parser that accepts the `name` of any value in `all`.
 pub fn words<T: Copy + Send + Sync + 'static, const N: usize>(
     all: [T; N],
     name: fn(T) -> &'static str,

@@ -1,16 +1,16 @@
-//! How far a command is, for a person at a terminal. Elsewhere only long work says something, now and then.
+//! Progress bars and spinners on stderr. Without a terminal, long-running work prints an occasional line instead.
 
 use super::Output;
 use dcache_protocol::size::format_count;
 use indicatif::{MultiProgress, ProgressBar, ProgressDrawTarget, ProgressStyle};
 use std::time::{Duration, Instant};
 
-/// The template is fixed; were it wrong, the default would do.
+/// Returns the style for `template`, falling back to the default bar if the template is invalid.
 fn style(template: &str) -> ProgressStyle {
     ProgressStyle::with_template(template).unwrap_or_else(|_| ProgressStyle::default_bar())
 }
 
-/// None where nobody looks at a terminal.
+/// Creates a progress bar. Returns `None` if stderr is not a terminal or `--quiet` is set.
 fn bar(output: &Output, total: Option<u64>, template: &str) -> Option<ProgressBar> {
     (output.stderr_is_terminal && !output.quiet).then(|| {
         let bar = ProgressBar::with_draw_target(total, ProgressDrawTarget::stderr());
@@ -19,7 +19,8 @@ fn bar(output: &Output, total: Option<u64>, template: &str) -> Option<ProgressBa
     })
 }
 
-/// Progress of work a person waits for: a bar on a terminal; elsewhere a line at the start and at most one each ten seconds.
+/// A progress indicator for work that the CLI performs itself. It shows a bar on a terminal. Otherwise it prints one
+/// line at the start and at most one every ten seconds.
 #[derive(Debug)]
 pub struct WorkProgress {
     bar: Option<ProgressBar>,
@@ -33,7 +34,7 @@ pub struct WorkProgress {
 impl WorkProgress {
     const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 
-    /// `total` 0 means it is not known how much there is.
+    /// Starts the indicator with the label `what`. A `total` of 0 means that the amount of work is unknown.
     pub fn start(output: &Output, what: &str, total: u64) -> WorkProgress {
         let bar = match total {
             0 => bar(output, None, "{spinner} {msg} {elapsed}"),
@@ -46,6 +47,7 @@ impl WorkProgress {
         WorkProgress { bar, output: output.clone(), what: what.into(), total, done: 0, last_report: Instant::now() }
     }
 
+    /// Records `by` more units of completed work.
     pub fn advance(&mut self, by: u64) {
         self.done += by;
         match &self.bar {
@@ -58,13 +60,14 @@ impl WorkProgress {
         }
     }
 
-    /// Keeps a spinner turning while nothing can be counted.
+    /// Advances the spinner without recording progress.
     pub fn tick(&self) {
         if let Some(bar) = &self.bar {
             bar.tick();
         }
     }
 
+    /// Removes the indicator from the terminal.
     pub fn finish(self) {
         if let Some(bar) = &self.bar {
             bar.finish_and_clear();
@@ -72,8 +75,8 @@ impl WorkProgress {
     }
 }
 
-/// How far an operation of the cluster is, drawn on a terminal while somebody watches it: a bar of its moves, one of its bytes,
-/// what moves now, and what clients feel of it. Where nobody looks at a terminal the watcher writes lines instead.
+/// A terminal display for a cluster operation: bars for moves and bytes, the moves in progress, and the effect on
+/// client latency. Without a terminal, the watcher prints lines instead.
 #[derive(Debug)]
 pub struct Board {
     drawn: MultiProgress,
@@ -83,21 +86,29 @@ pub struct Board {
     guard: ProgressBar,
 }
 
-/// What a [`Board`] shows.
+/// The values that a [`Board`] displays.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BoardReading {
+    /// Number of completed moves or steps.
     pub moves_done: u64,
+    /// Total number of moves or steps.
     pub moves: u64,
+    /// The label next to the moves bar, which names the operation.
     pub state: String,
+    /// Number of bytes transferred.
     pub bytes_done: u64,
+    /// Total number of bytes to transfer.
     pub bytes: u64,
-    /// Bytes in words, rate, time left.
+    /// The text next to the bytes bar: the amount transferred, the rate and the remaining time.
     pub speed: String,
+    /// A description of the current moves or step.
     pub now: String,
+    /// The rise in client latency, or the reason why the operation is not progressing.
     pub guard: String,
 }
 
 impl Board {
+    /// Creates an empty board on stderr.
     pub fn start() -> Board {
         let drawn = MultiProgress::with_draw_target(ProgressDrawTarget::stderr());
         let bar = |template: &str| {
@@ -114,8 +125,9 @@ impl Board {
         }
     }
 
+    /// Redraws the board with the values in `reading`.
     pub fn show(&self, reading: &BoardReading) {
-        // An operation without moves, or without bytes, is full from the start.
+        // Show a full bar if the operation has no moves or no bytes.
         let fill = |bar: &ProgressBar, done: u64, all: u64| {
             bar.set_length(all.max(1));
             bar.set_position(if all == 0 { 1 } else { done.min(all) });
@@ -131,22 +143,22 @@ impl Board {
         }
     }
 
-    /// Nothing of it stays on the terminal.
+    /// Removes the board from the terminal.
     pub fn clear(self) {
         for bar in [&self.moves, &self.bytes, &self.now, &self.guard] {
             bar.finish_and_clear();
         }
-        // A terminal that is gone needs no clearing.
+        // Ignore errors, because a closed terminal does not need clearing.
         let _ = self.drawn.clear();
     }
 }
 
-/// Bytes that go over.
+/// A progress bar for a data transfer. It is shown only on a terminal.
 #[derive(Debug)]
 pub struct TransferProgress(Option<ProgressBar>);
 
 impl TransferProgress {
-    /// `total`: bytes, if they are known.
+    /// Starts the bar. `total` is the size of the transfer in bytes, if known.
     pub fn start(output: &Output, total: Option<u64>) -> TransferProgress {
         let template = match total {
             Some(_) => "{percent:>3} %  {binary_bytes}/{binary_total_bytes}  {binary_bytes_per_sec}  eta {eta}  {msg}",
@@ -155,12 +167,14 @@ impl TransferProgress {
         TransferProgress(bar(output, total, template))
     }
 
+    /// Sets the number of bytes transferred so far.
     pub fn show_bytes(&self, bytes: u64) {
         if let Some(bar) = &self.0 {
             bar.set_position(bytes);
         }
     }
 
+    /// Sets the number of bytes and keys transferred so far, and the number of keys skipped.
     pub fn show(&self, bytes: u64, keys: u64, skipped: u64) {
         if let Some(bar) = &self.0 {
             let skipped = if skipped > 0 { format!("  {skipped} skipped") } else { String::new() };
@@ -169,6 +183,7 @@ impl TransferProgress {
         }
     }
 
+    /// Removes the bar from the terminal.
     pub fn finish(&self) {
         if let Some(bar) = &self.0 {
             bar.finish_and_clear();
@@ -176,15 +191,17 @@ impl TransferProgress {
     }
 }
 
-/// A line that says how far a command is.
+/// A status line with a spinner that is updated in place. It is shown only on a terminal.
 #[derive(Debug)]
 pub struct LiveLine(Option<ProgressBar>);
 
 impl LiveLine {
+    /// Creates an empty status line.
     pub fn start(output: &Output) -> LiveLine {
         LiveLine(bar(output, None, "{spinner} {wide_msg}"))
     }
 
+    /// Replaces the text of the line and advances the spinner.
     pub fn show(&self, text: String) {
         if let Some(line) = &self.0 {
             line.set_message(text);
@@ -192,7 +209,7 @@ impl LiveLine {
         }
     }
 
-    /// Nothing of it stays on the terminal.
+    /// Removes the line from the terminal.
     pub fn finish(&self) {
         if let Some(line) = &self.0 {
             line.finish_and_clear();

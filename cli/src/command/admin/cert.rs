@@ -1,4 +1,4 @@
-//! `dcache cert`: certificates by which the nodes of a cluster know each other.
+//! `dcache cert`: lists and rotates the certificates that nodes use for mutual TLS.
 
 use crate::args::cert::Cert;
 use crate::command::cluster::secure;

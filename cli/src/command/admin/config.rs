@@ -1,4 +1,4 @@
-//! `dcache config`: settings of the cluster, read, changed and taken back.
+//! `dcache config`: shows, changes and rolls back cluster-wide settings.
 
 use crate::args::config::{ConfigSet, ConfigVerb as Verb, DryRunFlag};
 use crate::edit;
@@ -88,7 +88,7 @@ fn is_named(setting: &Setting, name: &str) -> bool {
     names.any(|known| known.eq_ignore_ascii_case(name))
 }
 
-/// The setting of that name, or an error with the names nearest to it.
+/// Finds a setting by name or alias. If there is none, the error suggests similar names.
 fn find<'a>(settings: &'a Settings, name: &str) -> Result<&'a Setting> {
     let found = settings.items.iter().find(|setting| is_named(setting, name));
     found.ok_or_else(|| CliError::no_such("setting", name, settings.items.iter().map(|setting| setting.name.as_str())))
@@ -106,7 +106,7 @@ fn get(app: &App, settings: &Settings, names: &[String]) -> Result<Exit> {
         names.is_empty() || names.iter().any(fits)
     };
     let items: Vec<Setting> = settings.items.iter().filter(is_requested).cloned().collect();
-    // One value for a script.
+    // Print a single setting as a bare value, for use in scripts.
     match (names, &items[..]) {
         ([name], [setting]) if !is_pattern(&name) && app.out.format == Format::Table => {
             app.out.line(&clean(&setting.value))?;
@@ -132,7 +132,7 @@ fn show(app: &App, settings: &Settings) -> Result<()> {
     app.out.table(&table)
 }
 
-/// `NAME=VALUE …`, or one `NAME VALUE`.
+/// Parses the arguments of `config set`: either `NAME=VALUE` pairs, or a single `NAME VALUE`.
 fn typed(args: &ConfigSet) -> Result<SettingValues> {
     if let [name, value] = &args.settings[..]
         && !name.contains('=')
@@ -193,7 +193,7 @@ async fn change(
     Ok(Exit::Ok)
 }
 
-/// A line for each setting that is another one after.
+/// Returns one line for each setting whose value differs between `before` and `after`.
 fn differences(before: &Settings, after: &Settings) -> Vec<String> {
     let known: BTreeMap<&str, &str> =
         before.items.iter().map(|item| (item.name.as_str(), item.value.as_str())).collect();
@@ -228,7 +228,7 @@ fn history(app: &App, revisions: &[SettingsRevision]) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// All settings as YAML, with what each is about, in the operator's editor.
+/// Opens all settings in the user's editor as commented YAML, then applies the changes.
 async fn edit_all(app: &App, control: &Control) -> Result<Exit> {
     let before = control.settings().await?;
     let mut text = String::from(
@@ -253,7 +253,7 @@ async fn edit_all(app: &App, control: &Control) -> Result<Exit> {
         let known = before.items.iter().map(|setting| (setting.name.clone(), None));
         let mut values: SettingValues = known.collect();
         values.extend(read.into_iter().map(|(name, value)| (name, Some(value.0))));
-        // A setting that nobody set is left alone where its line says what it is.
+        // Skip unchanged settings, so that those left at their defaults do not become explicitly set.
         let is_as_before = |name: &String, value: &Option<String>| {
             let setting = before.items.iter().find(|setting| setting.name == *name);
             setting.is_some_and(|setting| match value {
@@ -273,7 +273,7 @@ async fn edit_all(app: &App, control: &Control) -> Result<Exit> {
     }
 }
 
-/// `300` and `yes` as well as `"300"` and `"yes"`.
+/// A setting's value in the edited YAML. Accepts bare scalars such as `300` and `yes` as well as quoted strings.
 struct EditedValue(String);
 
 impl<'de> serde::Deserialize<'de> for EditedValue {

@@ -1,4 +1,4 @@
-//! `dcache context`: named clusters in the config file. Only `test` talks to a node.
+//! `dcache context`: manages the named clusters in the config file. Only `context test` contacts a node.
 
 use crate::args::context::{ContextAdd, ContextVerb as Verb};
 use dcache_app::auth::profile::{Context, Profiles, Target, check_name};
@@ -17,7 +17,7 @@ const COLUMNS: &[Column] = &[
     Column::new("PROTECTED", "whether danger asks for its name"),
 ];
 
-/// A context as programs get it.
+/// A context in machine-readable output.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ContextRow<'a> {
@@ -27,7 +27,7 @@ struct ContextRow<'a> {
     selected: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     source: Option<&'a str>,
-    /// Authorities of the nodes' certificates, where the context has some.
+    /// Path of the CA certificates for verifying nodes, if the context has one.
     #[serde(skip_serializing_if = "Option::is_none")]
     cacert: Option<&'a Path>,
 }
@@ -89,7 +89,7 @@ fn row<'a>(name: Option<&'a String>, context: &'a Context, selected: bool) -> Co
     ContextRow { name, endpoints: &context.endpoints, protected: context.protected, selected, source: None, cacert }
 }
 
-/// The named context, or whatever this run would talk to.
+/// Resolves the context `name`, or the cluster that this command would use if `name` is `None`.
 fn target(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Target> {
     match name {
         None => profiles.target(&app.global),
@@ -128,7 +128,7 @@ fn show(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Exit> {
 
 fn add(app: &App, profiles: &mut Profiles, args: ContextAdd) -> Result<Exit> {
     check_name(&args.name)?;
-    // Only whether they can be endpoints; whether anybody is there is `context test`.
+    // Endpoints are only validated here. `context test` checks whether they are reachable.
     let TrustFiles { cacert, cert, cert_key } = TrustFiles::of_flags(&app.global.trust).in_full()?;
     let whole = |path: &Option<PathBuf>, what: &str| {
         let path = path.as_ref().map(std::path::absolute).transpose();
@@ -157,7 +157,7 @@ fn add(app: &App, profiles: &mut Profiles, args: ContextAdd) -> Result<Exit> {
         None => app.out.status(&format!("context {} added", args.name)),
     }
     profiles.contexts.insert(args.name.clone(), context);
-    // The only one is the one that is meant.
+    // If this is the only context, select it automatically.
     if args.select || profiles.contexts.len() == 1 {
         app.out.status(&format!("context {} selected", args.name));
         profiles.current = Some(args.name);

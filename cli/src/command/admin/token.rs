@@ -1,4 +1,4 @@
-//! `dcache login`, `logout` and `token`: passwords that the cluster makes, with an end.
+//! `dcache login`, `logout` and `token`: creates, lists and revokes the expiring tokens that the cluster issues.
 
 use crate::args::token::{LoginArgs, TokenCreate, TokenVerb as Verb};
 use dcache_app::auth::profile::{Target, write_private};
@@ -91,7 +91,7 @@ fn list(app: &App, tokens: &[TokenStatus]) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Trades a password for a token that later commands find in the state folder.
+/// Exchanges a password for a token, and saves the token in the state directory for later commands.
 pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
     let target = app.target()?;
     let control =
@@ -102,7 +102,7 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
             app.out.next("have everybody log in: dcache user passwd default");
             return Ok(Exit::Ok);
         }
-        // It wants a login.
+        // The cluster requires a login.
         Ok(_) | Err(Error::Api(_)) => {}
         Err(error) => return Err(error.into()),
     }
@@ -125,7 +125,7 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
     logins.add(SavedLogin { endpoints: target.endpoints.clone(), user: user.clone(), token: made.token, ends_unix_ms });
     logins.save()?;
     if let Some(before) = before {
-        // It ends by itself in some hours.
+        // Ignore errors, because the previous token expires anyway.
         let _ = control.delete_token(before.id()).await;
     }
     let until = rfc3339_seconds(ends_unix_ms);
@@ -137,7 +137,7 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Forgets the token of [`login`], here and in the cluster.
+/// Deletes the token saved by [`login`] and revokes it in the cluster.
 pub async fn logout(app: &App) -> Result<Exit> {
     let target: Target = app.target()?;
     let mut logins = SavedLogins::load()?;

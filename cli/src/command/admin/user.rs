@@ -1,7 +1,7 @@
-//! `dcache user`: who may log in and what each may do, changed on all nodes at once.
+//! `dcache user`: manages users and their permissions across all nodes.
 //!
-//! Rules are Redis's words, so what is known of `ACL SETUSER` holds, and its files are taken as they are. Passwords leave this program as
-//! hashes.
+//! Rules use the syntax of Redis's `ACL SETUSER`, so Redis ACL files can be imported unchanged. New passwords are
+//! hashed before they are sent to the cluster.
 
 use crate::args::user::{UserImport, UserPasswd, UserSet, UserVerb as Verb};
 use dcache_app::auth::profile::write_private;
@@ -21,10 +21,10 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
-/// A shorter password is taken, and warned of.
+/// Recommended minimum password length, in characters. Shorter passwords are accepted with a warning.
 const LENGTH_GOOD: usize = 12;
 
-/// Largest file that is imported: all rules that a cluster takes, and comments.
+/// Maximum size of an imported file. It allows for as many rules as a cluster accepts, plus comments.
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 const COLUMNS: &[Column] = &[
@@ -78,7 +78,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
 }
 
 fn cells(user: &UserStatus) -> Vec<String> {
-    // A newer node may have rules that this program does not know.
+    // A newer node may return rules that this version cannot parse.
     let rules = User::try_from(user.rules.clone()).unwrap_or_default();
     let own = rules.selectors.first().cloned().unwrap_or_default();
     let more = if rules.selectors.len() > 1 { " …" } else { "" };
@@ -121,7 +121,7 @@ fn show(app: &App, user: &UserStatus) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// The user of that name, or an error with the names nearest to it.
+/// Fetches the user `name`. If there is none, the error suggests similar names.
 async fn find(control: &Control, name: &str) -> Result<UserStatus> {
     let mut all = control.users().await?;
     match all.iter().position(|user| user.name == name) {
@@ -223,7 +223,7 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
     Ok(Exit::Ok)
 }
 
-/// A password of 256 bits, kept in a file that did not exist.
+/// Generates a random 256-bit password and writes it to `path`, which must not exist.
 fn generated(path: &Path) -> Result<String> {
     let failed =
         |error: std::io::Error| CliError::failed(format!("cannot write a password to {}", path.display())).why(error);
@@ -247,7 +247,7 @@ async fn can(app: &App, control: &Control, name: &str, command: &[String]) -> Re
     Ok(if response.allowed { Exit::Ok } else { Exit::Auth })
 }
 
-/// Each node keeps a log of its own; here they are one, the newest first.
+/// Fetches each node's ACL log and prints the merged entries, newest first.
 async fn log(app: &App, control: &Control, of: Option<&str>) -> Result<Exit> {
     let nodes = control.cluster().await?.nodes;
     let (mut entries, mut missing): (Vec<UserRefusal>, Vec<String>) = (Vec::new(), Vec::new());
@@ -321,7 +321,8 @@ async fn import(app: &App, control: &Control, args: &UserImport) -> Result<Exit>
     Ok(Exit::Ok)
 }
 
-/// The users of an ACL file, each with all its rules, and no password as text. The error has the number of the line.
+/// Parses an ACL file into a change that replaces all rules of each listed user. Plaintext passwords are hashed. An
+/// error includes the line number.
 fn users_in(text: &str) -> std::result::Result<UserChange, (usize, String)> {
     let mut change = UserChange::default();
     for (line, number) in text.trim_start_matches('\u{feff}').lines().zip(1..) {

@@ -1,4 +1,6 @@
-//! `dcache cluster init`: either starts a local cluster (`local.rs`), or forms one of nodes that run already, from a file.
+//! `dcache cluster init`: creates a cluster from the running nodes listed in a file.
+//!
+//! With `--local`, the command is handled by `local.rs` instead.
 
 use super::{local, spec_files};
 use crate::args::cluster::ClusterInit;
@@ -15,10 +17,10 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-/// How long the copies of a new cluster are waited for.
+/// Maximum time to wait for the replicas of a new cluster to be in sync.
 const REPLICA_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Nodes of the file that are looked for.
+/// Maximum number of nodes from the cluster file to probe for a control API.
 const NODES_PROBED: usize = 8;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -83,7 +85,7 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
 }
 
 fn show_plan(app: &App, args: &ClusterInit, spec: &ClusterSpec, planned: &InitResult) -> Result<()> {
-    // As an answer the plan is data only with --dry-run; otherwise it is what the question is about.
+    // The plan goes to stdout only with `--dry-run`. Otherwise it is part of the confirmation prompt, on stderr.
     if app.out.is_machine() {
         return if args.dry_run { app.out.object("InitResult", planned) } else { Ok(()) };
     }
@@ -112,8 +114,11 @@ fn show_plan(app: &App, args: &ClusterInit, spec: &ClusterSpec, planned: &InitRe
     }
 }
 
-/// A node of the list to ask. Without an endpoint or context of this very command the port beside the peers door is tried, as by
-/// default the control door is there; else the selected cluster's, if that is one of the list. Any other cluster is left alone.
+/// Finds a node from the cluster file to send the request to.
+///
+/// An endpoint or context given by a flag or environment variable is used as is. Otherwise this tries the port just
+/// below each node's peer port, which is the default control API port, and then the selected cluster's endpoints. It
+/// accepts only a node that the file lists, so that an unrelated cluster is never modified.
 async fn find_node(app: &App, spec: &ClusterSpec, timeout: Duration) -> Result<(Control, Target)> {
     let target = app.target()?;
     if matches!(target.source, "--endpoint" | "--context" | "DCACHE_ENDPOINTS" | "DCACHE_CONTEXT") {
@@ -140,7 +145,7 @@ async fn find_node(app: &App, spec: &ClusterSpec, timeout: Duration) -> Result<(
         .hint("or name the control door of one of them: --endpoint HOST:PORT"))
 }
 
-/// Whether a peers door is one of the file's, which may call its host otherwise.
+/// Returns whether the cluster file lists the peer address `peers`, possibly under a different hostname.
 async fn is_listed(spec: &ClusterSpec, peers: &str) -> bool {
     if spec.nodes.iter().any(|node| node.peers == peers) {
         return true;
@@ -168,8 +173,8 @@ fn with_hint(error: CliError, spec: &ClusterSpec) -> CliError {
     }
 }
 
-/// Until a copy is in sync, what it is a copy of can be lost: who asks for the cluster's health next is to find it well. When it
-/// takes longer the cluster is formed all the same.
+/// Waits for the replicas to be in sync, so that a health check right after `init` passes. Until then, a node failure
+/// could lose data. A timeout only prints a warning, because the cluster has already been created.
 async fn await_replicas(app: &App, control: &Control) {
     let until = Instant::now() + REPLICA_SYNC_TIMEOUT;
     let lacks = |finding: &Finding| finding.check.starts_with("COPY-");
@@ -179,14 +184,14 @@ async fn await_replicas(app: &App, control: &Control) {
                 app.out.status(&format!("  {} every copy in sync", paint(Style::Green, "✔")));
                 return;
             }
-            // Whatever it is, it is asked again.
+            // Retry on errors too.
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
     app.out.status(&format!("  {} copies are being made still: dcache cluster status", paint(Style::Yellow, "▲")));
 }
 
-/// Keeps the cluster as a context, and says which cluster a plain command goes to from now on.
+/// Saves the cluster as a context, and reports which context is now selected.
 async fn remember(app: &App, name: &str, control: &Control) -> Result<()> {
     let status = control.cluster().await?;
     let endpoints: Vec<String> = status.nodes.iter().map(|node| control.beside(&node.addresses.control)).collect();
@@ -211,7 +216,7 @@ async fn remember(app: &App, name: &str, control: &Control) -> Result<()> {
         }
         false => Context { endpoints, ..context.clone() },
     };
-    // Another one that was selected stays so: commands that are typed now may be meant for it.
+    // Do not change an existing selection, because the user's next commands may be intended for that cluster.
     let selected = profiles.current.get_or_insert_with(|| name.into()).clone();
     profiles.save()?;
     let sign = paint(Style::Green, "✔");

@@ -1,10 +1,12 @@
-//! Local clusters: real nodes of this same binary on this machine, for development. `cluster init --local` and `cluster destroy`.
+//! `dcache cluster init --local` and `cluster destroy`: development clusters that run as processes on this machine.
 //!
-//! What was started is written down in the state folder (`local/NAME/cluster.json`, `local/record.rs`) before anything is started, so that whatever
-//! happens to this process, `init` finds the nodes again and `destroy` ends them. Nodes log to files there; in the foreground
-//! the new lines are relayed. Run again, `init` starts only what is not running: a node that died comes back on its data
-//! directory, and on its doors unless somebody else has them now. A process is ended only when its command line says that it
-//! is ours.
+//! The cluster is recorded in `local/NAME/cluster.json` in the state directory (see `crate::local::record`) before any
+//! node starts. Even if this process dies, `init` can find the nodes again and `destroy` can stop them. Nodes log to
+//! files in the same directory, and a foreground cluster relays new lines to the terminal.
+//!
+//! Running `init` again starts only the nodes that are not running. A restarted node keeps its data directory, and
+//! keeps its ports unless another process has taken them. A process is signaled only if its command line identifies it
+//! as one of the cluster's nodes.
 
 mod stay;
 
@@ -38,18 +40,19 @@ use std::time::{Duration, Instant};
 
 const MEMORY: &str = "256MiB";
 
-/// How long the copies of a new cluster are waited for.
+/// Maximum time to wait for the replicas of a new cluster to be in sync.
 const REPLICA_SYNC_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Tries with other ports when somebody was faster.
+/// Maximum number of attempts to start a node if other processes keep taking its ports first.
 const PORT_TRIES: usize = 5;
 
-/// A further try takes one of so many free sets of ports, by its process id. If all took the lowest, two inits would meet there again.
+/// Number of free port sets that a retry chooses from, by process id. If every retry took the lowest free set, two
+/// concurrent `init` commands would collide again.
 const PORT_SPREAD: u32 = 16;
 
-/// The answer for programs.
+/// The result in machine-readable output.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct LocalOutput<'a> {
@@ -119,7 +122,8 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// The command that starts the dead nodes of a local cluster again; none where all run, or it is none of this machine's.
+/// Returns the command that restarts the stopped nodes of the local cluster `name`. Returns `None` if all of its nodes
+/// are running, or if there is no such local cluster.
 pub fn start_again(name: &str) -> Option<String> {
     let cluster = LocalCluster::load(name).ok().flatten()?;
     let is_whole = cluster.nodes.iter().all(LocalCluster::is_running);
@@ -127,7 +131,7 @@ pub fn start_again(name: &str) -> Option<String> {
     (!is_whole).then(|| format!("dcache cluster init --local {}{named} --detach", cluster.nodes.len()))
 }
 
-/// What a new cluster will be: names, ports, folders. Nothing is written yet.
+/// Chooses the node names, ports and directories of a new cluster without writing anything.
 fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
     let name = args.name.clone();
     let partitions = args.partitions.unwrap_or_else(partitions_default);
@@ -174,7 +178,7 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
     })
 }
 
-/// A second init must ask for what is there; what it does not say is as it is.
+/// Checks that a repeated `init` matches the existing cluster. Flags that were omitted are not compared.
 fn check_same(cluster: &LocalCluster, args: &ClusterInit, count: u16) -> Result<()> {
     let mut differences = Vec::new();
     let nodes = cluster.nodes.len();
@@ -231,7 +235,8 @@ fn announce(app: &App, cluster: &LocalCluster, is_new: bool, missing: &[usize]) 
         let plural = if nodes == 1 { "" } else { "s" };
         app.out.status(&format!("Starting a local cluster {name:?} ({nodes} node{plural}, {} each)", cluster.memory));
         if let Some(first) = cluster.nodes.first().filter(|first| first.ports.gateway != GATEWAY_PORT) {
-            // Whoever looks for a Redis replacement has a Redis there, which goes on answering.
+            // A user who is evaluating a Redis replacement often has Redis on this port, and could connect to it by
+            // mistake.
             let holder = holder_of(GATEWAY_PORT).unwrap_or_else(|| "another process".into());
             let gateway = first.ports.gateway;
             app.out.status(&format!(
@@ -267,17 +272,18 @@ async fn already_running(app: &App, cluster: &LocalCluster) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Whoever has a node's files needs no password to start the cluster again.
+/// Returns a control API client for `node`. It logs in with the node's `admin.token`, so a user who can read the node's
+/// files needs no password to restart the cluster.
 fn control(app: &App, node: &LocalNode, timeout: Duration) -> Result<Control> {
     let control = app.control_at(&[local_address(node.ports.control)], timeout)?.scale_timeout(false);
     match secret::token_from_file(&node.data_dir.join("admin.token")) {
         Ok(token) => Ok(control.logged_in(Some(Login::Token(token)))),
-        // A node of an earlier release, or one that is starting, has none.
+        // The file does not exist if the node runs an older release or is still starting.
         Err(_) => Ok(control),
     }
 }
 
-/// Starts the nodes that are missing, and waits until the whole cluster serves.
+/// Starts the nodes in `missing` and waits until every partition is served.
 async fn start(
     app: &App,
     args: &ClusterInit,
@@ -303,7 +309,7 @@ async fn start(
             app.out.status(&format!("  {sign} {}   {seconds:.2} s", describe(&cluster.nodes[index])));
         }
     }
-    // A node that lost its data joins the others by itself.
+    // A node that lost its data rejoins the others automatically.
     let member = identities.iter().find(|identity| !identity.cluster_id.is_empty());
     let is_formed = member.is_some();
     match member {
@@ -316,7 +322,8 @@ async fn start(
         }
         Some(_) => {}
     }
-    // Copies of an empty cluster are made in a moment; those of one that comes back may be much.
+    // Wait for replicas only in a new cluster, where they are empty. A restarted cluster may have a lot of data to
+    // sync.
     let in_sync = await_ready(app, cluster, until, !is_formed).await?;
     let (sign, count) = (paint(Style::Green, "✔"), cluster.partitions);
     let verb = if is_formed { "complete again" } else { "formed" };
@@ -330,7 +337,7 @@ async fn start(
     Ok(())
 }
 
-/// A process that has just been killed holds its ports for a moment longer.
+/// Waits up to a second for the node's ports to be released. A process that was just killed holds them briefly.
 async fn await_free(node: &LocalNode) {
     let until = Instant::now() + Duration::from_secs(1);
     while node.pid.is_some() && !node.ports.are_free() && Instant::now() < until {
@@ -338,7 +345,7 @@ async fn await_free(node: &LocalNode) {
     }
 }
 
-/// Gives a node other ports, past `skipped` free sets of them. The cluster learns them from the node itself.
+/// Assigns new ports to a node, skipping the first `skipped` free sets. The node reports them to the cluster itself.
 fn move_ports(cluster: &mut LocalCluster, index: usize, skipped: u32) -> Result<()> {
     let mut taken: BTreeSet<u16> = cluster.nodes.iter().flat_map(|node| node.ports.all()).collect();
     for _ in 0..=skipped {
@@ -347,7 +354,8 @@ fn move_ports(cluster: &mut LocalCluster, index: usize, skipped: u32) -> Result<
     Ok(())
 }
 
-/// Whether a node ended because one of its ports was taken. Its log decides, since whoever had the port may have ended too.
+/// Returns whether a node exited because one of its ports was in use. This checks the log rather than the ports,
+/// because the process that held the port may have exited since.
 fn lost_a_port(log: &str) -> bool {
     log.lines()
         .rfind(|line| line.trim_start().starts_with("error:"))
@@ -375,20 +383,20 @@ fn spawn(cluster: &mut LocalCluster, index: usize) -> Result<Child> {
     others.iter().for_each(|address| {
         command.args(["--join", address]);
     });
-    // What is set for this command must not become the nodes' configuration.
+    // Environment variables intended for this command must not configure the nodes.
     for (variable, _) in std::env::vars_os() {
         if variable.to_string_lossy().starts_with("DCACHE_") && variable != "DCACHE_LOG" {
             command.env_remove(variable);
         }
     }
-    // A group of its own: Ctrl-C reaches this process, which stops the nodes in order.
+    // Use a separate process group, so that Ctrl-C reaches only this process, which then stops the nodes gracefully.
     command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     let child = command.spawn().with_context(|| format!("cannot start node {}", node.name))?;
     node.pid = Some(child.id());
     Ok(child)
 }
 
-/// Waits until a node answers. One that ended because somebody was faster at its ports is started again on others.
+/// Waits until a node responds. If it exited because another process took its ports, restarts it on different ports.
 async fn await_node(
     app: &App,
     cluster: &mut LocalCluster,
@@ -440,8 +448,8 @@ async fn form(app: &App, cluster: &LocalCluster, until: Instant) -> Result<()> {
     Ok(())
 }
 
-/// Waits until every partition is served, and a little longer for copies where they are waited for. Answers how many partitions have
-/// all of theirs in sync.
+/// Waits until every partition is served. If `waits_for_replicas` is set, also waits up to [`REPLICA_SYNC_TIMEOUT`] for
+/// the replicas. Returns the number of partitions whose replicas are all in sync.
 async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_for_replicas: bool) -> Result<u16> {
     let replicas_deadline =
         if waits_for_replicas { until.min(Instant::now() + REPLICA_SYNC_TIMEOUT) } else { Instant::now() };
@@ -476,13 +484,14 @@ async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_fo
     }
 }
 
-/// Takes back what a start that failed has done: a new cluster goes, of an old one only what was started now stops.
+/// Rolls back a failed start. A new cluster is removed; in an existing cluster, only the nodes just started are
+/// stopped.
 async fn undo(cluster: &mut LocalCluster, is_new: bool, missing: &[usize], signals: &mut CliSignals) -> Result<()> {
     let started: Vec<LocalNode> = missing.iter().map(|&index| cluster.nodes[index].clone()).collect();
     stop(&started, cluster.keeps_data || !is_new, signals).await;
     match (is_new, cluster.keeps_data) {
         (false, _) => Ok(()),
-        // A folder that was given may hold data from before.
+        // A directory passed with `--data-dir` may contain earlier data, so keep it.
         (true, true) => cluster.forget(),
         (true, false) => cluster.remove(),
     }

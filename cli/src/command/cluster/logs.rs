@@ -1,4 +1,4 @@
-//! `dcache node logs` and `dcache node log-level`: the logs of all nodes, from here.
+//! `dcache node logs` and `node log-level`: reads the nodes' logs and changes their log levels through the control API.
 
 use super::node;
 use crate::args::node::{NodeLogLevel, NodeLogs};
@@ -12,10 +12,10 @@ use dcache_protocol::time::rfc3339;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
-/// How often `--follow` asks.
+/// Poll interval for `--follow`.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Lines that were on their way when nodes were asked before.
+/// Overlap between consecutive polls, in milliseconds, to catch lines that were in flight during the previous poll.
 const LATE_MS: u64 = 5_000;
 
 const COLUMNS: &[Column] = &[
@@ -82,7 +82,7 @@ pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
     }
 }
 
-/// As the node writes it to a terminal.
+/// Formats a log line the way a node does on a terminal.
 fn text(line: &LogLine) -> String {
     let level = match line.level {
         LogLevel::Error => paint(Style::Red, "error"),

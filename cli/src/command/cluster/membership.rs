@@ -1,7 +1,7 @@
-//! `dcache cluster add|drain|undrain|remove|forget|maintenance`: which nodes hold what, and who is of the cluster at all.
+//! `dcache cluster add|drain|undrain|remove|forget|maintenance`: changes cluster membership and node roles.
 //!
-//! Each looks first whether it is so already, then shows a plan, asks, and waits for the end. What moves keys is an operation
-//! of the cluster (`operation.rs`); the others are changed at once.
+//! A command first checks whether there is anything to do. Commands that move keys then show a plan, ask for
+//! confirmation, and run as an operation (see `operation.rs`). The others take effect immediately.
 
 use super::operation::Confirmation;
 use super::{node, operation, plan};
@@ -22,14 +22,14 @@ use dcache_protocol::{NodeState, Share};
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How long maintenance lasts when nobody says.
+/// Default duration of a maintenance window.
 const MAINTENANCE: Duration = Duration::from_secs(30 * 60);
 
 fn holds_nothing(node: &NodeStatus) -> bool {
     node.partitions == 0 && node.backups == 0
 }
 
-/// `341 primaries and 342 further copies`.
+/// Describes the partitions that `node` holds, such as `341 primaries and 342 replicas`.
 fn holdings(node: &NodeStatus) -> String {
     let count =
         |count: u16, one: &str, more: &str| if count == 1 { format!("1 {one}") } else { format!("{count} {more}") };
@@ -60,7 +60,7 @@ pub async fn add(app: &App, args: &ClusterAdd) -> Result<Exit> {
     let is_new = |node: &&NodeStatus| node.share == Share::Joined && node.state == NodeState::Up;
     let wanted: Vec<&NodeStatus> = match named.is_empty() {
         true => status.nodes.iter().filter(is_new).collect(),
-        // One that was added and got nothing, as somebody cancelled it, is added again.
+        // A node that holds nothing, for example because its add was cancelled, is added again.
         false => named.into_iter().filter(|node| node.share != Share::Full || holds_nothing(node)).collect(),
     };
     if wanted.is_empty() {
@@ -85,7 +85,7 @@ fn list(names: &[String]) -> String {
     names.iter().map(|name| clean(name)).collect::<Vec<_>>().join(", ")
 }
 
-/// A node by its name, or by any of its doors.
+/// Finds a node by its name or by any of its addresses.
 fn by_name_or_address<'a>(status: &'a ClusterStatus, text: &str) -> Result<&'a NodeStatus> {
     let has_address = |node: &&NodeStatus| {
         let addresses = &node.addresses;
@@ -125,7 +125,7 @@ pub async fn drain(app: &App, args: &ClusterDrain) -> Result<Exit> {
     carry_out(app, &control, OperationKind::Drain, vec![args.node.clone()], &args.start, running, question).await
 }
 
-/// Whether an operation is of that kind and about these nodes and no others.
+/// Returns whether `running` is an operation of this kind on exactly these nodes.
 fn is_about(running: &OperationStatus, kind: OperationKind, nodes: &[String]) -> bool {
     let set = |names: &[String]| names.iter().cloned().collect::<BTreeSet<String>>();
     running.kind == kind && set(&running.nodes) == set(nodes)
@@ -135,7 +135,7 @@ fn same(running: Option<&OperationStatus>, kind: OperationKind, node: &str) -> O
     running.filter(|running| is_about(running, kind, &[node.to_string()])).cloned()
 }
 
-/// Plans, shows, asks, starts and watches.
+/// Plans an operation, asks for confirmation, starts it and watches it. With `--dry-run`, only prints the plan.
 async fn carry_out<'a>(
     app: &App,
     control: &Control,
@@ -156,7 +156,7 @@ async fn carry_out<'a>(
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
-    // Before anybody is asked; the cluster sees to it again.
+    // Fail before prompting the user. The cluster checks this again when the operation starts.
     if let Some(running) = running {
         return Err(operation::in_progress_error(&running));
     }
@@ -218,14 +218,14 @@ pub async fn remove(app: &App, args: &ClusterRemove) -> Result<Exit> {
             .hint(format!("both at once: dcache cluster remove {name} --drain")));
     }
     let confirm = |plan: &Plan| {
-        // By what the plan moves too: between the two looks it may have got something.
+        // Check the plan too, because the node may have received partitions since its status was fetched.
         let danger = (!is_empty || !plan.moves.is_empty()).then_some(Danger::Severe(&args.node));
         (format!("Move everything off {name} and take it out of the cluster?"), danger)
     };
     carry_out(app, &control, OperationKind::Remove, vec![args.node.clone()], &args.start, running, confirm).await
 }
 
-/// The node of that name; none if it was of the cluster and is not any more, which is said.
+/// Finds the node `name`. If it has already been removed from the cluster, prints a message and returns `None`.
 async fn member<'a>(
     app: &App,
     control: &Control,
@@ -316,7 +316,7 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
     if target.protected {
         app.confirm(&format!("Have other nodes serve what {name} serves?"), Danger::Moderate, &target)?;
     }
-    // First: so that nothing is handed back to it meanwhile.
+    // Enter maintenance before the switchover, so that no partition fails back to the node in between.
     control.maintenance(&args.node, until).await?;
     app.out.status(&format!("{} {name} is in maintenance until {}", paint(Style::Green, "✔"), rfc3339_seconds(until)));
     if serves == 0 {

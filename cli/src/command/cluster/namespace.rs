@@ -1,4 +1,4 @@
-//! `dcache namespace`: sets of keys with their own policy, changed on all nodes at once.
+//! `dcache namespace`: manages groups of keys that have their own policy. Changes apply to all nodes.
 
 use super::spec_files;
 use crate::args::namespace::{NamespaceSet, NamespaceVerb};
@@ -60,7 +60,8 @@ const COLUMNS: &[Column] = &[
     Column::new("REFUSED", "writes refused for lack of space").number().wide(),
 ];
 
-/// `held`: how often an entry is held on average, where its namespace has as many copies as the cluster.
+/// Formats a namespace as a table row. `held` is the average number of nodes that hold an entry in a namespace with the
+/// cluster's replica count.
 fn cells(namespace: &NamespaceStatus, held: f64) -> Vec<String> {
     let (spec, stats) = (&namespace.spec, &namespace.stats);
     let none = || "-".to_string();
@@ -99,13 +100,13 @@ fn cells(namespace: &NamespaceStatus, held: f64) -> Vec<String> {
     ]
 }
 
-/// How often an entry is held: by its primary, and by each copy in sync.
+/// Returns the average number of nodes that hold an entry: the primary plus the in-sync replicas.
 fn held(status: &ClusterStatus) -> f64 {
     let replicas: u64 = status.nodes.iter().map(|node| u64::from(node.backups_in_sync)).sum();
     1.0 + replicas as f64 / f64::from(status.partitions.max(1))
 }
 
-/// A limit as it was set; the memory beside it is of all nodes.
+/// Formats a per-node limit, labeled to distinguish it from the cluster-wide memory usage next to it.
 fn a_node(bytes: u64) -> String {
     format!("{} a node", format_size(bytes))
 }
@@ -132,7 +133,7 @@ async fn list(app: &App, control: &Control) -> Result<Exit> {
     Ok(namespaces.first().map_or(Exit::Ok, |first| warn_missing_nodes(app, first)))
 }
 
-/// Figures without a node's share are partial, and said to be.
+/// Prints a warning and returns [`Exit::Partial`] if the statistics of any node are missing.
 fn warn_missing_nodes(app: &App, namespace: &NamespaceStatus) -> Exit {
     if namespace.missing.is_empty() {
         return Exit::Ok;
@@ -163,7 +164,7 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
     Ok(warn_missing_nodes(app, &namespace))
 }
 
-/// What `auto` chose on each node, since when and why.
+/// Describes the policy that `auto` eviction selected on each node, with the time and the reason.
 fn chosen(choices: &[PolicyChoice]) -> Vec<String> {
     let mut lines = Vec::new();
     for choice in choices {
@@ -177,7 +178,7 @@ fn chosen(choices: &[PolicyChoice]) -> Vec<String> {
     lines
 }
 
-/// The namespace of that name, or an error with the names nearest to it.
+/// Fetches the namespace `name`. If there is none, the error suggests similar names.
 async fn find(control: &Control, name: &str) -> Result<NamespaceStatus> {
     let mut all = control.namespaces().await?;
     match all.iter().position(|namespace| namespace.spec.name == name) {
@@ -221,7 +222,7 @@ fn check(spec: &NamespaceSpec) -> Result<()> {
     spec.check().map_err(|why| CliError::usage(format!("namespace {} cannot be so", spec.name)).why(why))
 }
 
-/// The namespace as a file of `set -f`, in the operator's editor.
+/// Opens the namespace in the user's editor, in the format of `namespace set -f`, then applies the changes.
 async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
     let before = find(control, name).await?.spec;
     let text = serde_yaml::to_string(&before).map_err(|error| CliError::failed(error.to_string()))?;
@@ -272,7 +273,7 @@ async fn carry_out(app: &App, control: &Control, before: Option<NamespaceSpec>, 
     Ok(Exit::Ok)
 }
 
-/// The database whose keys have their place by this spec, if it is pinned.
+/// Returns the number of the database that `spec` pins, if any.
 fn pinned(spec: Option<&NamespaceSpec>) -> Option<u16> {
     match spec?.matches {
         Some(Match::Database(number)) => spec.filter(|spec| spec.placement == Placement::Pinned).map(|_| number),
@@ -280,7 +281,8 @@ fn pinned(spec: Option<&NamespaceSpec>) -> Option<u16> {
     }
 }
 
-/// What a change would cost: the keys of a database that is pinned, or not any more, are not found again.
+/// Returns a warning if the change would lose keys. Pinning or unpinning a database makes its existing keys
+/// unreachable.
 async fn lost_keys(app: &App, before: Option<&NamespaceSpec>, after: Option<&NamespaceSpec>) -> Result<Option<String>> {
     let (before, after) = (pinned(before), pinned(after));
     let mut lost = Vec::new();
@@ -304,7 +306,7 @@ fn verb(before: &Option<NamespaceSpec>) -> &'static str {
     if before.is_some() { "change" } else { "create" }
 }
 
-/// What the flags make of the namespace as it is.
+/// Applies the flags to the existing namespace `before`, or to a new one, and returns the result.
 fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> Result<NamespaceSpec> {
     let mut spec = match before {
         Some(spec) => spec.clone(),
@@ -332,7 +334,7 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
     }
     for (replicas, given) in [(&mut spec.replicas, args.replicas), (&mut spec.min_in_sync, args.min_in_sync)] {
         if let Some(given) = given {
-            // Its parser takes no larger ones.
+            // The flag's parser guarantees that the number fits in a `u8`.
             *replicas = given.0.and_then(|number| u8::try_from(number).ok());
         }
     }
@@ -355,14 +357,14 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
         }
     }
     if args.grace.is_some_and(|grace| grace.0.is_none()) {
-        // They go with it, unless they are asked for.
+        // Disabling stale-while-revalidate also clears the lease and refresh-ahead times, unless their flags are given.
         spec.lease_ms = args.lease.and_then(|lease| lease.0);
         spec.ahead_ms = args.ahead.and_then(|ahead| ahead.0);
     }
     Ok(spec)
 }
 
-/// What is different, field by field, in words.
+/// Describes each field that differs between `before` and `after`.
 fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<String> {
     let described = |spec: &NamespaceSpec| {
         let maybe = |value: Option<u64>, format: fn(u64) -> String| value.map_or_else(|| "none".into(), format);
@@ -393,7 +395,7 @@ fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<Str
     };
     let after = described(after);
     let Some(before) = before.map(described) else {
-        // Of a new one, what is said anyway and what is not as usual.
+        // For a new namespace, list the main fields and any others that differ from their defaults.
         let usual = described(&NamespaceSpec::default_namespace());
         let is_shown = |what: &str| ["match", "eviction", "consistency"].contains(&what);
         let changed = after.iter().zip(&usual).filter(|((what, value), (_, usual))| is_shown(what) || value != usual);

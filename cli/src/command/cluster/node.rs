@@ -1,4 +1,4 @@
-//! `dcache node`: start one on this machine, list and show those of the cluster.
+//! `dcache node`: starts a node on this machine, and lists, shows and reloads the nodes of a cluster.
 
 use crate::args::node::NodeStart;
 use crate::command::observe::key_usage;
@@ -58,7 +58,7 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     if is_check {
         return check(app, &options);
     }
-    // A build that takes this one's place on disk meanwhile is the one that starts.
+    // Resolve the path now, so that a restart runs the new binary if this one is replaced on disk in the meantime.
     let program =
         std::env::current_exe().map_err(|error| CliError::failed("cannot tell which program this is").why(error))?;
     match dcache_node::run(options)? {
@@ -116,7 +116,7 @@ pub async fn reload(app: &App, name: Option<&str>) -> Result<Exit> {
     Ok(key_usage::warn_missing_nodes(app, &result.missing))
 }
 
-/// Columns of `node list` and `cluster status`.
+/// The columns of `node list` and `cluster status`.
 pub const COLUMNS: &[Column] = &[
     Column::new("NODE", "its name"),
     Column::new("ZONE", "its zone"),
@@ -143,7 +143,7 @@ pub const COLUMNS: &[Column] = &[
     Column::new("SLOTS", "ranges of slots it owns").wide(),
 ];
 
-/// The nodes of a cluster as a table.
+/// Returns a table with one row for each node of the cluster.
 pub fn table(status: &ClusterStatus) -> Table {
     let mut table = Table::new(COLUMNS);
     for node in &status.nodes {
@@ -191,7 +191,7 @@ fn cells(node: &NodeStatus, now_ms: u64) -> Vec<String> {
     ]
 }
 
-/// `64 partitions, 1.2 GiB, the oldest of 14m ago; 20 read at its start`.
+/// Describes a node's data files, such as `64 partitions, 1.2 GiB, oldest written 14m ago; 20 loaded at startup`.
 fn on_disk(disk: &DiskStats) -> String {
     let read = match disk.partitions_read {
         0 => String::new(),
@@ -209,7 +209,7 @@ fn on_disk(disk: &DiskStats) -> String {
     }
 }
 
-/// What a node that is up is said to be instead, and one that is not as well.
+/// Returns the node's special role, if any. The STATE column shows it in place of `up`, or next to any other state.
 fn role(node: &NodeStatus, now_ms: u64) -> Option<&'static str> {
     match node.share {
         _ if node.maintenance_until_unix_ms > now_ms => Some("maint"),
@@ -279,7 +279,7 @@ const NODE_FIELDS: &[&str] = &[
     "error",
 ];
 
-/// The node of that name in the cluster, or an error with the names nearest to it.
+/// Finds the node `name` in the cluster. If there is none, the error suggests similar names.
 pub fn find<'a>(status: &'a ClusterStatus, name: &str) -> Result<&'a NodeStatus> {
     status
         .nodes

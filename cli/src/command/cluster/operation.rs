@@ -1,6 +1,7 @@
-//! `dcache op`: long work the cluster does by itself, of every kind; and how other verbs start it and see it through.
+//! `dcache op`: lists and controls long-running operations. Other commands use this module to start and watch them.
 //!
-//! The cluster has the work: this program starts it (`operation/start.rs`), watches it (`operation/watch.rs`) and may leave at any time.
+//! Operations run in the cluster. The CLI only starts them (`operation/start.rs`) and watches them
+//! (`operation/watch.rs`), so it can exit at any time without affecting them.
 
 mod describe;
 mod stages;
@@ -24,7 +25,7 @@ pub use start::{Confirmation, begun, start};
 use std::time::Duration;
 use watch::WatchEnd;
 
-/// How long one node may take to answer somebody who watches, before another one is asked.
+/// Maximum time to wait for one node while watching an operation, before trying another node.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 const COLUMNS: &[Column] = &[
@@ -90,18 +91,18 @@ pub async fn run(app: &App, verb: OpVerb) -> Result<Exit> {
     }
 }
 
-/// Of one operation.
+/// Prints the `-o help` description for commands that output a single operation.
 pub fn describe(app: &App) -> Result<Exit> {
     app.out.describe(&[], "Operation", FIELDS)?;
     Ok(Exit::Ok)
 }
 
-/// The operation under way, if there is one.
+/// Returns the operation in progress, if any.
 pub async fn in_progress(control: &Control) -> Result<Option<OperationStatus>> {
     Ok(control.operations().await?.into_iter().find(|status| !status.state.is_over()))
 }
 
-/// What is said to somebody who wants another one.
+/// Returns the error for an attempt to start an operation while `status` is in progress.
 pub fn in_progress_error(status: &OperationStatus) -> CliError {
     let id = status.id;
     CliError::new(Exit::Conflict, format!("{} is under way; one operation at a time", named(status)))
@@ -109,7 +110,8 @@ pub fn in_progress_error(status: &OperationStatus) -> CliError {
         .hint(format!("stop it: dcache op cancel {id}"))
 }
 
-/// The operation that is named, or the one under way; of these kinds, if any are given.
+/// Fetches the operation with the given id, or the one in progress if there is no id. Fails if `kinds` is not empty and
+/// does not contain the operation's kind.
 async fn find(control: &Control, name: &OpName, kinds: &[OperationKind]) -> Result<OperationStatus> {
     let all = control.operations().await?;
     let found = match &name.id {
@@ -285,7 +287,7 @@ fn print_moves(app: &App, status: &OperationStatus) -> Result<()> {
     app.out.table(&table)
 }
 
-/// `32 MiB/s a node, 4 moves at once, p99 may rise by 2.0 ms`.
+/// Describes an operation's limits, such as `32 MiB/s per node, 4 concurrent moves, p99 may rise by 2.0 ms`.
 fn pace(pace: &Pace) -> String {
     let rate = match pace.rate_bytes {
         0 => "unlimited".into(),
@@ -381,7 +383,7 @@ pub async fn cancel(app: &App, args: &OpCancel, kinds: &[OperationKind]) -> Resu
     }
 }
 
-/// Goes on watching what somebody began before with the same words.
+/// Attaches to a running operation that an identical, earlier command started.
 pub async fn join(app: &App, running: OperationStatus, wait: &WaitFlags) -> Result<Exit> {
     app.out.status(&format!("{} is under way already", named(&running)));
     if wait.no_wait {
@@ -400,15 +402,17 @@ fn not_waited_for(app: &App, status: &OperationStatus) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// The control API for somebody who watches: a node that hangs is not waited for long, and one that is being removed is asked
-/// only when nobody else is known, as it will not hear of the end.
+/// Returns a control API client for watching an operation.
+///
+/// The client has a short timeout, so that a hung node does not stall the watch. It uses a node that is being removed
+/// only if no other node is known, because that node never learns that the operation has finished.
 async fn watching(app: &App, status: &OperationStatus) -> Result<Control> {
     let mut endpoints = app.target()?.endpoints;
     let timeout = app.global.timeout.min(RESPONSE_TIMEOUT);
     let control = app.control_at(&endpoints, timeout)?;
     let learned = match control.cluster().await {
         Ok(cluster) => cluster.nodes,
-        // Then those that were given have to do.
+        // Fall back to the configured endpoints.
         Err(_) => Vec::new(),
     };
     let leaves = |name: &String| status.kind == OperationKind::Remove && status.nodes.contains(name);
@@ -424,7 +428,7 @@ async fn watching(app: &App, status: &OperationStatus) -> Result<Control> {
     app.control_at(&endpoints, timeout)
 }
 
-/// Watches to the end and says what became of it.
+/// Watches an operation until it finishes, and reports the outcome.
 async fn see_through(
     app: &App,
     status: OperationStatus,

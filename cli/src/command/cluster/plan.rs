@@ -1,6 +1,7 @@
-//! Plans as people read them, and as files: what would move, how much, from whom to whom, and what to heed.
+//! Formats operation plans for display, and reads and writes plan files.
 //!
-//! Used by every verb that starts an operation. Making plans is the cluster's; starting one is in `operation.rs`.
+//! Every command that starts an operation uses this module. The cluster computes the plans, and `operation/start.rs`
+//! submits them.
 
 use dcache_app::App;
 use dcache_app::error::{CliError, Result};
@@ -39,7 +40,7 @@ pub const FIELDS: &[&str] = &[
 
 const PLAN_FILE_BYTES_MAX: u64 = 16 << 20;
 
-/// What goes from one node to another.
+/// The totals that a plan moves from one node to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Transfer {
     replicas: u64,
@@ -47,7 +48,7 @@ struct Transfer {
     bytes: u64,
 }
 
-/// All moves by who gives and who gets.
+/// Groups a plan's moves by source and target node.
 fn flows(plan: &Plan) -> BTreeMap<(&str, &str), Transfer> {
     let mut flows: BTreeMap<(&str, &str), Transfer> = BTreeMap::new();
     for each in &plan.moves {
@@ -77,8 +78,10 @@ fn without<'a>(all: &'a [String], others: &[String]) -> Vec<&'a str> {
     all.iter().filter(|name| !others.contains(name)).map(String::as_str).collect()
 }
 
-/// Milliseconds that it takes at the least: each primary sends what leaves it, at the pace's rate, and a node has part in one move
-/// a turn. None without a limit.
+/// Returns a lower bound for the plan's duration in milliseconds, or `None` if the rate is unlimited.
+///
+/// Each primary sends its outgoing partitions at the rate limit, and every move that a node takes part in counts as at
+/// least `Pace::MOVE_BYTES_LEAST` bytes. The busiest node determines the result.
 fn copying_ms(plan: &Plan, pace: &Pace) -> Option<u64> {
     let (mut sent, mut turns): (BTreeMap<&str, u64>, BTreeMap<&str, u64>) = Default::default();
     for each in &plan.moves {
@@ -95,7 +98,8 @@ fn copying_ms(plan: &Plan, pace: &Pace) -> Option<u64> {
     (pace.rate_bytes > 0).then(|| (most as f64 / pace.rate_bytes as f64 * 1000.0) as u64)
 }
 
-/// `256 partitions   2.30 GiB   about 2m at 32 MiB/s (limit), 2 at a time`.
+/// Summarizes a plan's size and duration, such as `256 partitions   2.30 GiB   about 2m at 32 MiB/s per node (limit), 2
+/// at a time`.
 pub fn amount(plan: &Plan, pace: &Pace) -> String {
     let concurrency = pace.moves_at_once;
     let speed = match copying_ms(plan, pace) {
@@ -115,7 +119,7 @@ pub fn partitions(count: u64) -> String {
     if count == 1 { "1 partition".into() } else { format!("{count} partitions") }
 }
 
-/// A plan of a rebalance, to be shown before a question or as an answer.
+/// Formats a rebalance plan for a confirmation prompt or for `--plan` output.
 pub fn rebalance_text(out: &Output, plan: &Plan, pace: &Pace) -> Result<String> {
     let mut text = format!(
         "cluster {}   epoch {}   plan {}   imbalance of {} {:.1} % -> {:.1} %\n",
@@ -167,7 +171,7 @@ pub fn remarks(plan: &Plan) -> Vec<String> {
     plan.warnings.iter().map(|warning| format!("  {} {}", paint(Style::Yellow, "▲"), clean(warning))).collect()
 }
 
-/// A plan of an add, a drain or a remove in a few lines; the first begins with `Plan:` or `would`.
+/// Summarizes an add, drain or remove plan. The first line starts with `begins`, which is `Plan:` or `would`.
 pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
     let share = |name: &String| plan.shares.iter().find(|share| share.node == *name);
     let describe = |name: &String| match share(name) {
@@ -199,7 +203,7 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
     lines
 }
 
-/// `after   8 nodes, 128 primaries each, memory 78 % -> 58 %`.
+/// Describes the cluster after the plan, such as `after   8 nodes, 128 primaries each, memory 78 % -> 58 %`.
 fn after(plan: &Plan) -> Option<String> {
     let holding: Vec<&PlannedShare> = plan.shares.iter().filter(|share| share.replicas_after > 0).collect();
     let primaries = || holding.iter().map(|share| share.primaries_after);
@@ -221,7 +225,7 @@ fn after(plan: &Plan) -> Option<String> {
     Some(format!("  after   {} nodes, {each}{memory}", holding.len()))
 }
 
-/// Writes a plan as YAML, as `rebalance apply` reads it.
+/// Writes a plan to `path` as YAML, for `rebalance apply`.
 pub fn save(app: &App, plan: &Plan, path: &Path) -> Result<()> {
     let failed = |why: String| CliError::failed(format!("cannot write {}", path.display())).why(why);
     let text = serde_yaml::to_string(&Envelope::new("Plan", plan)).map_err(|error| failed(error.to_string()))?;
@@ -230,7 +234,7 @@ pub fn save(app: &App, plan: &Plan, path: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Reads what [`save`] wrote, or what `-o json` or `-o yaml` printed.
+/// Reads a plan written by [`save`], or printed with `-o json` or `-o yaml`.
 pub fn load(path: &Path) -> Result<Plan> {
     let shown = path.display();
     let unreadable = |why: String| CliError::usage(format!("cannot read {shown}")).why(why);
@@ -247,7 +251,7 @@ pub fn load(path: &Path) -> Result<Plan> {
 }
 
 fn parse(text: &str) -> std::result::Result<Plan, String> {
-    // As many nodes as the largest plan has, and no more: it has no aliases.
+    // Allow only as many YAML nodes as the largest plan needs. Plans do not use aliases.
     let options = serde_yaml::options! { budget: serde_yaml::budget! { max_nodes: 1_000_000, max_events: 2_000_000 } };
     let mut fields: serde_json::Map<String, serde_json::Value> =
         serde_yaml::from_str_with_options(text, options).map_err(|error| error.to_string())?;
@@ -257,12 +261,12 @@ fn parse(text: &str) -> std::result::Result<Plan, String> {
             return Err(format!("{name} must be {wanted}"));
         }
     }
-    // Of the envelope; what is unknown beside it is somebody's slip.
+    // `warnings` belongs to the envelope. Any other unknown field is a mistake and is rejected.
     fields.remove("warnings");
     serde_json::from_value(serde_json::Value::Object(fields)).map_err(|error| error.to_string())
 }
 
-/// A plan that was made for another topology than the cluster's.
+/// Returns the error for a plan that was computed for a different cluster epoch.
 pub fn stale(plan: &Plan, now: dcache_protocol::Epoch) -> CliError {
     let id = clean(&plan.id);
     CliError::new(Exit::Conflict, format!("plan {id} was made for epoch {}, the cluster is at {now}", plan.epoch))
@@ -285,7 +289,7 @@ mod tests {
             bytes: *bytes,
         };
         Plan {
-            // Reads as a number unless it is quoted.
+            // YAML parses this id as a number unless it is quoted.
             id: "6e343001".into(),
             cluster: "prod".into(),
             epoch: Epoch(415),

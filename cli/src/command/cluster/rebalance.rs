@@ -1,4 +1,4 @@
-//! `dcache rebalance`: plan, look, apply. Watching and steering what is under way is `operation.rs`'s, which knows every kind.
+//! `dcache rebalance`: plans and applies a rebalance. `operation.rs` watches and controls it once it is running.
 
 use super::operation::Confirmation;
 use super::{operation, plan};
@@ -53,7 +53,7 @@ async fn make(control: &Control, flags: &PlanFlags) -> Result<Plan> {
     Ok(control.plan(&wanted(flags)).await?)
 }
 
-/// `--plan`: the plan is the answer.
+/// Handles `--plan`: prints the plan, and saves it to `path` if one is given.
 async fn show(
     app: &App,
     flags: &PlanFlags,
@@ -78,7 +78,7 @@ async fn show(
     Ok(if exit_code && !made.moves.is_empty() { Exit::Changes } else { Exit::Ok })
 }
 
-/// A plan as data. With `--quiet` and no other form asked for, only the exit code is wanted.
+/// Prints the plan to stdout. With `--quiet` and a table format, prints nothing, because only the exit code is needed.
 fn print_plan(app: &App, made: &Plan, pace: &Pace) -> Result<()> {
     if app.out.is_machine() {
         return app.out.object("Plan", made);
@@ -111,7 +111,7 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
                 return Err(CliError::usage(format!("{} is the plan of a {}", path.display(), read.kind))
                     .hint(format!("start that with its own verb: dcache cluster {}", read.kind)));
             }
-            // Only to learn of which topology the cluster is now: before anybody is asked about a plan that cannot be.
+            // Request a new plan only to learn the current epoch, so that a stale plan is rejected before the prompt.
             let now = make(&control, &PlanFlags::default()).await?;
             if read.cluster == now.cluster && read.epoch != now.epoch {
                 return Err(plan::stale(&read, now.epoch));

@@ -1,4 +1,4 @@
-//! `dcache cluster recover`: most of the voters are gone for good, and the nodes that are left go on without them.
+//! `dcache cluster recover`: restores a quorum from the surviving nodes after most voters are permanently lost.
 
 use crate::args::cluster::ClusterRecover;
 use dcache_app::App;
@@ -33,7 +33,7 @@ pub async fn recover(app: &App, args: &ClusterRecover) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     app.confirm(&format!("Go on without {lost}?"), Danger::Severe(&status.name), &app.target()?)?;
-    // The node that was named, and no other one should it not answer any more.
+    // Send the request only to the node named above. Do not fall back to another node if it has stopped responding.
     let result = app.control_at(&[control.endpoint()], app.global.timeout)?.recover().await?;
     app.out.status(&format!("{} {} leads the cluster", paint(Style::Green, "✔"), clean(&result.node)));
     app.out.next("dcache cluster status        dcache cluster forget NAME, for each node that is gone");

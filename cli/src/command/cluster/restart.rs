@@ -1,5 +1,4 @@
-//! `dcache cluster restart`: nodes start again one after the other, while the others serve. It is an operation: watching and steering it is
-//! `operation.rs`'s.
+//! `dcache cluster restart`: starts a rolling restart. `operation.rs` watches and controls it once it is running.
 
 use super::operation::OperationStages;
 use super::{node, plan};

@@ -1,5 +1,6 @@
-//! `dcache cluster secure|token`: links between nodes go over to encryption, and new nodes join by it. The first is an operation: watching and
-//! steering it is `operation.rs`'s.
+//! `dcache cluster secure` and `cluster token`: enables mutual TLS between nodes, and creates join tokens.
+//!
+//! Enabling mutual TLS is an operation, which `operation.rs` watches and controls.
 
 use super::operation::{Confirmation, OperationStages};
 use super::{operation, plan};
@@ -30,7 +31,7 @@ pub async fn run(app: &App, args: &ClusterSecure) -> Result<Exit> {
     stages.run(app, &control, args.dry_run, &args.wait).await
 }
 
-/// `cert rotate --root`: the same operation, where links are encrypted already.
+/// Handles `cert rotate --root`, which runs the `secure` operation with a new CA on an already encrypted cluster.
 pub async fn renew_root(app: &App, wait: &WaitFlags) -> Result<Exit> {
     let control = app.control()?;
     if let Some(running) = operation::in_progress(&control).await? {
@@ -48,7 +49,7 @@ pub async fn renew_root(app: &App, wait: &WaitFlags) -> Result<Exit> {
     operation::start(app, &control, request, wait, Confirmation::new(wanted, &confirm)).await
 }
 
-/// The token alone goes to stdout, so that it can go to a file.
+/// Creates a join token. Only the token is written to stdout, so that it can be redirected to a file.
 pub async fn create_token(app: &App, args: &JoinTokenCreate) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(&[], "JoinToken", &["token", "expiresUnixMs", "uses"])?;

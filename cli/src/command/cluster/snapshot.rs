@@ -1,5 +1,7 @@
-//! `dcache snapshot`: the cluster writes them (`persist/snapshot.rs` in the node), and this program reads them, with no node needed. Restoring one
-//! is an import (`import.rs`) of what is in its files.
+//! `dcache snapshot`: creates, lists, verifies, restores and schedules snapshots.
+//!
+//! The nodes write snapshots. The CLI reads the files directly, so listing and verifying need no running node. A
+//! restore is an import of the snapshot's files (see `snapshot/restore.rs`).
 
 mod restore;
 
@@ -44,7 +46,7 @@ const FIELDS: &[&str] = &[
     "damaged (each with what is wrong)",
 ];
 
-/// A snapshot as programs are told of it.
+/// A snapshot in machine-readable output.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct SnapshotRow<'a> {
@@ -59,7 +61,7 @@ struct SnapshotRow<'a> {
     bytes: u64,
     namespaces: Vec<&'a str>,
     libraries: Vec<&'a str>,
-    /// None: nobody looked.
+    /// Whether the snapshot is encrypted, or `None` if this was not checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     is_sealed: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -134,7 +136,7 @@ fn show_all(app: &App, args: &SnapshotList) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// A snapshot with the keys that open its files.
+/// Opens the snapshot in `dir` and loads the encryption keys for its files.
 fn open(dir: &Path, keys: &[dcache_node::KeySource]) -> Result<Opened> {
     let mut snapshot = Opened::read(dir)?;
     snapshot.unlock(keys)?;
@@ -189,7 +191,7 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Damaged files that are told by name.
+/// Maximum number of damaged files to list in the error.
 const DAMAGED_SHOWN: usize = 10;
 
 async fn schedule(app: &App, args: &SnapshotSchedule) -> Result<Exit> {

@@ -1,5 +1,7 @@
-//! `cluster.yaml` and a namespace's file. Fields are named as the flags are; the spelling of the JSON API is taken too. Sizes and
-//! times have units as on the command line.
+//! Parses `cluster.yaml` and namespace files.
+//!
+//! Fields are named after the flags, and the JSON API's spellings are also accepted. Sizes and durations take the same
+//! units as on the command line.
 
 use dcache_app::error::{CliError, Result};
 use dcache_protocol::address::parse_address;
@@ -176,7 +178,7 @@ impl NamespaceFile {
     }
 }
 
-/// A time under its name or under the API's, not both.
+/// Returns a duration in milliseconds from either the field `name` or its `-ms` form. Fails if both are set.
 fn either(path: &Path, name: &str, time: DurationMs, ms: Milliseconds) -> Result<Option<u64>> {
     match (time.0, ms.0) {
         (Some(_), Some(_)) => {
@@ -186,19 +188,19 @@ fn either(path: &Path, name: &str, time: DurationMs, ms: Milliseconds) -> Result
     }
 }
 
-/// Bytes: a number, or one with a unit.
+/// A size in bytes, written as a number with an optional unit.
 #[derive(Default)]
 struct ByteSize(Option<u64>);
 
-/// Milliseconds, written as a duration; a bare number is seconds.
+/// A duration in milliseconds, written with a unit or as a bare number of seconds.
 #[derive(Default)]
 struct DurationMs(Option<u64>);
 
-/// Milliseconds, written as such; a duration with a unit is taken too.
+/// A duration in milliseconds, written with a unit or as a bare number of milliseconds.
 #[derive(Default)]
 struct Milliseconds(Option<u64>);
 
-/// `10` or `10%`.
+/// A percentage, written as `10` or `10%`.
 #[derive(Default)]
 struct Percent(Option<u64>);
 
@@ -230,7 +232,7 @@ impl<'de> Deserialize<'de> for Percent {
     }
 }
 
-/// A text with a unit or a bare number; empty and `none` are none, as on the command line.
+/// Deserializes a scalar with `parse`. Returns `None` for an empty value or `none`, as on the command line.
 fn measure<'de, D: Deserializer<'de>>(
     deserializer: D,
     parse: impl Fn(&str) -> std::result::Result<u64, String>,
@@ -242,7 +244,7 @@ fn measure<'de, D: Deserializer<'de>>(
     }
 }
 
-/// A node of the cluster: `peers: host:port` with what is said about it, or that address alone.
+/// An entry in the `nodes` list: either a peer address, or a mapping with `peers: host:port` and optional properties.
 struct NodeItem(ClusterSpecNode);
 
 impl<'de> Deserialize<'de> for NodeItem {
@@ -332,7 +334,7 @@ mod tests {
         std::fs::write(node.path(), example("apiVersion: dcache/v1\nkind: Node")).unwrap();
         let options = dcache_node::StartOptions { file: Some(node.path().into()), ..Default::default() };
         assert_eq!(dcache_node::check(&options).unwrap().warnings, Vec::<String>::new());
-        // An unknown field is answered by all that are known.
+        // The error for an unknown field lists all known fields.
         for wrong in ["nosuch: 1\n", "name: c\nnodes: [a]\nnamespaces: [{nosuch: 1}]\n"] {
             let known = cluster(wrong).unwrap_err().message;
             let fields = known

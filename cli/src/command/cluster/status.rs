@@ -1,5 +1,7 @@
-//! `dcache cluster status`: one line of health, the nodes, what an operator should know; and `failover`. Forming is in `init.rs`,
-//! who is of the cluster in `membership.rs`.
+//! `dcache cluster status` and `cluster failover`: shows the cluster's health, nodes and findings, and triggers a
+//! switchover.
+//!
+//! Cluster creation is in `init.rs`, and membership changes are in `membership.rs`.
 
 use super::node;
 use crate::args::cluster::{ClusterFailover, ClusterStatusArgs};
@@ -17,8 +19,9 @@ use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::tls::{LinkStatus, TlsMode};
 use std::time::Duration;
 
-/// Warnings that `--check` takes as seriously as what is critical: a copy is missing, a node does not answer, an operation is
-/// not finished. Green must mean that one more loss costs nothing and that nobody has to come back.
+/// Warnings that fail `--check` even without `--strict`: a missing replica, a lost voter, an unreachable node or an
+/// unfinished operation. A passing check must mean that the cluster can lose another node without losing data, and that
+/// no follow-up is needed.
 const NEVER_GREEN: [&str; 5] = ["COPY-02", "META-04", "NODE-02", "OPER-01", "OPER-02"];
 
 pub async fn status(app: &App, args: &ClusterStatusArgs) -> Result<Exit> {
@@ -70,7 +73,7 @@ fn is_well(status: &ClusterStatus, strict: bool) -> bool {
     }
 }
 
-/// Has other nodes take over what one serves.
+/// Switches the partitions that a node serves over to their in-sync replicas.
 pub async fn failover(app: &App, args: &ClusterFailover) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(&[], "FailoverResult", &["node", "moved", "kept", "tookMs"])?;
@@ -105,7 +108,7 @@ pub async fn failover(app: &App, args: &ClusterFailover) -> Result<Exit> {
     Ok(print_failover(app, &result))
 }
 
-/// Says what was handed over, and what was not.
+/// Reports how many partitions were switched over. Returns [`Exit::Partial`] if any stayed on the node.
 pub fn print_failover(app: &App, result: &FailoverResult) -> Exit {
     let (name, seconds) = (clean(&result.node), result.took_ms as f64 / 1000.0);
     if result.moved > 0 {
@@ -123,13 +126,14 @@ pub fn print_failover(app: &App, result: &FailoverResult) -> Exit {
     Exit::Ok
 }
 
-/// Draws again and again until a signal ends it; a round that fails says so and the next one follows.
+/// Prints the status at each `interval` until a signal ends the process. A failed poll prints its error and the loop
+/// continues.
 async fn watch(app: &App, control: &Control, interval: Duration) -> Result<Exit> {
     loop {
         let response = control.cluster().await;
         let is_drawing = app.out.is_terminal && !app.out.is_machine();
         if is_drawing {
-            // Home, and everything below it cleared.
+            // Move the cursor to the top left and clear the screen.
             app.out.data(b"\x1b[H\x1b[2J")?;
         }
         match response {
@@ -148,7 +152,7 @@ async fn watch(app: &App, control: &Control, interval: Duration) -> Result<Exit>
     }
 }
 
-/// The status in the form that was asked for.
+/// Prints the cluster status in the selected output format.
 pub fn print(app: &App, status: &ClusterStatus) -> Result<()> {
     let out = &app.out;
     if out.is_machine() {
@@ -162,7 +166,7 @@ pub fn print(app: &App, status: &ClusterStatus) -> Result<()> {
         out.line(&operation_line(operation))?;
     }
     out.table(&node::table(status))?;
-    // A node alone has none.
+    // A single node has no peer connections.
     if status.nodes.len() > 1 || status.links.mode != TlsMode::Off {
         out.line(&links_line(&status.links))?;
     }
@@ -212,7 +216,8 @@ fn head(status: &ClusterStatus) -> String {
     )
 }
 
-/// `keys on disk: the oldest file of n2, 14m ago; read at the start: 29 partitions by n1, 18 by n2`.
+/// Summarizes persistence, such as `keys on disk: oldest file is on n2, 14m old; loaded at startup: 29 partitions on
+/// n1`. Returns `None` if no node reports disk statistics.
 fn disks_line(status: &ClusterStatus) -> Option<String> {
     let disk = |node: &NodeStatus| Some((clean(&node.name), node.report.as_ref()?.disk.clone()?));
     let disks: Vec<(String, DiskStats)> = status.nodes.iter().filter_map(disk).collect();
@@ -234,7 +239,7 @@ fn disks_line(status: &ClusterStatus) -> Option<String> {
     (!disks.is_empty()).then(|| format!("keys on disk: {oldest}{read}{locked}"))
 }
 
-/// `links between nodes: encrypted`, and while they go over, how many are.
+/// Describes whether peer connections are encrypted, with counts while encryption is being enabled.
 fn links_line(links: &LinkStatus) -> String {
     let LinkStatus { mode, plain, encrypted } = links;
     let how = match mode {
@@ -245,7 +250,7 @@ fn links_line(links: &LinkStatus) -> String {
     format!("links between nodes: {how}")
 }
 
-/// `operation 0b58   drain of n2   running   338 of 512 moves`.
+/// Summarizes an operation, such as `operation 0b58   drain of n2   running   338 of 512 moves`.
 pub fn operation_line(operation: &OperationBrief) -> String {
     let OperationBrief { id, kind, nodes, state, held, .. } = operation;
     let nodes: Vec<String> = nodes.iter().map(|name| clean(name)).collect();
@@ -254,7 +259,7 @@ pub fn operation_line(operation: &OperationBrief) -> String {
     format!("operation {id}   {kind}{of}   {state}   {}{waits}", operation.how_far())
 }
 
-/// A finding in one line, and what to do about it in another.
+/// Formats a finding as one line, followed by a line with its hint if it has one.
 pub fn finding_lines(finding: &Finding) -> Vec<String> {
     let sign = match finding.level {
         Severity::Info => "·".to_string(),

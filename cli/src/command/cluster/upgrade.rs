@@ -1,7 +1,9 @@
-//! `dcache cluster upgrade`: nodes get another build one after the other. The cluster says whose turn it is and when that one has
-//! handed over; whoever runs the nodes starts it again with the new build, and is told here what is to be done now.
+//! `dcache cluster upgrade`: plans, starts and reports on a rolling upgrade.
 //!
-//! An upgrade is an operation: watching and steering it is `operation.rs`'s.
+//! The cluster picks the next node and switches its partitions over. The operator, or the system that manages the
+//! nodes, then restarts that node with the new version. This command shows which action is needed next.
+//!
+//! An upgrade is an operation, which `operation.rs` watches and controls.
 
 use super::operation::Confirmation;
 use super::{operation, plan};
@@ -60,7 +62,7 @@ async fn make(control: &Control, to: &str) -> Result<Plan> {
     Ok(control.plan(&wanted(to)).await?)
 }
 
-/// The plan is the answer.
+/// Handles `upgrade plan`: prints the plan without starting the upgrade.
 async fn show_plan(app: &App, args: &UpgradePlan) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(PLAN_COLUMNS, "Plan", plan::FIELDS)?;
@@ -75,7 +77,7 @@ async fn show_plan(app: &App, args: &UpgradePlan) -> Result<Exit> {
     Ok(if args.exit_code && !made.nodes.is_empty() { Exit::Changes } else { Exit::Ok })
 }
 
-/// A plan as data. With `--quiet` and no other form asked for, only the exit code is wanted.
+/// Prints the plan to stdout. With `--quiet` and a table format, prints nothing, because only the exit code is needed.
 fn print_plan(app: &App, made: &Plan, status: &ClusterStatus, to: &str) -> Result<()> {
     if app.out.is_machine() {
         return app.out.object("Plan", made);
@@ -174,14 +176,14 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
     operation::start(app, &control, request, &args.wait, Confirmation::new(wanted(&args.to), &confirm)).await
 }
 
-/// How far an upgrade is. Kind `Upgrade`.
+/// The progress of an upgrade in machine-readable output, with the kind `Upgrade`.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct UpgradeProgress<'a> {
     id: OperationId,
     to: &'a str,
     state: OperationState,
-    /// The cluster's; it rises when the last node runs a newer release.
+    /// The cluster's protocol level, which rises once every node runs a newer release.
     level: u16,
     nodes: Vec<UpgradeRow<'a>>,
     current: Option<&'a str>,
@@ -199,14 +201,14 @@ struct UpgradeRow<'a> {
     turn: UpgradeTurn,
 }
 
-/// Where a node is in the order.
+/// A node's state within the upgrade.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 enum UpgradeTurn {
     Done,
     Now,
     Waits,
-    /// Not of the upgrade.
+    /// The node is not part of the upgrade.
     None,
 }
 
@@ -230,7 +232,7 @@ async fn status(app: &App, id: Option<&str>) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// The upgrade that is named, or the newest: the one under way, if there is one.
+/// Fetches the upgrade `id`, or the most recent upgrade if `id` is `None`.
 async fn latest(control: &Control, id: Option<&str>) -> Result<OperationStatus> {
     let all = control.operations().await?;
     let upgrades = || all.iter().filter(|status| status.kind == OperationKind::Upgrade);

@@ -1,4 +1,4 @@
-//! `dcache invalidate`: ends what many keys have in common, without looking for them.
+//! `dcache invalidate`: invalidates keys by tag, prefix or name, without scanning for them.
 
 use super::key_value::keys_of;
 use crate::args::data::Invalidate;
@@ -11,7 +11,7 @@ use dcache_protocol::control::Invalidation;
 use std::os::unix::ffi::OsStrExt;
 use std::time::Instant;
 
-/// Names that a node takes at once.
+/// Maximum number of names that a node accepts in one `INVALIDATE` request.
 const NAMES_MAX: usize = 10_000;
 
 pub async fn invalidate(app: &App, args: &Invalidate) -> Result<Exit> {

@@ -1,6 +1,7 @@
-//! The data verbs for single keys: get, mget, set, del, exists, ttl, incr. Bytes in are bytes out.
+//! The key-value commands: `get`, `mget`, `set`, `del`, `exists`, `ttl` and `incr`. Values are passed through byte for
+//! byte.
 //!
-//! The connection is in `listener_kind.rs`, scanning in `scan.rs`.
+//! The connection is in `dcache_app::gateway`, and scanning is in `scan.rs`.
 
 use crate::args::data::{Del, Exists, Get, Incr, KeyOptions, Mget, Set, Ttl};
 use dcache_app::confirm::Danger;
@@ -20,10 +21,10 @@ use std::io::{self, IsTerminal, Read};
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-/// Largest value a node takes.
+/// Maximum size of a value that a node accepts.
 const VALUE_BYTES_MAX: u64 = 512 << 20;
 
-/// From this many keys on, deleting by pattern asks for the pattern itself.
+/// Number of matching keys at which `del --pattern` requires the user to type the pattern as confirmation.
 const SEVERE_FROM: u64 = 1000;
 
 fn key_of(options: &KeyOptions, text: &OsStr) -> Result<Vec<u8>> {
@@ -42,7 +43,7 @@ fn unexpected(value: &Value) -> CliError {
     CliError::failed("the node gave an answer that does not fit").why(format!("{value:?}"))
 }
 
-/// One key with its value, in JSON.
+/// A key and its value in machine-readable output.
 #[derive(Debug, Default, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct KeyWithValue {
@@ -111,7 +112,7 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Exactly the bytes; on a terminal text gets a line end and binary is refused.
+/// Prints a value byte for byte. On a terminal without `--raw`, adds a newline after text and rejects binary values.
 fn print_value(app: &App, key: &[u8], value: &[u8], is_raw: bool) -> Result<()> {
     if app.out.format == dcache_app::flags::Format::Name {
         return app.out.line(&show_bytes(key));
@@ -162,18 +163,19 @@ pub async fn mget(app: &App, args: &Mget) -> Result<Exit> {
     found.exit()
 }
 
-/// How many keys of a list were there, were missing, or failed.
+/// The number of keys in a multi-key command that were found, were missing or failed.
 #[derive(Debug, Default)]
 struct KeyCounts {
     there: usize,
     missing: usize,
     failed: usize,
-    /// The one whose exit code counts when nothing succeeded.
+    /// The error to return if every key failed.
     first_failure: Option<CliError>,
 }
 
 impl KeyCounts {
-    /// Counts a reply. What is wrong with it is told on stderr unless the row itself shows it, and is returned.
+    /// Counts one reply and returns its error message, if any. Reports an error or a missing key on stderr unless
+    /// `is_shown` indicates that the command's output already includes it.
     fn count(&mut self, app: &App, key: &[u8], reply: &Value, is_there: bool, is_shown: bool) -> Option<String> {
         if let Value::Error(text) = reply {
             let error = CliError::from_reply(text);
@@ -182,7 +184,7 @@ impl KeyCounts {
                 app.out.status(&format!("dcache: {}: {}", show_bytes(key), error.message));
             }
             let message = error.message.clone();
-            // What may have happened all the same weighs more than what did not.
+            // Prefer a timeout, because an unknown outcome is more important to report than a definite failure.
             let is_graver = error.exit == Exit::Timeout;
             if is_graver || self.first_failure.is_none() {
                 self.first_failure = Some(error);
@@ -201,7 +203,8 @@ impl KeyCounts {
         None
     }
 
-    /// All there: 0. None there: 3. All failed: why. A mixture: 9.
+    /// Returns exit code 0 if all keys were found, 3 if all were missing, the saved error if all failed, and 9
+    /// otherwise.
     fn exit(self) -> Result<Exit> {
         match (self.there, self.missing, self.failed, self.first_failure) {
             (_, 0, 0, _) => Ok(Exit::Ok),
@@ -297,14 +300,14 @@ fn read_stdin(app: &App) -> Result<Vec<u8>> {
     read.ok_or_else(|| too_large(VALUE_BYTES_MAX + 1))
 }
 
-/// Everything there is; `None` when that is more than a value may have.
+/// Reads to the end of `reader`. Returns `None` if the input is larger than [`VALUE_BYTES_MAX`].
 fn read_bounded(reader: impl Read) -> io::Result<Option<Vec<u8>>> {
     let mut bytes = Vec::new();
     reader.take(VALUE_BYTES_MAX + 1).read_to_end(&mut bytes)?;
     Ok((bytes.len() as u64 <= VALUE_BYTES_MAX).then_some(bytes))
 }
 
-/// What del tells programs.
+/// The result of `del` in machine-readable output.
 #[derive(Serialize)]
 struct Deleted {
     deleted: u64,
@@ -333,7 +336,7 @@ pub async fn del(app: &App, args: &Del) -> Result<Exit> {
     } else if found.there < keys.len() && keys.len() > 1 {
         app.out.status(&format!("dcache: deleted {} of {} keys", found.there, keys.len()));
     }
-    // A key that is gone already is what was wanted.
+    // Deleting a key that does not exist counts as success.
     KeyCounts { missing: 0, there: found.there + found.missing, ..found }.exit()
 }
 
@@ -402,7 +405,7 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
     if app.out.is_machine() {
         print(found.there as u64, found.failed as u64)?;
     }
-    // What went away by itself between the two passes is no failure.
+    // A key that disappeared between the scan and its deletion is not a failure.
     KeyCounts { missing: 0, there: found.there + found.missing, ..found }.exit()
 }
 
@@ -504,7 +507,7 @@ pub async fn incr(app: &App, args: &Incr) -> Result<Exit> {
     gateway.check_inside(&key)?;
     let mut requests = vec![vec![b"INCRBY".to_vec(), key.clone(), args.by.to_string().into_bytes()]];
     if let Some(ttl) = args.ttl {
-        // Only when there is none yet: a counter of a time span keeps the span it began with.
+        // Set the TTL only if there is none, so that later increments do not extend a counter's time window.
         let ms = ttl.as_millis().to_string().into_bytes();
         requests.push(vec![b"PEXPIRE".to_vec(), key.clone(), ms, b"NX".to_vec()]);
     }

@@ -1,4 +1,6 @@
-//! `dcache scan`: keys of the whole cluster, a batch at a time, so that a pipe that closes early costs one batch.
+//! `dcache scan`: lists the keys of the whole cluster.
+//!
+//! Keys are fetched in batches, so a pipe that closes early wastes at most one batch.
 
 use crate::args::data::{Scan, With};
 use dcache_app::error::{CliError, Result};
@@ -16,7 +18,7 @@ use dcache_protocol::{PartitionId, slot_of};
 use serde::Serialize;
 use std::os::unix::ffi::OsStrExt;
 
-/// A walk over all keys by SCAN's cursor.
+/// A cursor-based iteration over the keyspace using `SCAN`.
 pub struct ScanWalk {
     pattern: Option<Vec<u8>>,
     cursor: u64,
@@ -25,19 +27,20 @@ pub struct ScanWalk {
 }
 
 impl ScanWalk {
-    /// `count` is how much work one step asks for. In a namespace with a prefix only keys with that prefix are asked for.
+    /// Starts a scan at `cursor`, with `count` as the `COUNT` hint. Without a pattern, the scan is limited to the
+    /// prefix of the selected namespace, if it has one.
     pub fn new(gateway: &GatewayClient, pattern: Option<&[u8]>, cursor: u64, count: u64) -> ScanWalk {
         let pattern =
             pattern.map(<[u8]>::to_vec).or_else(|| gateway.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes())));
         ScanWalk { pattern, cursor, count: count.clamp(1, BATCH as u64), is_over: false }
     }
 
-    /// Asks for about this many keys at the next steps.
+    /// Lowers the `COUNT` hint for later batches to at most `count`.
     fn set_count(&mut self, count: u64) {
         self.count = self.count.min(count.max(1));
     }
 
-    /// The next keys that fit, perhaps none; `None` at the end.
+    /// Returns the next batch of matching keys, which may be empty, or `None` when the scan is complete.
     pub async fn next(&mut self, gateway: &mut GatewayClient) -> Result<Option<Vec<Vec<u8>>>> {
         if self.is_over {
             return Ok(None);
@@ -62,7 +65,7 @@ impl ScanWalk {
             .filter(|key| gateway.is_inside(key))
             .collect();
         if keys.is_empty() {
-            // Few keys fit: look at more of them each time.
+            // Matches are sparse, so examine more keys per request.
             self.count = (self.count * 2).min(BATCH as u64);
         }
         Ok(Some(keys))
@@ -76,7 +79,7 @@ const COLUMNS: &[Column] = &[
     Column::new("NODE", "its owner (--with node)"),
 ];
 
-/// One key as programs get it.
+/// A key in machine-readable output.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ScanRow {
@@ -85,7 +88,7 @@ struct ScanRow {
     key_encoding: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
     size_bytes: Option<u64>,
-    /// None without `--with ttl`; `Some(None)`: stays without end.
+    /// `None` without `--with ttl`, and `Some(None)` if the key has no TTL.
     #[serde(skip_serializing_if = "Option::is_none")]
     ttl_ms: Option<Option<u64>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -127,7 +130,7 @@ pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// What `--with` asks for beside each key.
+/// Builds a row for each key, fetching the fields that `--with` selects.
 async fn describe_keys(
     gateway: &mut GatewayClient,
     keys: &[Vec<u8>],
@@ -163,14 +166,14 @@ fn owner(table: &PartitionTable, key: &[u8]) -> Option<String> {
     table.nodes.get(usize::from(node)).cloned()
 }
 
-/// Prints batches in whatever form was asked for.
+/// A printer that writes batches of keys in the selected output format.
 struct Printer<'a> {
     app: &'a App,
     args: &'a Scan,
     tables: Output,
-    /// Rows of a table not printed yet: columns align within a thousand of them.
+    /// Table rows that have not been printed yet. Columns are aligned within each group of about [`BATCH`] rows.
     pending: Table,
-    /// For one JSON or YAML object at the end.
+    /// Rows collected for the single JSON or YAML object that is printed at the end.
     collected: Vec<ScanRow>,
 }
 
@@ -189,7 +192,7 @@ impl<'a> Printer<'a> {
     fn print(&mut self, keys: &[Vec<u8>], rows: Vec<ScanRow>) -> Result<()> {
         let out = &self.app.out;
         match out.format {
-            // Lines may be split and keys may hold line ends, so NUL beats the format.
+            // `--null` overrides the format, because keys can contain newlines and whitespace.
             _ if self.args.null => out.data(&joined(keys, 0)),
             Format::Name if !out.is_terminal => out.data(&joined(keys, b'\n')),
             Format::Ndjson => rows.iter().try_for_each(|row| out.json_line(row)),
@@ -214,7 +217,7 @@ impl<'a> Printer<'a> {
         if self.pending.rows() >= BATCH { self.flush() } else { Ok(()) }
     }
 
-    /// Prints the pending rows; a header only the first time.
+    /// Prints the pending rows. The header is printed only on the first call.
     fn flush(&mut self) -> Result<()> {
         let table = std::mem::replace(&mut self.pending, Table::new(COLUMNS));
         self.tables.table(&table)?;
@@ -265,7 +268,7 @@ mod tests {
             primary: vec![Some(0), Some(1)],
             ..PartitionTable::default()
         };
-        // CRC16 of 123456789 is 0x31C3, slot 12739: the upper half.
+        // The CRC16 of `123456789` is 0x31C3, or slot 12739, which is in the second partition.
         assert_eq!(owner(&table, b"123456789").as_deref(), Some("n2"));
         assert_eq!(owner(&PartitionTable::default(), b"x"), None);
     }

@@ -1,4 +1,6 @@
-//! `dcache advise`: what more memory, less memory or a longer time to live would bring, and what to type for it. It changes nothing.
+//! `dcache advise`: estimates the effect of more memory, less memory or longer TTLs.
+//!
+//! It prints the commands that would apply each recommendation, but makes no changes itself.
 
 use super::key_usage;
 use dcache_app::error::Result;
@@ -8,7 +10,7 @@ use dcache_app::{App, is_describing};
 use dcache_protocol::advice::NamespaceCurve;
 use dcache_protocol::size::format_size;
 
-/// In parts of the present memory, as the columns have them.
+/// Memory sizes as multiples of the current size, one for each table column.
 const SIZES: [f64; 5] = [0.25, 0.5, 1.0, 2.0, 4.0];
 
 const COLUMNS: &[Column] = &[

@@ -1,5 +1,7 @@
-//! `dcache bundle create`: what the nodes know of the cluster, in one file for whoever is asked for help. It has no key, value or
-//! password. What a cluster in trouble cannot tell is left out, and named.
+//! `dcache bundle create`: collects the cluster's state, metrics, events and logs into a support bundle.
+//!
+//! The bundle contains no keys, values or passwords. Anything that an unhealthy cluster cannot provide is skipped and
+//! listed as missing.
 
 use crate::args::bundle::BundleCreate;
 use dcache_app::error::{CliError, Result};
@@ -25,14 +27,14 @@ use std::path::{Path, PathBuf};
 struct About {
     cluster: String,
     at: String,
-    /// Of this program.
+    /// Version of the CLI that created the bundle.
     version: &'static str,
     files: Vec<String>,
-    /// What is not there, and why.
+    /// Items that could not be collected, each with the reason.
     missing: Vec<String>,
 }
 
-/// Files of the archive, one behind the other.
+/// A support bundle that is being built as an in-memory tar.gz archive.
 struct Bundle {
     archive: tar::Builder<GzEncoder<Vec<u8>>>,
     dir: String,
@@ -154,7 +156,7 @@ async fn fill(app: &App, control: &Control, status: ClusterStatus, bundle: &mut 
     bundle.add("about.json", &about)
 }
 
-/// Only for its owner, and never in the place of another file.
+/// Creates a file that only its owner can access. Fails if `path` already exists.
 pub fn new_file(path: &Path) -> Result<std::fs::File> {
     let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path);
     file.map_err(|error| unwritable(path, &error))

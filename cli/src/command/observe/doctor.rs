@@ -1,4 +1,4 @@
-//! `dcache doctor`: what is wrong, why that matters, and what to do; for people, programs and Nagios.
+//! `dcache doctor`: reports cluster problems, their impact and their fixes, as text, JSON or a Nagios plugin result.
 
 use crate::args::observe::Doctor;
 use crate::command::cluster::status::finding_lines;
@@ -24,7 +24,7 @@ fn level(level: Severity) -> &'static str {
     }
 }
 
-/// Whether a check is one of those asked for.
+/// Returns whether `only` selects the check `id`, by its full id or its prefix. An empty list selects every check.
 fn is_selected(only: &[String], id: &str) -> bool {
     let fits = |requested: &String| {
         let kind = id.split('-').next().unwrap_or(id);
@@ -50,7 +50,7 @@ pub async fn run(app: &App, args: &Doctor) -> Result<Exit> {
     let checkup = app.control()?.checkup().await;
     let mut checkup = match checkup {
         Ok(checkup) => checkup,
-        // To Nagios a cluster that does not answer is no error of the plugin's.
+        // For Nagios, an unreachable cluster is a critical result rather than a plugin error.
         Err(error) if args.nagios => {
             app.out.line(&format!("DCACHE CRITICAL - {}", clean(&error.to_string())))?;
             return Ok(nagios_exit(Some(Severity::Critical)));
@@ -111,7 +111,7 @@ fn print(app: &App, args: &Doctor, checkup: &Checkup) -> Result<()> {
     Ok(())
 }
 
-/// As Nagios wants it: a word, what it is about, and figures behind a bar.
+/// Formats the result as a Nagios status line: the status, a summary, and performance data after a `|`.
 fn nagios_line(checkup: &Checkup, gravest: Option<Severity>) -> String {
     let count = |level| checkup.findings.iter().filter(|finding| finding.level == level).count();
     let (critical, warnings) = (count(Severity::Critical), count(Severity::Warning));
@@ -122,7 +122,7 @@ fn nagios_line(checkup: &Checkup, gravest: Option<Severity>) -> String {
     };
     let describe = |finding: &Finding| {
         let text = format!("{} {}", finding.check, finding.message);
-        // What follows a bar would be taken for figures.
+        // Nagios would parse anything after a `|` as performance data.
         clean(&text).replace('|', "/")
     };
     let what: Vec<String> = checkup.findings.iter().filter(|f| f.level > Severity::Info).map(describe).collect();
@@ -130,7 +130,8 @@ fn nagios_line(checkup: &Checkup, gravest: Option<Severity>) -> String {
     format!("DCACHE {word} - {what} | critical={critical} warning={warnings}")
 }
 
-/// The numbers that Nagios gives a meaning, whatever they mean elsewhere.
+/// Returns the Nagios exit code: 0 for OK, 1 for warning and 2 for critical. The [`Exit`] variants are chosen only for
+/// their numeric values.
 fn nagios_exit(gravest: Option<Severity>) -> Exit {
     match gravest {
         Some(Severity::Critical) => Exit::Usage,

@@ -1,4 +1,4 @@
-//! `dcache stats errors`: which errors clients of all nodes were answered, since each node's start.
+//! `dcache stats errors`: shows the error replies that all nodes have sent to clients since they started.
 
 use super::key_usage;
 use dcache_app::error::Result;

@@ -1,4 +1,4 @@
-//! `dcache events`: what happened to the cluster, as it agreed on it, oldest first.
+//! `dcache events`: shows the events committed to the cluster's metadata, oldest first.
 
 use crate::args::observe::{EventLevel, EventsArgs as Args};
 use dcache_app::error::Result;
@@ -10,7 +10,7 @@ use dcache_protocol::time::rfc3339;
 use serde::Serialize;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-/// How often `--follow` asks.
+/// Poll interval for `--follow`.
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 
 const COLUMNS: &[Column] = &[
@@ -21,7 +21,7 @@ const COLUMNS: &[Column] = &[
     Column::new("SEQ", "its number").number().wide(),
 ];
 
-/// One event as programs read it.
+/// An event in machine-readable output.
 #[derive(Serialize)]
 struct EventRow<'a> {
     #[serde(flatten)]

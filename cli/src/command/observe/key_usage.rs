@@ -1,5 +1,7 @@
-//! `dcache keys`, and `dcache stats clients`: which keys are asked for, by whom, and what is there. All but the largest keys are estimates,
-//! with their error beside them.
+//! `dcache keys` and `dcache stats clients`: reports on key traffic, client traffic and the contents of the keyspace.
+//!
+//! Everything except the list of the largest keys is estimated from samples. Traffic shares are shown with their margin
+//! of error.
 
 use crate::args::keys::{KeysOptions, KeysVerb};
 use dcache_app::error::Result;
@@ -87,7 +89,7 @@ pub fn warn_missing_nodes(app: &App, missing: &[String]) -> Exit {
     Exit::Partial
 }
 
-/// How sure the figures are, beside them but not among them.
+/// Prints the sample size behind the estimates to stderr, separately from the data.
 fn print_sampling_note(app: &App, usage: &Usage) {
     let seconds = usage.window_ms / 1000;
     let (sampled, requests) = (format_count(usage.sampled as f64), format_count(usage.requests as f64));
@@ -106,7 +108,7 @@ fn ttl(ms: Option<u64>) -> String {
     ms.map_or_else(|| "-".into(), format_duration_ms)
 }
 
-/// Prints a table of estimates, or the answer itself for programs.
+/// Prints `usage` as a table of estimates, or unchanged in a machine-readable format.
 fn show(
     app: &App,
     usage: &Usage,
@@ -167,7 +169,7 @@ async fn groups(app: &App, options: &KeysOptions) -> Result<Exit> {
     })
 }
 
-/// `dcache stats clients`.
+/// Handles `dcache stats clients`.
 pub async fn clients(app: &App) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(CLIENT_COLUMNS, "Usage", USAGE_FIELDS)?;
@@ -210,7 +212,7 @@ async fn big(app: &App, options: &KeysOptions) -> Result<Exit> {
     }
     app.out.table(&table)?;
     if largest.others_at_most > largest.items.last().map_or(0, |last| last.bytes) {
-        // Nodes looked at as many entries as they may.
+        // The nodes reached their limit on entries to examine, so the list may be incomplete.
         app.out.status(&format!("there may be others, of up to {}", format_size(largest.others_at_most)));
     }
     Ok(warn_missing_nodes(app, &largest.missing))
@@ -245,7 +247,7 @@ async fn sample(app: &App) -> Result<Exit> {
     Ok(warn_missing_nodes(app, &sample.missing))
 }
 
-/// The most common type first.
+/// Formats the percentage of each value type, most common first.
 fn types(summary: &NamespaceSample) -> String {
     let mut types: Vec<(&String, f64)> = summary.types.iter().map(|(name, share)| (name, *share)).collect();
     types.sort_by(|a, b| b.1.total_cmp(&a.1));

@@ -1,4 +1,6 @@
-//! `dcache metrics`: what Prometheus and Grafana need. Rules and dashboard are for any cluster; a test keeps them to metrics that exist.
+//! `dcache metrics`: lists metrics, and generates configuration for Prometheus and Grafana.
+//!
+//! The alerting rules and the dashboard work with any cluster. A test checks that they use only metrics that exist.
 
 mod grafana;
 
@@ -31,7 +33,7 @@ pub async fn run(app: &App, verb: MetricsVerb) -> Result<Exit> {
     Ok(Exit::Ok)
 }
 
-/// Names with type and help, as the text says.
+/// Parses Prometheus text output into a map from metric name to type and help text.
 fn read(text: &str) -> BTreeMap<&str, (&str, &str)> {
     let after = |line: &'static str| text.lines().filter_map(move |text| text.strip_prefix(line)?.split_once(' '));
     let help: BTreeMap<&str, &str> = after("# HELP ").collect();
@@ -64,7 +66,7 @@ async fn scrape(app: &App) -> Result<()> {
         "    static_configs:".into(),
         "      - targets:".into(),
     ]);
-    // JSON is YAML, and a name in it is only a name.
+    // A JSON string is valid YAML, and quoting prevents a name from being parsed as YAML syntax.
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     lines.extend(status.nodes.iter().map(|node| format!("          - {}", quoted(&node.addresses.control))));
     lines.push(format!("        labels: {{cluster: {}}}", quoted(&status.name)));

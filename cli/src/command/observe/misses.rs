@@ -1,4 +1,4 @@
-//! `dcache stats misses`: why reads find nothing, by namespace, with the error of each estimate beside it.
+//! `dcache stats misses`: shows the estimated causes of cache misses in each namespace, with margins of error.
 
 use super::key_usage;
 use dcache_app::error::Result;

@@ -1,4 +1,4 @@
-//! `dcache slowlog`: requests of all nodes that stood out, without values.
+//! `dcache slowlog`: shows slow and large requests from all nodes. Values are never included.
 
 use super::key_usage;
 use crate::args::observe::{SlowBy, SlowLog};
@@ -13,7 +13,7 @@ use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::usage::{SlowLogReason, SlowRequest, StageTimes};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-/// More than are shown, where some are left out here.
+/// Number of entries to fetch when `--node` or `--since` is set, because those filters are applied locally.
 const ALL: u16 = 1000;
 
 const COLUMNS: &[Column] = &[
@@ -32,7 +32,7 @@ const COLUMNS: &[Column] = &[
 const SIZE_COLUMNS: &[Column] =
     &[COLUMNS[0], COLUMNS[1], Column::new("SIZE", "of the request, or of its answer").number(), COLUMNS[8], COLUMNS[9]];
 
-/// `-`: none of it to speak of.
+/// Formats the queue, run, remote and replication times. A time below 5 µs is shown as `-`.
 pub(super) fn stages(stages: Option<StageTimes>) -> [String; 4] {
     let StageTimes { queue_us, run_us, node_us, replication_us } = stages.unwrap_or_default();
     [queue_us, run_us, node_us, replication_us].map(|us| if us < 5 { "-".into() } else { format_us(us as f64) })

@@ -1,7 +1,8 @@
-//! `dcache stats`: figures of the cluster, summed over the nodes that answered, or of one node.
+//! `dcache stats`: shows statistics for one node, or summed over all nodes that responded.
 //!
-//! Rates and totals add up; percentiles do not, so the cluster's latency is that of its slowest node for each percentile, and
-//! is called so. A node that did not answer is named and the exit code is 9: a sum without it is not the cluster's.
+//! Rates and totals can be summed, but percentiles cannot. Each cluster-wide latency percentile is therefore that of
+//! the slowest node, and is labeled as such. If a node does not respond, the totals are incomplete, so the command
+//! names the node and exits with code 9.
 
 use super::{errors, key_usage, misses};
 use crate::args::observe::{Section, StatsArgs as Args};
@@ -87,7 +88,7 @@ async fn watch(app: &App, args: &Args, control: &Control, interval: Duration) ->
         match control.cluster().await {
             Ok(status) => {
                 if app.out.is_terminal && !app.out.is_machine() {
-                    // Home, and everything below it cleared.
+                    // Move the cursor to the top left and clear the screen.
                     app.out.data(b"\x1b[H\x1b[2J")?;
                 }
                 let summary = Summary::of(&status, args.node.as_deref())?;
@@ -108,12 +109,12 @@ fn warn_missing_nodes(app: &App, summary: &Summary) -> Exit {
     Exit::Partial
 }
 
-/// What is shown, and the JSON of it.
+/// The statistics to display, which are also the machine-readable output.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct Summary {
     cluster: String,
-    /// Set when it is one node's.
+    /// The node's name, if the statistics cover a single node.
     #[serde(skip_serializing_if = "Option::is_none")]
     node: Option<String>,
     at_unix_ms: u64,
@@ -124,7 +125,7 @@ struct Summary {
     replication: ReplicationTotals,
     commands: Vec<Calls>,
     namespaces: Vec<NamespaceStats>,
-    /// Nodes whose figures are not in it.
+    /// Nodes whose statistics are not included.
     missing: Vec<String>,
 }
 
@@ -162,7 +163,7 @@ struct ReplicationTotals {
     behind: Vec<ReplicaLagRow>,
 }
 
-/// One copy that lacks something of a partition that a node serves.
+/// The lag of one replica behind the primary `from`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct ReplicaLagRow {
@@ -171,7 +172,7 @@ struct ReplicaLagRow {
     lag: ReplicaLag,
 }
 
-/// How far the copies on one node are behind those of another.
+/// The combined lag of the replicas on one node behind the primary `from`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
 struct LinkOf {
@@ -211,7 +212,7 @@ struct Calls {
     name: String,
     calls: u64,
     errors: u64,
-    /// Of the slowest node, in microseconds, over the last 10 seconds.
+    /// The slowest node's p99 latency over the last 10 seconds, in microseconds.
     p99_us: f64,
 }
 
@@ -252,7 +253,8 @@ impl Summary {
     }
 }
 
-/// Windows of one name added up. A window that not every node has yet would look like a drop, so it is left out.
+/// Sums the nodes' rates for each time window. Skips a window that some node does not have yet, because it would look
+/// like a drop in traffic.
 fn rates(reports: &[&NodeReport]) -> Vec<Window> {
     let Some(first) = reports.first() else { return Vec::new() };
     let names = first.windows.iter().map(|window| window.name.as_str());
@@ -298,7 +300,7 @@ fn calls(reports: &[&NodeReport]) -> Vec<Calls> {
         sum.p99_us = sum.p99_us.max(latency.p99_us);
     }
     let mut sums: Vec<Calls> = by_name.into_values().collect();
-    // Most called first; the map's order by name stays among equals.
+    // Sort by call count, descending. The sort is stable, so ties stay in name order.
     sums.sort_by_key(|calls| std::cmp::Reverse(calls.calls));
     sums
 }
@@ -325,7 +327,7 @@ fn print(app: &App, args: &Args, summary: &Summary, is_stream: bool) -> Result<(
     if !out.is_machine() {
         return print_text(out, args, summary);
     }
-    // A stream has one line a round, whatever the form.
+    // In watch mode, print one line per refresh, even with `-o json`.
     let is_line = is_stream && out.format != Format::Yaml;
     match args.sections.as_slice() {
         [Section::Memory] if is_line => out.json_line(&Envelope::new("MemoryStats", &summary.memory)),
@@ -358,7 +360,7 @@ fn print_text(out: &Output, args: &Args, summary: &Summary) -> Result<()> {
         Section::Replication => print_replication(out, &summary.replication),
         Section::Commands => print_calls(out, &summary.commands),
         Section::Namespaces => print_namespaces(out, &summary.namespaces),
-        // Shown by themselves.
+        // These sections are handled separately in `stats`.
         Section::Clients | Section::Misses | Section::Errors => Ok(()),
     })
 }
@@ -367,7 +369,7 @@ fn print_rates(out: &Output, summary: &Summary) -> Result<()> {
     type Getter = fn(&Window) -> String;
     let rows: [(&str, Getter); 7] = [
         ("", |w| w.name.clone()),
-        // Of a node what it answers, of the cluster what clients sent.
+        // For a node, show the requests that it served. For the cluster, show the requests that clients sent.
         match summary.node {
             Some(_) => ("ops/s", |w| format_count(w.served_per_second.unwrap_or(w.ops_per_second))),
             None => ("ops/s", |w| format_count(w.ops_per_second)),
@@ -434,7 +436,7 @@ const LINK_COLUMNS: &[Column] = &[
     Column::new("LAG", "age of the oldest of them").number(),
 ];
 
-/// Nothing where there are no copies.
+/// Prints the replication section, or nothing if there are no replicas.
 fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()> {
     if replication.links.is_empty() {
         return Ok(());
@@ -466,7 +468,7 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
         ]);
     }
     out.table(&table)?;
-    // Of copies that are being built the links say how many there are.
+    // Skip replicas with no unacknowledged entries. The table above already counts those that are still syncing.
     let mut behind: Vec<&ReplicaLagRow> = replication.behind.iter().filter(|replica| replica.lag.entries > 0).collect();
     behind.sort_by_key(|replica| Reverse((replica.lag.lag_ms, replica.lag.entries)));
     if behind.is_empty() {
@@ -486,7 +488,7 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
     out.table(&table)
 }
 
-/// Copies that are told one by one; JSON has more of each node.
+/// Maximum number of lagging replicas to list in the table. JSON output has more for each node.
 const REPLICAS_SHOWN: usize = 10;
 
 const REPLICA_COLUMNS: &[Column] = &[

@@ -1,4 +1,4 @@
-//! `dcache top`: opens the dashboard, or prints one look at the cluster.
+//! `dcache top`: opens the live dashboard, replays a recording, or prints the cluster's state once.
 
 use super::bundle::new_file;
 use crate::args::observe::{Top, TopScreen};
@@ -14,7 +14,7 @@ use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
 
-/// How long one poll may take: a screen that waits longer is a screen that lies.
+/// Maximum duration of one poll. A longer wait would leave misleading, stale data on the screen.
 const POLL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 const SPEEDS: RangeInclusive<f64> = 0.1..=1000.0;
@@ -49,7 +49,7 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         return Err(no_terminal());
     }
     let options = Options {
-        // Watching requests would write over the screen, so these are not traced.
+        // Do not trace requests for `--verbose`, because the output would corrupt the screen.
         control: target
             .control(&target.endpoints, app.global.timeout.min(POLL_TIMEOUT_MAX))?
             .scale_timeout(app.global.scales_timeout),
@@ -81,7 +81,7 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         (LeftBy::Key, Some(why)) if left.needs_login => {
             Err(CliError::new(Exit::Auth, "the cluster wants a login").why(why).hint("dcache login"))
         }
-        // The screen is gone, and with it what it said.
+        // Repeat the last error, because it disappeared with the dashboard.
         (LeftBy::Key, Some(why)) => {
             Err(CliError::new(Exit::Unreachable, "the cluster did not answer any more").why(why))
         }
@@ -124,7 +124,8 @@ fn screen(screen: TopScreen) -> Screen {
     }
 }
 
-/// What the locale says of characters; the first variable that is set decides. Without any, UTF-8 is what terminals speak.
+/// Returns whether the locale uses UTF-8, according to the first of `LC_ALL`, `LC_CTYPE` and `LANG` that is set.
+/// Assumes UTF-8 if none is set.
 fn is_utf8_locale(variable: impl Fn(&str) -> Option<String>) -> bool {
     let set = |name| variable(name).filter(|value| !value.is_empty());
     match ["LC_ALL", "LC_CTYPE", "LANG"].into_iter().find_map(set) {

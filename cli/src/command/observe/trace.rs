@@ -1,4 +1,4 @@
-//! `dcache trace`: requests of all nodes as they are answered, a line each.
+//! `dcache trace`: prints one line for each matching request that any node completes.
 
 use super::{key_usage, slowlog};
 use crate::args::observe::TraceArgs as Args;
@@ -12,10 +12,10 @@ use dcache_protocol::trace::{A_SECOND, TraceFilter, TracedRequests};
 use dcache_protocol::usage::SlowRequest;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// How often nodes are asked what came. They forget a trace after some seconds.
+/// Poll interval for traced requests. Nodes discard a trace that is not polled for a few seconds.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Of all nodes together: each has a bound of its own, too.
+/// A per-second limit on the lines printed for all nodes together. Each node also applies its own limit.
 #[derive(Default)]
 struct TraceLines {
     second: u64,
@@ -55,13 +55,13 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
     let id = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
     let id = id ^ u64::from(std::process::id()) << 40;
     let begun = Instant::now();
-    // Nodes look from now on.
+    // The first request starts the trace on the nodes.
     let mut missing = control.traced(id, &filter).await?.missing;
     if !missing.is_empty() {
         key_usage::warn_missing_nodes(app, &missing);
     }
     let mut lines = TraceLines::default();
-    // Why nobody answered the last time; told once.
+    // The error from the previous poll, kept so that a repeated error is printed only once.
     let mut silence: Option<String> = None;
     let is_over = || args.lasts.is_some_and(|lasts| begun.elapsed() >= lasts);
     while !is_over() {

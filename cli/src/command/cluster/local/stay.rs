@@ -1,4 +1,4 @@
-//! The foreground of a local cluster: relays the nodes' logs, sees when one ends, and stops all of them at a signal.
+//! Runs a local cluster in the foreground: relays node logs, reports node exits, and stops all nodes on a signal.
 
 use crate::local::process;
 use crate::local::record::{LocalCluster, LocalNode, Ports, lock};
@@ -13,18 +13,18 @@ use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::time::{Duration, Instant};
 
-/// How long nodes may take to stop before they are killed: they hand over what they serve, and write keys to disk.
+/// Time that nodes have to switch their partitions over and write keys to disk before they are killed.
 const STOP_DEADLINE: Duration = Duration::from_secs(45);
 
-/// How long their ports may stay taken afterwards; another program may have one by then.
+/// Maximum time to wait for the ports of stopped nodes to be free. Another process may have taken one by then.
 const PORTS_DEADLINE: Duration = Duration::from_secs(2);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often logs and processes are looked at.
+/// Poll interval for the nodes' logs and processes.
 const MONITOR_INTERVAL: Duration = Duration::from_millis(100);
 
-/// The last lines of a file, for an error.
+/// Returns the last `count` lines of a file, for use in an error message.
 pub(super) fn last_lines(path: &Path, count: usize) -> String {
     const TAIL_BYTES: u64 = 8 << 10;
     let read = || -> std::io::Result<String> {
@@ -40,8 +40,10 @@ pub(super) fn last_lines(path: &Path, count: usize) -> String {
     lines[lines.len().saturating_sub(count)..].join("\n")
 }
 
-/// Stops nodes; what is left after the deadline, or at another signal, is killed. `keeps_data`: in order, so that each hands over
-/// what it serves; where the data is dropped anyway, at once, as nodes do when they are told twice.
+/// Stops `nodes`, killing any that are still running at the deadline or when another signal arrives.
+///
+/// If `keeps_data` is set, the nodes shut down gracefully and switch their partitions over. Otherwise they are sent
+/// SIGTERM repeatedly, which makes them exit immediately.
 pub(super) async fn stop(nodes: &[LocalNode], keeps_data: bool, signals: &mut CliSignals) {
     let running = |node: &&LocalNode| LocalCluster::is_running(node);
     let each = |end: fn(u32)| nodes.iter().filter(running).filter_map(|node| node.pid).for_each(end);
@@ -59,14 +61,15 @@ pub(super) async fn stop(nodes: &[LocalNode], keeps_data: bool, signals: &mut Cl
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }
     }
-    // A process gives up its command line before its sockets, and a cluster that is started at once would take other ports.
+    // An exiting process loses its command line before it closes its sockets. Wait for the ports, or a cluster started
+    // right afterwards would choose different ones.
     let until = Instant::now() + PORTS_DEADLINE;
     while !ports.iter().all(|ports| ports.are_free()) && Instant::now() < until {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
-/// The foreground: relays the nodes' logs until a signal, then stops them.
+/// Relays the nodes' logs until a signal arrives, then stops the nodes.
 pub(super) async fn stay(
     app: &App,
     cluster: LocalCluster,
@@ -115,11 +118,11 @@ pub(super) async fn stay(
     }
     app.out.status("stopping (Ctrl-C again to force)");
     let _guard = lock(&cluster.name)?;
-    // As written down: a node may have been started again from elsewhere.
+    // Reload the record, because another command may have restarted a node.
     let current = LocalCluster::load(&cluster.name)?.unwrap_or(cluster);
     stop(&current.nodes, current.keeps_data, &mut signals).await;
     for child in children.values_mut() {
-        // It has ended; this collects it.
+        // Reap the process, which has already exited.
         let _ = child.wait();
     }
     relay(&mut tails);
@@ -132,7 +135,7 @@ pub(super) async fn stay(
     Ok(Exit::Ok)
 }
 
-/// New lines of a node's log.
+/// A reader that follows new lines in a node's log file.
 pub(super) struct Tail {
     node: String,
     path: PathBuf,
@@ -146,7 +149,8 @@ impl Tail {
         Tail { node: node.name.clone(), path: node.log.clone(), position, rest: Vec::new() }
     }
 
-    /// At most 64 KiB a call, so that one node's flood does not hide the others.
+    /// Calls `each` with the node name and every new line. Reads at most 64 KiB per call, so that one noisy node cannot
+    /// starve the others.
     pub(super) fn lines(&mut self, each: &mut dyn FnMut(&str, &str)) {
         const READ_BYTES: u64 = 64 << 10;
         let Ok(mut file) = File::open(&self.path) else { return };
@@ -157,7 +161,7 @@ impl Tail {
         self.position += read as u64;
         let whole = match self.rest.iter().rposition(|&byte| byte == b'\n') {
             Some(last) => last + 1,
-            // A line longer than a read is passed on in pieces.
+            // Emit a line that is longer than one read in chunks.
             None if self.rest.len() as u64 >= READ_BYTES => self.rest.len(),
             None => return,
         };

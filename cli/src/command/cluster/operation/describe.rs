@@ -1,4 +1,4 @@
-//! An operation's status in words, for lists, progress lines and results.
+//! Formats an operation's status as text for lists, progress lines and results.
 
 use dcache_app::output::clean;
 use dcache_protocol::operation::{
@@ -6,14 +6,14 @@ use dcache_protocol::operation::{
 };
 use dcache_protocol::size::{format_duration_ms, format_size};
 
-/// `drain 0b58 of n2`.
+/// Returns a short label for an operation, such as `drain 0b58 of n2`.
 pub fn named(status: &OperationStatus) -> String {
     let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
     let of = if nodes.is_empty() { String::new() } else { format!(" of {}", nodes.join(", ")) };
     format!("{} {}{of}", status.kind, status.id)
 }
 
-/// `338 of 512 moves are made`, `2 of 3 nodes run 0.2.0`.
+/// Describes an operation's progress, such as `338 of 512 moves done` or `2 of 3 nodes run 0.2.0`.
 pub fn how_far(status: &OperationStatus) -> String {
     match &status.upgrade {
         Some(upgrade) if upgrade.to.is_empty() => {
@@ -32,12 +32,13 @@ pub fn how_far(status: &OperationStatus) -> String {
     }
 }
 
-/// Whether it moves no partitions: an upgrade or a restart has turns, and links that go over to encryption have stages.
+/// Returns whether the operation transfers no data. Upgrades and restarts proceed node by node, and enabling encryption
+/// proceeds in stages.
 pub(super) fn moves_nothing(status: &OperationStatus) -> bool {
     matches!(status.kind, OperationKind::Upgrade | OperationKind::Secure | OperationKind::Restart)
 }
 
-/// Steps that are done, and all: turns of an upgrade or a restart, moves of all others.
+/// Returns the completed and total number of steps: nodes for an upgrade or restart, and moves otherwise.
 pub(super) fn steps(status: &OperationStatus) -> (u64, u64) {
     match &status.upgrade {
         Some(upgrade) => (upgrade.done.len() as u64, status.nodes.len() as u64),
@@ -45,14 +46,14 @@ pub(super) fn steps(status: &OperationStatus) -> (u64, u64) {
     }
 }
 
-/// From its start to its end.
+/// Formats the operation's duration, or its elapsed time if it has not finished.
 pub fn took(status: &OperationStatus) -> String {
     let now_ms = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).map_or(0, |t| t.as_millis() as u64);
     let end = status.ended_unix_ms.unwrap_or(now_ms);
     format_duration_ms(end.saturating_sub(status.started_unix_ms))
 }
 
-/// What an upgrade waits for now, in the words of who has to do it.
+/// Describes the step that an upgrade or restart is waiting for, as an instruction if the operator must act.
 pub fn upgrade_step(status: &OperationStatus, upgrade: &UpgradeStatus) -> Option<String> {
     let to = clean(&upgrade.to);
     if status.state == OperationState::Paused {
@@ -99,7 +100,7 @@ pub(super) fn started(status: &OperationStatus) -> String {
     }
 }
 
-/// `rebalance 0b57 done: 256 moved, 0 failed, 2m14s`.
+/// Summarizes a finished operation, such as `rebalance 0b57 done: 256 moved, 0 failed, 2m14s`.
 pub(super) fn ended(status: &OperationStatus) -> String {
     let took = took(status);
     let counts = match moves_nothing(status) {
@@ -111,7 +112,7 @@ pub(super) fn ended(status: &OperationStatus) -> String {
     format!("{} {}: {counts}{why}", named(status), status.state)
 }
 
-/// `0300 a1->d1 82%`.
+/// Describes a move in progress, such as `0300 a1->d1 82%`.
 pub fn moving(each: &MoveStatus) -> String {
     let without = |all: &[String], others: &[String]| {
         let names: Vec<String> = all.iter().filter(|name| !others.contains(name)).map(|name| clean(name)).collect();
@@ -120,7 +121,7 @@ pub fn moving(each: &MoveStatus) -> String {
     let (gives, gets) = (without(&each.from, &each.to), without(&each.to, &each.from));
     let first = |names: &[String]| names.first().map(|name| clean(name)).unwrap_or_default();
     let way = match (gives.is_empty(), gets.is_empty()) {
-        // Only another one becomes primary.
+        // The replica set stays the same, and only the primary changes.
         (true, true) => format!("{}->{}", first(&each.from), first(&each.to)),
         (true, false) => format!("+{gets}"),
         (false, true) => format!("-{gives}"),
@@ -129,7 +130,7 @@ pub fn moving(each: &MoveStatus) -> String {
     format!("{} {way} {}%", each.partition, each.percent)
 }
 
-/// `p99 +0.3 ms of +2.0 ms allowed`.
+/// Describes the rise in client latency against its limit, such as `p99 +0.3 ms of +2.0 ms allowed`.
 pub fn guard(status: &OperationStatus) -> String {
     let rise = status.p99_rise_us as f64 / 1000.0;
     match status.pace.guard_p99_us {
@@ -138,7 +139,7 @@ pub fn guard(status: &OperationStatus) -> String {
     }
 }
 
-/// What a success is, in the words of its kind.
+/// Returns the success message for the operation's kind.
 pub(super) fn outcome(status: &OperationStatus) -> String {
     let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
     let (nodes, is, took) = (nodes.join(", "), if nodes.len() == 1 { "is" } else { "are" }, took(status));

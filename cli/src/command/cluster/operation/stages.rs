@@ -1,5 +1,5 @@
-//! Operations that nodes go through one after the other or all together, and of which there is nothing to say but the nodes: how a verb
-//! plans one, shows it, asks, and has it begin.
+//! The shared plan, confirm and start flow for operations whose plan is only a list of nodes, such as `cluster restart`
+//! and `cluster secure`.
 
 use super::{Confirmation, in_progress, in_progress_error, join, start};
 use crate::args::operation::WaitFlags;
@@ -14,12 +14,12 @@ use dcache_protocol::operation::{Pace, Plan, PlanRequest, StartRequest};
 
 pub struct OperationStages<'a> {
     pub wanted: PlanRequest,
-    /// Whether one of this kind that is under way is what was asked for.
+    /// Whether to attach to a running operation of the same kind instead of failing.
     pub joins: bool,
-    /// In front of the names of the nodes.
+    /// Text printed before the list of nodes.
     pub what: &'a str,
     pub question: &'a str,
-    /// What is said when no node has anything to do.
+    /// Message printed if the plan contains no nodes.
     pub is_done: &'a str,
 }
 

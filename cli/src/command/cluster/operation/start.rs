@@ -1,7 +1,8 @@
-//! How an operation starts: its plan is shown, somebody agrees, and the cluster is asked for it.
+//! Starts an operation: shows its plan, asks for confirmation and submits it to the cluster.
 //!
-//! A plan holds for one state of the cluster, which may change before the operation starts: a node joins, a partition fails over. Then
-//! the operation is planned again. `--yes` agrees to a new plan that does the same; anybody else is shown it and asked again.
+//! A plan is valid for one cluster epoch, which can change before the operation starts, for example if a node joins or
+//! a partition fails over. The operation is then planned again. `--yes` accepts the new plan if it is equivalent.
+//! Without `--yes`, the user is shown the new plan and asked to confirm again.
 
 use super::{App, not_waited_for, see_through, watch};
 use crate::args::operation::WaitFlags;
@@ -12,16 +13,16 @@ use dcache_client::Control;
 use dcache_protocol::operation::{OperationStatus, Plan, PlanRequest, StartRequest};
 use std::collections::BTreeSet;
 
-/// How often an operation is planned again before its operator is told.
+/// Maximum number of plans to try before reporting the conflict to the user.
 const PLANS_MAX: usize = 5;
 
-/// What an operator is to agree to.
+/// The inputs for confirming a plan, and for replanning it if it becomes stale.
 pub struct Confirmation<'a> {
-    /// What the plan was made from; none: the operator wrote it, and another one is not what was meant.
+    /// The request that produced the plan. `None` if the user supplied the plan, which must then not be replaced.
     pub wanted: Option<PlanRequest>,
-    /// Shows a plan and asks.
+    /// Callback that shows a plan and asks for confirmation.
     pub confirm: &'a dyn Fn(&Plan) -> Result<()>,
-    /// What a success adds to its line.
+    /// Callback that returns extra text for the success message.
     pub after: &'a dyn Fn(&Plan) -> Option<String>,
 }
 
@@ -31,7 +32,7 @@ impl<'a> Confirmation<'a> {
     }
 }
 
-/// Whether a new plan does what an old one does, with nothing new to heed. Which copies go where may differ.
+/// Returns whether `new` has the same effect as `old` and no new warnings. Replica placement may differ.
 fn does_the_same(new: &Plan, old: &Plan) -> bool {
     let nodes = |plan: &Plan| plan.nodes.iter().cloned().collect::<BTreeSet<String>>();
     let is_known = |warning: &String| old.warnings.contains(warning);
@@ -40,7 +41,7 @@ fn does_the_same(new: &Plan, old: &Plan) -> bool {
         && new.warnings.iter().all(is_known)
 }
 
-/// Asks, starts an operation and, unless it is not to be waited for, watches it to its end.
+/// Asks for confirmation, starts the operation and, unless `--no-wait` is set, watches it until it finishes.
 pub async fn start(
     app: &App,
     control: &Control,
@@ -60,7 +61,7 @@ pub async fn start(
         let Some(wanted) = confirmation.wanted.as_ref().filter(|_| plans < PLANS_MAX) else { return Err(refused) };
         let next = control.plan(wanted).await?;
         if next.epoch == request.plan.epoch {
-            // Nothing has changed: it was refused for another reason.
+            // The epoch is unchanged, so the plan was not rejected for being stale.
             return Err(refused);
         }
         plans += 1;
@@ -79,7 +80,7 @@ pub async fn start(
     begun(app, started, wait, &mut signals, (confirmation.after)(&request.plan)).await
 }
 
-/// What follows on a start: the operation is watched to its end, unless nobody waits for it.
+/// Watches a newly started operation until it finishes. With `--no-wait`, only prints its id.
 pub async fn begun(
     app: &App,
     started: OperationStatus,
@@ -97,11 +98,11 @@ pub async fn begun(
 }
 
 enum StartOutcome {
-    /// It runs; with an exit code when somebody wants to leave.
+    /// The operation started. Includes an exit code if a signal arrived during the request.
     Started(Box<OperationStatus>, Option<Exit>),
-    /// Somebody left before the cluster answered.
+    /// A second signal arrived before the cluster responded.
     Left(Exit),
-    /// Something is in its way, which may be that its plan is old.
+    /// The cluster reported a conflict, possibly because the plan is stale.
     Refused(CliError),
 }
 
@@ -112,7 +113,7 @@ async fn begin(control: &Control, request: &StartRequest, signals: &mut CliSigna
     let response = loop {
         tokio::select! {
             response = &mut call => break response,
-            // The first waits for the answer, as without it nobody could tell what was begun.
+            // Keep waiting after the first signal, because only the response shows whether the operation started.
             exit = signals.next() => match is_leaving {
                 None => is_leaving = Some(exit),
                 Some(exit) => return Ok(StartOutcome::Left(exit)),

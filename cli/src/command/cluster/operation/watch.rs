@@ -1,8 +1,10 @@
-//! Watching an operation to its end. The work is the cluster's: whoever watches may leave, and a node that does not answer is
-//! asked again, or another one.
+//! Polls an operation until it finishes, and reports its progress.
 //!
-//! On a terminal a board is drawn; elsewhere there is one line at the start, then at most one each ten seconds or ten percent,
-//! then the result. `--progress json` writes each change as a line of JSON instead.
+//! The operation runs in the cluster, so the watcher can exit at any time. A failed poll is retried, on another node if
+//! necessary.
+//!
+//! On a terminal, progress is shown as bars. Otherwise there is one line at the start, one for every ten seconds or ten
+//! percent of progress, and one with the result. `--progress json` writes a JSON line for each change instead.
 
 use super::describe::{ended, guard, how_far, moves_nothing, moving, named, percent, started, steps, upgrade_step};
 use crate::args::operation::{ProgressForm, WatchFlags};
@@ -20,28 +22,28 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// How long a node may not know of an operation that another one knows.
+/// Maximum time to tolerate "not found" responses from a node that has not yet learned of the operation.
 const UNKNOWN_FOR: Duration = Duration::from_secs(10);
 
 const REPORT_INTERVAL: Duration = Duration::from_secs(10);
 const REPORT_PERCENT_STEP: u64 = 10;
-/// What is over in some seconds needs no ten lines.
+/// Minimum interval between percentage-based progress lines, so that a short operation does not print ten of them.
 const PERCENT_REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Without change for so long, it is said what it is at.
+/// Time without progress after which the operation is reported as stalled.
 const STALLED_AFTER: Duration = Duration::from_secs(30);
 
-/// Moves shown at once.
+/// Maximum number of in-progress moves to display.
 const MOVING_SHOWN: usize = 4;
 
-/// How watching ended.
+/// The reason why watching ended.
 pub enum WatchEnd {
     Over(Box<OperationStatus>),
-    /// A signal, as the exit code it means; the operation goes on.
+    /// A signal arrived, with the corresponding exit code. The operation continues.
     Left(Exit),
 }
 
-/// Polls until the operation is over, the time is, or a signal comes.
+/// Polls until the operation finishes, `--wait-timeout` expires or a signal arrives.
 pub async fn to_end(
     app: &App,
     control: &Control,
@@ -75,7 +77,8 @@ pub async fn to_end(
         match response {
             Ok(next) => {
                 unknown_since = None;
-                // By the names it began with: who has been removed has none any more. Of an upgrade nodes may join.
+                // Keep the original node names, because a removed node no longer has one. An upgrade is the exception,
+                // because nodes can be added to it.
                 status = match next.upgrade {
                     Some(_) => next,
                     None => OperationStatus { nodes: status.nodes, ..next },
@@ -106,7 +109,7 @@ async fn fetch_status(control: &Control, id: OperationId) -> std::result::Result
     control.operation(id, false).await
 }
 
-/// What somebody is told who leaves.
+/// Prints how to watch or cancel an operation that continues after this command exits.
 pub fn still_running(app: &App, status: &OperationStatus) {
     let id = status.id;
     app.out.status(&format!(
@@ -122,13 +125,13 @@ fn too_late(status: &OperationStatus, waited: Duration) -> CliError {
         .hint(format!("stop it: dcache op cancel {id}"))
 }
 
-/// Who tells how far it is, in which form.
+/// A reporter that prints an operation's progress in the selected style.
 struct ProgressReporter {
     form: ProgressStyle,
     out: Output,
-    /// When it was watched first, and what was copied by then.
+    /// The time when watching started, and the bytes transferred by then.
     begun: (Instant, u64),
-    /// What it was like when it changed last, and when that was.
+    /// The time of the last change in the operation's status, and that status.
     changed: (Instant, LastShown),
     last_report: (Instant, u64),
     is_silent: bool,
@@ -188,7 +191,7 @@ impl ProgressReporter {
             ProgressStyle::Board(board) => board.show(&self.reading(status)),
             ProgressStyle::Json if is_changed => self.json(status),
             ProgressStyle::Lines if !status.state.is_over() => {
-                // Turns of an upgrade are few, and each is of interest.
+                // Report every change of state or step. An upgrade has few steps, and each one matters to the operator.
                 let is_turned = before.0 != status.state || before.3 != self.changed.1.3;
                 let (since, at) = (self.last_report.0.elapsed(), self.last_report.1);
                 let is_far = percent(status) >= at + REPORT_PERCENT_STEP && since >= PERCENT_REPORT_INTERVAL;
@@ -202,7 +205,7 @@ impl ProgressReporter {
         }
     }
 
-    /// Nobody answered.
+    /// Reports that no node responded to a poll.
     fn silent(&mut self, status: &OperationStatus, why: &str) {
         let text = format!("no node answers, asking on: {}", clean(why));
         match &self.form {
@@ -233,20 +236,20 @@ impl ProgressReporter {
     }
 
     fn json(&self, status: &OperationStatus) {
-        // Numbers and names always can be written.
+        // Serialization cannot fail, because the status contains only numbers and strings.
         if let Ok(text) = serde_json::to_string(status) {
             self.out.status(&text);
         }
     }
 
-    /// Bytes a second: lately, or since it is watched.
+    /// Returns the recent transfer rate in bytes per second, falling back to the average since watching started.
     fn rate(&self, status: &OperationStatus) -> u64 {
         let (begun, before) = self.begun;
         let average = status.bytes_done.saturating_sub(before) as f64 / begun.elapsed().as_secs_f64().max(0.25);
         if status.bytes_a_second > 0 { status.bytes_a_second } else { average as u64 }
     }
 
-    /// `19.8MiB/s eta 1m48s`, as far as it is known.
+    /// Formats the rate and remaining time, such as `19.8MiB/s eta 1m48s`. Returns an empty string if they are unknown.
     fn speed(&self, status: &OperationStatus) -> String {
         let rate = self.rate(status);
         if status.state != OperationState::Running || rate == 0 || status.bytes_done >= status.bytes_total {
@@ -266,7 +269,8 @@ impl ProgressReporter {
         format!("{} {made}{bytes}{}{}", named(status), self.speed(status), self.remark(status, "  "))
     }
 
-    /// Why it does not go on, or that it does not.
+    /// Returns a note, prefixed with `before`, if the operation is paused, cancelling, waiting or stalled. For an
+    /// upgrade, the note is the current step.
     fn remark(&self, status: &OperationStatus, before: &str) -> String {
         let stalled = self.changed.0.elapsed();
         match (status.state, &status.held) {
@@ -325,7 +329,7 @@ impl ProgressReporter {
     }
 }
 
-/// A size without a space, for lines of many figures.
+/// Formats a size without the space before its unit, for dense progress lines.
 fn tight(bytes: u64) -> String {
     format_size(bytes).replace(' ', "")
 }

@@ -1,4 +1,4 @@
-//! `dcache snapshot restore`: what is in the files of a snapshot goes to its owners as an import does.
+//! `dcache snapshot restore`: imports the keys in a snapshot's files into the cluster.
 
 use super::open;
 use crate::args::snapshot::SnapshotRestore;
@@ -21,7 +21,7 @@ pub async fn restore(app: &App, args: &SnapshotRestore) -> Result<Exit> {
     if let Some(name) = args.namespace.as_deref().filter(|name| !known().any(|known| known == *name)) {
         return Err(CliError::no_such("namespace", name, known()));
     }
-    // Before anything is changed.
+    // Check for missing files before changing anything in the cluster.
     snapshot.expect_files()?;
     make_namespaces(app, args, &snapshot).await?;
     let wanted = ImportFilter { replaces: args.on_conflict == OnConflict::Replace, ..ImportFilter::default() };
@@ -29,7 +29,8 @@ pub async fn restore(app: &App, args: &SnapshotRestore) -> Result<Exit> {
     import::run(app, source, wanted, (args.dry_run, args.from_start), ["restored", "would restore"]).await
 }
 
-/// Namespaces that the cluster lacks get the properties that they had. Those that are there stay as they are.
+/// Creates the snapshot's namespaces that the cluster lacks, with their saved settings. Existing namespaces are not
+/// changed.
 async fn make_namespaces(app: &App, args: &SnapshotRestore, snapshot: &Opened) -> Result<()> {
     let is_wanted = |spec: &&NamespaceSpec| {
         spec.name != DEFAULT && args.namespace.as_ref().is_none_or(|namespace| *namespace == spec.name)
@@ -37,7 +38,7 @@ async fn make_namespaces(app: &App, args: &SnapshotRestore, snapshot: &Opened) -
     let control = app.control()?;
     let there = match control.namespaces().await {
         Ok(there) => there,
-        // What is in a snapshot can be told without a cluster.
+        // A dry run can report the snapshot's contents without a cluster.
         Err(_) if args.dry_run => return Ok(()),
         Err(error) => return Err(error.into()),
     };

@@ -1,18 +1,18 @@
-//! The dashboard for Grafana: one row a panel, from which its JSON is made.
+//! The Grafana dashboard, defined as a table of panels from which the JSON is generated.
 
 use serde_json::{Value, json};
 
-/// Of the grid that Grafana lays panels out on.
+/// Number of columns in Grafana's layout grid.
 const COLUMNS: usize = 24;
 
 struct Panel {
     title: &'static str,
     unit: &'static str,
-    /// What to ask Prometheus, and what to call each line.
+    /// The PromQL query and legend format of each series.
     queries: &'static [(&'static str, &'static str)],
-    /// Of the grid.
+    /// Width in grid columns.
     width: usize,
-    /// A number and no line.
+    /// Whether the panel shows a single number instead of a time series.
     is_stat: bool,
 }
 
