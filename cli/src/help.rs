@@ -227,12 +227,12 @@ mod tests {
     }
 
     #[test]
-    fn the_tree_is_sound() {
+    fn command_tree_passes_clap_validation() {
         tree().debug_assert();
     }
 
     #[test]
-    fn every_command_is_in_exactly_one_group_and_on_the_page() {
+    fn top_page_lists_every_command_in_one_group() {
         let tree = tree();
         let mut grouped: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| names.iter().copied()).collect();
         let mut commands: Vec<&str> = tree.get_subcommands().map(Command::get_name).collect();
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn every_leaf_has_two_to_four_examples_and_they_parse() {
+    fn every_command_has_two_to_four_valid_examples() {
         let mut found = Vec::new();
         leaves(&tree(), "", &mut found);
         let examples: Vec<&str> = EXAMPLES.iter().map(|(path, _)| *path).collect();
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn every_topic_has_a_text_and_exit_codes_lists_all() {
+    fn topics_exist_and_list_all_exit_codes() {
         assert!(TOPICS.iter().all(|name| topic(name).is_some()));
         let text = exit_codes();
         assert!(Exit::ALL.iter().all(|exit| text.contains(exit.name()) && text.contains(exit.meaning())));
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn short_flags_mean_the_same_everywhere() {
+    fn short_flags_are_consistent_across_commands() {
         fn walk(command: &Command) {
             for arg in command.get_arguments() {
                 let expected = match arg.get_short() {

@@ -139,7 +139,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_format_is_told_from_words_that_do_not_parse() {
+    fn output_format_is_detected_in_invalid_arguments() {
         let guess = |args: &[&str]| guess(&args.iter().map(Into::into).collect::<Vec<_>>(), None);
         assert_eq!(guess(&["dcache", "gte", "-o", "json"]).0, Format::Json);
         assert_eq!(guess(&["dcache", "-ojson"]).0, Format::Json);
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clap_says_takes_our_form() {
+    fn clap_errors_convert_to_usage_errors() {
         let error = help::tree().try_get_matches_from(["dcache", "scna"]).expect_err("unknown");
         let error = usage_error(error.render().to_string().trim_end());
         assert_eq!(error.message, "unrecognized subcommand 'scna'");

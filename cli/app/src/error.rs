@@ -250,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_error_of_the_control_api_has_its_exit_code() {
+    fn api_errors_map_to_exit_codes() {
         let exit = |code| CliError::from(ApiError { code, message: "x".into(), why: None, hints: Vec::new() }).exit;
         assert_eq!(exit(ErrorCode::Invalid), Exit::Usage);
         assert_eq!(exit(ErrorCode::NotFound), Exit::NotFound);
@@ -265,7 +265,7 @@ mod tests {
     }
 
     #[test]
-    fn error_replies_map_by_their_code_word() {
+    fn error_replies_map_to_exit_codes() {
         let exit = |text| CliError::from_reply(text).exit;
         assert_eq!(exit("OOM command not allowed when used memory > 'maxmemory'."), Exit::Limit);
         assert_eq!(exit("ERR string exceeds maximum allowed size (proto-max-bulk-len)"), Exit::Limit);
@@ -281,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn near_names_are_suggested() {
+    fn similar_names_are_suggested() {
         let known = ["cache-a1", "cache-a2", "cache-b1", "other"];
         assert_eq!(nearest("cache-a3", &known), ["cache-a1", "cache-a2", "cache-b1"]);
         assert_eq!(nearest("othr", &known), ["other"]);

@@ -130,7 +130,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_stands_once_and_in_order() {
+    fn exit_codes_are_unique_and_sorted() {
         let codes: Vec<u8> = Exit::ALL.iter().map(|exit| exit.code()).collect();
         assert_eq!(codes, [0, 1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 70, 130, 141, 143]);
         let mut names: Vec<&str> = Exit::ALL.iter().map(|exit| exit.name()).collect();

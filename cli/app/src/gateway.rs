@@ -287,7 +287,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_fall_where_a_node_would_put_them() {
+    fn namespace_lookup_prefers_longest_prefix_then_database() {
         let spec =
             |name: &str, matches| NamespaceSpec { name: name.into(), matches, ..NamespaceSpec::default_namespace() };
         let specs = [

@@ -531,14 +531,14 @@ mod tests {
     }
 
     #[test]
-    fn columns_align_in_spite_of_colour_and_lines_end_without_spaces() {
+    fn colored_columns_align_without_trailing_spaces() {
         let text = output(Format::Table).table_text(&table()).expect("drawn");
         assert_eq!(render(&text, false), "NODE      OPS/S\nn1            5\ncache-a2   1200\n");
         assert!(render(&text, true).contains("\x1b[31mn1\x1b[0m"));
     }
 
     #[test]
-    fn wide_names_and_chosen_columns() {
+    fn format_and_columns_flags_select_columns() {
         let text = |output: Output| output.table_text(&table()).map(|text| render(&text, false));
         assert!(text(output(Format::Wide)).expect("drawn").starts_with("NODE      OPS/S  ID\n"));
         assert_eq!(text(output(Format::Name)).expect("drawn"), "n1\ncache-a2\n");
@@ -549,13 +549,13 @@ mod tests {
     }
 
     #[test]
-    fn what_users_stored_cannot_steer_the_terminal() {
+    fn control_characters_in_user_data_are_escaped() {
         assert_eq!(clean("a\x1b[31m\nb\u{2061}"), "a\\u{1b}[31m\\nb");
         assert_eq!(show_bytes(&[b'k', 0xff, 7]), "k\u{fffd}\\u{7}");
     }
 
     #[test]
-    fn what_is_proposed_runs_when_it_is_copied() {
+    fn suggested_commands_use_invoked_program_path() {
         let called = |text: &str| as_called(text, "target/release/dcache");
         assert_eq!(called("dcache set a b   dcache top"), "target/release/dcache set a b   target/release/dcache top");
         assert_eq!(called("see it: dcache cluster status"), "see it: target/release/dcache cluster status");
@@ -566,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_say_what_why_and_what_to_do() {
+    fn errors_include_message_cause_hints_and_code() {
         let error = CliError::new(Exit::Conflict, "cannot").why("two\nlines").hint("do this").hint("or that");
         let text = render(&error_text(&error), false);
         let expected =

@@ -85,7 +85,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_same_and_the_previous_minor_fit() {
+    fn same_and_previous_minor_versions_are_compatible() {
         assert!(is_compatible("0.4.2", "0.4.9") && is_compatible("0.4.0", "0.3.1"));
         assert!(
             !is_compatible("0.4.0", "0.5.0") && !is_compatible("0.4.0", "0.2.0") && !is_compatible("1.0.0", "0.9.0")

@@ -212,7 +212,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_page_fits_a_terminal_and_nothing_of_it_is_left_as_written() {
+    fn pages_fit_terminal_and_contain_no_markdown() {
         for name in names() {
             let text = text(name).expect(name);
             assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn a_page_is_read_in_all_its_parts() {
+    fn titles_headings_and_tables_are_rendered() {
         let copies = text("copies").expect("a page");
         for part in ["Copies, consistency", "\n\nTwo consistencies\n\n", "\n  a write is answered\n", "`strong`: when"]
         {
@@ -232,7 +232,7 @@ mod tests {
 
     /// The packaged `node.yaml` is the first thing an administrator reads, so it must stay in sync with the flags.
     #[test]
-    fn the_settings_of_packages_explain_every_flag_and_no_other() {
+    fn packaged_config_documents_exactly_the_node_flags() {
         let settings = include_str!("../../package/node.yaml");
         let is_name = |name: &str| name.chars().all(|letter| letter.is_ascii_lowercase() || letter == '-');
         let mut explained = Vec::new();

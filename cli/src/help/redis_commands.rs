@@ -172,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn the_overview_has_every_command_within_80_columns() {
+    fn overview_lists_every_command_within_80_columns() {
         let overview = help("");
         for command in COMMANDS.iter().filter(|command| !command.is_container) {
             assert!(overview.contains(&format!(" {}", title(command.name))), "{}", command.name);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn one_command_is_told_in_full() {
+    fn single_command_shows_full_details() {
         let scan = help("scan");
         assert!(
             ["since: 2.8.0", "complexity:", "gateway: One node", "differs:"].iter().all(|part| scan.contains(part))
@@ -194,20 +194,20 @@ mod tests {
     }
 
     #[test]
-    fn a_group_is_found_by_its_name_and_a_command_goes_before_it() {
+    fn command_name_takes_precedence_over_group_name() {
         assert!(help("@set").starts_with("Sets\n") && help("@set").contains("SADD key"));
         assert!(help("set").starts_with("SET key value"));
         assert!(help("sorted-set").starts_with("Sorted sets\n"));
     }
 
     #[test]
-    fn what_nobody_knows_has_near_names() {
+    fn unknown_command_suggests_similar_names() {
         let error = format!("{:?}", text(&["zrnage".into()]).unwrap_err());
         assert!(error.contains("zrnage") && error.contains("did you mean zrange"), "{error}");
     }
 
     #[test]
-    fn the_page_has_every_group_and_what_differs() {
+    fn man_page_lists_all_groups_and_differences() {
         let page = page().render();
         assert!(page.contains(".SH \"SORTED SETS\"") || page.contains(".SH SORTED SETS"));
         assert!(page.contains("NOT THERE") && page.contains("Differs: "));

@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_word_is_a_command_and_what_is_proposed_exists() {
+    fn suggestions_map_unknown_words_to_real_commands() {
         let tree = crate::help::tree();
         for (noun, args, instead) in POINTERS {
             let command = if noun.is_empty() { Some(&tree) } else { tree.find_subcommand(noun) };
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn words_are_found_behind_their_noun() {
+    fn suggestion_depends_on_parent_command() {
         assert_eq!(to(&["dcache", "status"], "status").as_deref(), Some("dcache cluster status"));
         assert_eq!(to(&["dcache", "-q", "node", "status"], "status").as_deref(), Some("dcache node show NODE"));
         assert!(

@@ -36,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_is_told_by_its_command_line() {
+    fn node_process_is_identified_by_command_line() {
         let me = std::process::id();
         assert!(command_line(me).is_some_and(|args| !args.is_empty()));
         assert!(!is_node(me, Path::new("/nowhere")), "this is a test, not a node");

@@ -242,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ports_follow_the_pattern_and_skip_what_is_taken() {
+    fn port_selection_skips_ports_in_use() {
         let mut taken = BTreeSet::new();
         let is_free = |port: u16| port != 7411 && port != 6380;
         let chosen: Vec<Ports> = (0..3).map(|_| choose_ports(&mut taken, &is_free).unwrap()).collect();

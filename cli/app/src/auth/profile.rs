@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn flag_beats_environment_beats_file_beats_built_in() {
+    fn precedence_is_flag_environment_file_default() {
         let dir = tempfile::tempdir().unwrap();
         let profiles = profiles(dir.path());
         let target = |args: &[&str], context: Option<&str>, endpoints: Option<&str>| {
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_comes_back_and_is_the_users_alone() {
+    fn config_file_round_trips_and_is_private() {
         let dir = tempfile::tempdir().unwrap();
         let mut written = profiles(dir.path());
         written.contexts.get_mut("two").unwrap().protected = true;

@@ -98,7 +98,7 @@ mod tests {
     use std::os::unix::fs::PermissionsExt;
 
     #[test]
-    fn a_login_is_for_its_own_endpoints_until_it_ends() {
+    fn saved_login_matches_its_endpoints_until_expiry() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("state").join("logins.json");
         let mut logins = SavedLogins::load_from(path.clone()).unwrap();

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_one_line() {
+    fn password_must_be_a_single_line() {
         assert_eq!(line_of(&b"secret\n"[..]).as_deref(), Ok("secret"));
         assert_eq!(line_of(&b"two words\r\n"[..]).as_deref(), Ok("two words"));
         for wrong in [&b""[..], b"\n", b"a\nb\n", &[b'x'; 5000], b"\xff"] {

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_place_adds_what_the_ones_before_do_not_say() {
+    fn later_sources_fill_only_unset_paths() {
         let trust = |cacert: Option<&str>, cert: Option<&str>, key: Option<&str>| TrustFiles {
             cacert: cacert.map(PathBuf::from),
             cert: cert.map(PathBuf::from),

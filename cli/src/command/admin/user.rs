@@ -362,7 +362,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_redis_server_s_file_is_taken_as_it_is() {
+    fn redis_acl_file_is_imported_unchanged() {
         let text = "# users\nuser default on nopass ~* &* +@all\n\nuser ana on >secret ~a:* (+get ~b)\nmaxmemory 1gb\n";
         let change = users_in(text).expect("a file");
         assert_eq!(change.users.keys().collect::<Vec<_>>(), ["ana", "default"]);

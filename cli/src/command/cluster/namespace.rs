@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_change_only_what_they_name() {
+    fn omitted_flags_leave_fields_unchanged() {
         let given = args(&["s", "--prefix", "s:", "--eviction", "lfu", "--memory-max", "1MiB", "--default-ttl", "1m"]);
         let first = changed(None, "s", &given).expect("valid");
         assert_eq!(first.matches, Some(Match::Prefix("s:".into())));
@@ -477,7 +477,7 @@ mod tests {
         assert_eq!(changed(None, DEFAULT, &args(&["default"])).expect("no match needed").matches, None);
     }
     #[test]
-    fn what_auto_chose_is_told_node_by_node() {
+    fn auto_eviction_choice_is_reported_per_node() {
         let choice = |node: &str, since_ms| PolicyChoice {
             node: node.into(),
             policy: Eviction::Lhd,

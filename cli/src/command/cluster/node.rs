@@ -371,7 +371,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn latencies() {
+    fn latency_precision_depends_on_magnitude() {
         assert_eq!(format_us(210.0), "0.21ms");
         assert_eq!(format_us(18_400.0), "18ms");
         assert_eq!(format_us(1_200_000.0), "1.2s");

@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn moves_are_counted_by_who_gives_and_who_gets() {
+    fn moves_are_grouped_by_source_and_target() {
         let plan = plan(&[
             (&["a", "b"], &["d", "b"], 100),
             (&["a", "b"], &["b", "a"], 7),
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_busiest_sender_says_how_long_it_takes() {
+    fn busiest_sender_determines_duration() {
         let plan = plan(&[(&["a"], &["d"], 64 << 20), (&["a"], &["c"], 64 << 20), (&["b"], &["d"], 32 << 20)]);
         assert_eq!(copying_ms(&plan, &Pace::default()), Some(4000));
         assert_eq!(copying_ms(&plan, &Pace { rate_bytes: 0, ..Pace::default() }), None);
@@ -337,7 +337,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_reads_back_from_its_file_and_a_slip_in_it_is_found() {
+    fn plan_file_round_trips_and_rejects_typos() {
         let plan = plan(&[(&["a"], &["d"], 1)]);
         let text = serde_yaml::to_string(&Envelope::new("Plan", &plan)).expect("written");
         assert_eq!(parse(&text).as_ref(), Ok(&plan), "{text}");

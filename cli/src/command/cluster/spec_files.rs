@@ -286,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn units_and_both_spellings_mean_the_same() {
+    fn flag_and_api_spellings_are_equivalent() {
         let plain = "name: c\nrebuild-after: 10 min\nauto-rebalance: true\nnodes: [a:7402, '[::1]:7402']\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memory-max: 256MiB\n    default-ttl: 1h 30m\n    max-ttl: 2w\n    ttl-jitter: 10%\n    grace: 5m\n    lease: 5s\n    ahead: 2s\n    fills: 30s\n    settle: 2s\n    max-staleness: 500ms\n    minority-writes: true\n    persist: 15m\n";
         let api = "name: c\nrebuild-after-ms: 600000\nautoRebalance: true\nnodes:\n  - peers: a:7402\n  - peers: [::1]:7402\nnamespaces:\n  - name: s\n    match: {prefix: \"s:\"}\n    memoryMaxBytes: 268435456\n    defaultTtlMs: 5400000\n    maxTtlMs: 1209600000\n    ttlJitterPercent: 10\n    graceMs: 300000\n    leaseMs: 5000\n    aheadMs: 2000\n    fillsMs: 30000\n    settleMs: 2000\n    maxStalenessMs: 500\n    minorityWrites: true\n    persist: 900s\n";
         let spec = cluster(plain).unwrap();
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bare_number_is_seconds_unless_the_name_says_milliseconds() {
+    fn bare_numbers_are_seconds_except_in_ms_fields() {
         let spec =
             cluster("name: c\nrebuild-after: 60\nnodes: [a]\nnamespaces: [{name: default, defaultTtlMs: 1500}]\n");
         let spec = spec.unwrap();
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_is_refused_by_its_name() {
+    fn invalid_fields_are_rejected_with_specific_errors() {
         for (text, expected) in [
             ("name: c\nnodes: [a]\nfailure-timeout: 1s\n", "between 1500ms and 1m"),
             ("name: c\nnodes: [a]\nrebuild-after: soon\n", "not a duration"),
@@ -323,7 +323,7 @@ mod tests {
         }
     }
     #[test]
-    fn the_page_of_files_has_examples_that_are_read_and_names_every_field() {
+    fn config_docs_have_valid_examples_and_all_fields() {
         let page = include_str!("../../../docs/config.md");
         let example = |begin: &str| {
             let (_, text) = page.split_once(&format!("```yaml\n{begin}")).unwrap();

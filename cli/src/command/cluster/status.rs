@@ -277,7 +277,7 @@ mod tests {
     use dcache_protocol::Epoch;
 
     #[test]
-    fn a_check_is_never_green_with_a_copy_a_node_or_the_end_of_an_operation_missing() {
+    fn check_fails_on_serious_warnings_without_strict() {
         let well = |level, health, check: &str, strict| {
             let finding = Finding { level, check: check.into(), message: "x".into(), hint: None, node: None };
             let status = ClusterStatus {

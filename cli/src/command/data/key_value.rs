@@ -535,7 +535,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_of_keys_have_their_exit_codes() {
+    fn multi_key_results_map_to_exit_codes() {
         let failure = || Some(CliError::from_reply("CLUSTERDOWN Hash slot not served: node n2 is down"));
         let exit = |there, missing, failed, first_failure| KeyCounts { there, missing, failed, first_failure }.exit();
         assert_eq!(exit(2, 0, 0, None), Ok(Exit::Ok));
@@ -546,7 +546,7 @@ mod tests {
     }
 
     #[test]
-    fn a_missing_value_is_null() {
+    fn missing_value_serializes_as_null() {
         let json = serde_json::to_value(KeyWithValue::new(b"k", None)).expect("JSON");
         assert_eq!(json, serde_json::json!({"key": "k", "value": null}));
     }

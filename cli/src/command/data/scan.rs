@@ -257,12 +257,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_becomes_a_pattern_that_means_only_itself() {
+    fn prefix_glob_escapes_special_characters() {
         assert_eq!(glob_of_prefix(b"a*[b]?\\:"), br"a\*\[b\]\?\\:*");
     }
 
     #[test]
-    fn owners_come_from_the_table() {
+    fn owner_is_looked_up_in_partition_table() {
         let table = PartitionTable {
             nodes: vec!["n1".into(), "n2".into()],
             primary: vec![Some(0), Some(1)],
@@ -274,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_without_end_is_null_and_an_unasked_one_absent() {
+    fn missing_ttl_is_null_and_unrequested_is_omitted() {
         let row = |ttl_ms| ScanRow { key: "k".into(), key_encoding: None, size_bytes: None, ttl_ms, node: None };
         assert_eq!(serde_json::to_string(&row(None)).expect("JSON"), r#"{"key":"k"}"#);
         assert_eq!(serde_json::to_string(&row(Some(None))).expect("JSON"), r#"{"key":"k","ttlMs":null}"#);

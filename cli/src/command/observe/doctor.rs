@@ -145,7 +145,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn nagios_reads_one_line() {
+    fn nagios_output_is_one_line_with_exit_code() {
         let finding = |level, check: &str, message: &str| Finding {
             level,
             check: check.into(),
@@ -167,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_are_asked_for_by_id_or_kind() {
+    fn checks_are_selected_by_id_or_prefix() {
         let requested =
             |words: &[&str], id| is_selected(&words.iter().map(|word| (*word).into()).collect::<Vec<_>>(), id);
         assert!(

@@ -561,7 +561,7 @@ mod tests {
     }
 
     #[test]
-    fn rates_add_up_and_percentiles_do_not() {
+    fn rates_are_summed_and_percentiles_take_maximum() {
         let (a, b) = (report(10.0, &["now", "1m"], 500.0), report(5.0, &["now"], 900.0));
         let both = [&a, &b];
         let summed = rates(&both);

@@ -142,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_locale_decides_about_ascii() {
+    fn first_locale_variable_determines_utf8() {
         let with = |all: &str, lang: &str| {
             is_utf8_locale(|name| match name {
                 "LC_ALL" => Some(all.into()),

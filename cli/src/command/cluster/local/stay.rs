@@ -180,7 +180,7 @@ mod tests {
     use std::io::Write;
 
     #[test]
-    fn a_log_is_followed_line_by_line() {
+    fn tail_emits_only_new_complete_lines() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("n1.log");
         fs::write(&path, "old\n").unwrap();

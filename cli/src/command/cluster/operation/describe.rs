@@ -182,7 +182,7 @@ mod tests {
     use dcache_protocol::operation::MoveState;
 
     #[test]
-    fn what_moves_now_in_a_few_letters() {
+    fn move_summary_shows_source_and_target() {
         let text = |from: &[&str], to: &[&str]| {
             let names = |names: &[&str]| names.iter().map(ToString::to_string).collect();
             let (from, to) = (names(from), names(to));
