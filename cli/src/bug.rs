@@ -20,7 +20,7 @@ pub fn install() {
 /// Panics if `DCACHE_TEST_PANIC` is set, so that tests can trigger a crash report.
 pub fn on_demand() {
     if std::env::var_os("DCACHE_TEST_PANIC").is_some() {
-        panic!("asked to by DCACHE_TEST_PANIC");
+        panic!("panic requested by DCACHE_TEST_PANIC");
     }
 }
 
@@ -32,12 +32,12 @@ fn report(info: &PanicHookInfo<'_>) {
         .map(|text| (*text).to_string())
         .or_else(|| payload.downcast_ref::<String>().cloned())
         .unwrap_or_else(|| "no message".into());
-    let place = info.location().map(ToString::to_string).unwrap_or_else(|| "unknown place".into());
-    let mut text = format!("error: dcache itself failed: {message}\n  why   a bug, at {place}\n");
+    let place = info.location().map(ToString::to_string).unwrap_or_else(|| "an unknown location".into());
+    let mut text = format!("error: dcache crashed: {message}\n  why   this is a bug, at {place}\n");
     if !REPORTED.swap(true, Ordering::Relaxed) {
         let hint = match write_report(&message, &place) {
-            Some(path) => format!("please report it with the file {}", path.display()),
-            None => "please report it; no report file could be written".into(),
+            Some(path) => format!("please report this bug and attach {}", path.display()),
+            None => "please report this bug; the crash report could not be written".into(),
         };
         text.push_str(&format!("  hint  {hint}\n  code  BUG (exit 70)\n"));
     }

@@ -42,7 +42,7 @@ pub fn run(cli: Cli, out: &Output) -> Result<Exit> {
         verb => {
             signals::end_first_process()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-            let runtime = runtime.map_err(|error| CliError::failed("cannot make the runtime").why(error))?;
+            let runtime = runtime.map_err(|error| CliError::failed("cannot create the async runtime").why(error))?;
             runtime.block_on(dispatch(&app, verb))
         }
     }
@@ -107,6 +107,6 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Exit> {
         Verb::Node(NodeVerb::Start(_) | NodeVerb::CheckConfig(_))
         | Verb::Completions(_)
         | Verb::Man(_)
-        | Verb::Help(_) => Err(CliError::new(Exit::Bug, "this command runs outside of the runtime")),
+        | Verb::Help(_) => Err(CliError::new(Exit::Bug, "this command must run outside the async runtime")),
     }
 }

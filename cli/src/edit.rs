@@ -20,7 +20,7 @@ impl Edited {
 
     /// Keeps the file on disk so that the user's edits are not lost, and returns its path.
     pub fn keep(self) -> Result<PathBuf> {
-        let kept = self.file.keep().map_err(|error| CliError::failed("the edited file cannot be kept").why(error))?;
+        let kept = self.file.keep().map_err(|error| CliError::failed("cannot keep the edited file").why(error))?;
         Ok(kept.1)
     }
 }
@@ -28,9 +28,11 @@ impl Edited {
 /// Opens `text` in the user's editor. Returns `None` if the user made no changes.
 pub fn edit(text: &str, no_input: bool) -> Result<Option<Edited>> {
     if no_input || !std::io::stdin().is_terminal() {
-        return Err(CliError::usage("an editor needs a terminal").hint("use the verb `set` instead"));
+        return Err(
+            CliError::usage("editing requires an interactive terminal").hint("use the `set` subcommand instead")
+        );
     }
-    let failed = |error: std::io::Error| CliError::failed("cannot write a file to be edited").why(error);
+    let failed = |error: std::io::Error| CliError::failed("cannot access the temporary file for editing").why(error);
     let file = tempfile::Builder::new().prefix("dcache-").suffix(".yaml").tempfile().map_err(failed)?;
     std::fs::write(file.path(), text).map_err(failed)?;
     let named = ["VISUAL", "EDITOR"].into_iter().filter_map(std::env::var_os).find(|editor| !editor.is_empty());

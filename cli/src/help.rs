@@ -21,11 +21,11 @@ use std::fmt::Write as _;
 
 /// Getting-started examples for the top-level help page.
 const FIRST_STEPS: &[(&str, &str)] = &[
-    ("dcache cluster init --local 3 --detach", "three nodes on this machine, in the background"),
+    ("dcache cluster init --local 3 --detach", "start three local nodes in the background"),
     ("dcache set greeting hello --ttl 10m", "cache a value for ten minutes"),
     ("dcache get greeting", "read it back"),
-    ("dcache cluster status", "how the cluster is"),
-    ("dcache top", "watch it"),
+    ("dcache cluster status", "check the cluster's health"),
+    ("dcache top", "open the live dashboard"),
 ];
 
 /// Returns the command tree, with the examples and the top-level help page added.
@@ -87,9 +87,9 @@ pub fn top_page(tree: &Command) -> String {
         let _ = writeln!(page, "  {line:40}  # {about}");
     }
     page.push_str(
-        "\nOptions for every command: -c CONTEXT, --endpoint HOST:PORT, -o table|wide|json|yaml|ndjson|name,\n\
-         -q, -v, -y, --timeout DUR, --color WHEN; all of them: dcache COMMAND --help\n\n\
-         Topics (dcache help TOPIC)\n",
+        "\nGlobal options: -c CONTEXT, --endpoint HOST:PORT, -o table|wide|json|yaml|ndjson|name,\n-q, -v, \
+             -y, --timeout DUR, --color WHEN; for the full list, run dcache COMMAND --help\n\nTopics (dcache \
+             help TOPIC)\n",
     );
     page.push_str(&wrapped(&TOPICS.join(", "), 2));
     page
@@ -114,12 +114,12 @@ fn exit_codes() -> String {
         let _ = writeln!(text, "  {:>3}  {:12}  {}", exit.code(), exit.name(), exit.meaning());
     }
     text.push_str(
-        "\nA node, and a local cluster in the foreground, that SIGINT or SIGTERM stopped in order ends with 0.\n\
-         Any other command ends by the signal itself, which a shell shows as 130 or 143. A command that watches an operation\n\
-         ends with 130 at Ctrl-C, and the operation goes on.\n\
-         cluster status --check is never 0 with a copy missing (COPY-01, COPY-02), a node that does not answer (NODE-01,\n\
-         NODE-02), a lost voter that no node has replaced (META-04) or an unfinished operation (OPER-01, OPER-02); of other\n\
-         warnings only with --strict.\n",
+        "\nA node or a foreground local cluster exits with 0 after a graceful shutdown on SIGINT or \
+             SIGTERM.\nAny other command is terminated by the signal, which a shell reports as 130 or 143. A \
+             command that\nis watching an operation exits with 130 on Ctrl-C, and the operation \
+             continues.\ncluster status --check never exits with 0 if a replica is missing (COPY-01, COPY-02), \
+             a node is\nunreachable (NODE-01, NODE-02), a lost voter has not been replaced (META-04) or an \
+             operation is\nunfinished (OPER-01, OPER-02). Other warnings fail the check only with --strict.\n",
     );
     text
 }
@@ -127,36 +127,43 @@ fn exit_codes() -> String {
 /// Returns the `environment` topic. Variables that are declared on flags are read from the command tree.
 fn environment() -> String {
     let tree = Cli::command();
-    let mut text = String::from("Environment; a flag beats it\n\n");
+    let mut text = String::from("Environment variables (flags take precedence)\n\n");
     let mut line = |name: &str, about: &str| {
         let _ = writeln!(text, "  {name:18}  {about}");
     };
-    line("DCACHE_CONTEXT", "named cluster, as --context");
-    line("DCACHE_ENDPOINTS", "control doors, separated by commas; beats DCACHE_CONTEXT");
-    line("DCACHE_CACERT", "authorities of nodes' certificates, as --cacert; a context's own beats it");
-    line("DCACHE_CERT", "certificate of yours, as --cert");
-    line("DCACHE_CERT_KEY", "its private key, as --cert-key");
-    line("DCACHE_USER", "user to log in as, as --user; its password: DCACHE_PASSWORD_FILE");
-    line("DCACHE_TOKEN_FILE", "file with a token, as --token-file");
+    line("DCACHE_CONTEXT", "named cluster to use; same as --context");
+    line("DCACHE_ENDPOINTS", "comma-separated control API addresses; overrides DCACHE_CONTEXT");
+    line("DCACHE_CACERT", "CA certificates for verifying nodes; same as --cacert, but a context's CA overrides it");
+    line("DCACHE_CERT", "client certificate; same as --cert");
+    line("DCACHE_CERT_KEY", "private key of the client certificate; same as --cert-key");
+    line("DCACHE_USER", "user to log in as; same as --user (set DCACHE_PASSWORD_FILE for the password)");
+    line("DCACHE_TOKEN_FILE", "file containing a token; same as --token-file");
     for arg in tree.get_arguments() {
         if let (Some(env), Some(long)) = (arg.get_env(), arg.get_long()) {
-            line(&env.to_string_lossy(), &format!("as --{long}"));
+            line(&env.to_string_lossy(), &format!("same as --{long}"));
         }
     }
-    line("NO_COLOR", "no colour when set and not empty");
-    line("CLICOLOR_FORCE", "colour without a terminal too, unless 0 or empty; NO_COLOR beats it");
-    line("XDG_CONFIG_HOME", "config.yaml is in dcache/ below it; ~/.config without it");
-    line("XDG_STATE_HOME", "local clusters and reports of bugs are in dcache/ below it; ~/.local/state without it");
-    line("XDG_DATA_HOME", "nodes' data is in dcache/ below it, unless --data-dir says more; ~/.local/share without it");
-    line("DCACHE_LOG", "what a node logs: error, warn, info, debug, or module=level");
-    text.push_str(
-        "\nOf dcache cluster init\n\n  DCACHE_FAILURE_TIMEOUT  as --failure-timeout; overrides the cluster file\n",
+    line("NO_COLOR", "disables color if set and not empty");
+    line("CLICOLOR_FORCE", "enables color even without a terminal, unless 0 or empty; NO_COLOR overrides it");
+    line("XDG_CONFIG_HOME", "base directory for dcache/config.yaml; defaults to ~/.config");
+    line(
+        "XDG_STATE_HOME",
+        "base directory for local clusters and crash reports, in dcache/; defaults to ~/.local/state",
     );
-    text.push_str("\nOf dcache node start\n\n");
+    line(
+        "XDG_DATA_HOME",
+        "base directory for node data, in dcache/, unless --data-dir is set; defaults to ~/.local/share",
+    );
+    line("DCACHE_LOG", "log level of a node: error, warn, info, debug, or module=level");
+    text.push_str(
+        "\nFor dcache cluster init\n\n  DCACHE_FAILURE_TIMEOUT  same as --failure-timeout; overrides the \
+             cluster file\n",
+    );
+    text.push_str("\nFor dcache node start\n\n");
     let start = tree.find_subcommand("node").and_then(|node| node.find_subcommand("start"));
     for arg in start.into_iter().flat_map(Command::get_arguments) {
         if let (Some(env), Some(long)) = (arg.get_env(), arg.get_long()) {
-            let _ = writeln!(text, "  {:18}  as --{long}", env.to_string_lossy());
+            let _ = writeln!(text, "  {:18}  same as --{long}", env.to_string_lossy());
         }
     }
     text
@@ -165,30 +172,32 @@ fn environment() -> String {
 const FORMATS: &str = "\
 Output formats (-o)
 
-  table    aligned columns; colour on a terminal only
-  wide     the same with more columns
-  json     one object: apiVersion, kind, the answer's fields, warnings; lists are in items
-  yaml     the same as YAML
-  ndjson   one JSON object a line: each item of a list, each round of --watch
-  name     names only, one a line
-  help     the columns and fields of the command
+  table    aligned columns, in color only on a terminal
+  wide     a table with additional columns
+  json     one object with apiVersion, kind, the result's fields and warnings; lists are under items
+  yaml     the same object as YAML
+  ndjson   one JSON object per line, for each list item or each refresh of --watch
+  name     names only, one per line
+  help     a description of the command's columns and fields
 
-Data goes to stdout, everything else to stderr. Numbers in JSON are raw: bytes, milliseconds, counts. With json and
-ndjson an error is one JSON object on stderr: {\"error\":{\"code\":...,\"exit\":...,\"message\":...,\"hint\":...,\"details\":...}}.
-get writes exactly the value's bytes; on a terminal it adds a line end to text and refuses binary without --raw.
-In JSON a value is text (encoding utf8) or base64 (encoding base64).
+Data is written to stdout and everything else to stderr. Numbers in JSON are unformatted bytes,
+milliseconds or counts. With json and ndjson, an error is written to stderr as one JSON object:
+{\"error\":{\"code\":...,\"exit\":...,\"message\":...,\"hint\":...,\"details\":...}}
+
+get writes the value byte for byte. On a terminal, it adds a newline after text, and prints binary
+values only with --raw. In JSON, a value is either text (encoding utf8) or base64 (encoding base64).
 ";
 
 const PATTERNS: &str = "\
 Patterns (scan, del --pattern)
 
-  *       any bytes, also none
-  ?       one byte
-  [abc]   one of these; [a-z] a range; [^a] anything but
-  \\       takes the next character as it is
+  *       matches zero or more bytes
+  ?       matches one byte
+  [abc]   matches one of the listed bytes; [a-z] matches a range, and [^a] any byte except a
+  \\       escapes the next character
 
-Quote patterns: a shell has its own idea of them. A scan visits every key that exists all the time it runs at least once;
-what comes and goes meanwhile may or may not be seen.
+Quote patterns so that the shell does not expand them. A key that exists for the whole scan is
+returned at least once. A key that is added or deleted during the scan may or may not be returned.
 ";
 
 const GLOSSARY: &str = "\
@@ -287,7 +296,7 @@ mod tests {
                     Some('y') => "yes",
                     Some('w') => "watch",
                     Some(other) if arg.get_id() != "help" && arg.get_id() != "version" => {
-                        panic!("-{other} of {}", command.get_name())
+                        panic!("unexpected short flag -{other} in {}", command.get_name())
                     }
                     _ => continue,
                 };

@@ -45,20 +45,20 @@ pub fn confirm(
     if let (Some(name), Some(given)) = (name, &global.confirm)
         && given != name
     {
-        return Err(CliError::usage(format!("--confirm says {given:?}, this needs {name:?}")));
+        return Err(CliError::usage(format!("--confirm is {given:?}, but this action requires {name:?}")));
     }
     if global.no_input || !io::stdin().is_terminal() {
         let flags = match name {
             Some(name) => format!("--yes --confirm {}", quoted(name)),
             None => "--yes".to_string(),
         };
-        return Err(CliError::usage(format!("this needs an answer: {question}"))
-            .why("nobody can be asked here")
-            .hint(format!("if you mean it, add {flags}")));
+        return Err(CliError::usage(format!("confirmation required: {question}"))
+            .why("cannot prompt, because stdin is not a terminal or --no-input is set")
+            .hint(format!("to confirm, add {flags}")));
     }
     let is_yes = match name {
         Some(name) => {
-            out.prompt(&format!("{question}\nType {name} to go on: "));
+            out.prompt(&format!("{question}\nType {name} to confirm: "));
             read_answer()? == name
         }
         None => {

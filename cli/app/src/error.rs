@@ -57,11 +57,11 @@ impl CliError {
         if !near.is_empty() {
             error = error.hint(format!("did you mean {}?", near.join(", ")));
         } else if known.is_empty() {
-            error = error.why(format!("there is no {what} at all"));
+            error = error.why(format!("no {what} exists yet"));
         } else {
             let shown: Vec<&str> = known.iter().copied().take(8).collect();
             let more = if known.len() > shown.len() { ", …" } else { "" };
-            error = error.hint(format!("there is: {}{more}", shown.join(", ")));
+            error = error.hint(format!("available: {}{more}", shown.join(", ")));
         }
         error
     }
@@ -86,26 +86,29 @@ impl CliError {
             // An unknown outcome must use the timeout code, so that a script that retries on other codes does not apply
             // a write twice.
             _ if code == "TIMEOUT" || rest.contains("outcome unknown") => {
-                CliError::new(Exit::Timeout, rest).hint("read the key back before trying again")
+                CliError::new(Exit::Timeout, rest).hint("check the key's value before retrying")
             }
             "CLUSTERDOWN" | "TRYAGAIN" => {
-                CliError::new(Exit::Unreachable, rest).hint("see which nodes are down: dcache cluster status")
+                CliError::new(Exit::Unreachable, rest).hint("check which nodes are down: dcache cluster status")
             }
-            "OOM" => CliError::new(Exit::Limit, "out of memory: the node evicts nothing that could make room")
+            "OOM" => CliError::new(Exit::Limit, "out of memory: the node cannot evict anything to make space")
                 .why(text)
+                .hint("raise the limit or allow eviction: dcache namespace set NAME --memory-max SIZE --eviction lru"),
+            "NOAUTH" => CliError::new(Exit::Auth, "the node requires a login")
+                .hint("pass --password-file FILE, and --user NAME for any user other than default")
                 .hint(
-                    "raise the maximum or allow eviction: dcache namespace set NAME --memory-max SIZE --eviction lru",
+                    "to apply this to every command, pass the same flags to dcache context add, or set \
+                     DCACHE_USER and DCACHE_PASSWORD_FILE",
                 ),
-            "NOAUTH" => CliError::new(Exit::Auth, "the node asks for a login")
-                .hint("add --password-file FILE, and --user NAME if it is not the user default")
-                .hint("for all commands: the same with dcache context add, or DCACHE_USER and DCACHE_PASSWORD_FILE"),
-            "WRONGPASS" => CliError::new(Exit::Auth, "the user may not log in, or the password is wrong")
-                .hint("which users there are: dcache user list"),
+            "WRONGPASS" => {
+                CliError::new(Exit::Auth, "the password is wrong, or the user is disabled or does not exist")
+                    .hint("list the users: dcache user list")
+            }
             "NOPERM" => CliError::new(Exit::Auth, rest)
-                .hint("what a user may do: dcache user list; what was refused: dcache user log"),
+                .hint("check permissions: dcache user list; see recent denials: dcache user log"),
             "NOPROTO" => CliError::new(Exit::Version, rest),
             _ if is_too_large(rest) => CliError::new(Exit::Limit, rest)
-                .hint("give each node more memory (dcache node start --memory), or cut the value in parts"),
+                .hint("give each node more memory (dcache node start --memory), or split the value"),
             "ERR" => CliError::failed(rest),
             _ => CliError::failed(text),
         }
@@ -136,36 +139,40 @@ impl From<ClientError> for CliError {
     fn from(error: ClientError) -> CliError {
         let message = error.to_string();
         match error {
-            ClientError::Endpoint { .. } => CliError::usage(message).hint("an endpoint is a control door, HOST:PORT"),
+            ClientError::Endpoint { .. } => {
+                CliError::usage(message).hint("an endpoint is the HOST:PORT address of a node's control API")
+            }
             ClientError::Unreachable { tried } => {
                 let list: Vec<String> = tried.iter().map(|(endpoint, why)| format!("{endpoint}: {why}")).collect();
-                CliError::new(Exit::Unreachable, "no endpoint answered")
+                CliError::new(Exit::Unreachable, "no endpoint responded")
                     .why(list.join("; "))
-                    .hint("is it running? start a node: dcache node start, or a cluster: dcache cluster init --local 3")
                     .hint(
-                        "another cluster: dcache context list, then -c NAME, or --endpoint HOST:PORT of a control door",
+                        "if nothing is running, start a node (dcache node start) or a cluster (dcache cluster \
+                         init --local 3)",
+                    )
+                    .hint(
+                        "to use another cluster, pass -c NAME (see dcache context list) or --endpoint \
+                             HOST:PORT of its control API",
                     )
             }
             ClientError::Timeout { outcome_unknown, .. } => CliError::new(Exit::Timeout, message)
                 .why(match outcome_unknown {
-                    true => "the outcome is unknown: the change may have been made",
+                    true => "the outcome is unknown: the change may have been applied",
                     false => "nothing was changed",
                 })
-                .hint("give it longer: --timeout 60s"),
+                .hint("increase the timeout: --timeout 60s"),
             ClientError::Lost { outcome_unknown: true, .. } => CliError::new(Exit::Timeout, message)
-                .why("the outcome is unknown: the change may have been made")
-                .hint("look before trying again"),
+                .why("the outcome is unknown: the change may have been applied")
+                .hint("check the current state before retrying"),
             ClientError::Lost { .. } => CliError::new(Exit::Unreachable, message).why("nothing was changed"),
             ClientError::Distrusted { why, .. } => hint_of(&why, CliError::new(Exit::Unreachable, message)),
-            ClientError::TlsFile { .. } => {
-                CliError::usage(message).hint("certificates and keys are files in PEM form, keys without a passphrase")
-            }
+            ClientError::TlsFile { .. } => CliError::usage(message)
+                .hint("certificates and keys must be PEM files, and keys must not have a passphrase"),
             ClientError::Api(error) => error.into(),
-            ClientError::Malformed { .. } => {
-                CliError::failed(message).hint("is this the control door of a dcache node? its default port is 7401")
-            }
+            ClientError::Malformed { .. } => CliError::failed(message)
+                .hint("check that this is the control API port of a dcache node; the default is 7401"),
             ClientError::Version { .. } => {
-                CliError::new(Exit::Version, message).hint("use the dcache program of the nodes' version")
+                CliError::new(Exit::Version, message).hint("use a dcache client of the same version as the nodes")
             }
         }
     }
@@ -173,16 +180,23 @@ impl From<ClientError> for CliError {
 
 /// Adds hints for fixing a failed TLS handshake to `error`.
 fn hint_of(why: &Distrust, error: CliError) -> CliError {
-    let error = error.why("nothing was asked or changed");
+    let error = error.why("no request was sent, and nothing was changed");
     match why {
-        Distrust::UnknownAuthority => error.hint("name the authority that signed it: --cacert ca.crt"),
+        Distrust::UnknownAuthority => error.hint("pass the CA that signed the node's certificate: --cacert ca.crt"),
         Distrust::OtherName(_) => error
-            .hint("reach the node by a name in its certificate, and have it announce that: dcache node start --announce NAME")
-            .hint("or add this name to the certificate, as a subject alternative name"),
-        Distrust::Expired => error.hint("renew the node's files: it takes them over within a minute, or at SIGHUP"),
-        Distrust::NotTls => error.hint("leave https:// and --cacert out, or switch TLS on there: dcache help tls"),
-        Distrust::Refused(_) => error.hint("show a certificate that it knows: --cert FILE --cert-key FILE"),
-        Distrust::Other(_) => error.hint("dcache help tls"),
+            .hint(
+                "connect using a name in the node's certificate, and advertise that name: dcache node start \
+                 --announce NAME",
+            )
+            .hint("or add this name to the certificate as a subject alternative name"),
+        Distrust::Expired => {
+            error.hint("renew the node's certificate files; it reloads them within a minute, or on SIGHUP")
+        }
+        Distrust::NotTls => error.hint("omit https:// and --cacert, or enable TLS on the node: dcache help tls"),
+        Distrust::Refused(_) => {
+            error.hint("pass a client certificate that the node trusts: --cert FILE --cert-key FILE")
+        }
+        Distrust::Other(_) => error.hint("see dcache help tls"),
     }
 }
 
@@ -232,13 +246,15 @@ impl From<SnapshotError> for CliError {
     fn from(error: SnapshotError) -> CliError {
         let message = error.to_string();
         match error {
-            SnapshotError::Foreign { .. } => CliError::new(Exit::NotFound, message)
-                .hint("name the folder of one snapshot; those in a folder: dcache snapshot list DIR"),
+            SnapshotError::Foreign { .. } => CliError::new(Exit::NotFound, message).hint(
+                "pass the directory of a single snapshot; to list the snapshots in a directory: dcache \
+                     snapshot list DIR",
+            ),
             SnapshotError::Newer { .. } => {
-                CliError::new(Exit::Version, message).hint("use the dcache program of that release")
+                CliError::new(Exit::Version, message).hint("use the dcache release that wrote the snapshot")
             }
             SnapshotError::Key { .. } => {
-                CliError::new(Exit::Auth, message).hint("give that key: --persist-key file:PATH")
+                CliError::new(Exit::Auth, message).hint("pass the snapshot's encryption key: --persist-key file:PATH")
             }
             SnapshotError::Damaged { .. } => CliError::new(Exit::Unhealthy, message),
         }
@@ -287,6 +303,6 @@ mod tests {
         assert_eq!(nearest("othr", &known), ["other"]);
         assert!(nearest("zzzzzz", &known).is_empty());
         assert_eq!(CliError::no_such("node", "othr", known).hints, ["did you mean other?"]);
-        assert!(CliError::no_such("node", "zzzzzz", known).hints[0].starts_with("there is: cache-a1"));
+        assert!(CliError::no_such("node", "zzzzzz", known).hints[0].starts_with("available: cache-a1"));
     }
 }

@@ -97,30 +97,31 @@ impl Exit {
     /// Returns the description that `dcache help exit-codes` shows for the code.
     pub fn meaning(self) -> &'static str {
         match self {
-            Exit::Ok => "done, or already so",
-            Exit::Failed => "anything without a code of its own",
-            Exit::Usage => "a wrong flag or argument, or a question that --no-input or a script cannot answer",
+            Exit::Ok => "success, or nothing to do",
+            Exit::Failed => "a failure that has no more specific code",
+            Exit::Usage => "invalid flag or argument, or a prompt was needed with --no-input or without a terminal",
             Exit::NotFound => "the key, node, operation, namespace, context or local cluster does not exist",
-            Exit::Unreachable => "no endpoint answered, or the node that owns the key's slot is down",
+            Exit::Unreachable => "no endpoint responded, or the node that serves the key's slot is down",
             Exit::Timeout => {
-                "a deadline passed, or a change was not confirmed; the outcome may be unknown, and the message says so"
+                "a request timed out or a change was not confirmed; the message states whether the outcome is unknown"
             }
-            Exit::Auth => "not authenticated or not allowed",
+            Exit::Auth => "authentication failed or permission denied",
             Exit::Conflict => {
-                "a condition was not met: --if-absent, already initialised differently, a stale plan, another operation under way"
+                "a precondition failed: --if-absent, a cluster initialized with different settings, a \
+                     stale plan, or another operation in progress"
             }
             Exit::Unhealthy => {
-                "status --check: a critical finding, a copy missing, a node that does not answer, an operation not finished; or any warning with --strict"
+                "status --check found a critical problem, a missing replica, an unreachable node or an unfinished operation; with --strict, any warning"
             }
-            Exit::Partial => "some nodes or keys failed, the rest succeeded",
+            Exit::Partial => "some nodes or keys failed and the rest succeeded",
             Exit::Changes => "--exit-code with --dry-run or --plan: there are changes to make",
-            Exit::Declined => "the person said no",
-            Exit::Limit => "out of memory, or a value too large for the node",
-            Exit::Version => "this program and the node speak no common version",
-            Exit::Bug => "a bug in dcache; the message names a report file",
-            Exit::Interrupted => "ended by SIGINT (Ctrl-C), as a shell counts it",
-            Exit::ClosedPipe => "the reader of the output has gone; nothing is printed about it",
-            Exit::Terminated => "ended by SIGTERM, as a shell counts it",
+            Exit::Declined => "the user declined a confirmation prompt",
+            Exit::Limit => "out of memory, or the value is too large for the node",
+            Exit::Version => "the client and node versions are incompatible",
+            Exit::Bug => "a bug in dcache; the message gives the path of a crash report",
+            Exit::Interrupted => "interrupted by SIGINT (Ctrl-C), as reported by the shell",
+            Exit::ClosedPipe => "the output pipe was closed; no error is printed",
+            Exit::Terminated => "terminated by SIGTERM, as reported by the shell",
         }
     }
 }

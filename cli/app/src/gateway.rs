@@ -94,7 +94,9 @@ impl GatewayClient {
                 let nodes = cluster.nodes.into_iter().filter(|node| node.reachable);
                 addresses.extend(nodes.map(|node| node.addresses.gateway).filter(|address| *address != own));
             }
-            Err(error) => self.app.out.status(&format!("only {own} is used, as other nodes are not known: {error}")),
+            Err(error) => {
+                self.app.out.status(&format!("using only {own}, because the other nodes cannot be listed: {error}"))
+            }
         }
         let (tls, login, database) = (self.tls.clone(), self.login.clone(), self.database);
         Gateways { addresses, tls, login, database, timeout: self.control.timeout() }
@@ -141,9 +143,9 @@ impl GatewayClient {
         let (name, specs) = self.namespace.as_ref().map_or(("", &[][..]), |(name, specs)| (name, specs.as_slice()));
         let actual = namespace_of(specs, self.database, key);
         let error = CliError::usage(format!("key {} is not in namespace {name}", show_bytes(key)))
-            .why(format!("it is in {actual}"));
+            .why(format!("it belongs to namespace {actual}"));
         Err(match self.prefix() {
-            Some(prefix) => error.hint(format!("keys of {name} begin with {prefix}")),
+            Some(prefix) => error.hint(format!("keys in {name} start with {prefix}")),
             None => error,
         })
     }

@@ -171,7 +171,7 @@ impl Output {
     }
 
     fn serialized<T: Serialize>(&self, value: &T) -> Result<()> {
-        let bug = |why: String| CliError::new(Exit::Bug, "the answer cannot be written in that format").why(why);
+        let bug = |why: String| CliError::new(Exit::Bug, "cannot serialize the result in the selected format").why(why);
         let text = match self.format {
             Format::Yaml => serde_yaml::to_string(value).map_err(|error| bug(error.to_string()))?,
             Format::Json if self.is_terminal => {
@@ -233,7 +233,7 @@ impl Output {
                 let error = CliError::usage(format!("no column named {name:?}"));
                 match nearest(name, &known).first() {
                     Some(near) => error.hint(format!("did you mean {near}?")),
-                    None => error.hint(format!("the columns are: {}", known.join(", "))),
+                    None => error.hint(format!("available columns: {}", known.join(", "))),
                 }
             })
         };
@@ -245,7 +245,7 @@ impl Output {
         let mut text = String::new();
         let width = columns.iter().map(|column| column.name.len()).max().unwrap_or_default();
         if !columns.is_empty() {
-            text.push_str("Columns of the table (choose with --columns A,B):\n");
+            text.push_str("Table columns (select with --columns A,B):\n");
         }
         for column in columns {
             let wide = if column.is_wide { " (only with -o wide)" } else { "" };
@@ -355,7 +355,7 @@ fn write_stderr_bytes(bytes: &[u8]) {
 
 fn write_failed(error: &io::Error) -> CliError {
     match error.kind() {
-        io::ErrorKind::BrokenPipe => CliError::new(Exit::ClosedPipe, "the reader of the output has gone"),
+        io::ErrorKind::BrokenPipe => CliError::new(Exit::ClosedPipe, "the output pipe was closed"),
         io::ErrorKind::StorageFull => CliError::failed("cannot write the output: no space left on the device"),
         _ => CliError::failed("cannot write the output").why(error),
     }
@@ -495,7 +495,7 @@ impl Table {
 
     /// Appends a row. Panics unless `cells` has exactly one cell per column.
     pub fn row(&mut self, cells: Vec<String>) {
-        assert_eq!(cells.len(), self.columns.len(), "one cell a column");
+        assert_eq!(cells.len(), self.columns.len(), "a row must have one cell per column");
         self.rows.push(cells);
     }
 }
@@ -514,9 +514,9 @@ mod tests {
     use super::*;
 
     const COLUMNS: &[Column] = &[
-        Column::new("NODE", "its name"),
-        Column::new("OPS/S", "requests a second").number(),
-        Column::new("ID", "its id").wide(),
+        Column::new("NODE", "node name"),
+        Column::new("OPS/S", "requests per second").number(),
+        Column::new("ID", "node id").wide(),
     ];
 
     fn output(format: Format) -> Output {

@@ -66,8 +66,10 @@ pub fn end_first_process() -> Result<()> {
     if std::process::id() != 1 {
         return Ok(());
     }
-    let runtime =
-        tokio::runtime::Builder::new_current_thread().enable_all().build().context("cannot make a runtime")?;
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .context("cannot create the async runtime")?;
     let mut signals = {
         let _inside = runtime.enter();
         CliSignals::new()?

@@ -34,12 +34,12 @@ pub fn completions(app: &App, args: &Completions) -> Result<Exit> {
         }
         return Ok(Exit::Ok);
     }
-    let shell = args.shell.ok_or_else(|| CliError::usage("which shell?"))?;
+    let shell = args.shell.ok_or_else(|| CliError::usage("no shell specified"))?;
     let script = match args.dynamic {
         false => stored_completions(shell)?,
         true => {
-            let program = std::env::current_exe().context("cannot find this program's own file")?;
-            complete::registration(shell, &program.to_string_lossy()).context("cannot make the completions")?
+            let program = std::env::current_exe().context("cannot find the dcache executable")?;
+            complete::registration(shell, &program.to_string_lossy()).context("cannot generate the completions")?
         }
     };
     app.out.data(&script)?;
@@ -49,7 +49,7 @@ pub fn completions(app: &App, args: &Completions) -> Result<Exit> {
 /// Returns the completion script that packages install. It calls the `dcache` in `PATH`, so that it can also complete
 /// keys, nodes and contexts.
 fn stored_completions(shell: Shell) -> Result<Vec<u8>> {
-    let mut script = complete::registration(shell, "dcache").context("cannot make the completions")?;
+    let mut script = complete::registration(shell, "dcache").context("cannot generate the completions")?;
     if shell == Shell::Zsh {
         script.extend_from_slice(ZSH_AUTOLOADED.as_bytes());
     }
@@ -115,9 +115,9 @@ fn find<'a>(tree: &'a Tree, words: &[String]) -> Result<&'a Tree> {
             let known: Vec<&str> = command.get_subcommands().map(Tree::get_name).collect();
             let known: Vec<&str> =
                 if command.get_name() == "dcache" { [known, TOPICS.to_vec()].concat() } else { known };
-            let error = CliError::usage(format!("no command or topic {:?}", words.join(" ")));
+            let error = CliError::usage(format!("unknown command or topic {:?}", words.join(" ")));
             match nearest(word, &known) {
-                near if near.is_empty() => error.hint(format!("there is: {}", known.join(", "))),
+                near if near.is_empty() => error.hint(format!("available: {}", known.join(", "))),
                 near => error.hint(format!("did you mean {}?", near.join(", "))),
             }
         })
@@ -157,7 +157,7 @@ fn page(command: &Tree, path: &str) -> Result<Vec<u8>> {
         examples(path).to_writer(&mut bytes)?;
         see_also(path).to_writer(&mut bytes)
     };
-    render().context("cannot make a man page")?;
+    render().context("cannot generate the man page")?;
     Ok(tidied(&bytes))
 }
 
@@ -222,7 +222,7 @@ fn see_also(path: &str) -> Roff {
 fn exit_codes_page() -> Result<Vec<u8>> {
     let mut roff = title("DCACHE-EXIT-CODES", "7");
     roff.control("SH", ["NAME"]);
-    roff.text([roman("dcache-exit-codes - what the exit codes of dcache mean")]);
+    roff.text([roman("dcache-exit-codes - exit codes of the dcache command")]);
     roff.control("SH", ["DESCRIPTION"]);
     for exit in Exit::ALL {
         roff.control("TP", []);
@@ -240,7 +240,7 @@ fn exit_codes_page() -> Result<Vec<u8>> {
 
 fn rendered(roff: &Roff) -> Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    roff.to_writer(&mut bytes).context("cannot make a man page")?;
+    roff.to_writer(&mut bytes).context("cannot generate the man page")?;
     Ok(tidied(&bytes))
 }
 

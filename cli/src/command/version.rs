@@ -54,14 +54,14 @@ pub async fn version(app: &App) -> Result<Exit> {
         app.out.line(&format!("client  {VERSION}   API {API_VERSION}   Redis {REDIS_VERSION}"))?;
         if let Some(server) = &versions.server {
             let fits = match compatible {
-                Some(false) => paint(Style::Red, "does not fit this client"),
+                Some(false) => paint(Style::Red, "incompatible with this client"),
                 _ => paint(Style::Green, "compatible"),
             };
             app.out.line(&format!("server  {}   {}   {fits}", clean(&server.version), clean(&server.node)))?;
         }
     }
     if let Some(error) = unreachable {
-        app.out.status(&format!("server  not asked: {error}"));
+        app.out.status(&format!("server  unreachable: {error}"));
     }
     Ok(if compatible == Some(false) { Exit::Version } else { Exit::Ok })
 }

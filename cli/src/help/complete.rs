@@ -35,10 +35,12 @@ pub fn registration(shell: Shell, program: &str) -> io::Result<Vec<u8>> {
         Shell::Fish => "fish",
         Shell::PowerShell => "powershell",
         Shell::Zsh => "zsh",
-        _ => return Err(io::Error::other("this shell has no dynamic completions")),
+        _ => return Err(io::Error::other("dynamic completions are not supported for this shell")),
     };
     let shells = Shells(SHELLS);
-    let completer = shells.completer(name).ok_or_else(|| io::Error::other("this shell has no dynamic completions"))?;
+    let completer = shells
+        .completer(name)
+        .ok_or_else(|| io::Error::other("dynamic completions are not supported for this shell"))?;
     let mut script = Vec::new();
     completer.write_registration(VARIABLE, "dcache", "dcache", program, &mut script)?;
     Ok(script)

@@ -8,437 +8,482 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "get",
         &[
-            ("dcache get greeting", "the value, and a line end on a terminal"),
-            ("dcache get img:1 > logo.png", "binary values go to files and pipes unchanged"),
-            ("dcache get nosuch --default none", "a default instead of exit code 3"),
-            ("dcache get greeting -o json", "with time to live and node"),
+            ("dcache get greeting", "print the value, plus a newline on a terminal"),
+            ("dcache get img:1 > logo.png", "write a binary value to a file or pipe unchanged"),
+            ("dcache get nosuch --default none", "print a default instead of exiting with code 3"),
+            ("dcache get greeting -o json", "include the TTL and the node"),
         ],
     ),
     (
         "mget",
         &[
-            ("dcache mget a b c -o json", "values with their keys"),
-            ("dcache mget a b --null | xargs -0 -n 1 echo", "values alone, each ended by NUL"),
+            ("dcache mget a b c -o json", "print each key with its value"),
+            ("dcache mget a b --null | xargs -0 -n 1 echo", "print only the values, each followed by NUL"),
         ],
     ),
     (
         "set",
         &[
-            ("dcache set greeting hello --ttl 10m", "a value for ten minutes"),
-            ("dcache set img:1 - < logo.png", "the bytes of stdin"),
-            ("dcache set lock:job 1 --if-absent --ttl 30s", "exit code 7 when somebody else has it"),
-            ("dcache set page:7 '<html>' --tag product:42 --tag user:7", "gone when one of them is invalidated"),
+            ("dcache set greeting hello --ttl 10m", "cache a value for ten minutes"),
+            ("dcache set img:1 - < logo.png", "read the value from stdin"),
+            ("dcache set lock:job 1 --if-absent --ttl 30s", "exit with code 7 if the lock is already held"),
+            ("dcache set page:7 '<html>' --tag product:42 --tag user:7", "invalidating either tag removes the key"),
         ],
     ),
     (
         "del",
         &[
-            ("dcache del greeting img:1", "these keys"),
-            ("dcache del --pattern 'tmp:*' --dry-run", "count what would go"),
-            ("dcache del --pattern 'tmp:*' --limit 500 --yes", "at most 500 of them, without a question"),
+            ("dcache del greeting img:1", "delete two keys"),
+            ("dcache del --pattern 'tmp:*' --dry-run", "count the keys that would be deleted"),
+            ("dcache del --pattern 'tmp:*' --limit 500 --yes", "delete up to 500 keys without confirmation"),
         ],
     ),
     (
         "invalidate",
         &[
-            ("dcache invalidate --tag product:42", "whatever was cached with this tag"),
-            ("dcache invalidate --prefix page:", "all keys that begin so, however many"),
-            ("dcache invalidate page:7 page:8", "these keys"),
+            ("dcache invalidate --tag product:42", "invalidate every key with this tag"),
+            ("dcache invalidate --prefix page:", "invalidate every key with this prefix"),
+            ("dcache invalidate page:7 page:8", "invalidate two keys"),
         ],
     ),
     (
         "exists",
         &[
-            ("dcache exists greeting && echo there", "exit code 0 or 3"),
-            ("dcache exists a b c -o json", "each of them"),
+            ("dcache exists greeting && echo there", "exit with code 0 if the key exists, or 3 if not"),
+            ("dcache exists a b c -o json", "report on each key"),
         ],
     ),
     (
         "ttl",
         &[
-            ("dcache ttl greeting", "as 9m41s, or none"),
-            ("dcache ttl greeting --set 1h", "live an hour from now"),
-            ("dcache ttl greeting --persist", "stay without end"),
+            ("dcache ttl greeting", "print the TTL, such as 9m41s, or none"),
+            ("dcache ttl greeting --set 1h", "expire the key in one hour"),
+            ("dcache ttl greeting --persist", "remove the TTL"),
         ],
     ),
     (
         "incr",
         &[
-            ("dcache incr visits", "one more; prints the new number"),
-            ("dcache incr stock --by -3", "three fewer"),
-            ("dcache incr rate:10.0.0.1 --ttl 1m", "a count that starts anew each minute"),
+            ("dcache incr visits", "add 1 and print the new value"),
+            ("dcache incr stock --by -3", "subtract 3"),
+            ("dcache incr rate:10.0.0.1 --ttl 1m", "keep a counter that resets every minute"),
         ],
     ),
     (
         "scan",
         &[
-            ("dcache scan 'user:*' --limit 10", "some keys, and the cursor to go on from"),
-            ("dcache scan --with size,ttl,node", "keys with their size, time to live and node"),
-            ("dcache scan 'tmp:*' --null | xargs -0 -n 500 dcache del", "keys to another command, safely"),
+            ("dcache scan 'user:*' --limit 10", "list some keys and a cursor to resume from"),
+            ("dcache scan --with size,ttl,node", "include each key's size, TTL and node"),
+            ("dcache scan 'tmp:*' --null | xargs -0 -n 500 dcache del", "pass keys safely to another command"),
         ],
     ),
     (
         "import",
         &[
-            ("dcache import /var/lib/redis/dump.rdb --dry-run", "what is in it, and what would stay behind"),
-            ("dcache import dump.rdb", "its keys, with their times to live; goes on where it was interrupted"),
-            ("dcache import dump.rdb --database 3=0 --match 'user:*'", "some keys of database 3, into database 0"),
-            ("dcache import users.csv", "a table with the columns key and value, or JSON lines"),
+            ("dcache import /var/lib/redis/dump.rdb --dry-run", "show the contents and what would be skipped"),
+            ("dcache import dump.rdb", "import keys and TTLs; resumes if interrupted"),
+            (
+                "dcache import dump.rdb --database 3=0 --match 'user:*'",
+                "import matching keys from database 3 into database 0",
+            ),
+            ("dcache import users.csv", "import CSV with key and value columns, or JSON lines"),
         ],
     ),
     (
         "export",
         &[
-            ("dcache export --rdb dump.rdb", "all keys, for Redis 7 and later, and Valkey"),
-            ("dcache export --ndjson - | jq -r .key", "one JSON object a line, for programs"),
+            ("dcache export --rdb dump.rdb", "export all keys for Valkey, or Redis 7 and later"),
+            ("dcache export --ndjson - | jq -r .key", "write one JSON object per line"),
             (
                 "dcache export --rdb carts.rdb --namespace carts --version 9",
-                "those of a namespace, for Redis 5 and 6 too",
+                "export one namespace in a format that Redis 5 and 6 can also load",
             ),
         ],
     ),
     (
         "node start",
         &[
-            ("dcache node start", "one node on this machine, nothing configured"),
-            ("dcache node start -f node.yaml --check", "is the file right?"),
-            ("dcache node start --name cache-a1 --memory 2GiB --data-dir data/cache-a1", "with flags"),
-            ("dcache node start --join 10.0.1.12:7402 --listen 10.0.1.11:7400 --insecure", "into a cluster"),
+            ("dcache node start", "start a local node with the default configuration"),
+            ("dcache node start -f node.yaml --check", "validate the configuration file"),
+            (
+                "dcache node start --name cache-a1 --memory 2GiB --data-dir data/cache-a1",
+                "configure the node with flags",
+            ),
+            ("dcache node start --join 10.0.1.12:7402 --listen 10.0.1.11:7400 --insecure", "join an existing cluster"),
         ],
     ),
     (
         "node check-config",
         &[
-            ("dcache node check-config", "of /etc/dcache/node.yaml"),
-            ("dcache node check-config -f node.yaml", "another one"),
+            ("dcache node check-config", "validate /etc/dcache/node.yaml"),
+            ("dcache node check-config -f node.yaml", "validate another file"),
         ],
     ),
     (
         "node reload",
         &[
-            ("dcache node reload", "after certificates were renewed on all machines"),
-            ("dcache node reload n2", "of one node"),
+            ("dcache node reload", "reload all nodes after renewing their certificates"),
+            ("dcache node reload n2", "reload one node"),
         ],
     ),
     (
         "node list",
         &[
-            ("dcache node list -o wide", "with ids and all doors"),
-            ("dcache node list --columns NAME,GATEWAY", "two columns"),
+            ("dcache node list -o wide", "include ids and all addresses"),
+            ("dcache node list --columns NAME,GATEWAY", "show only two columns"),
         ],
     ),
     (
         "node show",
-        &[("dcache node show n1", "everything about one node"), ("dcache node show n1 -o json", "for programs")],
+        &[("dcache node show n1", "show the details of one node"), ("dcache node show n1 -o json", "print as JSON")],
     ),
     (
         "node logs",
         &[
-            ("dcache node logs", "the newest lines of all nodes, without a login on their machines"),
-            ("dcache node logs n2 --follow", "one node's, as they are written"),
-            ("dcache node logs --level warn --since 1h", "what went wrong in the last hour"),
+            ("dcache node logs", "show recent lines from all nodes, without SSH"),
+            ("dcache node logs n2 --follow", "follow one node's log"),
+            ("dcache node logs --level warn --since 1h", "show warnings and errors from the last hour"),
         ],
     ),
     (
         "node log-level",
         &[
-            ("dcache node log-level", "what each log takes now"),
-            ("dcache node log-level debug --node n2", "more of one node, for ten minutes"),
-            ("dcache node log-level default", "back to what it was, at once"),
+            ("dcache node log-level", "show each node's current level"),
+            ("dcache node log-level debug --node n2", "enable debug logging on one node for ten minutes"),
+            ("dcache node log-level default", "restore the startup level now"),
         ],
     ),
     (
         "cluster init",
         &[
-            ("dcache cluster init --local 3", "three nodes in this terminal, gone with Ctrl-C"),
-            ("dcache cluster init --local 3 --detach", "in the background; undo: dcache cluster destroy local"),
-            ("dcache cluster init -f cluster.yaml", "form a cluster of nodes that run already"),
-            ("dcache cluster init -f cluster.yaml --dry-run", "the plan alone"),
+            ("dcache cluster init --local 3", "run three nodes in the foreground until Ctrl-C"),
+            ("dcache cluster init --local 3 --detach", "run in the background; to stop: dcache cluster destroy local"),
+            ("dcache cluster init -f cluster.yaml", "create a cluster from running nodes"),
+            ("dcache cluster init -f cluster.yaml --dry-run", "show only the plan"),
         ],
     ),
     (
         "cluster status",
         &[
-            ("dcache cluster status", "health, nodes, findings"),
-            ("dcache cluster status --check -q && echo healthy", "exit code 8 when it is not"),
-            ("dcache cluster status -o wide", "with slots and doors"),
-            ("dcache cluster status --watch 5s", "again every five seconds"),
+            ("dcache cluster status", "show health, nodes and findings"),
+            ("dcache cluster status --check -q && echo healthy", "exit with code 8 if the cluster is unhealthy"),
+            ("dcache cluster status -o wide", "include slots and addresses"),
+            ("dcache cluster status --watch 5s", "refresh every five seconds"),
         ],
     ),
     (
         "cluster add",
         &[
-            ("dcache cluster add cache-d1 --dry-run", "what would move to it"),
-            ("dcache cluster add cache-d1 cache-d2", "both get their share"),
-            ("dcache cluster add --yes", "all nodes that joined, without a question"),
+            ("dcache cluster add cache-d1 --dry-run", "show what would move to the node"),
+            ("dcache cluster add cache-d1 cache-d2", "assign partitions to both nodes"),
+            ("dcache cluster add --yes", "add all newly joined nodes without confirmation"),
         ],
     ),
     (
         "cluster drain",
         &[
-            ("dcache cluster drain cache-b2 --dry-run", "what would move, and how full the others would be"),
-            ("dcache cluster drain cache-b2 --rate 20MiB/s", "slowly"),
-            ("dcache cluster drain cache-b2 --yes --no-wait", "the operation's id, at once"),
+            ("dcache cluster drain cache-b2 --dry-run", "show the moves and the resulting memory usage"),
+            ("dcache cluster drain cache-b2 --rate 20MiB/s", "limit the transfer rate"),
+            ("dcache cluster drain cache-b2 --yes --no-wait", "print the operation id without waiting"),
         ],
     ),
     (
         "cluster undrain",
         &[
-            ("dcache cluster undrain cache-b2", "it may hold its share again; nothing moves by that"),
-            ("dcache cluster undrain cache-b2 --dry-run", "what would change"),
+            ("dcache cluster undrain cache-b2", "allow partitions on the node again; moves no data"),
+            ("dcache cluster undrain cache-b2 --dry-run", "show what would change"),
         ],
     ),
     (
         "cluster remove",
         &[
-            ("dcache cluster remove cache-b2", "after it was drained"),
-            ("dcache cluster remove cache-b2 --drain", "moves what it holds first; asks for its name"),
-            ("dcache cluster remove cache-b2 --drain --yes --confirm cache-b2", "in a script"),
+            ("dcache cluster remove cache-b2", "remove a node that has been drained"),
+            ("dcache cluster remove cache-b2 --drain", "drain it first; asks you to type its name"),
+            ("dcache cluster remove cache-b2 --drain --yes --confirm cache-b2", "confirm from a script"),
         ],
     ),
     (
         "cluster forget",
         &[
-            ("dcache cluster forget cache-b2", "it will not come back: its copies are built on other nodes"),
-            ("dcache cluster forget cache-b2 --force=last-replica", "also the keys that only it had"),
+            ("dcache cluster forget cache-b2", "forget a failed node and rebuild its replicas elsewhere"),
+            ("dcache cluster forget cache-b2 --force=last-replica", "also accept the loss of keys that only it held"),
         ],
     ),
     (
         "cluster recover",
         &[
-            ("dcache cluster recover --dry-run --endpoint 10.0.1.11:7401", "who is left, who does not answer"),
-            ("dcache cluster recover --endpoint 10.0.1.11:7401", "this node goes on; asks for the cluster's name"),
+            ("dcache cluster recover --dry-run --endpoint 10.0.1.11:7401", "show the surviving and unreachable nodes"),
+            (
+                "dcache cluster recover --endpoint 10.0.1.11:7401",
+                "recover from this node; asks you to type the cluster name",
+            ),
         ],
     ),
     (
         "cluster maintenance",
         &[
-            ("dcache cluster maintenance on cache-b2 --for 1h", "before its machine is restarted"),
-            ("dcache cluster maintenance off cache-b2", "it is back"),
+            ("dcache cluster maintenance on cache-b2 --for 1h", "prepare to reboot the node's machine"),
+            ("dcache cluster maintenance off cache-b2", "return the node to service"),
         ],
     ),
     (
         "cluster failover",
         &[
-            ("dcache cluster failover n2", "its partitions are served by other copies from now on"),
-            ("dcache cluster failover n2 --dry-run", "what would move"),
+            ("dcache cluster failover n2", "switch its partitions over to their replicas"),
+            ("dcache cluster failover n2 --dry-run", "show what would be switched over"),
         ],
     ),
     (
         "cluster upgrade plan",
         &[
-            ("dcache cluster upgrade plan --to 0.2.0", "in which order, and what to heed"),
-            ("dcache cluster upgrade plan --to 0.2.0 --exit-code -q", "exit code 10 when a node runs another version"),
+            ("dcache cluster upgrade plan --to 0.2.0", "show the upgrade order and any warnings"),
+            (
+                "dcache cluster upgrade plan --to 0.2.0 --exit-code -q",
+                "exit with code 10 if a node runs a different version",
+            ),
         ],
     ),
     (
         "cluster upgrade start",
         &[
-            (
-                "dcache cluster upgrade start --to 0.2.0",
-                "shows the plan, asks, and tells which node to start again when",
-            ),
-            ("dcache cluster upgrade start --to 0.2.0 --dry-run", "the plan alone"),
-            ("dcache cluster upgrade start --to 0.2.0 --yes --no-wait", "the operation's id, at once"),
+            ("dcache cluster upgrade start --to 0.2.0", "confirm the plan, then restart each node when prompted"),
+            ("dcache cluster upgrade start --to 0.2.0 --dry-run", "show only the plan"),
+            ("dcache cluster upgrade start --to 0.2.0 --yes --no-wait", "print the operation id without waiting"),
         ],
     ),
     (
         "cluster upgrade status",
         &[
-            ("dcache cluster upgrade status", "who runs what, and what is to be done now"),
-            ("dcache cluster upgrade status -o json", "for what starts nodes: wait for doing to be restarts"),
+            ("dcache cluster upgrade status", "show each node's version and the next action"),
+            ("dcache cluster upgrade status -o json", "in automation, restart the node when `doing` is \"restarts\""),
         ],
     ),
     (
         "cluster upgrade watch",
         &[
-            ("dcache cluster upgrade watch", "until it is over; Ctrl-C leaves it running"),
-            ("dcache cluster upgrade watch --wait-timeout 1h", "exit code 5 when it takes longer"),
+            ("dcache cluster upgrade watch", "watch until it finishes; Ctrl-C leaves it running"),
+            ("dcache cluster upgrade watch --wait-timeout 1h", "exit with code 5 if it takes more than an hour"),
         ],
     ),
     (
         "cluster upgrade pause",
         &[
-            ("dcache cluster upgrade pause", "no further turn; a node may go back to the build before"),
-            ("dcache cluster upgrade pause 0b57", "this one"),
+            ("dcache cluster upgrade pause", "upgrade no more nodes, and allow rollbacks"),
+            ("dcache cluster upgrade pause 0b57", "pause an upgrade by id"),
         ],
     ),
     (
         "cluster upgrade resume",
         &[
-            ("dcache cluster upgrade resume", "who went back has a turn again"),
-            ("dcache cluster upgrade resume 0b57", "this one"),
+            ("dcache cluster upgrade resume", "resume, including any nodes that were rolled back"),
+            ("dcache cluster upgrade resume 0b57", "resume an upgrade by id"),
         ],
     ),
     (
         "cluster upgrade cancel",
         &[
-            ("dcache cluster upgrade cancel", "every node goes on with the build it has"),
-            ("dcache cluster upgrade cancel --no-wait", "do not wait until it is over"),
+            ("dcache cluster upgrade cancel", "cancel; every node keeps its current version"),
+            ("dcache cluster upgrade cancel --no-wait", "do not wait for the cancellation to finish"),
         ],
     ),
     (
         "cluster restart",
         &[
-            ("dcache cluster restart", "all nodes, one after the other"),
-            ("dcache cluster restart n2 --yes", "one, without a question"),
+            ("dcache cluster restart", "restart all nodes, one at a time"),
+            ("dcache cluster restart n2 --yes", "restart one node without confirmation"),
         ],
     ),
     (
         "cluster secure",
         &[
-            ("dcache cluster secure", "asks first; Ctrl-C leaves it running"),
-            ("dcache cluster secure --dry-run", "which nodes, and what to heed"),
-            ("dcache op cancel", "plain links again, as long as it is under way"),
+            ("dcache cluster secure", "asks for confirmation; Ctrl-C leaves it running"),
+            ("dcache cluster secure --dry-run", "show the affected nodes and any warnings"),
+            ("dcache op cancel", "return to unencrypted connections, if still in progress"),
         ],
     ),
     (
         "cluster token create",
         &[
-            ("dcache cluster token create > join.token", "for one node, within a day"),
-            ("dcache cluster token create --for 1h --uses 3 > join.token", "for three, within an hour"),
+            ("dcache cluster token create > join.token", "valid for one node and one day"),
+            ("dcache cluster token create --for 1h --uses 3 > join.token", "valid for three nodes and one hour"),
         ],
     ),
     (
         "cluster destroy",
         &[
-            ("dcache cluster destroy local", "asks, then stops the nodes and drops their data"),
-            ("dcache cluster destroy local --yes", "without a question"),
+            ("dcache cluster destroy local", "confirm, then stop the nodes and delete their data"),
+            ("dcache cluster destroy local --yes", "skip the confirmation"),
         ],
     ),
     (
         "rebalance",
         &[
-            ("dcache rebalance --plan", "what would move, and nothing more"),
-            ("dcache rebalance --plan --out plan.yaml", "keep the plan, to look at it and apply it"),
-            ("dcache rebalance --plan --exit-code -q", "exit code 10 when there is something to move"),
-            ("dcache rebalance", "plan, ask, apply, watch"),
+            ("dcache rebalance --plan", "show what would move"),
+            ("dcache rebalance --plan --out plan.yaml", "save the plan to review and apply later"),
+            ("dcache rebalance --plan --exit-code -q", "exit with code 10 if any partition would move"),
+            ("dcache rebalance", "plan, confirm, apply and watch"),
         ],
     ),
     (
         "rebalance apply",
         &[
-            ("dcache rebalance apply plan.yaml --rate 40MiB/s", "this plan, if the cluster is as it was"),
-            ("dcache rebalance apply --by memory --pin 713 --yes", "a new plan, without a question"),
-            ("dcache rebalance apply --yes --no-wait", "the operation's id, at once"),
+            ("dcache rebalance apply plan.yaml --rate 40MiB/s", "apply a saved plan, unless the cluster has changed"),
+            ("dcache rebalance apply --by memory --pin 713 --yes", "apply a new plan without confirmation"),
+            ("dcache rebalance apply --yes --no-wait", "print the operation id without waiting"),
         ],
     ),
     (
         "rebalance watch",
         &[
-            ("dcache rebalance watch", "the one under way"),
-            ("dcache rebalance watch --wait-timeout 10m", "exit code 5 when it takes longer"),
+            ("dcache rebalance watch", "watch the current rebalance"),
+            ("dcache rebalance watch --wait-timeout 10m", "exit with code 5 if it takes more than ten minutes"),
         ],
     ),
     (
         "rebalance pause",
-        &[("dcache rebalance pause", "the one under way"), ("dcache rebalance pause 0b57", "this one")],
+        &[
+            ("dcache rebalance pause", "pause the current rebalance"),
+            ("dcache rebalance pause 0b57", "pause a rebalance by id"),
+        ],
     ),
     (
         "rebalance resume",
-        &[("dcache rebalance resume", "the one under way"), ("dcache rebalance resume 0b57", "this one")],
+        &[
+            ("dcache rebalance resume", "resume the current rebalance"),
+            ("dcache rebalance resume 0b57", "resume a rebalance by id"),
+        ],
     ),
     (
         "rebalance cancel",
         &[
-            ("dcache rebalance cancel", "what has moved stays there"),
-            ("dcache rebalance cancel --no-wait", "do not wait until it is over"),
+            ("dcache rebalance cancel", "cancel; completed moves are kept"),
+            ("dcache rebalance cancel --no-wait", "do not wait for the cancellation to finish"),
         ],
     ),
     (
         "rebalance throttle",
         &[
-            ("dcache rebalance throttle --rate 10MiB/s", "slower"),
-            ("dcache rebalance throttle --rate unlimited --moves-at-once 16 --guard-p99 off", "as fast as it can"),
+            ("dcache rebalance throttle --rate 10MiB/s", "lower the transfer rate"),
+            (
+                "dcache rebalance throttle --rate unlimited --max-concurrent-moves 16 --guard-p99 off",
+                "run as fast as possible",
+            ),
         ],
     ),
     (
         "rebalance list",
-        &[("dcache rebalance list", "under way and past"), ("dcache rebalance ls -o json", "for programs")],
+        &[
+            ("dcache rebalance list", "list current and past rebalances"),
+            ("dcache rebalance ls -o json", "print as JSON"),
+        ],
     ),
-    ("op list", &[("dcache op list", "the newest first"), ("dcache op list -o name", "ids")]),
+    (
+        "op list",
+        &[("dcache op list", "list operations, newest first"), ("dcache op list -o name", "print only the ids")],
+    ),
     (
         "op show",
         &[
-            ("dcache op show 0b57", "its state, and what happened to it"),
-            ("dcache op show --moves", "all moves of the one under way"),
+            ("dcache op show 0b57", "show an operation's state and history"),
+            ("dcache op show --moves", "list the moves of the current operation"),
         ],
     ),
     (
         "op watch",
         &[
-            ("dcache op watch 0b57", "until it is over; Ctrl-C leaves it running"),
-            ("dcache op watch --progress json", "a line of JSON on stderr with each change"),
+            ("dcache op watch 0b57", "watch until it finishes; Ctrl-C leaves it running"),
+            ("dcache op watch --progress json", "write a JSON line to stderr for each change"),
         ],
     ),
-    ("op pause", &[("dcache op pause 0b57", "no move begins"), ("dcache op pause", "the one under way")]),
-    ("op resume", &[("dcache op resume 0b57", "it goes on"), ("dcache op resume", "the one under way")]),
+    (
+        "op pause",
+        &[("dcache op pause 0b57", "stop starting new moves"), ("dcache op pause", "pause the current operation")],
+    ),
+    (
+        "op resume",
+        &[("dcache op resume 0b57", "resume an operation by id"), ("dcache op resume", "resume the current operation")],
+    ),
     (
         "op cancel",
         &[
-            ("dcache op cancel 0b57", "what has moved stays there"),
-            ("dcache op cancel 0b57 --no-wait", "do not wait until it is over"),
+            ("dcache op cancel 0b57", "cancel; completed moves are kept"),
+            ("dcache op cancel 0b57 --no-wait", "do not wait for the cancellation to finish"),
         ],
     ),
     (
         "op throttle",
         &[
-            ("dcache op throttle 0b57 --rate 10MiB/s", "slower"),
-            ("dcache op throttle --guard-p99 500ms", "let clients feel more of it"),
+            ("dcache op throttle 0b57 --rate 10MiB/s", "lower the transfer rate"),
+            ("dcache op throttle --guard-p99 500ms", "allow a larger increase in client latency"),
         ],
     ),
     (
         "snapshot create",
         &[
-            ("dcache snapshot create --to /backup/dcache", "every node writes there; waits for the end"),
-            ("dcache snapshot create --to /backup/dcache --rate 20MiB/s --no-wait", "slower, and prints the operation"),
+            ("dcache snapshot create --to /backup/dcache", "write a snapshot on every node and wait for it to finish"),
+            (
+                "dcache snapshot create --to /backup/dcache --rate 20MiB/s --no-wait",
+                "limit the rate, and print the operation id without waiting",
+            ),
         ],
     ),
     (
         "snapshot list",
         &[
-            ("dcache snapshot list /backup/dcache", "whole ones, the newest first"),
-            ("dcache snapshot list /backup/dcache -o wide", "with how long each took"),
+            ("dcache snapshot list /backup/dcache", "list complete snapshots, newest first"),
+            ("dcache snapshot list /backup/dcache -o wide", "include how long each one took"),
         ],
     ),
     (
         "snapshot verify",
         &[
-            ("dcache snapshot verify /backup/dcache/2026-12-24T215500Z", "exit code 8 if a file is damaged or missing"),
+            (
+                "dcache snapshot verify /backup/dcache/2026-12-24T215500Z",
+                "exit with code 8 if a file is damaged or missing",
+            ),
             (
                 "dcache snapshot verify 2026-12-24T215500Z --deep --persist-key file:disk.key",
-                "every key of a sealed one",
+                "load every key of an encrypted snapshot",
             ),
         ],
     ),
     (
         "snapshot restore",
         &[
-            ("dcache snapshot restore /backup/dcache/2026-12-24T215500Z --dry-run", "what is in it"),
-            ("dcache snapshot restore /backup/dcache/2026-12-24T215500Z", "all of it, in place of what is there"),
+            ("dcache snapshot restore /backup/dcache/2026-12-24T215500Z --dry-run", "show the snapshot's contents"),
+            (
+                "dcache snapshot restore /backup/dcache/2026-12-24T215500Z",
+                "restore everything, overwriting existing keys",
+            ),
             (
                 "dcache snapshot restore 2026-12-24T215500Z --namespace carts --on-conflict keep",
-                "carts that are missing",
+                "restore only the missing keys of one namespace",
             ),
         ],
     ),
     (
         "snapshot schedule",
         &[
-            ("dcache snapshot schedule --every 6h --keep 28 --to /backup/dcache", "four a day, for a week"),
-            ("dcache snapshot schedule", "when, where to, and how many stay"),
-            ("dcache snapshot schedule --off", "make none any more"),
+            (
+                "dcache snapshot schedule --every 6h --keep 28 --to /backup/dcache",
+                "take four snapshots a day and keep them for a week",
+            ),
+            ("dcache snapshot schedule", "show the interval, destination and retention"),
+            ("dcache snapshot schedule --off", "disable automatic snapshots"),
         ],
     ),
     (
         "namespace list",
-        &[("dcache namespace list", "all with their figures"), ("dcache namespace list -o name", "names")],
+        &[
+            ("dcache namespace list", "list namespaces and their statistics"),
+            ("dcache namespace list -o name", "print only the names"),
+        ],
     ),
     (
         "namespace show",
         &[
-            ("dcache namespace show sessions", "its policy and figures"),
-            ("dcache namespace show default -o yaml", "as YAML"),
+            ("dcache namespace show sessions", "show the policy and statistics"),
+            ("dcache namespace show default -o yaml", "print as YAML"),
         ],
     ),
     (
@@ -446,347 +491,398 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             (
                 "dcache namespace set sessions --prefix session: --memory-max 256MiB --default-ttl 30m --ttl-jitter 10%",
-                "keys that begin with session:",
+                "set a policy for keys with the prefix session:",
             ),
-            ("dcache namespace set pages --prefix page: --grace 5m", "read old values while one client makes new ones"),
-            ("dcache namespace set carts --persist 15m", "have its keys on disk, for a warm start"),
-            ("dcache namespace set -f sessions.yaml", "from a file"),
+            (
+                "dcache namespace set pages --prefix page: --stale-while-revalidate 5m",
+                "serve stale values while one client refreshes them",
+            ),
+            ("dcache namespace set carts --persist 15m", "write keys to disk for a warm restart"),
+            ("dcache namespace set -f sessions.yaml", "read the definition from a file"),
         ],
     ),
     (
         "namespace edit",
         &[
-            ("dcache namespace edit sessions", "in the editor that EDITOR names"),
-            ("EDITOR=nano dcache namespace edit default", "in another one"),
+            ("dcache namespace edit sessions", "open the editor named by EDITOR"),
+            ("EDITOR=nano dcache namespace edit default", "use a different editor"),
         ],
     ),
     (
         "namespace delete",
         &[
-            ("dcache namespace delete sessions", "asks first; no key is deleted"),
-            ("dcache namespace delete sessions --yes", "without a question"),
+            ("dcache namespace delete sessions", "asks for confirmation; keys are not deleted"),
+            ("dcache namespace delete sessions --yes", "skip the confirmation"),
         ],
     ),
-    ("user list", &[("dcache user list", "who may do what"), ("dcache user list -o name", "names")]),
-    ("user show", &[("dcache user show orders", "its rules"), ("dcache user show orders -o json", "for programs")]),
+    (
+        "user list",
+        &[
+            ("dcache user list", "list users and their permissions"),
+            ("dcache user list -o name", "print only the names"),
+        ],
+    ),
+    (
+        "user show",
+        &[("dcache user show orders", "show a user's rules"), ("dcache user show orders -o json", "print as JSON")],
+    ),
     (
         "user set",
         &[
-            ("dcache user set orders on '~orders:*' +@read +@write", "keys that begin with orders:"),
-            ("dcache user set carts on namespace=carts allkeys +@all", "one namespace, whole"),
-            ("dcache user set orders -@dangerous", "take commands away"),
-            ("dcache user set --dry-run default off", "what would change"),
+            ("dcache user set orders on '~orders:*' +@read +@write", "allow keys with the prefix orders:"),
+            ("dcache user set carts on namespace=carts allkeys +@all", "allow full access to one namespace"),
+            ("dcache user set orders -@dangerous", "deny dangerous commands"),
+            ("dcache user set --dry-run default off", "show what would change"),
         ],
     ),
     (
         "user delete",
         &[
-            ("dcache user delete orders", "asks first; its connections end"),
-            ("dcache user delete orders --yes", "without a question"),
+            ("dcache user delete orders", "confirm, then delete the user and close its connections"),
+            ("dcache user delete orders --yes", "skip the confirmation"),
         ],
     ),
     (
         "user passwd",
         &[
-            ("dcache user passwd default", "from then on clients have to log in"),
-            ("dcache user passwd orders --generate orders.password", "a good one, into a new file"),
-            ("dcache user passwd orders --add < new.password", "beside the one it has"),
+            ("dcache user passwd default", "require clients to log in"),
+            ("dcache user passwd orders --generate orders.password", "write a random password to a new file"),
+            ("dcache user passwd orders --add < new.password", "add a password and keep the existing ones"),
         ],
     ),
     (
         "user can",
         &[
-            ("dcache user can orders GET orders:1", "yes, or why not; exit code 0 or 6"),
-            ("dcache user can -o json orders FLUSHALL", "for programs; what follows the name is the command"),
+            ("dcache user can orders GET orders:1", "print yes (exit code 0) or the reason for denial (6)"),
+            ("dcache user can -o json orders FLUSHALL", "print as JSON; the command follows the user name"),
         ],
     ),
     (
         "user log",
         &[
-            ("dcache user log", "what was refused lately, on all nodes"),
-            ("dcache user log --of orders -o json", "of one user, for programs"),
+            ("dcache user log", "show recent denials from all nodes"),
+            ("dcache user log --of orders -o json", "show one user's denials as JSON"),
         ],
     ),
     (
         "user import",
         &[
-            ("dcache user import users.acl", "of a Redis server"),
-            ("dcache user import redis.conf --dry-run", "which users it has"),
+            ("dcache user import users.acl", "import a Redis ACL file"),
+            ("dcache user import redis.conf --dry-run", "show which users the file defines"),
         ],
     ),
     (
         "user export",
         &[
-            ("dcache user export users.acl", "for a Redis server, or to keep"),
-            ("dcache user export > users.acl", "the same by way of stdout"),
+            ("dcache user export users.acl", "export for a Redis server or as a backup"),
+            ("dcache user export > users.acl", "write to stdout instead"),
         ],
     ),
     (
         "login",
         &[
-            ("dcache login", "asks for user and password; good for 12 hours"),
-            ("dcache login --user ana --for 7d < ana.password", "without a question, for a week"),
+            ("dcache login", "prompt for credentials; valid for 12 hours"),
+            ("dcache login --user ana --for 7d < ana.password", "log in for a week without prompting"),
         ],
     ),
-    ("logout", &[("dcache logout", "of the cluster in use"), ("dcache -c shop logout", "of the cluster of a context")]),
+    (
+        "logout",
+        &[
+            ("dcache logout", "log out of the current cluster"),
+            ("dcache -c shop logout", "log out of another context's cluster"),
+        ],
+    ),
     (
         "token create",
         &[
-            ("dcache token create deploy --out deploy.token", "into a new file, for --token-file"),
-            ("dcache token create metrics --owner prometheus --for 365d", "for another user; an admin may"),
+            ("dcache token create deploy --out deploy.token", "write the token to a new file for --token-file"),
+            (
+                "dcache token create metrics --owner prometheus --for 365d",
+                "create a token for another user (admins only)",
+            ),
         ],
     ),
     (
         "token list",
-        &[("dcache token list", "whose they are, and when they end"), ("dcache token list -o json", "for programs")],
+        &[
+            ("dcache token list", "show each token's owner and expiry time"),
+            ("dcache token list -o json", "print as JSON"),
+        ],
     ),
     (
         "token delete",
         &[
-            ("dcache token delete 1f00aa3c", "by its id"),
-            ("dcache token list -o name | xargs -n 1 dcache token delete", "all of yours"),
+            ("dcache token delete 1f00aa3c", "revoke a token by id"),
+            ("dcache token list -o name | xargs -n 1 dcache token delete", "revoke every token that you can list"),
         ],
     ),
     (
         "cert list",
         &[
-            ("dcache cert list", "until when each node's certificate is good"),
-            ("dcache cert list -o wide", "with names and addresses, and the authority"),
+            ("dcache cert list", "show when each node's certificate expires"),
+            ("dcache cert list -o wide", "include hostnames, addresses and the CA"),
         ],
     ),
     (
         "cert rotate",
         &[
-            ("dcache cert rotate", "new ones for all nodes"),
-            ("dcache cert rotate --root", "after a node's files came into wrong hands"),
+            ("dcache cert rotate", "issue new certificates to all nodes"),
+            ("dcache cert rotate --root", "replace the CA after a node's files are compromised"),
         ],
     ),
     (
         "keys hot",
         &[
-            ("dcache keys hot", "which keys are asked for most, and by whom"),
-            ("dcache keys hot --namespace carts --limit 100 -o json", "of one namespace, for programs"),
+            ("dcache keys hot", "show the most requested keys and their top clients"),
+            ("dcache keys hot --namespace carts --limit 100 -o json", "show one namespace as JSON"),
         ],
     ),
     (
         "keys groups",
         &[
-            ("dcache keys groups", "requests and memory of keys that are alike, as user:*:profile"),
-            ("dcache keys groups --namespace carts", "of one namespace"),
+            ("dcache keys groups", "group keys by pattern, such as user:*:profile"),
+            ("dcache keys groups --namespace carts", "show only one namespace"),
         ],
     ),
     (
         "keys big",
         &[
-            ("dcache keys big", "the largest keys of all nodes"),
-            ("dcache keys big --limit 5 -o json", "the first five, for programs"),
+            ("dcache keys big", "show the largest keys across all nodes"),
+            ("dcache keys big --limit 5 -o json", "show the five largest as JSON"),
         ],
     ),
     (
         "keys sample",
         &[
-            ("dcache keys sample", "sizes, times to live and types by namespace"),
-            ("dcache keys sample -o wide", "with the longest times to live"),
+            ("dcache keys sample", "show sizes, TTLs and types by namespace"),
+            ("dcache keys sample -o wide", "include the p99 TTL"),
         ],
     ),
     (
         "stats",
         &[
-            ("dcache stats", "the whole cluster"),
-            ("dcache stats memory --node n2 --watch 5s", "one part of one node, every five seconds"),
-            ("dcache stats misses", "why reads find nothing: new keys, expired, evicted or deleted ones"),
-            ("dcache stats errors", "which errors clients were answered, and to which commands"),
+            ("dcache stats", "show statistics for the whole cluster"),
+            ("dcache stats memory --node n2 --watch 5s", "show one node's memory every five seconds"),
+            ("dcache stats misses", "break down misses into new, expired, evicted and deleted keys"),
+            ("dcache stats errors", "show error replies by command and client"),
         ],
     ),
     (
         "slowlog",
         &[
-            ("dcache slowlog", "requests of any node's clients that ran long, the newest first"),
-            ("dcache slowlog waited --since 10m", "those that waited for their turn, another node or copies"),
-            ("dcache slowlog --since 10m --node n2", "of one node's clients"),
-            ("dcache slowlog reply", "the largest replies"),
+            ("dcache slowlog", "show slow requests from all nodes, newest first"),
+            (
+                "dcache slowlog waited --since 10m",
+                "show requests that waited in a queue, for another node or for replicas",
+            ),
+            ("dcache slowlog --since 10m --node n2", "show only one node's clients"),
+            ("dcache slowlog reply", "show requests with large replies"),
         ],
     ),
     (
         "trace",
         &[
-            ("dcache trace --client web-7 --for 10s", "what one client asks for"),
-            ("dcache trace --group 'cart:*' --slower 5ms", "slow requests about some keys, until interrupted"),
-            ("dcache trace --key cfg:flags -o ndjson", "everything about one key, for programs"),
+            ("dcache trace --client web-7 --for 10s", "trace one client for ten seconds"),
+            ("dcache trace --group 'cart:*' --slower 5ms", "trace slow requests for a key pattern until interrupted"),
+            ("dcache trace --key cfg:flags -o ndjson", "trace one key as JSON lines"),
         ],
     ),
     (
         "events",
         &[
-            ("dcache events --since 1h", "what happened in the last hour"),
-            ("dcache events --follow --level warning", "what is worth a look, as it happens"),
-            ("dcache events --node n2 -o json", "of one node, for programs"),
+            ("dcache events --since 1h", "show events from the last hour"),
+            ("dcache events --follow --level warning", "follow warnings and critical events"),
+            ("dcache events --node n2 -o json", "show one node's events as JSON"),
         ],
     ),
     (
         "metrics list",
-        &[("dcache metrics list", "every metric, and what it says"), ("dcache metrics list -o json", "for programs")],
+        &[
+            ("dcache metrics list", "list every metric with its description"),
+            ("dcache metrics list -o json", "print as JSON"),
+        ],
     ),
     (
         "metrics scrape",
         &[
-            ("dcache metrics scrape", "what prometheus.yml needs to read all nodes"),
-            ("dcache metrics scrape >> prometheus.yml", "written there, if it has no such section yet"),
+            ("dcache metrics scrape", "print the scrape configuration for all nodes"),
+            ("dcache metrics scrape >> prometheus.yml", "append it, if the file has no scrape_configs section"),
         ],
     ),
     (
         "metrics alerts",
         &[
-            ("dcache metrics alerts > dcache-alerts.yml", "a file for rule_files in prometheus.yml"),
-            ("dcache metrics alerts | promtool check rules", "let Prometheus check them"),
+            ("dcache metrics alerts > dcache-alerts.yml", "write a file for rule_files in prometheus.yml"),
+            ("dcache metrics alerts | promtool check rules", "validate the rules"),
         ],
     ),
     (
         "metrics grafana",
         &[
-            ("dcache metrics grafana > dcache-dashboard.json", "a file to import in Grafana"),
-            ("dcache metrics grafana | jq .panels[].title", "what is on it"),
+            ("dcache metrics grafana > dcache-dashboard.json", "write a file to import into Grafana"),
+            ("dcache metrics grafana | jq .panels[].title", "list the dashboard's panels"),
         ],
     ),
     (
         "doctor",
         &[
-            ("dcache doctor", "what is wrong, why that matters, what to do"),
-            ("dcache doctor copy mem-01", "only these checks"),
-            ("dcache doctor --nagios", "one line and the exit codes of a Nagios plugin"),
-            ("dcache doctor --list", "all checks"),
+            ("dcache doctor", "show problems, their impact and how to fix them"),
+            ("dcache doctor copy mem-01", "report only these checks"),
+            ("dcache doctor --nagios", "run as a Nagios plugin"),
+            ("dcache doctor --list", "list all checks"),
         ],
     ),
     (
         "advise",
         &[
-            ("dcache advise", "what other amounts of memory and times to live would bring, and what to type"),
-            ("dcache advise -o json", "the same for programs, with each size's miss ratio"),
+            ("dcache advise", "recommend memory and TTL changes, with the commands to apply them"),
+            ("dcache advise -o json", "print as JSON, including the miss ratio at each size"),
         ],
     ),
     (
         "bundle create",
         &[
-            ("dcache bundle create", "a file in this folder"),
-            ("dcache bundle create --out /tmp/prod.tar.gz", "a file of that name, which must not be there"),
+            ("dcache bundle create", "write the bundle to the current directory"),
+            ("dcache bundle create --out /tmp/prod.tar.gz", "choose the path; the file must not exist"),
         ],
     ),
     (
         "top",
         &[
-            ("dcache top", "the dashboard; ? lists its keys, q leaves"),
-            ("dcache top --screen slots --refresh 500ms", "begin with the slots, twice a second"),
-            ("dcache top --once -o json", "one snapshot for programs"),
+            ("dcache top", "open the dashboard; press ? for help, q to quit"),
+            ("dcache top --screen slots --refresh 500ms", "open the slots screen and refresh twice a second"),
+            ("dcache top --once -o json", "print the current state as JSON"),
         ],
     ),
     (
         "bench",
         &[
-            ("dcache bench", "as many requests as 50 clients get through, for ten seconds"),
-            ("dcache bench --rate 20000 --zipf 0.99", "20,000 a second, most of them for a few keys"),
-            ("dcache bench --rate 20000 --save before.json", "keep the figures"),
-            ("dcache bench --rate 20000 --compare before.json", "and see what a change did to them"),
+            ("dcache bench", "run 50 clients at full speed for ten seconds"),
+            ("dcache bench --rate 20000 --zipf 0.99", "send 20,000 requests per second, mostly for a few keys"),
+            ("dcache bench --rate 20000 --save before.json", "save the results"),
+            ("dcache bench --rate 20000 --compare before.json", "compare with the saved results"),
         ],
     ),
     (
         "config get",
         &[
-            ("dcache config get", "all, with what each would be otherwise"),
-            ("dcache config get 'slowlog*' -o wide", "some, with what they decide"),
-            ("dcache config get timeout", "the value alone, for a script"),
+            ("dcache config get", "show all settings and their defaults"),
+            ("dcache config get 'slowlog*' -o wide", "show matching settings with descriptions"),
+            ("dcache config get timeout", "print only the value, for scripts"),
         ],
     ),
     (
         "config set",
         &[
-            ("dcache config set timeout=5m slowlog-log-slower-than=5ms", "on all nodes, at once"),
-            ("dcache config set rebuild-after=30m --dry-run", "what would change"),
+            ("dcache config set timeout=5m slowlog-log-slower-than=5ms", "apply to all nodes immediately"),
+            ("dcache config set rebuild-after=30m --dry-run", "show what would change"),
         ],
     ),
     (
         "config unset",
         &[
-            ("dcache config unset timeout", "idle clients stay again"),
-            ("dcache config unset timeout slowlog-max-len --dry-run", "what would change"),
+            ("dcache config unset timeout", "stop disconnecting idle clients"),
+            ("dcache config unset timeout slowlog-max-len --dry-run", "show what would change"),
         ],
     ),
     (
         "config diff",
         &[
-            ("dcache config diff", "what is not as in a new cluster"),
-            ("dcache config diff --exit-code", "10 when there is any, for a script"),
+            ("dcache config diff", "show the settings that differ from their defaults"),
+            ("dcache config diff --exit-code", "exit with code 10 if any setting differs"),
         ],
     ),
     (
         "config edit",
         &[
-            ("dcache config edit", "in the editor that EDITOR names"),
-            ("EDITOR=nano dcache config edit", "in another one"),
+            ("dcache config edit", "open the editor named by EDITOR"),
+            ("EDITOR=nano dcache config edit", "use a different editor"),
         ],
     ),
     (
         "config history",
         &[
-            ("dcache config history", "who changed what, newest first"),
-            ("dcache config history -o json", "for programs"),
+            ("dcache config history", "show who changed what, newest first"),
+            ("dcache config history -o json", "print as JSON"),
         ],
     ),
     (
         "config rollback",
         &[
-            ("dcache config rollback", "takes the last change back"),
-            ("dcache config rollback 12 --dry-run", "what would change to be as at revision 12"),
+            ("dcache config rollback", "undo the last change"),
+            ("dcache config rollback 12 --dry-run", "preview a rollback to revision 12"),
         ],
     ),
-    ("context list", &[("dcache context list", "all of them"), ("dcache ctx ls -o json", "for programs")]),
+    ("context list", &[("dcache context list", "list all contexts"), ("dcache ctx ls -o json", "print as JSON")]),
     (
         "context show",
         &[
-            ("dcache context show", "the one in use and where that was said"),
-            ("dcache context show prod-eu", "another"),
+            ("dcache context show", "show the context in use and how it was selected"),
+            ("dcache context show prod-eu", "show a context by name"),
         ],
     ),
     (
         "context add",
         &[
-            ("dcache context add prod-eu cache-a1:7401 cache-b1:7401 --protected", "ask before danger"),
-            ("dcache context add dev 127.0.0.1:7401 --use", "and select it"),
+            (
+                "dcache context add prod-eu cache-a1:7401 cache-b1:7401 --protected",
+                "require confirmation for dangerous commands",
+            ),
+            ("dcache context add dev 127.0.0.1:7401 --use", "add a context and select it"),
         ],
     ),
-    ("context use", &[("dcache context use prod-eu", "from now on"), ("dcache -c dev stats", "only this once")]),
+    (
+        "context use",
+        &[
+            ("dcache context use prod-eu", "select a context for all later commands"),
+            ("dcache -c dev stats", "use a context for one command"),
+        ],
+    ),
     (
         "context rename",
-        &[("dcache context rename dev test", "another name"), ("dcache ctx rename prod-eu prod", "the same, shorter")],
+        &[
+            ("dcache context rename dev test", "rename a context"),
+            ("dcache ctx rename prod-eu prod", "use the short alias"),
+        ],
     ),
     (
         "context remove",
-        &[("dcache context remove dev", "forget it; the cluster goes on"), ("dcache ctx rm dev", "the same, shorter")],
+        &[
+            ("dcache context remove dev", "remove the context; the cluster keeps running"),
+            ("dcache ctx rm dev", "use the short alias"),
+        ],
     ),
     (
         "context test",
-        &[("dcache context test", "does each endpoint answer?"), ("dcache context test prod-eu", "another's")],
+        &[
+            ("dcache context test", "check that each endpoint responds"),
+            ("dcache context test prod-eu", "test a context by name"),
+        ],
     ),
     (
         "completions",
         &[
-            ("source <(dcache completions bash --dynamic)", "for this shell"),
-            ("dcache completions zsh > _dcache", "a file for zsh's fpath"),
+            ("source <(dcache completions bash --dynamic)", "enable completions in the current shell"),
+            ("dcache completions zsh > _dcache", "write a file for zsh's fpath"),
         ],
     ),
     (
         "man",
         &[
-            ("dcache man cluster init", "read one page; into a pipe or file goes its source"),
-            ("dcache man --out man", "write all of them"),
+            ("dcache man cluster init", "show one page, or its roff source if redirected"),
+            ("dcache man --out man", "write all pages to a directory"),
         ],
     ),
-    ("version", &[("dcache version", "of this program and the node"), ("dcache version -o json", "for programs")]),
+    (
+        "version",
+        &[("dcache version", "show the client and server versions"), ("dcache version -o json", "print as JSON")],
+    ),
     (
         "help",
         &[
-            ("dcache help cluster init", "the same as dcache cluster init --help"),
-            ("dcache help exit-codes", "what the exit codes mean"),
-            ("dcache help commands client list", "a command of clients, and what differs from Redis"),
+            ("dcache help cluster init", "same as dcache cluster init --help"),
+            ("dcache help exit-codes", "explain the exit codes"),
+            ("dcache help commands client list", "describe a Redis command and how it differs in dcache"),
         ],
     ),
 ];

@@ -25,7 +25,7 @@ pub fn text(words: &[String]) -> Result<String> {
     match (find(&name), why_absent(&name), group) {
         _ if name.is_empty() => Ok(overview()),
         (Some(command), _, _) => Ok(entry(command)),
-        (None, Some(why), _) => Ok(wrapped(&format!("{} is not there. {why}", title(&name)), 0)),
+        (None, Some(why), _) => Ok(wrapped(&format!("{} is not supported. {why}", title(&name)), 0)),
         (None, None, Some((group, heading))) => Ok(group_text(group, heading)),
         (None, None, None) => Err(unknown(&name)),
     }
@@ -39,9 +39,9 @@ fn unknown(name: &str) -> CliError {
     let known: Vec<String> = names();
     let known: Vec<&str> = known.iter().map(String::as_str).collect();
     let written = name.replace('|', " ");
-    let error = CliError::usage(format!("no command or group {written:?} for clients"));
+    let error = CliError::usage(format!("unknown Redis command or group {written:?}"));
     match nearest(&written, &known) {
-        near if near.is_empty() => error.hint("all of them: dcache help commands"),
+        near if near.is_empty() => error.hint("list all commands: dcache help commands"),
         near => error.hint(format!("did you mean {}?", near.join(", "))),
     }
 }
@@ -55,10 +55,9 @@ pub fn names() -> Vec<String> {
 
 fn overview() -> String {
     let mut text = format!(
-        "Commands for clients. {MARK} marks what differs from Redis 7.2, or may answer another\n\
-         way where several nodes have the keys.\n\
-         All about one, or a group: dcache help commands NAME|@GROUP\n\
-         What differs in general, and all of this on a page: man dcache-commands\n"
+        "Redis commands. {MARK} marks a command that differs from Redis 7.2, or that may\nbehave \
+             differently when its keys are on several nodes.\nDetails of a command or group: dcache help \
+             commands NAME|@GROUP\nGeneral differences and the full reference: man dcache-commands\n"
     );
     for (group, heading) in GROUPS {
         let commands = in_group(group);
@@ -68,7 +67,7 @@ fn overview() -> String {
         let _ = writeln!(text, "\n{heading} (@{group})");
         commands.into_iter().for_each(|command| text.push_str(&line(command)));
     }
-    text.push_str("\nNot there\n");
+    text.push_str("\nNot supported\n");
     for (name, why) in ABSENT {
         text.push_str(&beside(" ", &title(name), why, SUMMARY_AT));
     }
@@ -112,11 +111,12 @@ fn entry(command: &Command) -> String {
 pub fn page() -> Roff {
     let mut roff = docs::title("DCACHE-COMMANDS", "7");
     roff.control("SH", ["NAME"]);
-    roff.text([roman("dcache-commands - commands that clients may send to dcache, and what differs from Redis 7.2")]);
+    roff.text([roman("dcache-commands - Redis commands that dcache supports, and differences from Redis 7.2")]);
     roff.control("SH", ["DESCRIPTION"]);
     roff.text([roman(
-        "Replies, errors and arguments are those of Redis 7.2 but for what is said here. Behind each command is since which version \
-         of Redis or Valkey it is known, and what a gateway does with it in a cluster of several nodes.",
+        "Replies, errors and arguments are the same as in Redis 7.2, except as noted here. Each entry \
+             gives the Redis or Valkey version that introduced the command, and describes how the gateway \
+             handles it in a multi-node cluster.",
     )]);
     for (heading, text) in GENERAL {
         roff.control("TP", []);
@@ -131,7 +131,7 @@ pub fn page() -> Roff {
         roff.control("SH", [heading.to_uppercase().as_str()]);
         commands.into_iter().for_each(|command| page_entry(&mut roff, command));
     }
-    roff.control("SH", ["NOT THERE"]);
+    roff.control("SH", ["NOT SUPPORTED"]);
     for (name, why) in ABSENT {
         roff.control("TP", []);
         roff.text([bold(title(name))]);
@@ -188,9 +188,9 @@ mod tests {
             ["since: 2.8.0", "complexity:", "gateway: One node", "differs:"].iter().all(|part| scan.contains(part))
         );
         assert_eq!(help("CLIENT List"), help("client|list"));
-        assert_eq!(text(&["CLIENT LIST".into()]).unwrap(), help("client list"), "in quotes, as one word");
+        assert_eq!(text(&["CLIENT LIST".into()]).unwrap(), help("client list"), "quoted as one argument");
         assert!(help("client").contains("CLIENT PAUSE"));
-        assert!(help("module load").contains("MODULE LOAD is not there. There are no modules."));
+        assert!(help("module load").contains("MODULE LOAD is not supported. There are no modules."));
     }
 
     #[test]
@@ -210,7 +210,7 @@ mod tests {
     fn man_page_lists_all_groups_and_differences() {
         let page = page().render();
         assert!(page.contains(".SH \"SORTED SETS\"") || page.contains(".SH SORTED SETS"));
-        assert!(page.contains("NOT THERE") && page.contains("Differs: "));
+        assert!(page.contains("NOT SUPPORTED") && page.contains("Differs: "));
         assert_eq!(page.matches("\n.TP").count(), GENERAL.len() + ABSENT.len() + shown());
     }
 

@@ -39,7 +39,7 @@ mod tests {
     fn node_process_is_identified_by_command_line() {
         let me = std::process::id();
         assert!(command_line(me).is_some_and(|args| !args.is_empty()));
-        assert!(!is_node(me, Path::new("/nowhere")), "this is a test, not a node");
+        assert!(!is_node(me, Path::new("/nowhere")), "the test process is not a node");
         assert!(!is_node(u32::MAX, Path::new("/nowhere")));
     }
 }

@@ -88,7 +88,7 @@ pub fn local_address(port: u16) -> String {
 
 /// Returns the lowest set of ports that are free and not in `taken`, and adds them to `taken`.
 pub fn choose_ports(taken: &mut BTreeSet<u16>, is_free: &dyn Fn(u16) -> bool) -> Result<Ports> {
-    let none = || CliError::failed("no free ports are left on this machine");
+    let none = || CliError::failed("no free ports are available on this machine");
     let free = |port: u16, taken: &BTreeSet<u16>| !taken.contains(&port) && is_free(port);
     let cluster = (CLUSTER_PORT..=u16::MAX - 2)
         .step_by(usize::from(CLUSTER_STEP))
@@ -131,20 +131,23 @@ impl LocalCluster {
             Err(error) => return Err(CliError::failed(format!("cannot read {}", path.display())).why(error)),
         };
         let damaged = |why: String| {
-            CliError::failed(format!("{} cannot be used", path.display()))
+            CliError::failed(format!("cannot load {}", path.display()))
                 .why(why)
-                .hint("stop the nodes by hand and remove that folder")
+                .hint("stop the nodes manually and remove the file's directory")
         };
         let cluster: LocalCluster = serde_json::from_slice(&bytes).map_err(|error| damaged(error.to_string()))?;
         if cluster.format != FORMAT {
-            return Err(damaged(format!("it has format {}, this program reads {FORMAT}", cluster.format)));
+            return Err(damaged(format!(
+                "the file has format {}, but this version supports format {FORMAT}",
+                cluster.format
+            )));
         }
         Ok(Some(LocalCluster { is_known: true, ..cluster }))
     }
 
     pub fn save(&self) -> Result<()> {
         let path = LocalCluster::dir(&self.name)?.join("cluster.json");
-        let bytes = serde_json::to_vec_pretty(self).context("cannot write down the local cluster")?;
+        let bytes = serde_json::to_vec_pretty(self).context("cannot serialize the local cluster's record")?;
         profile::write_private(&path, &bytes).with_context(|| format!("cannot write {}", path.display()))?;
         Ok(())
     }
@@ -225,8 +228,11 @@ pub fn lock(name: &str) -> Result<File> {
     fs::create_dir_all(root()?).map_err(failed)?;
     let file = File::options().write(true).create(true).truncate(false).open(&path).map_err(failed)?;
     file.try_lock().map_err(|_| {
-        CliError::new(Exit::Conflict, format!("another dcache is starting or stopping the local cluster {name:?}"))
-            .hint("wait until it is done")
+        CliError::new(
+            Exit::Conflict,
+            format!("another dcache process is starting or stopping the local cluster {name:?}"),
+        )
+        .hint("wait for it to finish, then try again")
     })?;
     Ok(file)
 }

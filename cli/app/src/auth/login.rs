@@ -94,9 +94,9 @@ impl Logins {
     /// password or token.
     pub fn find_for_data(&self) -> Result<Option<Login>> {
         match (self.find()?, &self.user) {
-            (None, Some(user)) => Err(CliError::usage(format!("user {user} has to log in with a password"))
-                .hint("write it to a file, in one line: --password-file FILE")
-                .hint(format!("or log in once: dcache login --user {user}"))),
+            (None, Some(user)) => Err(CliError::usage(format!("user {user} needs a password to log in"))
+                .hint("pass a file that contains the password on one line: --password-file FILE")
+                .hint(format!("or log in first: dcache login --user {user}"))),
             (login, _) => Ok(login),
         }
     }
@@ -110,9 +110,9 @@ pub async fn spoken(control: &Control, login: Login) -> Result<(String, String)>
     };
     let caller = control.whoami().await?;
     match caller.user {
-        None if caller.needs_login => Err(CliError::new(Exit::Auth, "this token is for the control API alone")
-            .why("it is no user's, and keys are for users")
-            .hint("log in as one: dcache login")),
+        None if caller.needs_login => Err(CliError::new(Exit::Auth, "this token is valid only for the control API")
+            .why("it does not belong to a user, and only users can access keys")
+            .hint("log in as a user: dcache login")),
         user => Ok((user.unwrap_or_else(|| DEFAULT_USER.into()), token)),
     }
 }

@@ -131,7 +131,9 @@ impl Profiles {
     /// Loads the config file. A missing file is treated as having no contexts.
     pub fn load() -> Result<Profiles> {
         let dir = dcache_node::xdg::config_dir().ok_or_else(|| {
-            CliError::failed("no config folder").why("neither XDG_CONFIG_HOME nor HOME is set").hint("set HOME")
+            CliError::failed("cannot determine the config directory")
+                .why("neither XDG_CONFIG_HOME nor HOME is set")
+                .hint("set HOME")
         })?;
         Profiles::load_from(dir.join("dcache").join("config.yaml"))
     }
@@ -145,7 +147,7 @@ impl Profiles {
             if given.as_ref().is_some_and(|given| given != wanted) {
                 let shown = given.as_deref().unwrap_or_default();
                 return Err(CliError::usage(format!("{}: {what} is {shown:?}", path.display()))
-                    .why(format!("this program reads {wanted:?}")));
+                    .why(format!("this version supports only {wanted:?}")));
             }
         }
         Ok(Profiles { path, current: file.current, contexts: file.contexts })
@@ -183,7 +185,8 @@ impl Profiles {
 
     /// Returns the cluster of the context `name`, regardless of which context is selected.
     pub fn target_named(&self, name: &str, global: &Global) -> Result<Target> {
-        Ok(self.logging_in(self.named(name, "its name")?.trusting(global, TrustFiles::of_environment()), global))
+        Ok(self
+            .logging_in(self.named(name, "the command line")?.trusting(global, TrustFiles::of_environment()), global))
     }
 
     fn logging_in(&self, target: Target, global: &Global) -> Target {
@@ -249,14 +252,15 @@ pub fn check_name(name: &str) -> Result<()> {
     if is_name(name) {
         return Ok(());
     }
-    Err(CliError::usage(format!("{name:?} cannot be a context's name"))
-        .why("a name has 1 to 64 letters, digits, '-', '_' or '.'"))
+    Err(CliError::usage(format!("invalid context name {name:?}"))
+        .why("a name must consist of 1 to 64 letters, digits, '-', '_' or '.'"))
 }
 
 /// Returns the CLI's state directory, which holds local clusters, saved logins and crash reports.
 pub fn state_dir() -> Result<PathBuf> {
     let dir = dcache_node::xdg::state_dir();
-    dir.map(|dir| dir.join("dcache")).ok_or_else(|| CliError::failed("no folder for state").hint("set HOME"))
+    dir.map(|dir| dir.join("dcache"))
+        .ok_or_else(|| CliError::failed("cannot determine the state directory").hint("set HOME"))
 }
 
 #[cfg(test)]
@@ -297,7 +301,11 @@ mod tests {
         assert_eq!(secure(&["--cacert", "ca.crt"], None), ["https://one:1"]);
         assert_eq!(secure(&["--cacert", "ca.crt", "--endpoint", "http://a:1"], None), ["http://a:1"]);
         assert_eq!(secure(&["--endpoint", "a:1"], Some("ca.crt")), ["https://a:1"]);
-        assert_eq!(secure(&[], Some("ca.crt")), ["one:1"], "a context says itself whom to trust");
+        assert_eq!(
+            secure(&[], Some("ca.crt")),
+            ["one:1"],
+            "a CA from the environment does not switch a context to https"
+        );
         let none = Profiles { current: None, ..profiles.clone() };
         assert_eq!(none.choose(&global(&[]), None, None).unwrap().endpoints, [BUILT_IN]);
         let error = profiles.choose(&global(&["-c", "tow"]), None, None).unwrap_err();

@@ -51,7 +51,9 @@ impl SavedLogins {
 
     fn load_from(path: PathBuf) -> Result<SavedLogins> {
         let failed = |why: String| {
-            CliError::failed(format!("cannot read {}", path.display())).why(why).hint("delete it and log in anew")
+            CliError::failed(format!("cannot read {}", path.display()))
+                .why(why)
+                .hint("delete the file and log in again")
         };
         let mut all: Vec<SavedLogin> = match fs::read(&path) {
             Ok(bytes) => serde_json::from_slice(&bytes).map_err(|error| failed(error.to_string()))?,

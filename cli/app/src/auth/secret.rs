@@ -22,7 +22,9 @@ use std::time::Duration;
 /// Reads a password from a file that contains a single line.
 pub fn from_file(path: &Path) -> Result<String> {
     let failed = |why: String| {
-        CliError::usage(format!("no password in {}", path.display())).why(why).hint("write it there, in one line")
+        CliError::usage(format!("cannot read a password from {}", path.display()))
+            .why(why)
+            .hint("the file must contain the password on a single line")
     };
     let file = File::open(path).map_err(|error| failed(error.to_string()))?;
     line_of(file).map_err(failed)
@@ -30,15 +32,16 @@ pub fn from_file(path: &Path) -> Result<String> {
 
 /// Reads a token from a file. Fails if the file is accessible to anyone but its owner.
 pub fn token_from_file(path: &Path) -> Result<String> {
-    let failed = |why: String| CliError::usage(format!("no token in {}", path.display())).why(why);
+    let failed = |why: String| CliError::usage(format!("cannot read a token from {}", path.display())).why(why);
     let file = File::open(path).map_err(|error| failed(error.to_string()))?;
     let metadata = file.metadata().map_err(|error| failed(error.to_string()))?;
     // Check only regular files. Other users cannot read a pipe that the shell created.
     if metadata.is_file() && metadata.mode() & 0o077 != 0 {
         let path = path.display();
-        return Err(CliError::usage(format!("others can read the token file {path}")).hint(format!("chmod 600 {path}")));
+        return Err(CliError::usage(format!("the token file {path} is accessible to other users"))
+            .hint(format!("chmod 600 {path}")));
     }
-    token_in(line_of(file)).map_err(|why| failed(why).hint("make one: dcache token create NAME --out FILE"))
+    token_in(line_of(file)).map_err(|why| failed(why).hint("create a token: dcache token create NAME --out FILE"))
 }
 
 /// Tokens cached by command, so that each `token-command` runs only once even if several nodes are contacted.
@@ -54,9 +57,9 @@ pub fn token_of_command(command: &str) -> Result<String> {
         return Ok(token.clone());
     }
     let failed = |why: String| {
-        CliError::usage(format!("no token from the context's token-command {command:?}"))
+        CliError::usage(format!("cannot get a token from the context's token-command {command:?}"))
             .why(why)
-            .hint("it has to print a token as one line, and end with 0")
+            .hint("the command must print the token on a single line and exit with code 0")
     };
     let mut child = Command::new("sh")
         .args(["-c", command])
@@ -72,11 +75,11 @@ pub fn token_of_command(command: &str) -> Result<String> {
     let Ok(line) = receiver.recv_timeout(COMMAND_TIMEOUT) else {
         // Ignore errors, because the command may have just exited.
         let _ = child.kill();
-        return Err(failed(format!("it printed nothing within {} s", COMMAND_TIMEOUT.as_secs())));
+        return Err(failed(format!("it did not print a token within {} s", COMMAND_TIMEOUT.as_secs())));
     };
     let status = child.wait().map_err(|error| failed(error.to_string()))?;
     if !status.success() {
-        return Err(failed(format!("it ended with {status}")));
+        return Err(failed(format!("it failed with {status}")));
     }
     let token = token_in(line).map_err(failed)?;
     printed.insert(command.into(), token.clone());
@@ -87,7 +90,7 @@ fn token_in(line: std::result::Result<String, String>) -> std::result::Result<St
     let token = line?;
     match token::id_in(token.as_bytes()) {
         Some(_) => Ok(token),
-        None => Err("a token begins with dct_ and has two parts behind it".into()),
+        None => Err("a token must start with dct_, followed by an id and a secret".into()),
     }
 }
 
@@ -99,7 +102,7 @@ pub fn prompt_user(out: &Output, no_input: bool) -> Result<String> {
     out.prompt(&format!("User [{DEFAULT_USER}]: "));
     let mut line = String::new();
     let read = io::stdin().lock().take(4096).read_line(&mut line);
-    read.map_err(|error| CliError::failed("cannot read the user's name").why(error))?;
+    read.map_err(|error| CliError::failed("cannot read the user name").why(error))?;
     Ok(match line.trim() {
         "" => DEFAULT_USER.into(),
         name => name.into(),
@@ -112,13 +115,16 @@ pub fn prompt_password(out: &Output, whose: &str, no_input: bool) -> Result<Stri
         return of_stdin();
     }
     if no_input {
-        return Err(CliError::usage("a password is needed, and nobody may be asked").hint("give it on stdin"));
+        return Err(CliError::usage("a password is required, but --no-input disables the prompt")
+            .hint("pipe the password to stdin"));
     }
-    prompt(out, &format!("Password of {whose}: "))
+    prompt(out, &format!("Password for {whose}: "))
 }
 
 fn of_stdin() -> Result<String> {
-    let failed = |why: String| CliError::usage("no password on stdin").why(why).hint("give it as one line");
+    let failed = |why: String| {
+        CliError::usage("cannot read a password from stdin").why(why).hint("provide the password as a single line")
+    };
     line_of(io::stdin().lock()).map_err(failed)
 }
 
@@ -128,21 +134,22 @@ pub fn prompt_new_password(out: &Output, whose: &str, no_input: bool) -> Result<
         return of_stdin();
     }
     if no_input {
-        return Err(CliError::usage("a password is needed, and nobody may be asked").hint("give it on stdin"));
+        return Err(CliError::usage("a password is required, but --no-input disables the prompt")
+            .hint("pipe the password to stdin"));
     }
-    let first = prompt(out, &format!("New password of {whose}: "))?;
-    let second = prompt(out, "Once more: ")?;
+    let first = prompt(out, &format!("New password for {whose}: "))?;
+    let second = prompt(out, "Retype the password: ")?;
     match first == second {
-        _ if first.is_empty() => Err(CliError::new(Exit::Declined, "no password given; nothing was changed")),
+        _ if first.is_empty() => Err(CliError::new(Exit::Declined, "no password entered; nothing was changed")),
         true => Ok(first),
-        false => Err(CliError::usage("the two passwords differ; nothing was changed")),
+        false => Err(CliError::usage("the passwords do not match; nothing was changed")),
     }
 }
 
 fn line_of(source: impl Read) -> std::result::Result<String, String> {
     let mut bytes = Vec::new();
     source.take(2 * PASSWORD_BYTES_MAX as u64).read_to_end(&mut bytes).map_err(|error| error.to_string())?;
-    String::from_utf8(password_in(&bytes)?.to_vec()).map_err(|_| "it is not UTF-8".into())
+    String::from_utf8(password_in(&bytes)?.to_vec()).map_err(|_| "it is not valid UTF-8".into())
 }
 
 /// A guard that takes the terminal out of raw mode when dropped.

@@ -53,7 +53,7 @@ impl TrustFiles {
         let full = |path: Option<PathBuf>| path.map(std::path::absolute).transpose();
         let whole =
             || Ok(TrustFiles { cacert: full(self.cacert)?, cert: full(self.cert)?, cert_key: full(self.cert_key)? });
-        whole().map_err(|error: std::io::Error| CliError::usage("a path is of no use").why(error))
+        whole().map_err(|error: std::io::Error| CliError::usage("invalid certificate or key path").why(error))
     }
 
     /// Returns a control API client for `endpoints`. The files are read only if an endpoint uses `https`.
@@ -80,8 +80,8 @@ impl TrustFiles {
             (Some(cert), Some(key)) => Some((cert, key)),
             (None, None) => None,
             _ => {
-                return Err(CliError::usage("a certificate and its key belong together")
-                    .hint("give both: --cert FILE --cert-key FILE"));
+                return Err(CliError::usage("a client certificate and its private key must be specified together")
+                    .hint("pass both: --cert FILE --cert-key FILE"));
             }
         };
         Ok(Tls::new(&TlsFiles { ca: self.cacert.clone(), identity })?)
@@ -109,6 +109,6 @@ mod tests {
         assert_eq!(own.clone().or(other.clone()), trust(Some("ca.crt"), Some("a.crt"), Some("a.key")));
         assert_eq!(TrustFiles::default().or(other.clone()), other);
         let half = trust(None, Some("a.crt"), None).or(other);
-        assert!(half.tls().is_err(), "a key of another place is not this certificate's");
+        assert!(half.tls().is_err(), "a certificate must not be paired with a key from another source");
     }
 }

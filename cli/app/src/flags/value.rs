@@ -23,7 +23,7 @@ pub fn persist(text: &str) -> Result<PersistOr, String> {
 /// Parses a non-zero duration, such as `500ms` or `1h30m`.
 pub fn duration(text: &str) -> Result<Duration, String> {
     match parse_duration_ms(text)? {
-        0 => Err("a duration here is above 0".into()),
+        0 => Err("the duration must be greater than 0".into()),
         ms => Ok(Duration::from_millis(ms)),
     }
 }
@@ -34,7 +34,7 @@ pub fn version(text: &str) -> Result<String, String> {
     let is_number = |part: &str| !part.is_empty() && part.bytes().all(|byte| byte.is_ascii_digit());
     match numbers.split('.').count() == 3 && numbers.split('.').all(is_number) {
         true => Ok(text.to_string()),
-        false => Err("a version is three numbers, as `dcache --version` says it: 0.2.0".into()),
+        false => Err("expected three numbers, as printed by `dcache --version`, such as 0.2.0".into()),
     }
 }
 
@@ -77,7 +77,7 @@ pub fn maybe_percent(text: &str) -> Result<Maybe, String> {
     let percent = text.strip_suffix('%').unwrap_or(text).parse().ok();
     match percent.filter(|percent| (1..=TTL_JITTER_PERCENT_MAX).contains(percent)) {
         Some(percent) => Ok(Maybe(Some(percent))),
-        None => Err(format!("use 1 to {TTL_JITTER_PERCENT_MAX} (percent) or none")),
+        None => Err(format!("expected a percentage from 1 to {TTL_JITTER_PERCENT_MAX}, or none")),
     }
 }
 
@@ -97,7 +97,7 @@ pub fn maybe_replicas(text: &str) -> Result<Maybe, String> {
     }
     match text.parse().ok().filter(|number| *number <= u64::from(REPLICAS_MAX) + 1) {
         Some(number) => Ok(Maybe(Some(number))),
-        None => Err(format!("use a number up to {} or none", REPLICAS_MAX + 1)),
+        None => Err(format!("expected a number up to {}, or none", REPLICAS_MAX + 1)),
     }
 }
 
@@ -107,5 +107,5 @@ pub fn words<T: Copy + Send + Sync + 'static, const N: usize>(
     name: fn(T) -> &'static str,
 ) -> impl TypedValueParser<Value = T> {
     let of = move |word: String| all.into_iter().find(|value| name(*value) == word);
-    PossibleValuesParser::new(all.map(name)).try_map(move |word| of(word).ok_or("no such word"))
+    PossibleValuesParser::new(all.map(name)).try_map(move |word| of(word).ok_or("unknown value"))
 }

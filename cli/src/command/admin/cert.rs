@@ -10,14 +10,14 @@ use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::tls::CertificateStatus;
 
 const COLUMNS: &[Column] = &[
-    Column::new("NODE", "its name"),
-    Column::new("SERIAL", "of its certificate; - without one"),
-    Column::new("ISSUED", "when it was made"),
-    Column::new("RENEWS", "when the node makes itself the next one"),
-    Column::new("EXPIRES", "until when it is good"),
-    Column::new("HOSTS", "names and addresses in it").wide(),
-    Column::new("ROOT", "SHA-256 of the certificate of its authority").wide(),
-    Column::new("ERROR", "why it is not known, or was not renewed").wide(),
+    Column::new("NODE", "node name"),
+    Column::new("SERIAL", "serial number of the certificate, or - if the node has none"),
+    Column::new("ISSUED", "issue time"),
+    Column::new("RENEWS", "time of the next automatic renewal"),
+    Column::new("EXPIRES", "expiry time"),
+    Column::new("HOSTS", "hostnames and addresses in the certificate").wide(),
+    Column::new("ROOT", "SHA-256 fingerprint of the issuing CA certificate").wide(),
+    Column::new("ERROR", "reason why the certificate could not be fetched or renewed").wide(),
 ];
 
 const FIELDS: &[&str] = &["items", "each with", "node", "certificate", "error"];
@@ -36,15 +36,11 @@ pub async fn run(app: &App, verb: Cert) -> Result<Exit> {
     print(app, &all)?;
     let failed = all.iter().filter(|status| status.error.is_some()).count();
     if failed > 0 {
-        app.out.status(&format!(
-            "{} {failed} of {} nodes did not answer as they should",
-            paint(Style::Yellow, "▲"),
-            all.len()
-        ));
+        app.out.status(&format!("{} the request failed on {failed} of {} nodes", paint(Style::Yellow, "▲"), all.len()));
         return Ok(Exit::Partial);
     }
     if all.iter().all(|status| status.certificate.is_none()) {
-        app.out.next("dcache cluster secure     gives each node a certificate");
+        app.out.next("issue a certificate to each node: dcache cluster secure");
     }
     Ok(Exit::Ok)
 }

@@ -16,17 +16,17 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 const COLUMNS: &[Column] = &[
-    Column::new("NAME", "as CONFIG SET knows it, where Redis has it"),
-    Column::new("VALUE", "what holds on all nodes; * where somebody set it"),
-    Column::new("DEFAULT", "what holds when nobody sets it"),
-    Column::new("ABOUT", "what it decides").wide(),
+    Column::new("NAME", "setting name; the same as in CONFIG SET if Redis has the setting"),
+    Column::new("VALUE", "current value on all nodes; * marks a value that differs from the default"),
+    Column::new("DEFAULT", "default value"),
+    Column::new("ABOUT", "description").wide(),
 ];
 
 const HISTORY: &[Column] = &[
-    Column::new("REVISION", "grows with every change").number(),
-    Column::new("TIME", "by the clock of the metadata leader"),
-    Column::new("BY", "the user who did it"),
-    Column::new("CHANGES", "what each was before, and is since"),
+    Column::new("REVISION", "revision number, incremented by each change").number(),
+    Column::new("TIME", "time of the change, by the metadata leader's clock"),
+    Column::new("BY", "user who made the change"),
+    Column::new("CHANGES", "old and new value of each changed setting"),
 ];
 
 pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
@@ -65,16 +65,16 @@ pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
             let revisions = control.settings_revisions().await?;
             let newest = revisions.last().map_or(0, |revision| revision.number);
             let Some(to) = args.revision.or(newest.checked_sub(1)) else {
-                return Err(CliError::usage("nobody ever changed a setting, so there is nothing to take back"));
+                return Err(CliError::usage("nothing to roll back: the settings have never been changed"));
             };
             let why = match rolled_back(&revisions, to) {
                 Some(values) if to <= newest => {
                     return change(app, &control, values, Some(newest), args.trial).await;
                 }
-                Some(_) => format!("there is no revision {to}; the newest is {newest}"),
-                None => format!("what settings were at revision {to} is not known any more"),
+                Some(_) => format!("revision {to} does not exist; the latest is {newest}"),
+                None => format!("revision {to} is no longer in the history"),
             };
-            Err(CliError::usage(why).hint("see them: dcache config history"))
+            Err(CliError::usage(why).hint("list the revisions: dcache config history"))
         }
     }
 }
@@ -142,10 +142,12 @@ fn typed(args: &ConfigSet) -> Result<SettingValues> {
     let mut values = SettingValues::new();
     for arg in &args.settings {
         let Some((name, value)) = arg.split_once('=') else {
-            return Err(CliError::usage(format!("{arg:?} says no value")).hint(format!("write {}=VALUE", quoted(arg))));
+            return Err(
+                CliError::usage(format!("missing value for {arg:?}")).hint(format!("use {}=VALUE", quoted(arg)))
+            );
         };
         if values.insert(name.into(), Some(value.into())).is_some() {
-            return Err(CliError::usage(format!("{name} is there twice")));
+            return Err(CliError::usage(format!("{name} is specified more than once")));
         }
     }
     Ok(values)
@@ -173,7 +175,7 @@ async fn change(
         return Ok(if trial.exit_code && !lines.is_empty() { Exit::Changes } else { Exit::Ok });
     }
     if lines.is_empty() {
-        app.out.status("it is so already, nothing to do");
+        app.out.status("the settings already have these values; nothing to do");
         if app.out.is_machine() {
             app.out.object("Settings", &before)?;
         }
@@ -185,8 +187,8 @@ async fn change(
     }
     let after = control.change_settings(&request(false)).await?;
     lines.iter().for_each(|line| app.out.status(line));
-    app.out.status(&format!("{} on all nodes, as revision {}", paint(Style::Green, "✔"), after.revision));
-    app.out.next(&format!("take it back: dcache config rollback {}", after.revision.saturating_sub(1)));
+    app.out.status(&format!("{} applied to all nodes as revision {}", paint(Style::Green, "✔"), after.revision));
+    app.out.next(&format!("to undo: dcache config rollback {}", after.revision.saturating_sub(1)));
     if app.out.is_machine() {
         app.out.object("Settings", &after)?;
     }
@@ -232,7 +234,7 @@ fn history(app: &App, revisions: &[SettingsRevision]) -> Result<Exit> {
 async fn edit_all(app: &App, control: &Control) -> Result<Exit> {
     let before = control.settings().await?;
     let mut text = String::from(
-        "# Settings of the cluster. What you change here holds on all nodes once you save and leave;\n# a line that you delete lets that setting be what it is when nobody sets it.\n",
+        "# Cluster settings. Changes apply to all nodes when you save and exit.\n# Delete a line to reset that setting to its default.\n",
     );
     for setting in &before.items {
         let value = serde_json::Value::from(setting.value.as_str());
@@ -268,7 +270,7 @@ async fn edit_all(app: &App, control: &Control) -> Result<Exit> {
         Ok(exit) => Ok(exit),
         Err(error) => {
             let path = edited.keep()?;
-            Err(error.hint(format!("nothing was changed; what you wrote is in {}", path.display())))
+            Err(error.hint(format!("nothing was changed; your edits are saved in {}", path.display())))
         }
     }
 }
@@ -284,7 +286,7 @@ impl<'de> serde::Deserialize<'de> for EditedValue {
             serde_json::Value::Bool(false) => Ok(EditedValue("no".into())),
             serde_json::Value::Null => Ok(EditedValue(String::new())),
             value @ serde_json::Value::Number(_) => Ok(EditedValue(value.to_string())),
-            _ => Err(serde::de::Error::custom("a setting is one value")),
+            _ => Err(serde::de::Error::custom("a setting must be a single value, not a list or mapping")),
         }
     }
 }

@@ -12,9 +12,9 @@ use serde::Serialize;
 use std::path::{Path, PathBuf};
 
 const COLUMNS: &[Column] = &[
-    Column::new("NAME", "its name; a star marks the selected one"),
-    Column::new("ENDPOINTS", "control doors"),
-    Column::new("PROTECTED", "whether danger asks for its name"),
+    Column::new("NAME", "context name; * marks the selected one"),
+    Column::new("ENDPOINTS", "control API addresses"),
+    Column::new("PROTECTED", "whether dangerous commands require the context's name as confirmation"),
 ];
 
 /// A context in machine-readable output.
@@ -79,7 +79,7 @@ fn list(app: &App, profiles: &Profiles) -> Result<Exit> {
     }
     app.out.table(&table)?;
     if profiles.contexts.is_empty() {
-        app.out.status("no contexts; without one the node on this machine is meant");
+        app.out.status("no contexts are defined; commands connect to the node on this machine by default");
     }
     Ok(Exit::Ok)
 }
@@ -132,7 +132,7 @@ fn add(app: &App, profiles: &mut Profiles, args: ContextAdd) -> Result<Exit> {
     let TrustFiles { cacert, cert, cert_key } = TrustFiles::of_flags(&app.global.trust).in_full()?;
     let whole = |path: &Option<PathBuf>, what: &str| {
         let path = path.as_ref().map(std::path::absolute).transpose();
-        path.map_err(|error| CliError::usage(format!("no such {what} file")).why(error))
+        path.map_err(|error| CliError::usage(format!("invalid path for the {what} file")).why(error))
     };
     let context = Context {
         endpoints: args.endpoints,
@@ -149,11 +149,14 @@ fn add(app: &App, profiles: &mut Profiles, args: ContextAdd) -> Result<Exit> {
     TrustFiles::of_context(&context).control(&context.endpoints, app.global.timeout)?;
     match profiles.contexts.get(&args.name) {
         Some(existing) if *existing != context => {
-            return Err(CliError::new(Exit::Conflict, format!("context {} exists and differs", args.name))
-                .why(format!("its endpoints are {}", existing.endpoints.join(", ")))
-                .hint(format!("remove it first: dcache context remove {}", args.name)));
+            return Err(CliError::new(
+                Exit::Conflict,
+                format!("context {} already exists with different settings", args.name),
+            )
+            .why(format!("its endpoints are {}", existing.endpoints.join(", ")))
+            .hint(format!("remove it first: dcache context remove {}", args.name)));
         }
-        Some(_) => app.out.status(&format!("context {} is so already", args.name)),
+        Some(_) => app.out.status(&format!("context {} already exists with these settings", args.name)),
         None => app.out.status(&format!("context {} added", args.name)),
     }
     profiles.contexts.insert(args.name.clone(), context);
@@ -170,7 +173,7 @@ fn rename(app: &App, profiles: &mut Profiles, name: &str, new_name: &str) -> Res
     check_name(new_name)?;
     let context = profiles.context(name)?.clone();
     if name != new_name && profiles.contexts.contains_key(new_name) {
-        return Err(CliError::new(Exit::Conflict, format!("a context named {new_name} exists")));
+        return Err(CliError::new(Exit::Conflict, format!("a context named {new_name} already exists")));
     }
     profiles.contexts.remove(name);
     profiles.contexts.insert(new_name.into(), context);
@@ -178,7 +181,7 @@ fn rename(app: &App, profiles: &mut Profiles, name: &str, new_name: &str) -> Res
         profiles.current = Some(new_name.into());
     }
     profiles.save()?;
-    app.out.status(&format!("context {name} is now {new_name}"));
+    app.out.status(&format!("context {name} renamed to {new_name}"));
     Ok(Exit::Ok)
 }
 
@@ -187,7 +190,7 @@ fn remove(app: &App, profiles: &mut Profiles, name: &str) -> Result<Exit> {
     profiles.contexts.remove(name);
     if profiles.current.as_deref() == Some(name) {
         profiles.current = None;
-        app.out.status("it was the selected one; none is selected now");
+        app.out.status("this context was selected; no context is selected now");
     }
     profiles.save()?;
     app.out.status(&format!("context {name} removed"));
@@ -195,11 +198,11 @@ fn remove(app: &App, profiles: &mut Profiles, name: &str) -> Result<Exit> {
 }
 
 const TEST_COLUMNS: &[Column] = &[
-    Column::new("ENDPOINT", "control door"),
-    Column::new("NODE", "who answers there"),
-    Column::new("CLUSTER", "its cluster"),
-    Column::new("VERSION", "its version"),
-    Column::new("ERROR", "why nobody answers"),
+    Column::new("ENDPOINT", "control API address"),
+    Column::new("NODE", "name of the responding node"),
+    Column::new("CLUSTER", "name of the node's cluster"),
+    Column::new("VERSION", "version of the node"),
+    Column::new("ERROR", "reason why the request failed"),
 ];
 
 async fn test(app: &App, profiles: &Profiles, name: Option<&str>) -> Result<Exit> {

@@ -14,16 +14,17 @@ use dcache_protocol::time::rfc3339_seconds;
 use std::time::Duration;
 
 const COLUMNS: &[Column] = &[
-    Column::new("ID", "names it where its secret must not be"),
-    Column::new("NAME", "what it is for"),
-    Column::new("USER", "whom it lets in"),
-    Column::new("ENDS", "from when on it lets nobody in"),
-    Column::new("MADE", "when it was made").wide(),
+    Column::new("ID", "public identifier of the token"),
+    Column::new("NAME", "name given to the token at creation"),
+    Column::new("USER", "user that the token authenticates as"),
+    Column::new("ENDS", "expiry time"),
+    Column::new("MADE", "creation time").wide(),
 ];
 
 pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
     if is_describing(app) {
-        let fields = &["items", "each with id, name, user, madeUnixMs, endsUnixMs; a new one with token, its text"];
+        let fields =
+            &["items", "each with id, name, user, madeUnixMs, endsUnixMs; a new token also has token, its secret"];
         app.out.describe(COLUMNS, "TokenList, Token, NewToken", fields)?;
         return Ok(Exit::Ok);
     }
@@ -34,7 +35,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
         Verb::Delete(args) => {
             let token = control.delete_token(&args.id).await?;
             let (name, user) = (clean(&token.name), clean(&token.user));
-            app.out.status(&format!("{} token {name:?} of {user} lets nobody in any more", paint(Style::Green, "✔")));
+            app.out.status(&format!("{} token {name:?} of user {user} revoked", paint(Style::Green, "✔")));
             if app.out.is_machine() {
                 app.out.object("Token", &token)?;
             }
@@ -49,7 +50,9 @@ fn ms(duration: Duration) -> u64 {
 
 async fn create(app: &App, control: &Control, args: &TokenCreate) -> Result<Exit> {
     if let Some(path) = args.out.as_ref().filter(|path| path.exists()) {
-        return Err(CliError::usage(format!("{} exists already", path.display())).hint("name a new file"));
+        return Err(
+            CliError::usage(format!("{} already exists", path.display())).hint("choose a path that does not exist")
+        );
     }
     let request = TokenRequest { name: args.name.clone(), user: args.owner.clone(), life_ms: Some(ms(args.life)) };
     let made = control.make_token(&request).await?;
@@ -58,13 +61,19 @@ async fn create(app: &App, control: &Control, args: &TokenCreate) -> Result<Exit
     if let Some(path) = &args.out {
         if let Err(error) = write_private(path, format!("{}\n", made.token).as_bytes()) {
             let error = CliError::failed(format!("cannot write the token to {}", path.display())).why(error);
-            return Err(error.hint(format!("nobody has it now, so delete it: dcache token delete {id}")));
+            return Err(
+                error.hint(format!("the token cannot be retrieved again, so revoke it: dcache token delete {id}"))
+            );
         }
-        app.out.status(&format!("{} token {id} of {} until {until}", paint(Style::Green, "✔"), clean(user)));
-        app.out.next(&format!("use it: --token-file {}", path.display()));
+        app.out.status(&format!(
+            "{} token {id} created for {}, valid until {until}",
+            paint(Style::Green, "✔"),
+            clean(user)
+        ));
+        app.out.next(&format!("use it with --token-file {}", path.display()));
         return Ok(Exit::Ok);
     }
-    app.out.status(&format!("token {id} of {} until {until}; it is shown this once", clean(user)));
+    app.out.status(&format!("token {id} created for {}, valid until {until}; it is shown only once", clean(user)));
     match app.out.is_machine() {
         true => app.out.object("NewToken", &made)?,
         false => app.out.line(&made.token)?,
@@ -98,8 +107,8 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
         |login| Ok::<_, CliError>(target.trust.control(&target.endpoints, app.global.timeout)?.logged_in(login));
     match control(None)?.whoami().await {
         Ok(caller) if !caller.needs_login => {
-            app.out.status("nobody has to log in here: there is no password yet");
-            app.out.next("have everybody log in: dcache user passwd default");
+            app.out.status("no login is required: the cluster has no password yet");
+            app.out.next("to require a login: dcache user passwd default");
             return Ok(Exit::Ok);
         }
         // The cluster requires a login.
@@ -130,7 +139,7 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
     }
     let until = rfc3339_seconds(ends_unix_ms);
     app.out.status(&format!(
-        "{} logged in as {} with the role {role}, until {until}",
+        "{} logged in as {} with role {role}, valid until {until}",
         paint(Style::Green, "✔"),
         clean(&user)
     ));
@@ -142,17 +151,17 @@ pub async fn logout(app: &App) -> Result<Exit> {
     let target: Target = app.target()?;
     let mut logins = SavedLogins::load()?;
     let Some(saved) = logins.take(&target.endpoints) else {
-        app.out.status("nobody is logged in, nothing to do");
+        app.out.status("not logged in; nothing to do");
         return Ok(Exit::Ok);
     };
     logins.save()?;
     let control = target.trust.control(&target.endpoints, app.global.timeout)?;
     let id = saved.id().to_owned();
     let deleted = control.logged_in(Some(Login::Token(saved.token))).delete_token(&id).await;
-    app.out.status(&format!("{} {} is logged out", paint(Style::Green, "✔"), clean(&saved.user)));
+    app.out.status(&format!("{} {} logged out", paint(Style::Green, "✔"), clean(&saved.user)));
     if let Err(error) = deleted {
         app.out.status(&format!(
-            "the cluster was not told ({error}); the login ends there at {}",
+            "cannot revoke the token in the cluster ({error}); it stays valid until {}",
             rfc3339_seconds(saved.ends_unix_ms)
         ));
     }

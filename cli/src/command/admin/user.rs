@@ -28,25 +28,25 @@ const LENGTH_GOOD: usize = 12;
 const FILE_BYTES_MAX: u64 = 4 << 20;
 
 const COLUMNS: &[Column] = &[
-    Column::new("USER", "its name"),
-    Column::new("ROLE", "what it may do as an operator: none, view, operate or admin"),
-    Column::new("LOGIN", "on, or off: it may not log in"),
-    Column::new("PASSWORDS", "how many it has; any: whatever is given will do"),
-    Column::new("KEYS", "patterns of keys; %R~ to read, %W~ to write"),
-    Column::new("COMMANDS", "what it may run"),
-    Column::new("CHANNELS", "patterns of channels").wide(),
-    Column::new("RULES", "all of it, as ACL LIST has it, without passwords").wide(),
+    Column::new("USER", "user name"),
+    Column::new("ROLE", "role in the control API: none, view, operate or admin"),
+    Column::new("LOGIN", "whether the user can log in: on or off"),
+    Column::new("PASSWORDS", "number of passwords, or any if every password is accepted"),
+    Column::new("KEYS", "allowed key patterns; %R~ is read-only and %W~ is write-only"),
+    Column::new("COMMANDS", "allowed commands"),
+    Column::new("CHANNELS", "allowed channel patterns").wide(),
+    Column::new("RULES", "all rules in ACL LIST format, without passwords").wide(),
 ];
 
 const LOG_COLUMNS: &[Column] = &[
-    Column::new("TIME", "of the last time, by the node's clock"),
-    Column::new("NODE", "where it was refused"),
-    Column::new("USER", "who"),
+    Column::new("TIME", "time of the latest denial, by the node's clock"),
+    Column::new("NODE", "node that denied the request"),
+    Column::new("USER", "user whose request was denied"),
     Column::new("REASON", "auth, command, key or channel"),
-    Column::new("WHAT", "the command, the key or the channel"),
-    Column::new("COUNT", "how often within a minute").number(),
+    Column::new("WHAT", "command, key or channel that was denied"),
+    Column::new("COUNT", "number of similar denials within a minute").number(),
     Column::new("CONTEXT", "toplevel, multi or lua").wide(),
-    Column::new("CLIENT", "its line of CLIENT LIST").wide(),
+    Column::new("CLIENT", "the client's line in CLIENT LIST").wide(),
 ];
 
 pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
@@ -137,15 +137,18 @@ fn of_one(name: &str, rules: Vec<String>) -> UserChange {
 async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
     let name = &args.name;
     if args.rules.iter().any(|rule| rule.starts_with(['>', '<', '#'])) {
-        return Err(CliError::usage("a password is never an argument")
-            .why("others on this machine can read the arguments of a program")
-            .hint(format!("dcache user passwd {name}")));
+        return Err(CliError::usage("passwords cannot be passed as arguments")
+            .why("other users of this machine can see a process's arguments")
+            .hint(format!("set the password with: dcache user passwd {name}")));
     }
     let before = control.users().await?.into_iter().find(|user| user.name == *name);
     if before.is_none() && name.contains(':') {
-        return Err(CliError::usage(format!("a user cannot be named {name:?}"))
-            .why("HTTP ends the name at the first colon, so this user could not log in at the control API")
-            .hint("use another sign, as in app-1"));
+        return Err(CliError::usage(format!("invalid user name {name:?}"))
+            .why(
+                "HTTP authentication ends the name at the first colon, so this user could not log in to the \
+                 control API",
+            )
+            .hint("use a different separator, as in app-1"));
     }
     let known = before.as_ref().and_then(|user| User::try_from(user.rules.clone()).ok()).unwrap_or_default();
     let rules = joined_rules(&args.rules).map_err(CliError::usage)?;
@@ -155,7 +158,7 @@ async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
     let has_role = before.as_ref().map(|user| user.role);
     let role = args.role.filter(|role| has_role != Some(*role));
     if before.is_some() && after == known && role.is_none() {
-        app.out.status(&format!("{name} is so already, nothing to do"));
+        app.out.status(&format!("{name} is already up to date; nothing to do"));
         return Ok(Exit::Ok);
     }
     let with_role = role.map(|role| format!("role {role}, ")).unwrap_or_default();
@@ -170,10 +173,12 @@ async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
     let roles = role.map(|role| (name.clone(), role)).into_iter().collect();
     let change = UserChange { roles, ..of_one(name, args.rules.clone()) };
     let changed = control.change_users(&change).await?;
-    let Some(user) = changed.first() else { return Err(CliError::failed("the node does not tell what was changed")) };
+    let Some(user) = changed.first() else {
+        return Err(CliError::failed("the node's response does not include the changed user"));
+    };
     app.out.status(&format!("{} {}: {with_role}{}", paint(Style::Green, "✔"), clean(name), clean(&user.rules)));
     if !user.any_password && user.passwords == 0 {
-        app.out.next(&format!("it has no password yet: dcache user passwd {name}"));
+        app.out.next(&format!("set a password for this user: dcache user passwd {name}"));
     }
     if app.out.is_machine() {
         app.out.object("User", user)?;
@@ -185,10 +190,10 @@ async fn delete(app: &App, control: &Control, name: &str) -> Result<Exit> {
     find(control, name).await?;
     if name == DEFAULT_USER {
         return Err(CliError::usage("the user `default` cannot be deleted")
-            .why("a client that does not log in is this user")
-            .hint("keep clients without a login out: dcache user set default off"));
+            .why("clients that do not log in run as this user")
+            .hint("to reject clients that do not log in: dcache user set default off"));
     }
-    let question = format!("Delete user {}? Its connections end.", clean(name));
+    let question = format!("Delete user {}? Its connections will be closed.", clean(name));
     app.confirm(&question, Danger::Moderate, &app.target()?)?;
     let user = control.delete_user(name).await?;
     app.out.status(&format!("{} user {} deleted", paint(Style::Green, "✔"), clean(name)));
@@ -206,19 +211,20 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
     };
     if password.chars().count() < LENGTH_GOOD {
         app.out.status(&format!(
-            "{} shorter than {LENGTH_GOOD} characters: easy to guess; --generate FILE makes a good one",
+            "{} a password shorter than {LENGTH_GOOD} characters is easy to guess; use --generate FILE for \
+                 a strong one",
             paint(Style::Yellow, "warning:")
         ));
     }
     let reset = (!args.add).then(|| "resetpass".to_owned());
     let rules = reset.into_iter().chain([format!("#{}", hash_password(password.as_bytes()))]).collect();
     control.change_users(&of_one(name, rules)).await?;
-    app.out.status(&format!("{} {} has a new password, on all nodes", paint(Style::Green, "✔"), clean(name)));
+    app.out.status(&format!("{} new password set for {} on all nodes", paint(Style::Green, "✔"), clean(name)));
     if let Some(path) = &args.generate {
-        app.out.next(&format!("it is in {}", path.display()));
+        app.out.next(&format!("read the password from {}", path.display()));
     }
     if !user.enabled {
-        app.out.next(&format!("it may not log in yet: dcache user set {name} on"));
+        app.out.next(&format!("enable the user so that it can log in: dcache user set {name} on"));
     }
     Ok(Exit::Ok)
 }
@@ -226,9 +232,11 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
 /// Generates a random 256-bit password and writes it to `path`, which must not exist.
 fn generated(path: &Path) -> Result<String> {
     let failed =
-        |error: std::io::Error| CliError::failed(format!("cannot write a password to {}", path.display())).why(error);
+        |error: std::io::Error| CliError::failed(format!("cannot write the password to {}", path.display())).why(error);
     if path.exists() {
-        return Err(CliError::usage(format!("{} exists already", path.display())).hint("name a new file"));
+        return Err(
+            CliError::usage(format!("{} already exists", path.display())).hint("choose a path that does not exist")
+        );
     }
     let mut bytes = [0; 32];
     std::fs::File::open("/dev/urandom").and_then(|mut source| source.read_exact(&mut bytes)).map_err(failed)?;
@@ -281,7 +289,7 @@ async fn log(app: &App, control: &Control, of: Option<&str>) -> Result<Exit> {
     if missing.is_empty() {
         return Ok(Exit::Ok);
     }
-    app.out.status(&format!("without the logs of {}: no answer", clean(&missing.join(", "))));
+    app.out.status(&format!("the log is incomplete: no response from {}", clean(&missing.join(", "))));
     Ok(Exit::Partial)
 }
 
@@ -295,26 +303,26 @@ async fn import(app: &App, control: &Control, args: &UserImport) -> Result<Exit>
     };
     source.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(failed)?;
     if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(CliError::usage(format!("{shown} is longer than {FILE_BYTES_MAX} bytes")));
+        return Err(CliError::usage(format!("{shown} is larger than {FILE_BYTES_MAX} bytes")));
     }
     let change = users_in(&text).map_err(|(line, why)| CliError::usage(format!("{shown}, line {line}: {why}")))?;
     if change.users.is_empty() {
-        return Err(CliError::usage(format!("no users in {shown}"))
-            .why("a line of an ACL file begins with `user`")
-            .hint("of a running Redis server: redis-cli ACL LIST > users.acl"));
+        return Err(CliError::usage(format!("no users found in {shown}"))
+            .why("each line of an ACL file starts with `user`")
+            .hint("to export the users of a running Redis server: redis-cli ACL LIST > users.acl"));
     }
     let names: Vec<String> = change.users.keys().map(|name| clean(name)).collect();
     if args.dry_run {
-        app.out.status(&format!("would set {}", names.join(", ")));
+        app.out.status(&format!("would import {}", names.join(", ")));
         return Ok(Exit::Ok);
     }
     let target = app.target()?;
     if target.protected || change.users.contains_key(DEFAULT_USER) {
-        let question = format!("Set {}? Rules that these users have now are gone.", names.join(", "));
+        let question = format!("Import {}? Any existing rules of these users will be replaced.", names.join(", "));
         app.confirm(&question, Danger::Moderate, &target)?;
     }
     let users = control.change_users(&change).await?;
-    app.out.status(&format!("{} {} set: {}", paint(Style::Green, "✔"), users.len(), names.join(", ")));
+    app.out.status(&format!("{} {} imported: {}", paint(Style::Green, "✔"), users.len(), names.join(", ")));
     if app.out.is_machine() {
         app.out.list("UserList", &users)?;
     }
@@ -330,14 +338,14 @@ fn users_in(text: &str) -> std::result::Result<UserChange, (usize, String)> {
         if !args.next().is_some_and(|arg| arg.eq_ignore_ascii_case("user")) {
             continue;
         }
-        let name = args.next().ok_or_else(|| (number, "a user without a name".to_owned()))?;
+        let name = args.next().ok_or_else(|| (number, "missing user name".to_owned()))?;
         let rules: std::result::Result<Vec<String>, _> = args.map(|arg| hash_rule(arg.as_bytes())).collect();
         let rules = rules.map_err(|why| (number, why.to_string()))?;
         let all: Vec<String> = std::iter::once("reset".to_owned()).chain(rules).collect();
         let joined = joined_rules(&all).map_err(|why| (number, why))?;
         User::default().apply_all(&joined, &any_command).map_err(|why| (number, why))?;
         if change.users.insert(name.to_owned(), all).is_some() {
-            return Err((number, format!("user {name} is there twice")));
+            return Err((number, format!("user {name} is defined more than once")));
         }
     }
     Ok(change)
@@ -351,7 +359,12 @@ async fn export(app: &App, control: &Control, file: Option<&Path>) -> Result<Exi
         Some(path) => {
             write_private(path, text.as_bytes())
                 .map_err(|error| CliError::failed(format!("cannot write {}", path.display())).why(error))?;
-            app.out.status(&format!("{} {} users in {}", paint(Style::Green, "✔"), lines.len(), path.display()));
+            app.out.status(&format!(
+                "{} {} users exported to {}",
+                paint(Style::Green, "✔"),
+                lines.len(),
+                path.display()
+            ));
         }
     }
     Ok(Exit::Ok)
@@ -372,6 +385,6 @@ mod tests {
         assert_eq!(users_in("user a on\nuser a off\n").expect_err("twice").0, 2);
         assert_eq!(users_in("user").expect_err("no name").0, 1);
         let saved = format!("\u{feff}{}", text.replace('\n', "\r\n").replace("user ana", "USER ana"));
-        assert_eq!(users_in(&saved).expect("as editors save it").users, change.users);
+        assert_eq!(users_in(&saved).expect("a file with a BOM and CRLF line endings").users, change.users);
     }
 }

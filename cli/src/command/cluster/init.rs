@@ -33,16 +33,16 @@ pub async fn init(app: &App, args: &ClusterInit) -> Result<Exit> {
     match (&args.file, args.local) {
         (Some(path), _) => from_file(app, args, path).await,
         (None, Some(count)) => local::init(app, args, count).await,
-        (None, None) => Err(CliError::usage("say what to form: --local N or -f FILE")),
+        (None, None) => Err(CliError::usage("specify either --local N or -f FILE")),
     }
 }
 
 const COLUMNS: &[Column] = &[
-    Column::new("NODE", "its name"),
-    Column::new("ZONE", "its zone"),
-    Column::new("ADDRESS", "its cluster door"),
-    Column::new("PARTITIONS", "how many it will own").number(),
-    Column::new("COPIES", "how many of others' partitions it will hold copies of").number(),
+    Column::new("NODE", "node name"),
+    Column::new("ZONE", "zone of the node"),
+    Column::new("ADDRESS", "address for cluster-aware Redis clients"),
+    Column::new("PARTITIONS", "number of partitions that the node will serve as primary").number(),
+    Column::new("COPIES", "number of replicas that the node will hold").number(),
 ];
 
 async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
@@ -56,7 +56,7 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
     let name = clean(&request.spec.name);
     if planned.outcome == InitOutcome::AlreadyFormed {
         app.out.status(&format!(
-            "{name} (id {}) is already initialised with this file; nothing to do",
+            "{name} (id {}) is already initialized with this file; nothing to do",
             planned.cluster_id
         ));
         if app.out.is_machine() {
@@ -72,10 +72,10 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
         app.out.status("no changes made");
         return Ok(if args.exit_code { Exit::Changes } else { Exit::Ok });
     }
-    let question = format!("Initialise {name} with these {} nodes?", request.spec.nodes.len());
+    let question = format!("Initialize {name} with these {} nodes?", request.spec.nodes.len());
     app.confirm(&question, Danger::Moderate, &target)?;
     let formed = control.init(&InitRequest { dry_run: false, ..request.clone() }).await?;
-    app.out.status(&format!("  {} {name} formed, id {}", paint(Style::Green, "✔"), formed.cluster_id));
+    app.out.status(&format!("  {} {name} created, id {}", paint(Style::Green, "✔"), formed.cluster_id));
     await_replicas(app, &control).await;
     if app.out.is_machine() {
         app.out.object("InitResult", &formed)?;
@@ -101,7 +101,7 @@ fn show_plan(app: &App, args: &ClusterInit, spec: &ClusterSpec, planned: &InitRe
         ]);
     }
     let (name, partitions, nodes) = (clean(&spec.name), spec.partitions, spec.nodes.len());
-    app.out.status(&format!("Plan for {name}: {partitions} partitions over {nodes} nodes"));
+    app.out.status(&format!("Plan for {name}: {partitions} partitions across {nodes} nodes"));
     if !spec.failure_timeout.is_default() {
         app.out.status(&format!("failure-timeout: {}", spec.failure_timeout));
     }
@@ -135,14 +135,14 @@ async fn find_node(app: &App, spec: &ClusterSpec, timeout: Duration) -> Result<(
             && is_listed(spec, &found.addresses.peers).await
         {
             let endpoints = vec![endpoint.clone()];
-            let target = Target { endpoints, context: None, protected: false, source: "a node of the file", ..target };
+            let target = Target { endpoints, context: None, protected: false, source: "the cluster file", ..target };
             return Ok((app.control_at(&target.endpoints, timeout)?, target));
         }
     }
-    Err(CliError::new(Exit::Unreachable, format!("no node of {} was found", clean(&spec.name)))
-        .why(format!("none of them answers at {}", addresses.join(", ")))
-        .hint("start them first: dcache node start")
-        .hint("or name the control door of one of them: --endpoint HOST:PORT"))
+    Err(CliError::new(Exit::Unreachable, format!("cannot reach any node of {}", clean(&spec.name)))
+        .why(format!("none of its nodes responded at {}", addresses.join(", ")))
+        .hint("start the nodes first: dcache node start")
+        .hint("or pass the control API address of one of them: --endpoint HOST:PORT"))
 }
 
 /// Returns whether the cluster file lists the peer address `peers`, possibly under a different hostname.
@@ -166,9 +166,10 @@ async fn is_listed(spec: &ClusterSpec, peers: &str) -> bool {
 fn with_hint(error: CliError, spec: &ClusterSpec) -> CliError {
     let is_wrong_node = error.exit == Exit::Unreachable || error.message.contains("not in the list");
     match spec.nodes.first() {
-        Some(node) if is_wrong_node => {
-            error.hint(format!("ask the first node of the file: --endpoint with the control door of {}", node.peers))
-        }
+        Some(node) if is_wrong_node => error.hint(format!(
+            "send the request to the first node in the file: set --endpoint to the control API address of {}",
+            node.peers
+        )),
         _ => error,
     }
 }
@@ -181,14 +182,17 @@ async fn await_replicas(app: &App, control: &Control) {
     while Instant::now() < until {
         match control.cluster().await {
             Ok(status) if status.formed && !status.findings.iter().any(lacks) => {
-                app.out.status(&format!("  {} every copy in sync", paint(Style::Green, "✔")));
+                app.out.status(&format!("  {} all replicas in sync", paint(Style::Green, "✔")));
                 return;
             }
             // Retry on errors too.
             _ => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
-    app.out.status(&format!("  {} copies are being made still: dcache cluster status", paint(Style::Yellow, "▲")));
+    app.out.status(&format!(
+        "  {} replicas are still syncing; check with: dcache cluster status",
+        paint(Style::Yellow, "▲")
+    ));
 }
 
 /// Saves the cluster as a context, and reports which context is now selected.
@@ -201,9 +205,9 @@ async fn remember(app: &App, name: &str, control: &Control) -> Result<()> {
     if let Some(known) = profiles.contexts.get(name).filter(|known| is_other(known)) {
         let (sign, addresses) = (paint(Style::Yellow, "▲"), clean(&known.endpoints.join(", ")));
         app.out.status(&format!(
-            "  {sign} context {shown} is another cluster's ({addresses}), and stays so; this one has none"
+            "  {sign} no context saved: context {shown} already refers to another cluster ({addresses})"
         ));
-        app.out.status(&format!("    name it yourself: dcache context add NAME {}", endpoints.join(" ")));
+        app.out.status(&format!("    save it under another name: dcache context add NAME {}", endpoints.join(" ")));
         return Ok(());
     }
     let is_new = !profiles.contexts.contains_key(name);
@@ -224,7 +228,7 @@ async fn remember(app: &App, name: &str, control: &Control) -> Result<()> {
         (true, true) => app.out.status(&format!("  {sign} context {shown} saved and selected")),
         (true, false) => {}
         (false, _) => app.out.status(&format!(
-            "  {sign} context {shown} saved; {} stays selected, change it: dcache context use {shown}",
+            "  {sign} context {shown} saved; {} is still selected; to switch: dcache context use {shown}",
             clean(&selected)
         )),
     }

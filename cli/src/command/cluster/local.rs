@@ -64,8 +64,8 @@ struct LocalOutput<'a> {
 pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
     let name = args.name.as_str();
     if !is_name(name) || name.bytes().all(|byte| byte == b'.') {
-        return Err(CliError::usage(format!("{name:?} cannot be a cluster's name"))
-            .why("a name has 1 to 64 letters, digits, '-', '_' or '.'"));
+        return Err(CliError::usage(format!("invalid cluster name {name:?}"))
+            .why("a name must consist of 1 to 64 letters, digits, '-', '_' or '.'"));
     }
     let guard = lock(name)?;
     let (mut cluster, is_new) = match LocalCluster::load(name)? {
@@ -114,9 +114,9 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
         return stay(app, cluster, children, signals).await;
     }
     if args.detach {
-        app.out.status(&format!("Running in the background; undo: dcache cluster destroy {name}"));
+        app.out.status(&format!("Running in the background; to stop: dcache cluster destroy {name}"));
     } else {
-        app.out.status("Running in the background, as the other nodes of this cluster run already.");
+        app.out.status("Running in the background, because the cluster's other nodes are already running.");
     }
     app.out.next("dcache set hello world        dcache top");
     Ok(Exit::Ok)
@@ -136,21 +136,23 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
     let name = args.name.clone();
     let partitions = args.partitions.unwrap_or_else(partitions_default);
     if !partitions.is_power_of_two() || partitions > dcache_protocol::SLOTS || partitions < count {
-        return Err(CliError::usage(format!("{partitions} partitions cannot be"))
-            .why(format!("it is a power of two, at least one for each of {count} nodes, at most 16384")));
+        return Err(CliError::usage(format!("invalid number of partitions: {partitions}"))
+            .why(format!("it must be a power of two between the number of nodes ({count}) and 16384")));
     }
     if Profiles::load()?.contexts.contains_key(&name) {
         return Err(CliError::new(
             Exit::Conflict,
-            format!("context {name:?} exists and does not belong to a local cluster"),
+            format!("context {name:?} already exists and does not belong to a local cluster"),
         )
         .hint("choose another name: --name NAME")
         .hint(format!("or remove that context: dcache context remove {name}")));
     }
     let data_dir = match &args.data_dir {
-        Some(dir) => std::path::absolute(expand_dir(dir.clone())?).context("cannot find the data folder")?,
+        Some(dir) => std::path::absolute(expand_dir(dir.clone())?).context("cannot resolve the data directory")?,
         None => dcache_node::xdg::data_dir()
-            .ok_or_else(|| CliError::failed("no folder for data").hint("give one: --data-dir DIR"))?
+            .ok_or_else(|| {
+                CliError::failed("cannot determine the default data directory").hint("specify one with --data-dir DIR")
+            })?
             .join("dcache")
             .join("local")
             .join(&name),
@@ -189,7 +191,7 @@ fn check_same(cluster: &LocalCluster, args: &ClusterInit, count: u16) -> Result<
         differences.push(format!("partitions: {} -> {partitions}", cluster.partitions));
     }
     if let Some(replicas) = args.replicas.filter(|replicas| *replicas != cluster.replicas) {
-        differences.push(format!("copies: {} -> {replicas}", cluster.replicas));
+        differences.push(format!("replicas: {} -> {replicas}", cluster.replicas));
     }
     if let Some(timeout) = args.failure_timeout.filter(|timeout| *timeout != cluster.failure_timeout) {
         differences.push(format!("failure-timeout: {} -> {timeout}", cluster.failure_timeout));
@@ -198,7 +200,7 @@ fn check_same(cluster: &LocalCluster, args: &ClusterInit, count: u16) -> Result<
         differences.push(format!("memory: {} -> {memory}", cluster.memory));
     }
     if let Some(dir) = &args.data_dir {
-        let dir = std::path::absolute(expand_dir(dir.clone())?).context("cannot find the data folder")?;
+        let dir = std::path::absolute(expand_dir(dir.clone())?).context("cannot resolve the data directory")?;
         if dir != cluster.data_dir {
             differences.push(format!("data-dir: {} -> {}", cluster.data_dir.display(), dir.display()));
         }
@@ -207,9 +209,9 @@ fn check_same(cluster: &LocalCluster, args: &ClusterInit, count: u16) -> Result<
         return Ok(());
     }
     let name = &cluster.name;
-    Err(CliError::new(Exit::Conflict, format!("the local cluster {name:?} exists and differs"))
+    Err(CliError::new(Exit::Conflict, format!("local cluster {name:?} already exists with different settings"))
         .why(differences.join("; "))
-        .hint(format!("start another beside it: --name NAME, or remove it: dcache cluster destroy {name}")))
+        .hint(format!("start a second cluster with --name NAME, or remove this one: dcache cluster destroy {name}")))
 }
 
 fn print_plan(app: &App, args: &ClusterInit, cluster: &LocalCluster, missing: &[usize]) -> Result<Exit> {
@@ -240,14 +242,15 @@ fn announce(app: &App, cluster: &LocalCluster, is_new: bool, missing: &[usize]) 
             let holder = holder_of(GATEWAY_PORT).unwrap_or_else(|| "another process".into());
             let gateway = first.ports.gateway;
             app.out.status(&format!(
-                "  {GATEWAY_PORT} is taken by {holder}: the gateway is {gateway}, redis-cli -p {gateway}"
+                "  port {GATEWAY_PORT} is in use by {holder}, so the gateway is on port {gateway}: \
+                     redis-cli -p {gateway}"
             ));
         }
         return;
     }
     let gone: Vec<&str> = missing.iter().map(|&index| cluster.nodes[index].name.as_str()).collect();
     let what = if gone.len() == 1 { "is" } else { "are" };
-    app.out.status(&format!("{} of {name:?} {what} not running; starting again on the same data", gone.join(", ")));
+    app.out.status(&format!("{} of {name:?} {what} not running; restarting with the existing data", gone.join(", ")));
 }
 
 async fn already_running(app: &App, cluster: &LocalCluster) -> Result<Exit> {
@@ -256,15 +259,15 @@ async fn already_running(app: &App, cluster: &LocalCluster) -> Result<Exit> {
             let pid = node.pid.unwrap_or_default();
             return Err(CliError::from(error)
                 .hint(format!(
-                    "node {} (process {pid}) runs and does not answer; see {}",
+                    "node {} (process {pid}) is running but not responding; see {}",
                     node.name,
                     node.log.display()
                 ))
-                .hint(format!("stop all: dcache cluster destroy {}", cluster.name)));
+                .hint(format!("stop all nodes: dcache cluster destroy {}", cluster.name)));
         }
     }
     cluster.save_context()?;
-    app.out.status(&format!("{} is already running, nothing to do", cluster.name));
+    app.out.status(&format!("{} is already running; nothing to do", cluster.name));
     if app.out.is_machine() {
         let response = LocalOutput { name: &cluster.name, outcome: "alreadyRunning", nodes: &cluster.nodes };
         app.out.object("LocalCluster", &response)?;
@@ -326,11 +329,11 @@ async fn start(
     // sync.
     let in_sync = await_ready(app, cluster, until, !is_formed).await?;
     let (sign, count) = (paint(Style::Green, "✔"), cluster.partitions);
-    let verb = if is_formed { "complete again" } else { "formed" };
+    let verb = if is_formed { "all nodes running" } else { "created" };
     let replicas = match cluster.replicas {
         0 => String::new(),
-        _ if in_sync == count => ", every copy in sync".into(),
-        _ => format!(", {in_sync} with every copy in sync, the others are being built"),
+        _ if in_sync == count => ", all replicas in sync".into(),
+        _ => format!(", {in_sync} fully replicated, the rest still syncing"),
     };
     let seconds = begun.elapsed().as_secs_f64();
     app.out.status(&format!("  {sign} {verb}, {count}/{count} partitions covered{replicas}   {seconds:.2} s"));
@@ -367,7 +370,7 @@ fn spawn(cluster: &mut LocalCluster, index: usize) -> Result<Child> {
     let others = cluster.nodes.iter().enumerate().filter(|(other, _)| cluster.is_known && *other != index);
     let others: Vec<String> = others.map(|(_, node)| local_address(node.ports.peers)).collect();
     let node = &mut cluster.nodes[index];
-    let program = std::env::current_exe().context("cannot find this program's own file")?;
+    let program = std::env::current_exe().context("cannot find the dcache executable")?;
     let open_log = || -> std::io::Result<File> {
         fs::create_dir_all(node.log.parent().unwrap_or(Path::new(".")))?;
         File::options().append(true).create(true).mode(0o600).open(&node.log)
@@ -415,7 +418,7 @@ async fn await_node(
             break Ok(identity);
         }
         if let Some(child) = children.get_mut(&index)
-            && let Some(status) = child.try_wait().context("cannot watch a node")?
+            && let Some(status) = child.try_wait().context("cannot check the status of a node process")?
         {
             let log = last_lines(&node.log, 8);
             if tries < PORT_TRIES && lost_a_port(&log) {
@@ -425,14 +428,14 @@ async fn await_node(
                 cluster.save()?;
                 continue;
             }
-            break Err(CliError::failed(format!("node {} ended while starting ({status})", node.name))
+            break Err(CliError::failed(format!("node {} exited during startup ({status})", node.name))
                 .why(format!("\n{log}"))
-                .hint(format!("its log: {}", node.log.display())));
+                .hint(format!("see its log: {}", node.log.display())));
         }
         if Instant::now() >= until {
-            break Err(CliError::new(Exit::Timeout, format!("node {} did not answer in time", node.name))
+            break Err(CliError::new(Exit::Timeout, format!("node {} did not respond in time", node.name))
                 .why(format!("\n{}", last_lines(&node.log, 8)))
-                .hint("give it longer: --wait-timeout 2m"));
+                .hint("increase the timeout: --wait-timeout 2m"));
         }
         spinner.tick();
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -474,10 +477,10 @@ async fn await_ready(app: &App, cluster: &LocalCluster, until: Instant, waits_fo
             spinner.finish();
             return Err(CliError::new(
                 Exit::Timeout,
-                "the nodes are running but did not serve every partition in time",
+                "the nodes are running, but some partitions were still not served at the timeout",
             )
-            .hint("see what is missing: dcache cluster status, and the logs of the nodes")
-            .hint("give it longer: --wait-timeout 2m"));
+            .hint("check dcache cluster status and the nodes' logs")
+            .hint("increase the timeout: --wait-timeout 2m"));
         }
         spinner.tick();
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -509,8 +512,8 @@ pub async fn destroy(app: &App, args: &ClusterDestroy) -> Result<Exit> {
         let error = CliError::no_such("local cluster", name, known.iter().map(String::as_str));
         return Err(match is_context {
             true => error
-                .why("it is a context of a cluster that was not started by `cluster init --local`")
-                .hint(format!("forget the context alone: dcache context remove {name}")),
+                .why("this context refers to a cluster that was not started by `cluster init --local`")
+                .hint(format!("to remove only the context: dcache context remove {name}")),
             false => error,
         });
     }
@@ -519,20 +522,20 @@ pub async fn destroy(app: &App, args: &ClusterDestroy) -> Result<Exit> {
         return Err(CliError::no_such("local cluster", name, []));
     };
     let running = cluster.nodes.iter().filter(|node| LocalCluster::is_running(node)).count();
-    let what = format!("{running} of {} nodes run; their data in {}", cluster.nodes.len(), cluster.data_dir.display());
+    let what = format!("{running} of {} nodes running, data in {}", cluster.nodes.len(), cluster.data_dir.display());
     if args.dry_run {
         app.out.status(&format!("would stop and remove {name}: {what}"));
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     let protected = Profiles::load()?.contexts.get(name).is_some_and(|context| context.protected);
-    let target = Target { context: Some(name.into()), protected, source: "its name", ..Target::default() };
+    let target = Target { context: Some(name.into()), protected, source: "the command line", ..Target::default() };
     app.out.status(&format!("{name}: {what}"));
-    app.confirm(&format!("Stop {name} and drop its data?"), Danger::Moderate, &target)?;
+    app.confirm(&format!("Stop {name} and delete its data?"), Danger::Moderate, &target)?;
     let mut signals = CliSignals::listen()?;
     stop(&cluster.nodes, false, &mut signals).await;
     cluster.remove()?;
-    app.out.status(&format!("{} {name} stopped, data dropped, context removed", paint(Style::Green, "✔")));
+    app.out.status(&format!("{} {name} stopped, data deleted, context removed", paint(Style::Green, "✔")));
     if app.out.is_machine() {
         app.out.object("LocalCluster", &LocalOutput { name, outcome: "destroyed", nodes: &[] })?;
     }

@@ -19,16 +19,16 @@ const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 const LATE_MS: u64 = 5_000;
 
 const COLUMNS: &[Column] = &[
-    Column::new("TIME", "by the node's clock"),
+    Column::new("TIME", "time of the line, by the node's clock"),
     Column::new("LEVEL", "error, warn, info, debug or trace"),
-    Column::new("NODE", "whose log it is in"),
-    Column::new("LINE", "the message, and what it is about"),
+    Column::new("NODE", "node that logged the line"),
+    Column::new("LINE", "log message and its fields"),
 ];
 
 const FILTER_COLUMNS: &[Column] = &[
-    Column::new("NODE", "its name"),
-    Column::new("TAKES", "as DCACHE_LOG says it"),
-    Column::new("UNTIL", "when it goes back to what it was at the start; -: that is what it is"),
+    Column::new("NODE", "node name"),
+    Column::new("TAKES", "current log filter, in DCACHE_LOG syntax"),
+    Column::new("UNTIL", "time until the startup filter is restored, or - if it is in effect"),
 ];
 
 pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
@@ -55,7 +55,7 @@ pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
         if page.missing.is_empty() {
             return Ok(Exit::Ok);
         }
-        app.out.status(&format!("without {}: no answer", clean(&page.missing.join(", "))));
+        app.out.status(&format!("results are incomplete: no response from {}", clean(&page.missing.join(", "))));
         return Ok(Exit::Partial);
     }
     let mut shown = BTreeSet::new();
@@ -127,6 +127,6 @@ pub async fn level(app: &App, args: &NodeLogLevel) -> Result<Exit> {
     if filters.missing.is_empty() {
         return Ok(Exit::Ok);
     }
-    app.out.status(&format!("without {}: no answer", clean(&filters.missing.join(", "))));
+    app.out.status(&format!("results are incomplete: no response from {}", clean(&filters.missing.join(", "))));
     Ok(Exit::Partial)
 }

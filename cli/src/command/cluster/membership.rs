@@ -34,11 +34,11 @@ fn holdings(node: &NodeStatus) -> String {
     let count =
         |count: u16, one: &str, more: &str| if count == 1 { format!("1 {one}") } else { format!("{count} {more}") };
     let primaries = count(node.partitions, "primary", "primaries");
-    format!("{primaries} and {}", count(node.backups, "further copy", "further copies"))
+    format!("{primaries} and {}", count(node.backups, "replica", "replicas"))
 }
 
 fn describe_plan(app: &App) -> Result<Exit> {
-    app.out.describe(&[], "Plan with --dry-run, Operation without", plan::FIELDS)?;
+    app.out.describe(&[], "Plan (with --dry-run) or Operation", plan::FIELDS)?;
     Ok(Exit::Ok)
 }
 
@@ -65,12 +65,12 @@ pub async fn add(app: &App, args: &ClusterAdd) -> Result<Exit> {
     };
     if wanted.is_empty() {
         let text = match args.nodes.len() {
-            0 => "no node that is up has joined and waits to be added".to_string(),
-            1 => format!("{} is added already", clean(&args.nodes[0])),
-            _ => "all of them are added already".to_string(),
+            0 => "no running node is waiting to be added".to_string(),
+            1 => format!("{} has already been added", clean(&args.nodes[0])),
+            _ => "all of these nodes have already been added".to_string(),
         };
         app.out.status(&text);
-        app.out.next("is it even? dcache rebalance --plan");
+        app.out.next("check the balance: dcache rebalance --plan");
         return Ok(Exit::Ok);
     }
     let nodes = wanted.iter().map(|node| node.name.clone()).collect();
@@ -96,9 +96,9 @@ fn by_name_or_address<'a>(status: &'a ClusterStatus, text: &str) -> Result<&'a N
     match status.nodes.iter().find(has_address) {
         Some(node) => Ok(node),
         None if text.contains(':') => {
-            Err(CliError::new(Exit::NotFound, format!("no node of the cluster is at {text}"))
-                .why("a node joins first, then it is added")
-                .hint("start it with: dcache node start --join HOST:PORT of the peers door of any node"))
+            Err(CliError::new(Exit::NotFound, format!("no node in the cluster has the address {text}"))
+                .why("a node must join the cluster before it can be added")
+                .hint("start it with the peer address of any member: dcache node start --join HOST:PORT"))
         }
         None => node::find(status, text),
     }
@@ -117,8 +117,8 @@ pub async fn drain(app: &App, args: &ClusterDrain) -> Result<Exit> {
     }
     if node.share == Share::Drained && holds_nothing(node) && running.is_none() {
         let name = clean(&node.name);
-        app.out.status(&format!("{name} is drained already"));
-        app.out.next(&format!("dcache cluster remove {name}     or put it back: dcache cluster undrain {name}"));
+        app.out.status(&format!("{name} is already drained"));
+        app.out.next(&format!("dcache cluster remove {name}     or undo: dcache cluster undrain {name}"));
         return Ok(Exit::Ok);
     }
     let question = |_: &Plan| (format!("Drain {}?", clean(&args.node)), Some(Danger::Moderate));
@@ -179,7 +179,7 @@ pub async fn undrain(app: &App, args: &ClusterUndrain) -> Result<Exit> {
     let name = clean(&node.name);
     match node.share {
         Share::Full => {
-            app.out.status(&format!("{name} may hold its share already"));
+            app.out.status(&format!("{name} is not drained; nothing to do"));
             return Ok(Exit::Ok);
         }
         Share::Joined => {
@@ -189,12 +189,12 @@ pub async fn undrain(app: &App, args: &ClusterUndrain) -> Result<Exit> {
         Share::Drained => {}
     }
     if args.dry_run {
-        app.out.status(&format!("would let {name} hold its share again; nothing moves by that"));
+        app.out.status(&format!("would allow {name} to hold partitions again; no data would move"));
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     control.undrain(&args.node).await?;
-    app.out.status(&format!("{} {name} may hold its share again; nothing has moved yet", paint(Style::Green, "✔")));
+    app.out.status(&format!("{} {name} can hold partitions again; no data has moved yet", paint(Style::Green, "✔")));
     app.out.next("dcache rebalance --plan");
     Ok(Exit::Ok)
 }
@@ -214,13 +214,13 @@ pub async fn remove(app: &App, args: &ClusterRemove) -> Result<Exit> {
     let is_empty = holds_nothing(node);
     if !is_empty && !args.drain && !args.start.dry_run {
         return Err(CliError::new(Exit::Conflict, format!("cannot remove {name}: it holds {}", holdings(node)))
-            .hint(format!("move them away, then remove it: dcache cluster drain {name}, dcache cluster remove {name}"))
-            .hint(format!("both at once: dcache cluster remove {name} --drain")));
+            .hint(format!("drain it first: dcache cluster drain {name}, then dcache cluster remove {name}"))
+            .hint(format!("or do both in one step: dcache cluster remove {name} --drain")));
     }
     let confirm = |plan: &Plan| {
         // Check the plan too, because the node may have received partitions since its status was fetched.
         let danger = (!is_empty || !plan.moves.is_empty()).then_some(Danger::Severe(&args.node));
-        (format!("Move everything off {name} and take it out of the cluster?"), danger)
+        (format!("Move all partitions off {name} and remove it from the cluster?"), danger)
     };
     carry_out(app, &control, OperationKind::Remove, vec![args.node.clone()], &args.start, running, confirm).await
 }
@@ -253,37 +253,39 @@ pub async fn forget(app: &App, args: &ClusterForget) -> Result<Exit> {
     let Some(node) = member(app, &control, &status, &args.node).await? else { return Ok(Exit::Ok) };
     let name = clean(&node.name);
     if node.state == NodeState::Up {
-        let error = CliError::new(Exit::Conflict, format!("{name} is up; only a dead node is forgotten"));
+        let error = CliError::new(Exit::Conflict, format!("cannot forget {name}: the cluster considers it up"));
         return Err(match node.reachable {
-            true => error.hint(format!("take it out in order: dcache cluster remove {name} --drain")),
-            false if !status.quorum => error
-                .why("it does not answer, but without a quorum nobody can agree that it is gone")
-                .hint("bring back enough voters; if most are gone for good: dcache cluster recover"),
+            true => error.hint(format!("remove it gracefully: dcache cluster remove {name} --drain")),
+            false if !status.quorum => {
+                error.why("it is not responding, but the cluster cannot mark it as down without a quorum").hint(
+                    "restart enough voters to restore the quorum; if most are permanently lost: dcache cluster \
+                     recover",
+                )
+            }
             false => {
-                error.why("it does not answer, but its lease has not run out yet").hint("try again in some seconds")
+                error.why("it is not responding, but its lease has not expired yet").hint("try again in a few seconds")
             }
         });
     }
     let loses = args.force == Some(SafetyCheck::LastReplica);
     let replicas = holdings(node);
     if args.dry_run {
-        app.out.status(&format!("would forget {name}, which is to hold {replicas}; they are built on other nodes"));
+        app.out.status(&format!("would forget {name} and rebuild its {replicas} on other nodes"));
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     app.out.status(&format!(
-        "{name} is down. It was to hold {replicas}; they are built on other nodes, as far as copies are left."
+        "{name} is down. Its {replicas} will be rebuilt on other nodes wherever the data has survived."
     ));
     let (question, danger) = match loses {
-        true => (
-            format!("Forget {name}, and give up the keys of which only it has a copy?"),
-            Danger::Severe(args.node.as_str()),
-        ),
-        false => (format!("Forget {name}? It cannot come back with what it has."), Danger::Moderate),
+        true => {
+            (format!("Forget {name} and lose the keys that no other node holds?"), Danger::Severe(args.node.as_str()))
+        }
+        false => (format!("Forget {name}? It will not be able to rejoin with its existing data."), Danger::Moderate),
     };
     app.confirm(&question, danger, &app.target()?)?;
     control.forget(&args.node, loses).await?;
-    app.out.status(&format!("{} {name} has left the cluster", paint(Style::Green, "✔")));
+    app.out.status(&format!("{} {name} has been removed from the cluster", paint(Style::Green, "✔")));
     app.out.next("dcache cluster status");
     Ok(Exit::Ok)
 }
@@ -294,7 +296,7 @@ pub async fn maintenance(app: &App, args: &ClusterMaintenance) -> Result<Exit> {
     let node = node::find(&status, &args.node)?;
     match args.what {
         OnOff::On => maintenance_on(app, &control, node, args).await,
-        OnOff::Off if args.time.is_some() => Err(CliError::usage("--for goes with `on`")),
+        OnOff::Off if args.time.is_some() => Err(CliError::usage("--for can only be used with `on`")),
         OnOff::Off => maintenance_off(app, &control, node, status.at_unix_ms, args.dry_run).await,
     }
 }
@@ -306,7 +308,7 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
     let serves = if node.serves() { node.partitions } else { 0 };
     if args.dry_run {
         app.out.status(&format!(
-            "would say that {name} is being worked on until {}, and hand over the {serves} partitions it serves",
+            "would put {name} in maintenance until {} and switch over the {serves} partitions that it serves",
             rfc3339_seconds(until)
         ));
         app.out.status("no changes made");
@@ -314,18 +316,22 @@ async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &
     }
     let target = app.target()?;
     if target.protected {
-        app.confirm(&format!("Have other nodes serve what {name} serves?"), Danger::Moderate, &target)?;
+        app.confirm(
+            &format!("Put {name} in maintenance and switch its partitions over to other nodes?"),
+            Danger::Moderate,
+            &target,
+        )?;
     }
     // Enter maintenance before the switchover, so that no partition fails back to the node in between.
     control.maintenance(&args.node, until).await?;
     app.out.status(&format!("{} {name} is in maintenance until {}", paint(Style::Green, "✔"), rfc3339_seconds(until)));
     if serves == 0 {
-        app.out.next(&format!("when it is back: dcache cluster maintenance off {name}"));
+        app.out.next(&format!("to end maintenance: dcache cluster maintenance off {name}"));
         return Ok(Exit::Ok);
     }
     let result = control.failover(&args.node).await?;
     let exit = super::status::print_failover(app, &result);
-    app.out.next(&format!("when it is back: dcache cluster maintenance off {name}"));
+    app.out.next(&format!("to end maintenance: dcache cluster maintenance off {name}"));
     Ok(exit)
 }
 
@@ -336,12 +342,12 @@ async fn maintenance_off(app: &App, control: &Control, node: &NodeStatus, now_ms
         return Ok(Exit::Ok);
     }
     if dry_run {
-        app.out.status(&format!("would say that {name} is not being worked on any more"));
+        app.out.status(&format!("would take {name} out of maintenance"));
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
     control.maintenance(&node.name, 0).await?;
-    app.out.status(&format!("{} {name} is in maintenance no more", paint(Style::Green, "✔")));
+    app.out.status(&format!("{} {name} is no longer in maintenance", paint(Style::Green, "✔")));
     app.out.next("dcache rebalance --plan");
     Ok(Exit::Ok)
 }

@@ -18,7 +18,7 @@ use dcache_protocol::{Consistency, NamespaceSpec, Placement};
 
 pub async fn run(app: &App, verb: NamespaceVerb) -> Result<Exit> {
     if is_describing(app) {
-        let fields = ["items", "each with spec", "figures", "missing (nodes that did not answer)"];
+        let fields = ["items", "each with spec", "figures", "missing (nodes that did not respond)"];
         app.out.describe(COLUMNS, "NamespaceList, Namespace", &fields)?;
         return Ok(Exit::Ok);
     }
@@ -33,31 +33,38 @@ pub async fn run(app: &App, verb: NamespaceVerb) -> Result<Exit> {
 }
 
 const COLUMNS: &[Column] = &[
-    Column::new("NAMESPACE", "its name"),
-    Column::new("MATCH", "which keys"),
-    Column::new("EVICTION", "what goes when space is needed"),
-    Column::new("CONSISTENCY", "what is promised about its copies"),
-    Column::new("READS", "who answers reads, and how they are known to be new enough").wide(),
-    Column::new("REPLICAS", "further copies of its entries; - for as many as the cluster keeps").number().wide(),
-    Column::new("ITEMS", "entries, without their copies; about, while copies are made").number(),
-    Column::new("STORED", "bytes of its keys and values, copies included").number().wide(),
-    Column::new("MEM", "memory of its entries and their copies, on all nodes").number(),
-    Column::new("MAX", "most of it on each node").number(),
-    Column::new("MIN", "what no other namespace can take of it, on each node").number().wide(),
-    Column::new("TTL", "time to live of writes that give none").number(),
-    Column::new("MAX-TTL", "longest time to live").number(),
-    Column::new("JITTER", "how much of a time to live is left to chance").number().wide(),
-    Column::new("GRACE", "how long an expired value stays while one reader makes it anew").number().wide(),
-    Column::new("LEASE", "how long that reader has").number().wide(),
-    Column::new("AHEAD", "how long before the end of a value's time that begins").number().wide(),
-    Column::new("FILLS", "the longest time from a miss to its write").number().wide(),
-    Column::new("SETTLE", "how far the source may lag behind an invalidation").number().wide(),
-    Column::new("TAGS", "tags that keys have by their names").wide(),
-    Column::new("PERSIST", "when its keys are written to disk").wide(),
-    Column::new("HIT", "hits of lookups since the nodes' start").number(),
-    Column::new("EVICTED", "entries evicted").number(),
-    Column::new("EXPIRED", "entries expired").number().wide(),
-    Column::new("REFUSED", "writes refused for lack of space").number().wide(),
+    Column::new("NAMESPACE", "namespace name"),
+    Column::new("MATCH", "key prefix or database that the namespace matches"),
+    Column::new("EVICTION", "eviction policy"),
+    Column::new("CONSISTENCY", "consistency level"),
+    Column::new("READS", "read mode, which sets the nodes that serve reads and their freshness guarantee").wide(),
+    Column::new("REPLICAS", "number of replicas, or - for the cluster's replica count").number().wide(),
+    Column::new("ITEMS", "number of keys, excluding replicas; approximate while replicas are syncing").number(),
+    Column::new("STORED", "size of keys and values, including replicas").number().wide(),
+    Column::new("MEM", "memory used on all nodes, including replicas").number(),
+    Column::new("MAX", "memory limit per node").number(),
+    Column::new("MIN", "memory per node that other namespaces cannot take").number().wide(),
+    Column::new("TTL", "TTL for writes that do not specify one").number(),
+    Column::new("MAX-TTL", "maximum TTL").number(),
+    Column::new("JITTER", "maximum random reduction of a TTL").number().wide(),
+    Column::new(
+        "GRACE",
+        "stale-while-revalidate window: time that an expired value is served while one client refreshes it",
+    )
+    .number()
+    .wide(),
+    Column::new("LEASE", "time that a client has to refresh a value").number().wide(),
+    Column::new("AHEAD", "refresh-ahead time: how long before expiry a refresh starts").number().wide(),
+    Column::new("FILLS", "fill guard window: the longest time from a miss to its write").number().wide(),
+    Column::new("SETTLE", "source lag window: the maximum lag of the data source after an invalidation")
+        .number()
+        .wide(),
+    Column::new("TAGS", "rules that derive tags from key names").wide(),
+    Column::new("PERSIST", "schedule for writing keys to disk").wide(),
+    Column::new("HIT", "hit ratio since the nodes started").number(),
+    Column::new("EVICTED", "number of keys evicted").number(),
+    Column::new("EXPIRED", "number of keys expired").number().wide(),
+    Column::new("REFUSED", "number of writes rejected for lack of memory").number().wide(),
 ];
 
 /// Formats a namespace as a table row. `held` is the average number of nodes that hold an entry in a namespace with the
@@ -108,7 +115,7 @@ fn held(status: &ClusterStatus) -> f64 {
 
 /// Formats a per-node limit, labeled to distinguish it from the cluster-wide memory usage next to it.
 fn a_node(bytes: u64) -> String {
-    format!("{} a node", format_size(bytes))
+    format!("{} per node", format_size(bytes))
 }
 
 fn reads(spec: &NamespaceSpec) -> String {
@@ -116,7 +123,7 @@ fn reads(spec: &NamespaceSpec) -> String {
         (Consistency::Strong, _) => spec.strong_read.to_string(),
         (Consistency::Eventual, Reads::Primary) => spec.reads.to_string(),
         (Consistency::Eventual, Reads::Any) => {
-            format!("any, {} behind at most", format_duration_ms(spec.max_staleness().as_millis() as u64))
+            format!("any, at most {} stale", format_duration_ms(spec.max_staleness().as_millis() as u64))
         }
     }
 }
@@ -138,7 +145,7 @@ fn warn_missing_nodes(app: &App, namespace: &NamespaceStatus) -> Exit {
     if namespace.missing.is_empty() {
         return Exit::Ok;
     }
-    app.out.status(&format!("without the figures of {}: no answer", clean(&namespace.missing.join(", "))));
+    app.out.status(&format!("statistics are incomplete: no response from {}", clean(&namespace.missing.join(", "))));
     Exit::Partial
 }
 
@@ -169,7 +176,7 @@ fn chosen(choices: &[PolicyChoice]) -> Vec<String> {
     let mut lines = Vec::new();
     for choice in choices {
         let since = match choice.since_ms {
-            None => "from the start".to_string(),
+            None => "since startup".to_string(),
             Some(at_ms) => format!("since {}", rfc3339(at_ms)),
         };
         lines.push(format!("  {:11}  {} on {} {since}", "auto", choice.policy, clean(&choice.node)));
@@ -194,11 +201,14 @@ async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Exit> 
     };
     let name = match (&args.name, &given) {
         (Some(name), Some(spec)) if *name != spec.name => {
-            return Err(CliError::usage(format!("the file names {:?}, the command line {name:?}", spec.name)));
+            return Err(CliError::usage(format!(
+                "the namespace is named {:?} in the file but {name:?} on the command line",
+                spec.name
+            )));
         }
         (Some(name), _) => name.clone(),
         (None, Some(spec)) => spec.name.clone(),
-        (None, None) => return Err(CliError::usage("which namespace?").hint("give its name, or a file with -f")),
+        (None, None) => return Err(CliError::usage("no namespace specified").hint("pass a name, or a file with -f")),
     };
     let before = control.namespaces().await?.into_iter().map(|n| n.spec).find(|spec| spec.name == name);
     let after = match given {
@@ -219,14 +229,14 @@ async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Exit> 
 }
 
 fn check(spec: &NamespaceSpec) -> Result<()> {
-    spec.check().map_err(|why| CliError::usage(format!("namespace {} cannot be so", spec.name)).why(why))
+    spec.check().map_err(|why| CliError::usage(format!("invalid settings for namespace {}", spec.name)).why(why))
 }
 
 /// Opens the namespace in the user's editor, in the format of `namespace set -f`, then applies the changes.
 async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
     let before = find(control, name).await?.spec;
     let text = serde_yaml::to_string(&before).map_err(|error| CliError::failed(error.to_string()))?;
-    let text = format!("# Namespace {name}. Its fields: dcache help config\n{text}");
+    let text = format!("# Namespace {name}. For the available fields, see dcache help config\n{text}");
     let Some(edited) = crate::edit::edit(&text, app.global.no_input)? else {
         app.out.status("nothing was changed");
         return Ok(Exit::Ok);
@@ -234,14 +244,17 @@ async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
     let changed = async {
         let after = spec_files::load_namespace(edited.path())?;
         if after.name != name {
-            return Err(CliError::usage(format!("the name is {:?} now, and namespaces keep theirs", after.name)));
+            return Err(CliError::usage(format!(
+                "cannot rename the namespace to {:?}: namespace names cannot be changed",
+                after.name
+            )));
         }
         check(&after)?;
         carry_out(app, control, Some(before), after).await
     };
     match changed.await {
         Ok(exit) => Ok(exit),
-        Err(error) => Err(error.hint(format!("what you wrote is in {}", edited.keep()?.display()))),
+        Err(error) => Err(error.hint(format!("your edits are saved in {}", edited.keep()?.display()))),
     }
 }
 
@@ -249,7 +262,7 @@ async fn carry_out(app: &App, control: &Control, before: Option<NamespaceSpec>, 
     let (name, differences) = (after.name.clone(), differences(before.as_ref(), &after));
     let lost = lost_keys(app, before.as_ref(), Some(&after)).await?;
     if differences.is_empty() {
-        app.out.status(&format!("{name} is so already, nothing to do"));
+        app.out.status(&format!("{name} is already up to date; nothing to do"));
     } else if let Some(lost) = lost {
         app.confirm(
             &format!("{} {name} ({})? {lost}", verb(&before), differences.join("; ")),
@@ -291,7 +304,8 @@ async fn lost_keys(app: &App, before: Option<&NamespaceSpec>, after: Option<&Nam
         gateway.call(&[&b"SELECT"[..], number.to_string().as_bytes()]).await?;
         if let Value::Integer(keys @ 1..) = gateway.call(&[b"DBSIZE"]).await? {
             lost.push(format!(
-                "{keys} keys of database {number} would be LOST: those of a pinned database live elsewhere."
+                "{keys} keys in database {number} would be LOST, because pinning or unpinning changes \
+                     where keys are stored."
             ));
         }
     }
@@ -319,8 +333,8 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
         spec.matches = Some(Match::Database(number));
     }
     if spec.matches.is_none() && name != DEFAULT {
-        return Err(CliError::usage(format!("which keys belong to the new namespace {name}?"))
-            .hint("say --prefix TEXT or --database N"));
+        return Err(CliError::usage(format!("the new namespace {name} needs a rule that selects its keys"))
+            .hint("pass --prefix TEXT or --database N"));
     }
     spec.eviction = args.eviction.unwrap_or(spec.eviction);
     spec.consistency = args.consistency.unwrap_or(spec.consistency);
@@ -376,21 +390,21 @@ fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<Str
             ("default TTL", maybe(spec.default_ttl_ms, format_duration_ms)),
             ("maximum TTL", maybe(spec.max_ttl_ms, format_duration_ms)),
             ("TTL jitter", maybe(spec.ttl_jitter_percent, format_percent)),
-            ("grace", maybe(spec.grace_ms, format_duration_ms)),
+            ("stale-while-revalidate", maybe(spec.grace_ms, format_duration_ms)),
             ("lease", maybe(spec.lease_ms, format_duration_ms)),
-            ("made anew ahead", maybe(spec.ahead_ms, format_duration_ms)),
-            ("fills", maybe(spec.fills_ms, format_duration_ms)),
-            ("settle", maybe(spec.settle_ms, format_duration_ms)),
+            ("refresh-ahead", maybe(spec.ahead_ms, format_duration_ms)),
+            ("fill guard", maybe(spec.fills_ms, format_duration_ms)),
+            ("source lag", maybe(spec.settle_ms, format_duration_ms)),
             ("tags", if spec.tags.is_empty() { "none".into() } else { spec.tags.join(" ") }),
             ("consistency", spec.consistency.to_string()),
-            ("replicas", spec.replicas.map_or_else(|| "as the cluster".into(), |replicas| replicas.to_string())),
-            ("least in sync", maybe(spec.min_in_sync.map(u64::from), |least| least.to_string())),
-            ("strong reads by", spec.strong_read.to_string()),
-            ("reads by", spec.reads.to_string()),
-            ("staleness", maybe(spec.max_staleness_ms, format_duration_ms)),
-            ("writes in a minority", if spec.minority_writes { "yes" } else { "no" }.into()),
+            ("replicas", spec.replicas.map_or_else(|| "cluster default".into(), |replicas| replicas.to_string())),
+            ("minimum in sync", maybe(spec.min_in_sync.map(u64::from), |least| least.to_string())),
+            ("strong read mode", spec.strong_read.to_string()),
+            ("read mode", spec.reads.to_string()),
+            ("maximum staleness", maybe(spec.max_staleness_ms, format_duration_ms)),
+            ("minority writes", if spec.minority_writes { "yes" } else { "no" }.into()),
             ("placement", spec.placement.to_string()),
-            ("written to disk", spec.persist.map_or_else(|| "as default".into(), |persist| persist.to_string())),
+            ("persistence", spec.persist.map_or_else(|| "inherited".into(), |persist| persist.to_string())),
         ]
     };
     let after = described(after);
@@ -411,11 +425,11 @@ async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> R
     let what = format!("namespace {} with {items} keys ({size})", clean(name));
     if name == DEFAULT {
         return Err(CliError::usage("namespace `default` cannot be deleted")
-            .why("every key belongs to some namespace, and this one takes what no other does"));
+            .why("every key must belong to a namespace, and this one holds the keys that match no other"));
     }
     let lost = lost_keys(app, Some(&namespace.spec), None).await?;
     if is_dry_run {
-        let keys = lost.unwrap_or_else(|| "its keys would fall to the next match".into());
+        let keys = lost.unwrap_or_else(|| "its keys would move to the next matching namespace".into());
         app.out.status(&format!("would delete {what}; {keys}"));
         app.out.status("no changes made");
         return Ok(Exit::Ok);
@@ -423,7 +437,7 @@ async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> R
     match lost {
         Some(lost) => app.confirm(&format!("Delete {what}? {lost}"), Danger::Severe(name), &app.target()?)?,
         None => {
-            let question = format!("Delete {what}? Its keys stay, under the next match.");
+            let question = format!("Delete {what}? Its keys will move to the next matching namespace.");
             app.confirm(&question, Danger::Moderate, &app.target()?)?;
         }
     }
@@ -470,7 +484,7 @@ mod tests {
         let fourth = changed(Some(&third), "s", &fourth).expect("valid");
         assert_eq!(
             differences(Some(&third), &fourth),
-            ["grace none -> 5m", "lease none -> 5s", "made anew ahead none -> 2s"]
+            ["stale-while-revalidate none -> 5m", "lease none -> 5s", "refresh-ahead none -> 2s"]
         );
         assert_eq!(changed(Some(&fourth), "s", &args(&["s", "--grace", "none"])).expect("valid"), third);
         assert_eq!(changed(None, "s", &args(&["s"])).expect_err("no match").exit, Exit::Usage);
@@ -488,7 +502,7 @@ mod tests {
         assert_eq!(
             chosen(&[choice("n1", None), choice("n2", Some(1_000))]),
             [
-                "  auto         lhd on n1 from the start",
+                "  auto         lhd on n1 since startup",
                 "               it misses 0.2, lru 0.3",
                 "  auto         lhd on n2 since 1970-01-01T00:00:01.000Z",
                 "               it misses 0.2, lru 0.3",

@@ -60,7 +60,7 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     }
     // Resolve the path now, so that a restart runs the new binary if this one is replaced on disk in the meantime.
     let program =
-        std::env::current_exe().map_err(|error| CliError::failed("cannot tell which program this is").why(error))?;
+        std::env::current_exe().map_err(|error| CliError::failed("cannot find the dcache executable").why(error))?;
     match dcache_node::run(options)? {
         ExitAction::Stop => Ok(Exit::Ok),
         ExitAction::Restart => {
@@ -68,7 +68,7 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
             let mut successor = Command::new(&program);
             successor.arg0(argv.next().unwrap_or_else(|| program.clone().into())).args(argv);
             let error = successor.exec();
-            Err(CliError::failed(format!("cannot start {} again", program.display())).why(error))
+            Err(CliError::failed(format!("cannot restart {}", program.display())).why(error))
         }
     }
 }
@@ -88,8 +88,8 @@ fn check(app: &App, options: &StartOptions) -> Result<Exit> {
 }
 
 const RELOAD_COLUMNS: &[Column] = &[
-    Column::new("NODE", "its name"),
-    Column::new("FILES", "whether it has certificate files: `read again` or `none`"),
+    Column::new("NODE", "node name"),
+    Column::new("FILES", "`read again` if the node reloaded its certificate files, or `none` if it has none"),
 ];
 
 pub async fn reload(app: &App, name: Option<&str>) -> Result<Exit> {
@@ -110,7 +110,7 @@ pub async fn reload(app: &App, name: Option<&str>) -> Result<Exit> {
         result.items.iter().for_each(|each| table.row(vec![clean(&each.node), files(each.has_files).into()]));
         app.out.table(&table)?;
         if result.items.iter().any(|each| each.has_files) {
-            app.out.next("what they found: dcache node logs --since 1m");
+            app.out.next("check the result: dcache node logs --since 1m");
         }
     }
     Ok(key_usage::warn_missing_nodes(app, &result.missing))
@@ -118,29 +118,29 @@ pub async fn reload(app: &App, name: Option<&str>) -> Result<Exit> {
 
 /// The columns of `node list` and `cluster status`.
 pub const COLUMNS: &[Column] = &[
-    Column::new("NODE", "its name"),
-    Column::new("ZONE", "its zone"),
+    Column::new("NODE", "node name"),
+    Column::new("ZONE", "zone of the node"),
     Column::new(
         "STATE",
-        "up, silent (agreed to be up, does not answer) or down; joined, draining, drained, maint; a star marks the metadata leader",
+        "up, silent (marked up but not responding) or down; also joined, draining, drained or maint; * marks the metadata leader",
     ),
-    Column::new("PRIM", "partitions it owns").number(),
-    Column::new("COPIES", "partitions of others it holds copies of, those in sync and all").number(),
-    Column::new("ITEMS", "entries it holds").number(),
-    Column::new("MEM", "memory of its entries, and the limit").number(),
-    Column::new("OPS/S", "requests a second that it answers now, whichever node they came in at").number(),
-    Column::new("HIT", "hits of lookups in the last minute").number(),
-    Column::new("P99", "99 of 100 requests are faster").number(),
-    Column::new("UPTIME", "since its start").number(),
-    Column::new("GATEWAY", "door for any Redis client").wide(),
-    Column::new("CLUSTER", "door for cluster-aware Redis clients").wide(),
-    Column::new("CONTROL", "door of the control API").wide(),
-    Column::new("PEERS", "door for other nodes").wide(),
-    Column::new("DISK", "age of its oldest file of keys").number().wide(),
-    Column::new("WEIGHT", "share of the slots relative to others").number().wide(),
-    Column::new("VERSION", "its version").wide(),
-    Column::new("ID", "identity of its data directory").wide(),
-    Column::new("SLOTS", "ranges of slots it owns").wide(),
+    Column::new("PRIM", "number of partitions that the node serves as primary").number(),
+    Column::new("COPIES", "number of replicas that the node holds; in sync/total if some are not in sync").number(),
+    Column::new("ITEMS", "number of keys that the node holds").number(),
+    Column::new("MEM", "memory used by cached data, and the limit").number(),
+    Column::new("OPS/S", "requests per second that the node currently serves, including forwarded ones").number(),
+    Column::new("HIT", "hit ratio over the last minute").number(),
+    Column::new("P99", "99th percentile request latency").number(),
+    Column::new("UPTIME", "time since the node started").number(),
+    Column::new("GATEWAY", "address for any Redis client").wide(),
+    Column::new("CLUSTER", "address for cluster-aware Redis clients").wide(),
+    Column::new("CONTROL", "control API address").wide(),
+    Column::new("PEERS", "address for peer connections").wide(),
+    Column::new("DISK", "age of the node's oldest data file").number().wide(),
+    Column::new("WEIGHT", "relative weight for assigning partitions").number().wide(),
+    Column::new("VERSION", "version of the node").wide(),
+    Column::new("ID", "node id, which belongs to its data directory").wide(),
+    Column::new("SLOTS", "slot ranges that the node serves").wide(),
 ];
 
 /// Returns a table with one row for each node of the cluster.
@@ -195,16 +195,16 @@ fn cells(node: &NodeStatus, now_ms: u64) -> Vec<String> {
 fn on_disk(disk: &DiskStats) -> String {
     let read = match disk.partitions_read {
         0 => String::new(),
-        count => format!("; {count} read at its start"),
+        count => format!("; {count} loaded at startup"),
     };
     if let Some(why) = &disk.locked {
-        return format!("neither read nor written: {}", clean(why));
+        return format!("files cannot be read or written: {}", clean(why));
     }
     match disk.partitions {
         0 => format!("no keys yet{read}"),
         count => {
             let oldest = format_duration_ms(disk.oldest_ms);
-            format!("{count} partitions, {}, the oldest of {oldest} ago{read}", format_size(disk.bytes))
+            format!("{count} partitions, {}, oldest written {oldest} ago{read}", format_size(disk.bytes))
         }
     }
 }
@@ -235,9 +235,9 @@ fn state(node: &NodeStatus, now_ms: u64) -> String {
 
 fn share(share: Share) -> &'static str {
     match share {
-        Share::Full => "its own, by weight",
-        Share::Joined => "none yet: dcache cluster add gives it one",
-        Share::Drained => "none: it is to hold nothing",
+        Share::Full => "assigned by weight",
+        Share::Joined => "none yet; assign partitions with dcache cluster add",
+        Share::Drained => "none; the node is draining or drained",
     }
 }
 
@@ -311,7 +311,7 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
         COLUMNS.iter().position(|column| column.name == name).map(|index| cells[index].clone()).unwrap_or_default()
     };
     out.line(&format!(
-        "{}   {}   of {}",
+        "{}   {}   cluster {}",
         paint(Style::Bold, &clean(&node.name)),
         state(node, status.at_unix_ms),
         clean(&status.name)
@@ -327,7 +327,7 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
         ("peers", cell("PEERS")),
         ("partitions", format!("{} with {} slots", node.partitions, node.slots)),
         ("slots", cell("SLOTS")),
-        ("copies", format!("of {} other partitions, {} in sync", node.backups, node.backups_in_sync)),
+        ("replicas", format!("{} partitions, {} in sync", node.backups, node.backups_in_sync)),
         ("share", share(node.share).into()),
         ("memory", cell("MEM")),
         ("metadata", if node.voter { "votes" } else { "follows" }.into()),
@@ -342,20 +342,22 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
     let syncs = node.report.as_ref().map(|report| &report.replication).filter(|stats| stats.sync_bytes > 0);
     facts.extend(syncs.map(|stats| {
         let (compared, copied, bytes) = (stats.compared, stats.copied, format_size(stats.sync_bytes));
-        ("built", format!("{compared} copies compared, {copied} copied whole, {bytes} over the network"))
+        ("syncs", format!("{compared} incremental, {copied} full, {bytes} transferred"))
     }));
     match &node.report {
         Some(report) => facts.extend([
             ("items", report.items.to_string()),
             ("resident", format_size(report.resident_bytes)),
-            ("clients", format!("{} now, {} in all", report.connections, report.connections_total)),
+            ("clients", format!("{} connected, {} in total", report.connections, report.connections_total)),
             ("ops/s", cell("OPS/S")),
             ("hit ratio", cell("HIT")),
             ("p99", cell("P99")),
             ("evictions", report.traffic.evictions.to_string()),
             ("uptime", cell("UPTIME")),
         ]),
-        None => facts.push(("figures", format!("none: {}", clean(node.error.as_deref().unwrap_or("no answer"))))),
+        None => {
+            facts.push(("stats", format!("unavailable: {}", clean(node.error.as_deref().unwrap_or("no response")))))
+        }
     }
     for (what, value) in facts {
         out.line(&format!("  {what:10}  {value}"))?;

@@ -29,29 +29,29 @@ use watch::WatchEnd;
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(4);
 
 const COLUMNS: &[Column] = &[
-    Column::new("ID", "its number"),
+    Column::new("ID", "operation id"),
     Column::new("KIND", "rebalance, add, drain, remove, upgrade, restart, secure or snapshot"),
-    Column::new("NODES", "whom it is about"),
+    Column::new("NODES", "nodes that the operation applies to"),
     Column::new("STATE", "running, waits, paused, cancelling, done, failed or cancelled"),
     Column::new(
         "MOVES",
-        "made, and all; of an upgrade or a restart, nodes; of links that go over to encryption, stages; of a snapshot, partitions",
+        "completed and total moves; counts nodes for an upgrade or restart, stages for secure, and partitions for a snapshot",
     )
     .number(),
-    Column::new("BYTES", "copied, and all").number(),
-    Column::new("STARTED", "by the wall clock of the metadata leader"),
-    Column::new("TOOK", "until its end, or until now").number(),
-    Column::new("PLAN", "id of the plan it carries out").wide(),
-    Column::new("WHY", "why it failed, was cancelled or waits").wide(),
+    Column::new("BYTES", "transferred and total bytes").number(),
+    Column::new("STARTED", "start time, by the metadata leader's clock"),
+    Column::new("TOOK", "duration, or elapsed time if still in progress").number(),
+    Column::new("PLAN", "id of the plan being executed").wide(),
+    Column::new("WHY", "reason why the operation failed, was cancelled or is waiting").wide(),
 ];
 
 const MOVE_COLUMNS: &[Column] = &[
-    Column::new("PARTITION", "its number"),
-    Column::new("FROM", "who holds it before, the primary first"),
-    Column::new("TO", "who holds it after, the primary first"),
+    Column::new("PARTITION", "partition number"),
+    Column::new("FROM", "replica set before the move, primary first"),
+    Column::new("TO", "replica set after the move, primary first"),
     Column::new("STATE", "waiting, moving, done or failed"),
-    Column::new("BYTES", "to be copied, as of the plan").number(),
-    Column::new("COPIED", "percent of them").number(),
+    Column::new("BYTES", "bytes to transfer, as estimated by the plan").number(),
+    Column::new("COPIED", "percentage transferred").number(),
 ];
 
 const FIELDS: &[&str] = &[
@@ -105,9 +105,9 @@ pub async fn in_progress(control: &Control) -> Result<Option<OperationStatus>> {
 /// Returns the error for an attempt to start an operation while `status` is in progress.
 pub fn in_progress_error(status: &OperationStatus) -> CliError {
     let id = status.id;
-    CliError::new(Exit::Conflict, format!("{} is under way; one operation at a time", named(status)))
+    CliError::new(Exit::Conflict, format!("{} is in progress, and only one operation can run at a time", named(status)))
         .hint(format!("watch it: dcache op watch {id}"))
-        .hint(format!("stop it: dcache op cancel {id}"))
+        .hint(format!("cancel it: dcache op cancel {id}"))
 }
 
 /// Fetches the operation with the given id, or the one in progress if there is no id. Fails if `kinds` is not empty and
@@ -123,13 +123,13 @@ async fn find(control: &Control, name: &OpName, kinds: &[OperationKind]) -> Resu
                 .ok_or_else(|| CliError::no_such("operation", text, ids.iter().map(String::as_str)))?
         }
         None => all.into_iter().find(|status| !status.state.is_over()).ok_or_else(|| {
-            CliError::new(Exit::NotFound, "no operation is under way").hint("see the last ones: dcache op list")
+            CliError::new(Exit::NotFound, "no operation is in progress").hint("list recent operations: dcache op list")
         })?,
     };
     if !kinds.is_empty() && !kinds.contains(&found.kind) {
         let kind = kinds.first().map(ToString::to_string).unwrap_or_default();
-        return Err(CliError::new(Exit::Conflict, format!("{} is no {kind}", named(&found)))
-            .hint(format!("dcache op takes every kind: dcache op show {}", found.id)));
+        return Err(CliError::new(Exit::Conflict, format!("{} is not an operation of kind {kind}", named(&found)))
+            .hint(format!("use dcache op for any kind of operation: dcache op show {}", found.id)));
     }
     Ok(found)
 }
@@ -206,14 +206,14 @@ fn print(app: &App, status: &OperationStatus) -> Result<()> {
     out.line(&format!("{}   {}", paint(Style::Bold, &named(status)), state(status)))?;
     let fact = |what: &str, value: String| out.line(&format!("  {what:8}  {value}"));
     if let Some(held) = &status.held {
-        fact("waits", clean(held))?;
+        fact("waiting", clean(held))?;
     }
     if let Some(why) = &status.why {
         fact("why", clean(why))?;
     }
     match &status.upgrade {
         Some(upgrade) => {
-            fact("turns", how_far(status))?;
+            fact("progress", how_far(status))?;
             if let Some(now) = upgrade_step(status, upgrade) {
                 fact("now", now)?;
             }
@@ -221,9 +221,9 @@ fn print(app: &App, status: &OperationStatus) -> Result<()> {
         None if moves_nothing(status) => fact("stages", how_far(status))?,
         None if status.kind == OperationKind::Snapshot => {
             fact("written", how_far(status))?;
-            fact("folder", status.snapshot.as_deref().map(clean).unwrap_or_default())?;
+            fact("path", status.snapshot.as_deref().map(clean).unwrap_or_default())?;
             let rate = status.pace.rate_bytes;
-            fact("pace", if rate == 0 { "unlimited".into() } else { format!("{}/s a node", format_size(rate)) })?;
+            fact("pace", if rate == 0 { "unlimited".into() } else { format!("{}/s per node", format_size(rate)) })?;
         }
         None => facts_of_moves(status).into_iter().try_for_each(|(what, value)| fact(what, value))?,
     }
@@ -231,7 +231,7 @@ fn print(app: &App, status: &OperationStatus) -> Result<()> {
     fact("started", rfc3339_seconds(status.started_unix_ms))?;
     match status.ended_unix_ms {
         Some(ended) => fact("ended", format!("{}, after {}", rfc3339_seconds(ended), took(status)))?,
-        None => fact("for", took(status))?,
+        None => fact("elapsed", took(status))?,
     }
     for (number, each) in status.moving.iter().enumerate() {
         fact(if number == 0 { "now" } else { "" }, describe::moving(each))?;
@@ -245,7 +245,8 @@ fn print(app: &App, status: &OperationStatus) -> Result<()> {
 
 fn facts_of_moves(status: &OperationStatus) -> Vec<(&'static str, String)> {
     let OperationStatus { moves_done, moves_total, moves_failed, .. } = status;
-    let moves = format!("{moves_done} of {moves_total} made, {moves_failed} failed, {} under way", status.moving.len());
+    let moves =
+        format!("{moves_done} of {moves_total} done, {moves_failed} failed, {} in progress", status.moving.len());
     let bytes = format!("{} of {}", format_size(status.bytes_done), format_size(status.bytes_total));
     let mut facts = vec![("moves", moves), ("bytes", bytes)];
     if !status.state.is_over() {
@@ -258,11 +259,15 @@ fn facts_of_moves(status: &OperationStatus) -> Vec<(&'static str, String)> {
 
 fn print_moves(app: &App, status: &OperationStatus) -> Result<()> {
     if status.state.is_over() {
-        app.out.status("its moves are not kept now that it is over");
+        app.out.status("individual moves are not kept after an operation finishes");
         return Ok(());
     }
     if moves_nothing(status) {
-        app.out.status(&format!("{} moves nothing; how far it is: dcache op show {}", named(status), status.id));
+        app.out.status(&format!(
+            "{} does not move partitions; to see its progress: dcache op show {}",
+            named(status),
+            status.id
+        ));
         return Ok(());
     }
     let mut table = Table::new(MOVE_COLUMNS);
@@ -291,13 +296,13 @@ fn print_moves(app: &App, status: &OperationStatus) -> Result<()> {
 fn pace(pace: &Pace) -> String {
     let rate = match pace.rate_bytes {
         0 => "unlimited".into(),
-        bytes => format!("{}/s a node", format_size(bytes)),
+        bytes => format!("{}/s per node", format_size(bytes)),
     };
     let guard = match pace.guard_p99_us {
-        0 => "p99 not looked at".into(),
+        0 => "p99 guard off".into(),
         us => format!("p99 may rise by {:.1} ms", us as f64 / 1000.0),
     };
-    format!("{rate}, {} moves at once, {guard}", pace.moves_at_once)
+    format!("{rate}, {} concurrent moves, {guard}", pace.moves_at_once)
 }
 
 pub async fn watch(app: &App, args: &OpWatch, kinds: &[OperationKind]) -> Result<Exit> {
@@ -314,12 +319,14 @@ pub async fn pause(app: &App, args: &OpName, kinds: &[OperationKind]) -> Result<
     let before = find(&control, args, kinds).await?;
     let status = control.pause_operation(before.id).await?;
     let so = match before.state {
-        OperationState::Paused => "is paused already".into(),
-        _ if status.kind == OperationKind::Restart => "paused: no further turn".into(),
-        _ if status.upgrade.is_some() => "paused: no further turn; nodes may go back to the build before".into(),
-        _ if status.kind == OperationKind::Snapshot => "paused: nothing is written until it goes on".into(),
-        _ if status.moving.is_empty() => "paused: no move begins".into(),
-        _ => format!("paused: the {} moves under way are finished, no other begins", status.moving.len()),
+        OperationState::Paused => "is already paused".into(),
+        _ if status.kind == OperationKind::Restart => "paused: no more nodes will be restarted".into(),
+        _ if status.upgrade.is_some() => {
+            "paused: no more nodes will be upgraded, and nodes may be rolled back to the previous version".into()
+        }
+        _ if status.kind == OperationKind::Snapshot => "paused: nothing is written until it is resumed".into(),
+        _ if status.moving.is_empty() => "paused: no new moves will start".into(),
+        _ => format!("paused: the {} moves in progress will finish, and no new moves will start", status.moving.len()),
     };
     steered(app, &status, &so, Some(format!("dcache op resume {}", status.id)))
 }
@@ -328,7 +335,7 @@ pub async fn resume(app: &App, args: &OpName, kinds: &[OperationKind]) -> Result
     let control = app.control()?;
     let before = find(&control, args, kinds).await?;
     let status = control.resume_operation(before.id).await?;
-    let so = if before.state == OperationState::Running { "is running already" } else { "goes on" };
+    let so = if before.state == OperationState::Running { "is already running" } else { "resumed" };
     steered(app, &status, so, Some(format!("dcache op watch {}", status.id)))
 }
 
@@ -336,10 +343,13 @@ pub async fn throttle(app: &App, args: &OpThrottle, kinds: &[OperationKind]) -> 
     let control = app.control()?;
     let before = find(&control, &args.name, kinds).await?;
     if moves_nothing(&before) {
-        return Err(CliError::new(Exit::Conflict, format!("{} moves nothing: it has no pace", named(&before))));
+        return Err(CliError::new(
+            Exit::Conflict,
+            format!("cannot throttle {}: it does not move data", named(&before)),
+        ));
     }
     let status = control.pace_operation(before.id, &args.pace.on(before.pace)).await?;
-    steered(app, &status, &format!("goes at {} now", pace(&status.pace)), None)
+    steered(app, &status, &format!("now runs with these limits: {}", pace(&status.pace)), None)
 }
 
 fn steered(app: &App, status: &OperationStatus, so: &str, next: Option<String>) -> Result<Exit> {
@@ -355,16 +365,20 @@ pub async fn cancel(app: &App, args: &OpCancel, kinds: &[OperationKind]) -> Resu
     let control = app.control()?;
     let before = find(&control, &args.name, kinds).await?;
     if before.state == OperationState::Cancelled {
-        return steered(app, &before, "is cancelled already", None);
+        return steered(app, &before, "is already cancelled", None);
     }
     let status = control.cancel_operation(before.id).await?;
     if args.wait.no_wait {
         let so = match status.upgrade {
-            _ if status.kind == OperationKind::Restart => "is being cancelled: no other node starts again",
-            Some(_) => "is being cancelled: every node goes on with the build it has",
-            None if status.kind == OperationKind::Snapshot => "is being cancelled: what was written is removed",
-            None if moves_nothing(&status) => "is being cancelled: links are protected as before",
-            None => "is being cancelled: what has not taken over is taken back",
+            _ if status.kind == OperationKind::Restart => "is being cancelled: no more nodes will be restarted",
+            Some(_) => "is being cancelled: every node keeps its current version",
+            None if status.kind == OperationKind::Snapshot => {
+                "is being cancelled: the partial snapshot will be deleted"
+            }
+            None if moves_nothing(&status) => {
+                "is being cancelled: peer connections return to their previous security settings"
+            }
+            None => "is being cancelled: unfinished moves will be rolled back",
         };
         return steered(app, &status, so, None);
     }
@@ -378,14 +392,14 @@ pub async fn cancel(app: &App, args: &OpCancel, kinds: &[OperationKind]) -> Resu
         }
         WatchEnd::Over(status) => Err(CliError::new(
             Exit::Conflict,
-            format!("{} was {} before it was cancelled", named(&status), status.state),
+            format!("{} reached the state {} before it could be cancelled", named(&status), status.state),
         )),
     }
 }
 
 /// Attaches to a running operation that an identical, earlier command started.
 pub async fn join(app: &App, running: OperationStatus, wait: &WaitFlags) -> Result<Exit> {
-    app.out.status(&format!("{} is under way already", named(&running)));
+    app.out.status(&format!("{} is already in progress", named(&running)));
     if wait.no_wait {
         return not_waited_for(app, &running);
     }
@@ -459,6 +473,6 @@ async fn see_through(
         }
         OperationState::Cancelled => Err(why(CliError::failed(format!("{} was cancelled", named(&status))))),
         _ => Err(why(CliError::failed(format!("{} failed", named(&status))))
-            .hint(format!("what happened: dcache op show {}", status.id))),
+            .hint(format!("see the details: dcache op show {}", status.id))),
     }
 }

@@ -14,12 +14,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 pub const COLUMNS: &[Column] = &[
-    Column::new("FROM", "who gives up a copy, or the primary; - where a copy was missing"),
-    Column::new("TO", "who gets it; - where there was a copy too many"),
-    Column::new("COPIES", "copies of partitions that go this way").number(),
-    Column::new("PRIM", "partitions whose primary goes this way").number(),
-    Column::new("BYTES", "to be copied to it").number(),
-    Column::new("MEMORY OF TARGET AFTER", "of its limit, as far as partitions stay as large as they are").number(),
+    Column::new("FROM", "node that gives up a replica or the primary role, or - if a missing replica is being added"),
+    Column::new("TO", "node that receives it, or - if a surplus replica is being dropped"),
+    Column::new("COPIES", "number of partitions whose data moves from FROM to TO").number(),
+    Column::new("PRIM", "number of partitions whose primary changes from FROM to TO").number(),
+    Column::new("BYTES", "bytes to transfer to the target").number(),
+    Column::new(
+        "MEMORY OF TARGET AFTER",
+        "percentage of the target's memory limit, assuming that partition sizes stay the same",
+    )
+    .number(),
 ];
 
 pub const FIELDS: &[&str] = &[
@@ -104,9 +108,13 @@ pub fn amount(plan: &Plan, pace: &Pace) -> String {
     let concurrency = pace.moves_at_once;
     let speed = match copying_ms(plan, pace) {
         Some(ms) => {
-            format!("about {} at {}/s a node (limit), {concurrency} at a time", about(ms), format_size(pace.rate_bytes))
+            format!(
+                "about {} at {}/s per node (limit), {concurrency} at a time",
+                about(ms),
+                format_size(pace.rate_bytes)
+            )
         }
-        None => format!("as fast as nodes can send, {concurrency} at a time"),
+        None => format!("no rate limit, {concurrency} at a time"),
     };
     format!("{}   {}   {speed}", partitions(plan.moves.len() as u64), format_size(plan.bytes))
 }
@@ -122,7 +130,7 @@ pub fn partitions(count: u64) -> String {
 /// Formats a rebalance plan for a confirmation prompt or for `--plan` output.
 pub fn rebalance_text(out: &Output, plan: &Plan, pace: &Pace) -> Result<String> {
     let mut text = format!(
-        "cluster {}   epoch {}   plan {}   imbalance of {} {:.1} % -> {:.1} %\n",
+        "cluster {}   epoch {}   plan {}   imbalance by {} {:.1} % -> {:.1} %\n",
         paint(Style::Bold, &clean(&plan.cluster)),
         plan.epoch,
         clean(&plan.id),
@@ -196,7 +204,8 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
         let replicas: u64 = held.iter().map(|share| u64::from(share.replicas_before)).sum();
         let targets: BTreeSet<&str> = plan.moves.iter().flat_map(new_holders).collect();
         let further = replicas.saturating_sub(primaries);
-        lines.push(format!("  of it   {primaries} primaries and {further} further copies, to {} nodes", targets.len()));
+        lines
+            .push(format!("  holds   {primaries} primaries and {further} replicas, moving to {} nodes", targets.len()));
     }
     lines.extend(after(plan));
     lines.extend(remarks(plan));
@@ -240,13 +249,13 @@ pub fn load(path: &Path) -> Result<Plan> {
     let unreadable = |why: String| CliError::usage(format!("cannot read {shown}")).why(why);
     let length = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?.len();
     if length > PLAN_FILE_BYTES_MAX {
-        return Err(unreadable(format!("it has {length} bytes; a plan has at most {PLAN_FILE_BYTES_MAX}")));
+        return Err(unreadable(format!("the file is {length} bytes, but a plan can be at most {PLAN_FILE_BYTES_MAX}")));
     }
     let text = std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string()))?;
     parse(&text).map_err(|why| {
-        CliError::usage(format!("{shown} is not a plan"))
+        CliError::usage(format!("{shown} is not a valid plan"))
             .why(why)
-            .hint("make one: dcache rebalance --plan --out plan.yaml")
+            .hint("create one: dcache rebalance --plan --out plan.yaml")
     })
 }
 
@@ -269,9 +278,12 @@ fn parse(text: &str) -> std::result::Result<Plan, String> {
 /// Returns the error for a plan that was computed for a different cluster epoch.
 pub fn stale(plan: &Plan, now: dcache_protocol::Epoch) -> CliError {
     let id = clean(&plan.id);
-    CliError::new(Exit::Conflict, format!("plan {id} was made for epoch {}, the cluster is at {now}", plan.epoch))
-        .why("nodes, their shares or who holds what changed since")
-        .hint("make a new plan: dcache rebalance --plan --out plan.yaml")
+    CliError::new(
+        Exit::Conflict,
+        format!("plan {id} was created at epoch {}, but the cluster is now at epoch {now}", plan.epoch),
+    )
+    .why("the nodes, their roles or the partition placement have changed since then")
+    .hint("create a new plan: dcache rebalance --plan --out plan.yaml")
 }
 
 #[cfg(test)]
@@ -332,7 +344,7 @@ mod tests {
         assert_eq!(copying_ms(&plan, &Pace { rate_bytes: 0, ..Pace::default() }), None);
         let small: Vec<(&[&str], &[&str], u64)> = vec![(&["a"], &["d"], 100); 32];
         assert_eq!(copying_ms(&self::plan(&small), &Pace::default()), Some(4000), "32 of 4 MiB");
-        let expected = "3 partitions   160 MiB   about 4s at 32.0 MiB/s a node (limit), 2 at a time";
+        let expected = "3 partitions   160 MiB   about 4s at 32.0 MiB/s per node (limit), 2 at a time";
         assert_eq!(amount(&plan, &Pace::default()), expected);
     }
 
@@ -341,7 +353,10 @@ mod tests {
         let plan = plan(&[(&["a"], &["d"], 1)]);
         let text = serde_yaml::to_string(&Envelope::new("Plan", &plan)).expect("written");
         assert_eq!(parse(&text).as_ref(), Ok(&plan), "{text}");
-        assert!(parse(&text.replace("remarks:", "remark:")).expect_err("a slip").contains("remark"), "{text}");
+        assert!(
+            parse(&text.replace("remarks:", "remark:")).expect_err("a misspelled field").contains("remark"),
+            "{text}"
+        );
         assert!(parse(&text.replace("kind: Plan", "kind: Node")).is_err(), "{text}");
         let json = serde_json::to_string(&Envelope::new("Plan", &plan)).expect("written");
         assert_eq!(parse(&json), Ok(plan), "JSON is YAML");

@@ -27,8 +27,8 @@ pub async fn run(app: &App, args: Rebalance) -> Result<Exit> {
     let is_given =
         plan || flags != PlanFlags::default() || pace != PaceFlags::default() || wait != WaitFlags::default();
     if is_given {
-        return Err(CliError::usage("flags of rebalance go after its verb")
-            .hint("as in: dcache rebalance apply --rate 40MiB/s"));
+        return Err(CliError::usage("flags must come after the rebalance subcommand")
+            .hint("for example: dcache rebalance apply --rate 40MiB/s"));
     }
     match verb {
         RebalanceVerb::Apply(args) => apply(app, &args).await,
@@ -73,7 +73,7 @@ async fn show(
     match path {
         _ if made.moves.is_empty() => {}
         Some(path) => app.out.next(&format!("dcache rebalance apply {}", clean(&path.display().to_string()))),
-        None => app.out.next("keep it: dcache rebalance --plan --out plan.yaml     run it: dcache rebalance apply"),
+        None => app.out.next("save it: dcache rebalance --plan --out plan.yaml     run it: dcache rebalance apply"),
     }
     Ok(if exit_code && !made.moves.is_empty() { Exit::Changes } else { Exit::Ok })
 }
@@ -102,14 +102,18 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
     let made = match &args.file {
         None => make(&control, &args.flags).await?,
         Some(_) if args.flags != PlanFlags::default() => {
-            return Err(CliError::usage("--by and --pin are for a new plan, and the file has one")
-                .hint("make a new plan: dcache rebalance --plan --by ... --out plan.yaml"));
+            return Err(CliError::usage("--by and --pin cannot be used with a plan file")
+                .hint("create a new plan: dcache rebalance --plan --by ... --out plan.yaml"));
         }
         Some(path) => {
             let read = plan::load(path)?;
             if read.kind != OperationKind::Rebalance {
-                return Err(CliError::usage(format!("{} is the plan of a {}", path.display(), read.kind))
-                    .hint(format!("start that with its own verb: dcache cluster {}", read.kind)));
+                return Err(CliError::usage(format!(
+                    "{} is a plan for {}, not for a rebalance",
+                    path.display(),
+                    read.kind
+                ))
+                .hint(format!("use the matching command: dcache cluster {}", read.kind)));
             }
             // Request a new plan only to learn the current epoch, so that a stale plan is rejected before the prompt.
             let now = make(&control, &PlanFlags::default()).await?;

@@ -12,8 +12,8 @@ pub async fn recover(app: &App, args: &ClusterRecover) -> Result<Exit> {
     let control = app.control()?;
     let status = control.cluster().await?;
     if status.quorum {
-        return Err(CliError::new(Exit::Conflict, "the cluster has a quorum: there is nothing to recover")
-            .hint("take a node out that is gone for good: dcache cluster forget NAME"));
+        return Err(CliError::new(Exit::Conflict, "nothing to recover: the cluster has a quorum")
+            .hint("to remove a permanently failed node: dcache cluster forget NAME"));
     }
     let names = |is_wanted: fn(&&NodeStatus) -> bool| -> String {
         let names: Vec<String> = status.nodes.iter().filter(is_wanted).map(|node| clean(&node.name)).collect();
@@ -22,20 +22,22 @@ pub async fn recover(app: &App, args: &ClusterRecover) -> Result<Exit> {
     let lost = names(|node| !node.reachable);
     let here = clean(&status.reported_by);
     app.out.status(&format!(
-        "{here} goes on alone with what it knows of the cluster; the other nodes that are left follow it."
+        "{here} will become the leader, using its own view of the cluster; the other surviving nodes will \
+             follow it."
     ));
-    app.out.status(&format!("left: {}; do not answer: {lost}", names(|node| node.reachable)));
+    app.out.status(&format!("surviving: {}; unreachable: {lost}", names(|node| node.reachable)));
     app.out.status(
-        "What only those had is lost. Make sure that they do not run somewhere out of reach: they would serve on.",
+        "Data held only by the unreachable nodes will be lost. Make sure that they are stopped: if they \
+             are still running elsewhere, they will keep serving clients.",
     );
     if args.dry_run {
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     }
-    app.confirm(&format!("Go on without {lost}?"), Danger::Severe(&status.name), &app.target()?)?;
+    app.confirm(&format!("Recover the cluster without {lost}?"), Danger::Severe(&status.name), &app.target()?)?;
     // Send the request only to the node named above. Do not fall back to another node if it has stopped responding.
     let result = app.control_at(&[control.endpoint()], app.global.timeout)?.recover().await?;
-    app.out.status(&format!("{} {} leads the cluster", paint(Style::Green, "✔"), clean(&result.node)));
-    app.out.next("dcache cluster status        dcache cluster forget NAME, for each node that is gone");
+    app.out.status(&format!("{} {} is now the cluster's leader", paint(Style::Green, "✔"), clean(&result.node)));
+    app.out.next("dcache cluster status        then, for each lost node: dcache cluster forget NAME");
     Ok(Exit::Ok)
 }

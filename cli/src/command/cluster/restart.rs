@@ -10,7 +10,7 @@ use dcache_protocol::operation::{OperationKind, PlanRequest};
 
 pub async fn run(app: &App, args: &ClusterRestart) -> Result<Exit> {
     if is_describing(app) {
-        app.out.describe(&[], "Plan with --dry-run, Operation without", plan::FIELDS)?;
+        app.out.describe(&[], "Plan (with --dry-run) or Operation", plan::FIELDS)?;
         return Ok(Exit::Ok);
     }
     let control = app.control()?;
@@ -19,9 +19,9 @@ pub async fn run(app: &App, args: &ClusterRestart) -> Result<Exit> {
     let stages = OperationStages {
         wanted: PlanRequest { nodes: args.nodes.clone(), ..PlanRequest::of(OperationKind::Restart) },
         joins: args.nodes.is_empty(),
-        what: "to start again, one after the other",
-        question: "Start them again?",
-        is_done: "there is no node to start again",
+        what: "nodes to restart, one at a time",
+        question: "Restart these nodes?",
+        is_done: "no nodes to restart",
     };
     stages.run(app, &control, args.dry_run, &args.wait).await
 }

@@ -17,16 +17,16 @@ use dcache_protocol::tls::{JoinTokenRequest, NEW_ROOT};
 
 pub async fn run(app: &App, args: &ClusterSecure) -> Result<Exit> {
     if is_describing(app) {
-        app.out.describe(&[], "Plan with --dry-run, Operation without", plan::FIELDS)?;
+        app.out.describe(&[], "Plan (with --dry-run) or Operation", plan::FIELDS)?;
         return Ok(Exit::Ok);
     }
     let control = app.control()?;
     let stages = OperationStages {
         wanted: PlanRequest::of(OperationKind::Secure),
         joins: true,
-        what: "what these nodes say to each other is to be encrypted while they serve",
-        question: "Encrypt all links between nodes?",
-        is_done: "links between nodes are encrypted already",
+        what: "mutual TLS will be enabled between these nodes, without downtime",
+        question: "Encrypt all peer connections?",
+        is_done: "peer connections are already encrypted",
     };
     stages.run(app, &control, args.dry_run, &args.wait).await
 }
@@ -42,7 +42,8 @@ pub async fn renew_root(app: &App, wait: &WaitFlags) -> Result<Exit> {
     let target = app.target()?;
     let confirm = |made: &Plan| {
         plan::remarks(made).iter().for_each(|line| app.out.status(line));
-        let question = "Make a new authority, and new certificates for all nodes? Tokens from before are void then.";
+        let question =
+            "Create a new CA and issue new certificates to all nodes? Existing join tokens will become invalid.";
         app.confirm(question, Danger::Moderate, &target)
     };
     let request = StartRequest { plan: made, pace: Pace::default(), force: Vec::new() };
@@ -63,7 +64,7 @@ pub async fn create_token(app: &App, args: &JoinTokenCreate) -> Result<Exit> {
     }
     app.out.line(&clean(&made.token))?;
     let nodes = if made.uses == 1 { "one node".into() } else { format!("{} nodes", made.uses) };
-    app.out.status(&format!("good for {nodes}, until {}", rfc3339_seconds(made.expires_unix_ms)));
-    app.out.next("dcache node start --join HOST:PORT --token-file FILE     with the token in the file");
+    app.out.status(&format!("valid for {nodes} until {}", rfc3339_seconds(made.expires_unix_ms)));
+    app.out.next("save the token to FILE, then run: dcache node start --join HOST:PORT --token-file FILE");
     Ok(Exit::Ok)
 }

@@ -22,13 +22,13 @@ use serde::Serialize;
 use std::path::Path;
 
 const COLUMNS: &[Column] = &[
-    Column::new("SNAPSHOT", "its folder"),
-    Column::new("MADE", "when it began"),
-    Column::new("CLUSTER", "what it is of"),
-    Column::new("KEYS", "about how many it has").number(),
-    Column::new("BYTES", "of its files").number(),
-    Column::new("PARTITIONS", "a file for each").number().wide(),
-    Column::new("TOOK", "from its first partition to its last").number().wide(),
+    Column::new("SNAPSHOT", "snapshot directory"),
+    Column::new("MADE", "start time"),
+    Column::new("CLUSTER", "name of the source cluster"),
+    Column::new("KEYS", "approximate number of keys").number(),
+    Column::new("BYTES", "total size of the files").number(),
+    Column::new("PARTITIONS", "number of partitions, each stored in one file").number().wide(),
+    Column::new("TOOK", "time taken to write all partitions").number().wide(),
 ];
 
 const FIELDS: &[&str] = &[
@@ -43,7 +43,7 @@ const FIELDS: &[&str] = &[
     "namespaces",
     "libraries",
     "isSealed",
-    "damaged (each with what is wrong)",
+    "damaged (one error for each damaged file)",
 ];
 
 /// A snapshot in machine-readable output.
@@ -175,14 +175,18 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
     if let Some(first) = damaged.first() {
         let count = damaged.len();
         let error =
-            CliError::new(Exit::Unhealthy, format!("{count} of {} files are not as they were written", of.files.len()));
+            CliError::new(Exit::Unhealthy, format!("{count} of {} files are damaged or missing", of.files.len()));
         let shown = damaged.iter().skip(1).take(DAMAGED_SHOWN - 1).fold(error.why(first), CliError::hint);
-        return Err(if count > DAMAGED_SHOWN { shown.hint("and more: -o json tells all") } else { shown });
+        return Err(if count > DAMAGED_SHOWN {
+            shown.hint("more files are affected; use -o json to list them all")
+        } else {
+            shown
+        });
     }
     let keys = if args.deep { format!("{entries} keys") } else { format!("about {} keys", of.entries) };
-    let sealed = if snapshot.is_sealed() { ", sealed" } else { "" };
+    let sealed = if snapshot.is_sealed() { ", encrypted" } else { "" };
     app.out.status(&format!(
-        "{} whole: {} files, {}, {keys}{sealed}, of {}",
+        "{} snapshot is intact: {} files, {}, {keys}{sealed}, taken at {}",
         paint(Style::Green, "✔"),
         of.files.len(),
         format_size(of.bytes),
@@ -196,7 +200,7 @@ const DAMAGED_SHOWN: usize = 10;
 
 async fn schedule(app: &App, args: &SnapshotSchedule) -> Result<Exit> {
     if is_describing(app) {
-        app.out.describe(&[], "SnapshotSchedule", &["everyMs", "keep", "to", "none of them when there is none"])?;
+        app.out.describe(&[], "SnapshotSchedule", &["everyMs", "keep", "to", "all omitted if there is no schedule"])?;
         return Ok(Exit::Ok);
     }
     let control = app.control()?;
@@ -237,9 +241,9 @@ fn print_schedule(app: &App, settings: &[dcache_protocol::settings::Setting]) ->
         }
         (Some(Schedule { every_ms, keep, to }), _) => {
             let interval = format_duration_ms(every_ms);
-            app.out.line(&format!("every {interval} into {}; {keep} stay", clean(&to)))?;
+            app.out.line(&format!("every {interval} to {}, keeping the last {keep}", clean(&to)))?;
         }
-        (None, _) => app.out.status("no snapshots are made by themselves"),
+        (None, _) => app.out.status("automatic snapshots are disabled"),
     }
     Ok(Exit::Ok)
 }

@@ -181,9 +181,10 @@ impl NamespaceFile {
 /// Returns a duration in milliseconds from either the field `name` or its `-ms` form. Fails if both are set.
 fn either(path: &Path, name: &str, time: DurationMs, ms: Milliseconds) -> Result<Option<u64>> {
     match (time.0, ms.0) {
-        (Some(_), Some(_)) => {
-            Err(CliError::usage(format!("{}: `{name}` and `{name}-ms` say the same; keep one", path.display())))
-        }
+        (Some(_), Some(_)) => Err(CliError::usage(format!(
+            "{}: `{name}` and `{name}-ms` are the same setting; remove one of them",
+            path.display()
+        ))),
         (time, ms) => Ok(time.or(ms)),
     }
 }
@@ -226,7 +227,7 @@ impl<'de> Deserialize<'de> for Percent {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> std::result::Result<Percent, D::Error> {
         let parse = |text: &str| {
             let number = text.strip_suffix('%').unwrap_or(text).trim();
-            number.parse().map_err(|_| format!("{text:?} is no percentage; write for example 10%"))
+            number.parse().map_err(|_| format!("{text:?} is not a percentage; use a value such as 10%"))
         };
         measure(deserializer, parse).map(Percent)
     }
@@ -255,7 +256,7 @@ impl<'de> Deserialize<'de> for NodeItem {
             type Value = ClusterSpecNode;
 
             fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("a node's peers door, HOST:PORT, or fields with `peers`")
+                f.write_str("a peer address (HOST:PORT), or a mapping with a `peers` field")
             }
 
             fn visit_str<E: serde::de::Error>(self, text: &str) -> std::result::Result<ClusterSpecNode, E> {
@@ -343,7 +344,7 @@ mod tests {
                 .step_by(2)
                 .filter(|name| !["-ms", "-bytes", "-percent"].iter().any(|unit| name.ends_with(unit)));
             for field in fields.filter(|name| !["apiVersion", "kind"].contains(name)) {
-                assert!(page.contains(&format!("`{field}`")), "{field} of {known}");
+                assert!(page.contains(&format!("`{field}`")), "{field} is not documented; known fields: {known}");
             }
         }
     }

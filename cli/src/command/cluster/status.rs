@@ -86,16 +86,16 @@ pub async fn failover(app: &App, args: &ClusterFailover) -> Result<Exit> {
     };
     let name = clean(&node.name);
     if node.partitions == 0 {
-        app.out.status(&format!("{name} serves nothing already"));
+        app.out.status(&format!("{name} is not the primary of any partition"));
     } else if args.dry_run {
         app.out.status(&format!(
-            "would hand over the {} partitions {name} serves, as far as they have copies in sync",
+            "would switch over the {} partitions that {name} serves, except those without an in-sync replica",
             node.partitions
         ));
         app.out.status("no changes made");
         return Ok(Exit::Ok);
     } else {
-        let question = format!("Have other nodes take over the {} partitions {name} serves?", node.partitions);
+        let question = format!("Switch the {} partitions that {name} serves over to other nodes?", node.partitions);
         let target = app.target()?;
         if target.protected {
             app.confirm(&question, Danger::Moderate, &target)?;
@@ -113,11 +113,11 @@ pub fn print_failover(app: &App, result: &FailoverResult) -> Exit {
     let (name, seconds) = (clean(&result.node), result.took_ms as f64 / 1000.0);
     if result.moved > 0 {
         let sign = paint(Style::Green, "✔");
-        app.out.status(&format!("{sign} {} partitions of {name} taken over in {seconds:.2} s", result.moved));
+        app.out.status(&format!("{sign} {} partitions of {name} switched over in {seconds:.2} s", result.moved));
     }
     if result.kept > 0 {
         app.out.status(&format!(
-            "{} {} partitions stay: no other copy of them is in sync",
+            "{} {} partitions were not switched over: they have no in-sync replica",
             paint(Style::Yellow, "▲"),
             result.kept
         ));
@@ -178,17 +178,17 @@ pub fn print(app: &App, status: &ClusterStatus) -> Result<()> {
     }
     for (node, share) in status.idle_nodes() {
         let (name, partitions) = (clean(&node.name), node.partitions);
-        out.line(&format!("{name} serves {partitions} partitions, and its share is {share}: dcache rebalance"))?;
+        out.line(&format!("{name} serves only {partitions} partitions instead of {share}; to fix: dcache rebalance"))?;
     }
     for finding in &status.findings {
         finding_lines(finding).iter().try_for_each(|line| out.line(line))?;
     }
     if let Some(open) = status.open_nodes() {
-        out.line(&format!("{}; what that means: dcache help security", clean(&open)))?;
+        out.line(&format!("{}; see dcache help security", clean(&open)))?;
     }
     let context = app.target().ok().and_then(|target| target.context);
     if let Some(again) = context.and_then(|name| super::local::start_again(&name)) {
-        out.next(&format!("{again}     starts what is down on the same data"));
+        out.next(&format!("restart the stopped nodes with their existing data: {again}"));
     } else if let Some(node) = status.findings.iter().find_map(|finding| finding.node.as_deref()) {
         out.next(&format!("dcache node show {}", clean(node)));
     }
@@ -224,17 +224,17 @@ fn disks_line(status: &ClusterStatus) -> Option<String> {
     let with_files = disks.iter().filter(|(_, disk)| disk.partitions > 0);
     let oldest = match with_files.max_by_key(|(_, disk)| disk.oldest_ms) {
         Some((name, disk)) => {
-            format!("the oldest file is {name}'s, {} old", format_duration_ms(disk.oldest_ms))
+            format!("oldest file is on {name}, {} old", format_duration_ms(disk.oldest_ms))
         }
         None => "none yet".into(),
     };
-    let by = |(name, disk): &(String, DiskStats)| format!("{} partitions by {name}", disk.partitions_read);
+    let by = |(name, disk): &(String, DiskStats)| format!("{} partitions on {name}", disk.partitions_read);
     let read: Vec<String> = disks.iter().filter(|(_, disk)| disk.partitions_read > 0).map(by).collect();
-    let read = if read.is_empty() { String::new() } else { format!("; read at the start: {}", read.join(", ")) };
+    let read = if read.is_empty() { String::new() } else { format!("; loaded at startup: {}", read.join(", ")) };
     let locked = disks.iter().filter(|(_, disk)| disk.locked.is_some()).map(|(name, _)| name.as_str());
     let locked = match locked.collect::<Vec<&str>>().join(", ") {
         names if names.is_empty() => names,
-        names => format!("; {names} cannot open its files: dcache node show"),
+        names => format!("; files cannot be opened on {names}, see dcache node show"),
     };
     (!disks.is_empty()).then(|| format!("keys on disk: {oldest}{read}{locked}"))
 }
@@ -243,11 +243,11 @@ fn disks_line(status: &ClusterStatus) -> Option<String> {
 fn links_line(links: &LinkStatus) -> String {
     let LinkStatus { mode, plain, encrypted } = links;
     let how = match mode {
-        TlsMode::Off => "plain (dcache cluster secure encrypts them)".into(),
-        TlsMode::Optional => format!("{encrypted} encrypted, {plain} plain still"),
+        TlsMode::Off => "unencrypted (to encrypt them: dcache cluster secure)".into(),
+        TlsMode::Optional => format!("{encrypted} encrypted, {plain} still unencrypted"),
         TlsMode::Required => "encrypted".to_string(),
     };
-    format!("links between nodes: {how}")
+    format!("peer connections: {how}")
 }
 
 /// Summarizes an operation, such as `operation 0b58   drain of n2   running   338 of 512 moves`.
@@ -255,7 +255,7 @@ pub fn operation_line(operation: &OperationBrief) -> String {
     let OperationBrief { id, kind, nodes, state, held, .. } = operation;
     let nodes: Vec<String> = nodes.iter().map(|name| clean(name)).collect();
     let of = if nodes.is_empty() { String::new() } else { format!(" of {}", nodes.join(", ")) };
-    let waits = held.as_ref().map(|why| format!("   waits: {}", clean(why))).unwrap_or_default();
+    let waits = held.as_ref().map(|why| format!("   waiting: {}", clean(why))).unwrap_or_default();
     format!("operation {id}   {kind}{of}   {state}   {}{waits}", operation.how_far())
 }
 

@@ -26,18 +26,18 @@ use serde::Serialize;
 const KINDS: &[OperationKind] = &[OperationKind::Upgrade];
 
 const PLAN_COLUMNS: &[Column] = &[
-    Column::new("TURN", "place in the order; - for a node that runs the version already").number(),
-    Column::new("NODE", "its name"),
-    Column::new("RUNS", "its version now"),
-    Column::new("STATE", "up or down; the leader of the metadata comes last"),
-    Column::new("SERVES", "partitions it is primary of, which it hands over").number(),
+    Column::new("TURN", "position in the upgrade order, or - if the node already runs the target version").number(),
+    Column::new("NODE", "node name"),
+    Column::new("RUNS", "current version"),
+    Column::new("STATE", "up or down; the metadata leader is upgraded last"),
+    Column::new("SERVES", "number of partitions that the node serves as primary and will switch over").number(),
 ];
 
 const STATUS_COLUMNS: &[Column] = &[
-    Column::new("NODE", "its name"),
-    Column::new("RUNS", "its version now"),
+    Column::new("NODE", "node name"),
+    Column::new("RUNS", "current version"),
     Column::new("STATE", "up or down"),
-    Column::new("TURN", "done, now, waits; - for a node that the upgrade is not about"),
+    Column::new("TURN", "done, now or waits; - if the node is not part of the upgrade"),
 ];
 
 const STATUS_FIELDS: &[&str] = &["id", "to", "state", "level", "nodes", "current", "doing", "now", "why"];
@@ -130,14 +130,14 @@ fn state(node: &NodeStatus) -> String {
 
 fn all_run(status: &ClusterStatus, to: &str) -> String {
     match status.nodes.len() {
-        1 => format!("the one node runs {} already", clean(to)),
-        count => format!("all {count} nodes run {} already", clean(to)),
+        1 => format!("the only node already runs {}", clean(to)),
+        count => format!("all {count} nodes already run {}", clean(to)),
     }
 }
 
 async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
     if is_describing(app) {
-        app.out.describe(PLAN_COLUMNS, "Plan with --dry-run, Operation without", plan::FIELDS)?;
+        app.out.describe(PLAN_COLUMNS, "Plan (with --dry-run) or Operation", plan::FIELDS)?;
         return Ok(Exit::Ok);
     }
     let control = app.control()?;
@@ -163,9 +163,12 @@ async fn start(app: &App, args: &UpgradeStart) -> Result<Exit> {
     let confirm = |made: &Plan| {
         app.out.status(plan_text(app, made, &status, &args.to)?.trim_end());
         let question = match &made.nodes[..] {
-            [one] => format!("Have {} hand over what it serves, to be started again with {}?", clean(one), args.to),
+            [one] => {
+                format!("Switch the partitions of {} over, so that you can restart it with {}?", clean(one), args.to)
+            }
             all => format!(
-                "Have {} nodes hand over what they serve one after the other, to be started again with {}?",
+                "Switch the partitions of {} nodes over one node at a time, so that you can restart each \
+                     with {}?",
                 all.len(),
                 args.to
             ),
@@ -221,7 +224,7 @@ async fn status(app: &App, id: Option<&str>) -> Result<Exit> {
     let found = latest(&control, id).await?;
     let cluster = control.cluster().await?;
     let Some(upgrade) = &found.upgrade else {
-        return Err(CliError::failed(format!("{} says nothing of versions", operation::named(&found))));
+        return Err(CliError::failed(format!("{} has no version information", operation::named(&found))));
     };
     let progress = progress(&found, upgrade, &cluster);
     if app.out.is_machine() {
@@ -238,8 +241,8 @@ async fn latest(control: &Control, id: Option<&str>) -> Result<OperationStatus> 
     let upgrades = || all.iter().filter(|status| status.kind == OperationKind::Upgrade);
     let found = match id {
         None => upgrades().next().ok_or_else(|| {
-            CliError::new(Exit::NotFound, "there was no upgrade lately")
-                .hint("what would be done: dcache cluster upgrade plan --to VERSION")
+            CliError::new(Exit::NotFound, "no recent upgrade found")
+                .hint("preview one: dcache cluster upgrade plan --to VERSION")
         }),
         Some(text) => {
             let ids: Vec<String> = upgrades().map(|status| status.id.to_string()).collect();
@@ -298,7 +301,7 @@ fn print(app: &App, status: &OperationStatus, progress: &UpgradeProgress<'_>) ->
         return app.out.table(&table);
     }
     app.out.line(&format!(
-        "upgrade {} to {}   {}   {}   level {}   for {}",
+        "upgrade {} to {}   {}   {}   protocol level {}   elapsed {}",
         progress.id,
         clean(progress.to),
         progress.state,

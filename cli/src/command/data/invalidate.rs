@@ -47,7 +47,7 @@ pub async fn invalidate(app: &App, args: &Invalidate) -> Result<Exit> {
         let names: Vec<String> = counts.iter().filter_map(named).collect();
         let ms = begun.elapsed().as_secs_f64() * 1000.0;
         let (sign, names) = (paint(Style::Green, "✔"), names.join(", "));
-        let what = if args.soft { "older values are made anew" } else { "no node answers an older value" };
+        let what = if args.soft { "older values are marked for refresh" } else { "no node will serve an older value" };
         app.out.status(&format!("{sign} invalidated {names} in {ms:.1} ms: {what}"));
     }
     Ok(Exit::Ok)

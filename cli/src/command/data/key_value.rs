@@ -40,7 +40,7 @@ fn no_such_key(key: &[u8]) -> CliError {
 }
 
 fn unexpected(value: &Value) -> CliError {
-    CliError::failed("the node gave an answer that does not fit").why(format!("{value:?}"))
+    CliError::failed("unexpected reply from the node").why(format!("{value:?}"))
 }
 
 /// A key and its value in machine-readable output.
@@ -72,7 +72,7 @@ impl KeyWithValue {
 
 pub async fn get(app: &App, args: &Get) -> Result<Exit> {
     if is_describing(app) {
-        let fields = ["key", "keyEncoding (of a key that is no text)", "value", "encoding", "ttlMs", "node"];
+        let fields = ["key", "keyEncoding (only for binary keys)", "value", "encoding", "ttlMs", "node"];
         app.out.describe(&[], "Entry", &fields)?;
         return Ok(Exit::Ok);
     }
@@ -135,8 +135,8 @@ pub async fn mget(app: &App, args: &Mget) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     if !app.out.is_machine() && !args.null {
-        return Err(CliError::usage("mget needs a form that keeps values apart")
-            .why("a value may hold any bytes, line ends too")
+        return Err(CliError::usage("mget requires an output format that delimits values")
+            .why("values can contain any bytes, including newlines")
             .hint("use -o json, -o ndjson, or --null for NUL-separated values"));
     }
     let keys = keys_of(&args.options, &args.keys)?;
@@ -225,7 +225,7 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
         (_, Some(path)) => read_file(path)?,
         (Some(value), None) if value == "-" => read_stdin(app)?,
         (Some(value), None) => value.as_bytes().to_vec(),
-        (None, None) => return Err(CliError::usage("no value was given")),
+        (None, None) => return Err(CliError::usage("missing value")),
     };
     let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
     gateway.check_inside(&key)?;
@@ -278,8 +278,8 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
 }
 
 fn too_large(length: u64) -> CliError {
-    CliError::new(Exit::Limit, format!("the value has {}", format_size(length)))
-        .why(format!("a value has at most {}", format_size(VALUE_BYTES_MAX)))
+    CliError::new(Exit::Limit, format!("the value is too large ({})", format_size(length)))
+        .why(format!("the maximum size is {}", format_size(VALUE_BYTES_MAX)))
 }
 
 fn read_file(path: &std::path::Path) -> Result<Vec<u8>> {
@@ -294,7 +294,7 @@ fn read_file(path: &std::path::Path) -> Result<Vec<u8>> {
 
 fn read_stdin(app: &App) -> Result<Vec<u8>> {
     if io::stdin().is_terminal() {
-        app.out.status("reading value from terminal, end with Ctrl-D");
+        app.out.status("reading the value from the terminal; press Ctrl-D to finish");
     }
     let read = read_bounded(io::stdin().lock()).map_err(|error| CliError::failed("cannot read stdin").why(error))?;
     read.ok_or_else(|| too_large(VALUE_BYTES_MAX + 1))
@@ -410,7 +410,7 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
 }
 
 const EXISTS_COLUMNS: &[Column] =
-    &[Column::new("KEY", "the key"), Column::new("EXISTS", "yes, no, or why that is not known")];
+    &[Column::new("KEY", "key name"), Column::new("EXISTS", "yes, no, or the error if the check failed")];
 
 pub async fn exists(app: &App, args: &Exists) -> Result<Exit> {
     if is_describing(app) {
@@ -451,7 +451,7 @@ pub async fn exists(app: &App, args: &Exists) -> Result<Exit> {
 
 pub async fn ttl(app: &App, args: &Ttl) -> Result<Exit> {
     if is_describing(app) {
-        app.out.describe(&[], "Ttl", &["key", "ttlMs (null: none)", "expiresAt"])?;
+        app.out.describe(&[], "Ttl", &["key", "ttlMs (null if the key has no TTL)", "expiresAt"])?;
         return Ok(Exit::Ok);
     }
     let key = key_of(&args.options, &args.key)?;
@@ -516,7 +516,7 @@ pub async fn incr(app: &App, args: &Incr) -> Result<Exit> {
         let reply = checked(reply)?;
         value = value.or(reply.as_integer());
     }
-    let value = value.ok_or_else(|| CliError::failed("the node gave no number"))?;
+    let value = value.ok_or_else(|| CliError::failed("the node did not reply with a number"))?;
     if app.out.is_machine() {
         #[derive(Serialize)]
         struct Number {

@@ -52,7 +52,7 @@ impl ScanWalk {
         }
         request.extend([b"COUNT", count.as_bytes()]);
         let reply = gateway.call(&request).await?;
-        let wrong = || CliError::failed("the node gave an answer to SCAN that does not fit");
+        let wrong = || CliError::failed("unexpected reply to SCAN from the node");
         let [next, found] = reply.as_slice().ok_or_else(wrong)? else { return Err(wrong()) };
         let next = next.as_bytes().and_then(|text| std::str::from_utf8(text).ok()).and_then(|text| text.parse().ok());
         self.cursor = next.ok_or_else(wrong)?;
@@ -73,10 +73,10 @@ impl ScanWalk {
 }
 
 const COLUMNS: &[Column] = &[
-    Column::new("KEY", "the key"),
-    Column::new("SIZE", "bytes of its value (--with size)").number(),
-    Column::new("TTL", "time to live (--with ttl)").number(),
-    Column::new("NODE", "its owner (--with node)"),
+    Column::new("KEY", "key name"),
+    Column::new("SIZE", "size of the value in bytes (--with size)").number(),
+    Column::new("TTL", "remaining TTL (--with ttl)").number(),
+    Column::new("NODE", "primary node for the key (--with node)"),
 ];
 
 /// A key in machine-readable output.
@@ -97,12 +97,13 @@ struct ScanRow {
 
 pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
     if is_describing(app) {
-        let fields = ["items", "each with key", "sizeBytes", "ttlMs", "node", "cursor (go on there)"];
+        let fields = ["items", "each with key", "sizeBytes", "ttlMs", "node", "cursor (to resume from)"];
         app.out.describe(COLUMNS, "KeyList", &fields)?;
         return Ok(Exit::Ok);
     }
     let cursor: u64 = args.cursor.parse().map_err(|_| {
-        CliError::usage(format!("{:?} is no cursor", args.cursor)).hint("take it from the line `more:`")
+        CliError::usage(format!("invalid cursor {:?}", args.cursor))
+            .hint("use the cursor from the `more:` line of the previous scan")
     })?;
     let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
     let partitions = match args.with.contains(&With::Node) {

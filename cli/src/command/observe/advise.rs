@@ -14,13 +14,13 @@ use dcache_protocol::size::format_size;
 const SIZES: [f64; 5] = [0.25, 0.5, 1.0, 2.0, 4.0];
 
 const COLUMNS: &[Column] = &[
-    Column::new("NAMESPACE", "its name"),
-    Column::new("MEMORY", "what its entries take on all nodes").number(),
-    Column::new("1/4", "reads it would miss with a quarter of that memory").number(),
-    Column::new("1/2", "with half of it").number(),
-    Column::new("NOW", "reads it misses").number(),
-    Column::new("X2", "reads it would miss with twice that memory").number(),
-    Column::new("X4", "with four times as much").number(),
+    Column::new("NAMESPACE", "namespace name"),
+    Column::new("MEMORY", "memory used on all nodes").number(),
+    Column::new("1/4", "estimated miss ratio with a quarter of the memory").number(),
+    Column::new("1/2", "estimated miss ratio with half the memory").number(),
+    Column::new("NOW", "miss ratio with the current memory").number(),
+    Column::new("X2", "estimated miss ratio with twice the memory").number(),
+    Column::new("X4", "estimated miss ratio with four times the memory").number(),
 ];
 
 pub async fn run(app: &App) -> Result<Exit> {
@@ -40,7 +40,7 @@ pub async fn run(app: &App) -> Result<Exit> {
         }
     }
     if advice.items.is_empty() {
-        app.out.line("nothing that would bring something for certain")?;
+        app.out.line("no recommendations: no change would clearly help")?;
     }
     if !advice.curves.is_empty() {
         app.out.line("")?;

@@ -112,14 +112,14 @@ pub async fn create(app: &App, args: &BundleCreate) -> Result<Exit> {
         app.out.object("Bundle", &Created { file: path.display().to_string(), about: &about })?;
     } else {
         for missing in &about.missing {
-            app.out.status(&format!("{} without {}", paint(Style::Yellow, "!"), clean(missing)));
+            app.out.status(&format!("{} skipped {}", paint(Style::Yellow, "!"), clean(missing)));
         }
         let (sign, size) = (paint(Style::Green, "✔"), format_size(bytes as u64));
         app.out.status(&format!(
-            "{sign} {} ({size}): state, figures, events and logs of the cluster",
+            "{sign} {} ({size}): cluster state, metrics, events and logs",
             clean(&path.display().to_string())
         ));
-        app.out.status("  it has names of nodes, clients and users, and no key, value or password");
+        app.out.status("  it contains the names of nodes, clients and users, but no keys, values or passwords");
     }
     Ok(if about.missing.is_empty() { Exit::Ok } else { Exit::Partial })
 }
@@ -135,7 +135,7 @@ async fn fill(app: &App, control: &Control, status: ClusterStatus, bundle: &mut 
     for node in &status.nodes {
         let name = &node.name;
         if !node.reachable {
-            bundle.lack(name, &"the node does not answer");
+            bundle.lack(name, &"the node is not responding");
             continue;
         }
         let query = LogQuery { age_ms: None, level: LogLevel::Trace, limit: LINES_MAX };

@@ -10,10 +10,10 @@ use dcache_protocol::checks::{CHECKS, Check, Checkup};
 use dcache_protocol::control::{Finding, Severity};
 
 const COLUMNS: &[Column] = &[
-    Column::new("CHECK", "its id, which never changes its meaning"),
-    Column::new("LEVEL", "how grave that is"),
-    Column::new("FINDS", "what is wrong where it finds something"),
-    Column::new("WHY", "what comes of it"),
+    Column::new("CHECK", "stable id of the check"),
+    Column::new("LEVEL", "severity"),
+    Column::new("FINDS", "problem that the check detects"),
+    Column::new("WHY", "impact of the problem"),
 ];
 
 fn level(level: Severity) -> &'static str {
@@ -42,7 +42,7 @@ pub async fn run(app: &App, args: &Doctor) -> Result<Exit> {
     let unknown =
         |requested: &&String| !CHECKS.iter().any(|check| is_selected(std::slice::from_ref(*requested), check.id));
     if let Some(unknown) = args.only.iter().find(unknown) {
-        return Err(CliError::usage(format!("there is no check {unknown:?}")).hint("see all: dcache doctor --list"));
+        return Err(CliError::usage(format!("unknown check {unknown:?}")).hint("list all checks: dcache doctor --list"));
     }
     if args.list {
         return list(app, &args.only);
@@ -95,7 +95,7 @@ fn print(app: &App, args: &Doctor, checkup: &Checkup) -> Result<()> {
     let name = clean(&checkup.cluster);
     if checkup.findings.is_empty() {
         let made = CHECKS.iter().filter(|check| is_selected(&args.only, check.id)).count();
-        app.out.line(&format!("{} {name}: {made} checks found nothing", paint(Style::Green, "✔")))?;
+        app.out.line(&format!("{} {name}: all {made} checks passed", paint(Style::Green, "✔")))?;
     } else {
         app.out.line(&paint(Style::Bold, &name))?;
     }
@@ -106,7 +106,7 @@ fn print(app: &App, args: &Doctor, checkup: &Checkup) -> Result<()> {
         }
     }
     if !checkup.missing.is_empty() {
-        app.out.status(&format!("without {}: no answer", clean(&checkup.missing.join(", "))));
+        app.out.status(&format!("results are incomplete: no response from {}", clean(&checkup.missing.join(", "))));
     }
     Ok(())
 }
@@ -126,7 +126,7 @@ fn nagios_line(checkup: &Checkup, gravest: Option<Severity>) -> String {
         clean(&text).replace('|', "/")
     };
     let what: Vec<String> = checkup.findings.iter().filter(|f| f.level > Severity::Info).map(describe).collect();
-    let what = if what.is_empty() { format!("{} is well", clean(&checkup.cluster)) } else { what.join("; ") };
+    let what = if what.is_empty() { format!("{} is healthy", clean(&checkup.cluster)) } else { what.join("; ") };
     format!("DCACHE {word} - {what} | critical={critical} warning={warnings}")
 }
 
@@ -158,7 +158,7 @@ mod tests {
             let gravest = findings.iter().map(|finding| finding.level).max();
             (nagios_line(&checkup(findings), gravest), nagios_exit(gravest).code())
         };
-        assert_eq!(line(Vec::new()), ("DCACHE OK - prod is well | critical=0 warning=0".into(), 0));
+        assert_eq!(line(Vec::new()), ("DCACHE OK - prod is healthy | critical=0 warning=0".into(), 0));
         let full = finding(Severity::Warning, "MEM-01", "n1 is full | refuses\nwrites");
         let describe = "DCACHE WARNING - MEM-01 n1 is full / refuses\\nwrites | critical=0 warning=1";
         assert_eq!(line(vec![full.clone()]), (describe.into(), 1));

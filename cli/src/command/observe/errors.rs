@@ -11,12 +11,12 @@ use dcache_protocol::time::rfc3339_seconds;
 const ROWS: u16 = 100;
 
 const COLUMNS: &[Column] = &[
-    Column::new("ERROR", "the first word of the reply; other: those that have no row of their own"),
-    Column::new("COMMAND", "what was asked; -: no command that there is"),
-    Column::new("CLIENT", "its name (CLIENT SETNAME), or its address"),
-    Column::new("COUNT", "how often, since the start of the nodes").number(),
-    Column::new("FIRST", "when for the first time"),
-    Column::new("LAST", "when for the last time"),
+    Column::new("ERROR", "first word of the error reply, or other for errors without their own row"),
+    Column::new("COMMAND", "command that failed, or - for an unknown command"),
+    Column::new("CLIENT", "client name (CLIENT SETNAME) or address"),
+    Column::new("COUNT", "number of errors since the nodes started").number(),
+    Column::new("FIRST", "time of the first occurrence"),
+    Column::new("LAST", "time of the latest occurrence"),
 ];
 
 pub async fn run(app: &App) -> Result<Exit> {
@@ -44,7 +44,7 @@ pub async fn run(app: &App) -> Result<Exit> {
     }
     app.out.table(&table)?;
     if errors.items.is_empty() {
-        app.out.status("no client was answered an error");
+        app.out.status("no error replies have been sent to clients");
     }
     Ok(key_usage::warn_missing_nodes(app, &errors.missing))
 }

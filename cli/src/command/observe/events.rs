@@ -14,11 +14,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 const FOLLOW_INTERVAL: Duration = Duration::from_millis(500);
 
 const COLUMNS: &[Column] = &[
-    Column::new("TIME", "by the wall clock of the metadata leader"),
+    Column::new("TIME", "time of the event, by the metadata leader's clock"),
     Column::new("LEVEL", "info, warning or critical"),
-    Column::new("NODE", "the node it is about"),
-    Column::new("EVENT", "what happened"),
-    Column::new("SEQ", "its number").number().wide(),
+    Column::new("NODE", "node that the event refers to"),
+    Column::new("EVENT", "description of the event"),
+    Column::new("SEQ", "sequence number").number().wide(),
 ];
 
 /// An event in machine-readable output.

@@ -11,18 +11,18 @@ use dcache_app::{App, is_describing};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::usage::{KeySample, LargestKeys, NamespaceSample, Usage, UsageRow};
 
-const NAMESPACE: Column = Column::new("NAMESPACE", "whose policies it has");
-const REQUESTS: Column = Column::new("REQ/S", "requests a second, over the last minute").number();
+const NAMESPACE: Column = Column::new("NAMESPACE", "namespace whose policy applies");
+const REQUESTS: Column = Column::new("REQ/S", "requests per second over the last minute").number();
 const SHARE: Column =
-    Column::new("SHARE", "of all requests, right within what stands behind ± in 95 of 100 cases").number();
-const HIT: Column = Column::new("HIT", "reads that found a value").number();
-const ERRORS: Column = Column::new("ERR/S", "errors a second").number();
-const IN: Column = Column::new("IN/S", "bytes of requests a second").number();
-const OUT: Column = Column::new("OUT/S", "bytes of answers a second").number();
-const NODE: Column = Column::new("NODE", "which node serves it");
+    Column::new("SHARE", "percentage of all requests, ± the margin of error at 95% confidence").number();
+const HIT: Column = Column::new("HIT", "hit ratio").number();
+const ERRORS: Column = Column::new("ERR/S", "errors per second").number();
+const IN: Column = Column::new("IN/S", "request bytes per second").number();
+const OUT: Column = Column::new("OUT/S", "reply bytes per second").number();
+const NODE: Column = Column::new("NODE", "node that serves the key");
 
 const HOT_COLUMNS: &[Column] = &[
-    Column::new("KEY", "the key"),
+    Column::new("KEY", "key name"),
     NAMESPACE.wide(),
     REQUESTS,
     SHARE,
@@ -31,43 +31,43 @@ const HOT_COLUMNS: &[Column] = &[
     IN.wide(),
     OUT,
     NODE,
-    Column::new("MOSTLY FROM", "the clients that ask most for it, by name or address"),
+    Column::new("MOSTLY FROM", "clients that request the key most often, by name or address"),
 ];
 
 const GROUP_COLUMNS: &[Column] = &[
-    Column::new("GROUP", "keys that differ only where * stands"),
+    Column::new("GROUP", "key pattern, with * for the parts that vary"),
     NAMESPACE.wide(),
     REQUESTS,
     SHARE,
     HIT,
     OUT,
-    Column::new("KEYS", "how many there are").number(),
-    Column::new("MEMORY", "what keys and values take").number(),
-    Column::new("TTL", "half of those that expire do so within this").number(),
+    Column::new("KEYS", "number of keys").number(),
+    Column::new("MEMORY", "memory used by keys and values").number(),
+    Column::new("TTL", "median TTL of the keys that expire").number(),
 ];
 
 const CLIENT_COLUMNS: &[Column] =
-    &[Column::new("CLIENT", "its name (CLIENT SETNAME), or its address"), REQUESTS, SHARE, HIT, ERRORS, IN, OUT];
+    &[Column::new("CLIENT", "client name (CLIENT SETNAME) or address"), REQUESTS, SHARE, HIT, ERRORS, IN, OUT];
 
 const BIG_COLUMNS: &[Column] = &[
-    Column::new("KEY", "the key"),
-    Column::new("SIZE", "of key and value").number(),
-    Column::new("TYPE", "of the value"),
-    Column::new("TTL", "how long it has to live").number(),
+    Column::new("KEY", "key name"),
+    Column::new("SIZE", "size of the key and its value").number(),
+    Column::new("TYPE", "type of the value"),
+    Column::new("TTL", "remaining TTL").number(),
     NAMESPACE,
     NODE,
 ];
 
 const SAMPLE_COLUMNS: &[Column] = &[
-    Column::new("NAMESPACE", "the keys' namespace"),
-    Column::new("KEYS", "how many there are, estimated").number(),
-    Column::new("MEMORY", "what keys and values take, estimated").number(),
-    Column::new("SIZE P50", "half of the keys take at most this").number(),
-    Column::new("SIZE P99", "99 of 100 keys take at most this").number(),
-    Column::new("EXPIRE", "which part of them does").number(),
-    Column::new("TTL P50", "half of those do so within this").number(),
-    Column::new("TTL P99", "99 of 100 of those do so within this").number().wide(),
-    Column::new("TYPES", "which part of the keys is of which type"),
+    Column::new("NAMESPACE", "namespace name"),
+    Column::new("KEYS", "estimated number of keys").number(),
+    Column::new("MEMORY", "estimated memory used by keys and values").number(),
+    Column::new("SIZE P50", "median size").number(),
+    Column::new("SIZE P99", "99th percentile size").number(),
+    Column::new("EXPIRE", "percentage of keys that have a TTL").number(),
+    Column::new("TTL P50", "median TTL of the keys that expire").number(),
+    Column::new("TTL P99", "99th percentile TTL of the keys that expire").number().wide(),
+    Column::new("TYPES", "percentage of keys of each type"),
 ];
 
 const USAGE_FIELDS: &[&str] = &["by", "windowMs", "requests (estimated)", "sampled", "items", "missing"];
@@ -85,7 +85,7 @@ pub fn warn_missing_nodes(app: &App, missing: &[String]) -> Exit {
     if missing.is_empty() {
         return Exit::Ok;
     }
-    app.out.status(&format!("without {}: no answer", clean(&missing.join(", "))));
+    app.out.status(&format!("results are incomplete: no response from {}", clean(&missing.join(", "))));
     Exit::Partial
 }
 
@@ -95,8 +95,8 @@ fn print_sampling_note(app: &App, usage: &Usage) {
     let (sampled, requests) = (format_count(usage.sampled as f64), format_count(usage.requests as f64));
     app.out.status(&match usage.sampled {
         0 => format!("no requests in the last {seconds} s"),
-        _ if usage.sampled == usage.requests => format!("all {requests} requests of the last {seconds} s"),
-        _ => format!("estimated from {sampled} of {requests} requests of the last {seconds} s"),
+        _ if usage.sampled == usage.requests => format!("based on all {requests} requests in the last {seconds} s"),
+        _ => format!("estimated from {sampled} of {requests} requests in the last {seconds} s"),
     });
 }
 
@@ -213,7 +213,7 @@ async fn big(app: &App, options: &KeysOptions) -> Result<Exit> {
     app.out.table(&table)?;
     if largest.others_at_most > largest.items.last().map_or(0, |last| last.bytes) {
         // The nodes reached their limit on entries to examine, so the list may be incomplete.
-        app.out.status(&format!("there may be others, of up to {}", format_size(largest.others_at_most)));
+        app.out.status(&format!("the list may be missing keys of up to {}", format_size(largest.others_at_most)));
     }
     Ok(warn_missing_nodes(app, &largest.missing))
 }

@@ -14,9 +14,9 @@ use std::collections::BTreeMap;
 const ALERTS: &str = include_str!("metrics/alerts.yaml");
 
 const COLUMNS: &[Column] = &[
-    Column::new("METRIC", "its name"),
-    Column::new("TYPE", "as Prometheus has it"),
-    Column::new("SAYS", "what it tells"),
+    Column::new("METRIC", "metric name"),
+    Column::new("TYPE", "Prometheus metric type"),
+    Column::new("SAYS", "description"),
 ];
 
 pub async fn run(app: &App, verb: MetricsVerb) -> Result<Exit> {
@@ -60,7 +60,8 @@ async fn scrape(app: &App) -> Result<()> {
         lines.push("    scheme: https".into());
     }
     lines.extend([
-        "    # Where clients log in: a token of a user with the role view, dcache token create prometheus --out FILE"
+        "    # If logins are required, use a token of a user with the view role: dcache token create \
+             prometheus --out FILE"
             .into(),
         "    # authorization: {credentials_file: /etc/prometheus/dcache.token}".into(),
         "    static_configs:".into(),

@@ -9,14 +9,14 @@ use dcache_protocol::misses::Fraction;
 use dcache_protocol::size::{format_count, format_duration_ms};
 
 const COLUMNS: &[Column] = &[
-    Column::new("NAMESPACE", "its name"),
-    Column::new("MISSES/S", "reads a second that found nothing").number(),
-    Column::new("NEW", "keys that were never there, or went half an hour ago or longer").number(),
-    Column::new("EXPIRED", "keys whose time was over").number(),
-    Column::new("EVICTED", "keys that had to go for others").number(),
-    Column::new("DELETED", "keys that were deleted, invalidated or flushed").number(),
-    Column::new("TOO SOON", "of the evicted keys, those asked for again within a minute").number(),
-    Column::new("TTL X2", "of the misses of expired keys, those that twice the time to live would make hits").number(),
+    Column::new("NAMESPACE", "namespace name"),
+    Column::new("MISSES/S", "misses per second").number(),
+    Column::new("NEW", "misses of keys that never existed, or were removed at least 30 minutes ago").number(),
+    Column::new("EXPIRED", "misses of expired keys").number(),
+    Column::new("EVICTED", "misses of evicted keys").number(),
+    Column::new("DELETED", "misses of deleted, invalidated or flushed keys").number(),
+    Column::new("TOO SOON", "percentage of evicted keys that were requested again within a minute").number(),
+    Column::new("TTL X2", "percentage of expired-key misses that doubling the TTL would turn into hits").number(),
 ];
 
 pub async fn run(app: &App) -> Result<Exit> {
@@ -46,8 +46,8 @@ pub async fn run(app: &App) -> Result<Exit> {
     app.out.table(&table)?;
     let (window, sampled) = (format_duration_ms(misses.window_ms), misses.items.iter().map(|one| one.sampled).sum());
     app.out.status(&match sampled {
-        0u64 => format!("nothing was missed in the last {window}"),
-        _ => format!("from {} misses that were looked at in the last {window}", format_count(sampled as f64)),
+        0u64 => format!("no misses in the last {window}"),
+        _ => format!("estimated from {} sampled misses in the last {window}", format_count(sampled as f64)),
     });
     Ok(key_usage::warn_missing_nodes(app, &misses.missing))
 }

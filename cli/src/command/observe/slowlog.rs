@@ -17,20 +17,20 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const ALL: u16 = 1000;
 
 const COLUMNS: &[Column] = &[
-    Column::new("TIME", "when it was answered"),
-    Column::new("NODE", "whose client asked"),
-    Column::new("TOOK", "how long its client waited").number(),
-    Column::new("QUEUE", "until it could run: behind a script on its slot, while the slot moved, in a pause").number(),
-    Column::new("RUN", "the command itself").number(),
-    Column::new("REMOTE", "on the way to another node and back").number(),
-    Column::new("COPIES", "until copies had what the answer tells").number(),
-    Column::new("LAST", "the node whose copy had it last"),
-    Column::new("CLIENT", "its name (CLIENT SETNAME), or its address"),
-    Column::new("REQUEST", "the command, its keys, and how many bytes the rest has"),
+    Column::new("TIME", "time of the reply"),
+    Column::new("NODE", "node that the client was connected to"),
+    Column::new("TOOK", "total time that the client waited").number(),
+    Column::new("QUEUE", "time queued behind a script on the same slot, a slot migration or a pause").number(),
+    Column::new("RUN", "execution time of the command").number(),
+    Column::new("REMOTE", "round-trip time to another node").number(),
+    Column::new("COPIES", "time spent waiting for replicas to acknowledge").number(),
+    Column::new("LAST", "node of the slowest replica"),
+    Column::new("CLIENT", "client name (CLIENT SETNAME) or address"),
+    Column::new("REQUEST", "command, keys, and the size of the remaining arguments"),
 ];
 
 const SIZE_COLUMNS: &[Column] =
-    &[COLUMNS[0], COLUMNS[1], Column::new("SIZE", "of the request, or of its answer").number(), COLUMNS[8], COLUMNS[9]];
+    &[COLUMNS[0], COLUMNS[1], Column::new("SIZE", "size of the request or reply").number(), COLUMNS[8], COLUMNS[9]];
 
 /// Formats the queue, run, remote and replication times. A time below 5 µs is shown as `-`.
 pub(super) fn stages(stages: Option<StageTimes>) -> [String; 4] {
@@ -91,7 +91,7 @@ pub async fn run(app: &App, args: &SlowLog) -> Result<Exit> {
         if args.by == SlowBy::Time
             && control.slow_requests(SlowLogReason::Waited, limit).await?.items.iter().any(is_selected)
         {
-            app.out.status("others did not run long and waited: dcache slowlog waited");
+            app.out.status("other requests were slow because they waited; see dcache slowlog waited");
         }
     }
     Ok(key_usage::warn_missing_nodes(app, &slow.missing))

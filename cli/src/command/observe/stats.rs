@@ -31,8 +31,10 @@ pub async fn stats(app: &App, args: &Args) -> Result<Exit> {
     let alone = args.sections.iter().find_map(|section| Some((section, section.alone()?)));
     if let Some((section, name)) = alone {
         if args.sections.len() > 1 || args.watch.is_some() || args.node.is_some() {
-            return Err(CliError::usage(format!("{name} are shown by themselves, of all nodes"))
-                .hint(format!("leave out everything but: dcache stats {name}")));
+            return Err(CliError::usage(format!(
+                "the {name} section cannot be combined with other sections, --node or --watch"
+            ))
+            .hint(format!("run it on its own: dcache stats {name}")));
         }
         return match section {
             Section::Clients => key_usage::clients(app).await,
@@ -105,7 +107,7 @@ fn warn_missing_nodes(app: &App, summary: &Summary) -> Exit {
     if summary.missing.is_empty() {
         return Exit::Ok;
     }
-    app.out.status(&format!("without {}: no answer", clean(&summary.missing.join(", "))));
+    app.out.status(&format!("results are incomplete: no response from {}", clean(&summary.missing.join(", "))));
     Exit::Partial
 }
 
@@ -346,7 +348,7 @@ fn print(app: &App, args: &Args, summary: &Summary, is_stream: bool) -> Result<(
 
 fn print_text(out: &Output, args: &Args, summary: &Summary) -> Result<()> {
     let of = match &summary.node {
-        Some(node) => format!("{} of {}", clean(node), clean(&summary.cluster)),
+        Some(node) => format!("{} in cluster {}", clean(node), clean(&summary.cluster)),
         None => clean(&summary.cluster),
     };
     if !out.is_bare() {
@@ -419,7 +421,7 @@ fn print_memory(out: &Output, summary: &Summary) -> Result<()> {
         format_size(memory.resident_bytes)
     ))?;
     out.line(&format!(
-        "clients     {} now   {} in all   {} refused   buffers {}",
+        "clients     {} connected   {} in total   {} rejected   buffers {}",
         clients.connections,
         clients.connections_total,
         clients.connections_rejected,
@@ -428,12 +430,12 @@ fn print_memory(out: &Output, summary: &Summary) -> Result<()> {
 }
 
 const LINK_COLUMNS: &[Column] = &[
-    Column::new("FROM", "the node that serves the partitions"),
-    Column::new("TO", "the node that holds copies of them"),
-    Column::new("IN SYNC", "copies that could take over").number(),
-    Column::new("BUILDING", "copies that get the store").number(),
-    Column::new("BEHIND", "entries that copies in sync have not acknowledged").number(),
-    Column::new("LAG", "age of the oldest of them").number(),
+    Column::new("FROM", "primary node"),
+    Column::new("TO", "replica node"),
+    Column::new("IN SYNC", "number of in-sync replicas, which can be promoted").number(),
+    Column::new("BUILDING", "number of replicas that are still syncing").number(),
+    Column::new("BEHIND", "log entries that in-sync replicas have not acknowledged").number(),
+    Column::new("LAG", "age of the oldest unacknowledged entry").number(),
 ];
 
 /// Prints the replication section, or nothing if there are no replicas.
@@ -442,7 +444,7 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
         return Ok(());
     }
     out.line(&format!(
-        "copies      log {}   taken over {}   discarded {}   sent again {}",
+        "replication log {}   promotions {}   discarded {}   resent {}",
         format_size(replication.log_bytes),
         format_count(replication.taken_over as f64),
         format_count(replication.discarded as f64),
@@ -450,7 +452,7 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
     ))?;
     if replication.sync_bytes > 0 {
         out.line(&format!(
-            "built       compared {}   copied whole {}   over the network {}",
+            "syncs       incremental {}   full {}   transferred {}",
             replication.compared,
             replication.copied,
             format_size(replication.sync_bytes)
@@ -492,19 +494,19 @@ fn print_replication(out: &Output, replication: &ReplicationTotals) -> Result<()
 const REPLICAS_SHOWN: usize = 10;
 
 const REPLICA_COLUMNS: &[Column] = &[
-    Column::new("PARTITION", "the furthest behind first, 10 at most"),
-    Column::new("FROM", "the node that serves it"),
-    Column::new("TO", "the node with the copy"),
-    Column::new("COPY", "whether it counts as in sync"),
-    Column::new("BEHIND", "entries that it has not acknowledged").number(),
-    Column::new("LAG", "age of the oldest of them").number(),
+    Column::new("PARTITION", "partition number; lists up to 10, most lagging first"),
+    Column::new("FROM", "primary node"),
+    Column::new("TO", "replica node"),
+    Column::new("COPY", "whether the replica is in sync"),
+    Column::new("BEHIND", "log entries that the replica has not acknowledged").number(),
+    Column::new("LAG", "age of the oldest unacknowledged entry").number(),
 ];
 
 const CALL_COLUMNS: &[Column] = &[
-    Column::new("COMMAND", "its name"),
-    Column::new("CALLS", "since the nodes' start").number(),
-    Column::new("ERRORS", "of these").number(),
-    Column::new("P99", "99 of 100 are faster, on the slowest node").number(),
+    Column::new("COMMAND", "command name"),
+    Column::new("CALLS", "number of calls since the nodes started").number(),
+    Column::new("ERRORS", "number of calls that failed").number(),
+    Column::new("P99", "99th percentile latency on the slowest node").number(),
 ];
 
 fn print_calls(out: &Output, calls: &[Calls]) -> Result<()> {
@@ -517,15 +519,15 @@ fn print_calls(out: &Output, calls: &[Calls]) -> Result<()> {
 }
 
 const NAMESPACE_COLUMNS: &[Column] = &[
-    Column::new("NAMESPACE", "its name"),
-    Column::new("ITEMS", "entries, each copy of one counted").number(),
-    Column::new("MEM", "memory of its entries, copies included").number(),
-    Column::new("HITS", "lookups that found").number(),
-    Column::new("MISSES", "lookups that did not").number(),
-    Column::new("EVICTED", "entries evicted").number(),
-    Column::new("INVALIDATED", "entries ended by a tag or a prefix").number().wide(),
-    Column::new("STALE", "hits whose value was past its time").number().wide(),
-    Column::new("LEASES", "readers that were to make a value anew").number().wide(),
+    Column::new("NAMESPACE", "namespace name"),
+    Column::new("ITEMS", "number of keys, including replicas").number(),
+    Column::new("MEM", "memory used, including replicas").number(),
+    Column::new("HITS", "number of cache hits").number(),
+    Column::new("MISSES", "number of cache misses").number(),
+    Column::new("EVICTED", "number of keys evicted").number(),
+    Column::new("INVALIDATED", "number of keys invalidated by tag or prefix").number().wide(),
+    Column::new("STALE", "number of hits that returned a stale value").number().wide(),
+    Column::new("LEASES", "number of refresh leases granted to clients").number().wide(),
 ];
 
 fn print_namespaces(out: &Output, namespaces: &[NamespaceStats]) -> Result<()> {
@@ -565,7 +567,7 @@ mod tests {
         let (a, b) = (report(10.0, &["now", "1m"], 500.0), report(5.0, &["now"], 900.0));
         let both = [&a, &b];
         let summed = rates(&both);
-        assert_eq!(summed.len(), 1, "the window that one node does not have yet is left out");
+        assert_eq!(summed.len(), 1, "a window that one node does not have yet is skipped");
         assert_eq!(summed[0].ops_per_second, 15.0);
         assert_eq!(slowest(both.iter().map(|r| &r.latency)).p99_us, 900.0);
         assert_eq!(calls(&both), [Calls { name: "get".into(), calls: 6, errors: 0, p99_us: 0.0 }]);

@@ -28,7 +28,7 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     if !(REFRESH_MIN..=REFRESH_MAX).contains(&args.refresh) {
-        return Err(CliError::usage("--refresh must be 200ms to 1h"));
+        return Err(CliError::usage("--refresh must be between 200ms and 1h"));
     }
     let theme =
         Theme { colour: app.out.has_colour(), ascii: args.ascii || !is_utf8_locale(|name| std::env::var(name).ok()) };
@@ -71,7 +71,7 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         let path = path.display();
         app.out.status(&format!("recorded {} polls, {}", recorded.polls, format_size(recorded.bytes)));
         if let Some(why) = recorded.broke_off {
-            return Err(CliError::failed(format!("the recording broke off: cannot write {path}")).why(why));
+            return Err(CliError::failed(format!("the recording stopped early: cannot write {path}")).why(why));
         }
         app.out.next(&format!("dcache top --replay {path}"));
     }
@@ -79,21 +79,19 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
         (LeftBy::Interrupt, _) => Ok(Exit::Interrupted),
         (LeftBy::Terminate, _) => Ok(Exit::Terminated),
         (LeftBy::Key, Some(why)) if left.needs_login => {
-            Err(CliError::new(Exit::Auth, "the cluster wants a login").why(why).hint("dcache login"))
+            Err(CliError::new(Exit::Auth, "the cluster requires a login").why(why).hint("log in first: dcache login"))
         }
         // Repeat the last error, because it disappeared with the dashboard.
-        (LeftBy::Key, Some(why)) => {
-            Err(CliError::new(Exit::Unreachable, "the cluster did not answer any more").why(why))
-        }
+        (LeftBy::Key, Some(why)) => Err(CliError::new(Exit::Unreachable, "the cluster stopped responding").why(why)),
         (LeftBy::Key, None) => Ok(Exit::Ok),
     }
 }
 
 async fn replay(args: &Top, path: &Path, theme: Theme) -> Result<Exit> {
     if !SPEEDS.contains(&args.speed) {
-        return Err(CliError::usage("--speed must be 0.1 to 1000"));
+        return Err(CliError::usage("--speed must be between 0.1 and 1000"));
     }
-    let cannot = || format!("cannot play {}", path.display());
+    let cannot = || format!("cannot replay {}", path.display());
     let file = File::open(path).map_err(|error| CliError::failed(cannot()).why(error))?;
     if !io::stdout().is_terminal() || !io::stdin().is_terminal() {
         return Err(no_terminal());
@@ -108,7 +106,8 @@ async fn replay(args: &Top, path: &Path, theme: Theme) -> Result<Exit> {
 }
 
 fn no_terminal() -> CliError {
-    CliError::usage("the dashboard needs a terminal").hint("one snapshot: dcache top --once -o json")
+    CliError::usage("the dashboard requires a terminal")
+        .hint("to print the current state once: dcache top --once -o json")
 }
 
 fn screen(screen: TopScreen) -> Screen {

@@ -48,8 +48,10 @@ pub async fn run(app: &App, args: &Args) -> Result<Exit> {
         slower_us: args.slower.map_or(0, |slower| slower.as_micros() as u64),
     };
     if filter == TraceFilter::default() {
-        return Err(CliError::usage("all requests are too many to look at")
-            .hint("say which, as: dcache trace --slower 5ms, or --client, --key, --group"));
+        return Err(CliError::usage(
+            "a filter is required, because tracing every request would produce too much output",
+        )
+        .hint("pass --client, --key, --group or --slower, for example: dcache trace --slower 5ms"));
     }
     let control = app.control()?;
     let id = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_nanos() as u64);
@@ -100,7 +102,7 @@ fn show(app: &App, found: &TracedRequests, lines: &mut TraceLines) -> Result<()>
         }
     }
     if left_out > 0 {
-        app.out.status(&format!("{left_out} more left out: a trace has {A_SECOND} requests a second"));
+        app.out.status(&format!("{left_out} requests skipped: a trace is limited to {A_SECOND} requests per second"));
     }
     Ok(())
 }

@@ -76,10 +76,10 @@ pub(super) async fn stay(
     mut children: BTreeMap<usize, Child>,
     mut signals: CliSignals,
 ) -> Result<Exit> {
-    let how = if cluster.nodes.len() == 1 { "it".into() } else { format!("all {}", cluster.nodes.len()) };
+    let how = if cluster.nodes.len() == 1 { "it".into() } else { format!("all {} nodes", cluster.nodes.len()) };
     let data_note = match cluster.keeps_data {
-        true => format!("data stays in {}", cluster.data_dir.display()),
-        false => "data is dropped; keep it with --data-dir".into(),
+        true => format!("data is kept in {}", cluster.data_dir.display()),
+        false => "data will be deleted; use --data-dir to keep it".into(),
     };
     app.out.status(&format!("Running in this terminal; Ctrl-C stops {how} ({data_note})."));
     app.out.next("dcache set hello world        dcache top");
@@ -94,22 +94,22 @@ pub(super) async fn stay(
             if let Some(status) = ended {
                 children.remove(&index);
                 let (node, count) = (&cluster.nodes[index], cluster.nodes.len());
-                app.out.status(&format!("{} has ended ({status}); its log: {}", node.name, node.log.display()));
+                app.out.status(&format!("{} exited ({status}); see its log: {}", node.name, node.log.display()));
                 if !children.is_empty() {
                     let again = format!("dcache cluster init --local {count} --name {}", cluster.name);
-                    app.out.status(&format!("  start it again from another terminal: {again}"));
+                    app.out.status(&format!("  restart it from another terminal: {again}"));
                 }
             }
         }
         let written = LocalCluster::load(&cluster.name)?;
         let Some(current) = written else {
-            app.out.status("the cluster was destroyed from elsewhere");
+            app.out.status("the cluster was destroyed by another command");
             return Ok(Exit::Ok);
         };
         if children.is_empty() && !current.nodes.iter().any(LocalCluster::is_running) {
-            return Err(CliError::failed("all nodes have ended")
-                .hint(format!("start them again: dcache cluster init --local {}", cluster.nodes.len()))
-                .hint(format!("or remove what is left: dcache cluster destroy {}", cluster.name)));
+            return Err(CliError::failed("all nodes have exited")
+                .hint(format!("restart them: dcache cluster init --local {}", cluster.nodes.len()))
+                .hint(format!("or remove the cluster: dcache cluster destroy {}", cluster.name)));
         }
         tokio::select! {
             _ = signals.next() => break,
@@ -127,10 +127,10 @@ pub(super) async fn stay(
     }
     relay(&mut tails);
     if current.keeps_data {
-        app.out.status(&format!("stopped; data stays in {}", current.data_dir.display()));
+        app.out.status(&format!("stopped; data is kept in {}", current.data_dir.display()));
     } else {
         current.remove()?;
-        app.out.status("stopped, data dropped");
+        app.out.status("stopped, data deleted");
     }
     Ok(Exit::Ok)
 }

@@ -17,18 +17,18 @@ pub fn named(status: &OperationStatus) -> String {
 pub fn how_far(status: &OperationStatus) -> String {
     match &status.upgrade {
         Some(upgrade) if upgrade.to.is_empty() => {
-            format!("{} of {} nodes have started again", upgrade.done.len(), status.nodes.len())
+            format!("{} of {} nodes restarted", upgrade.done.len(), status.nodes.len())
         }
         Some(upgrade) => {
             format!("{} of {} nodes run {}", upgrade.done.len(), status.nodes.len(), clean(&upgrade.to))
         }
         None if status.kind == OperationKind::Secure => {
-            format!("{} of {} stages are done", status.moves_done, status.moves_total)
+            format!("{} of {} stages done", status.moves_done, status.moves_total)
         }
         None if status.kind == OperationKind::Snapshot => {
-            format!("{} of {} partitions are written", status.moves_done, status.moves_total)
+            format!("{} of {} partitions written", status.moves_done, status.moves_total)
         }
-        None => format!("{} of {} moves are made", status.moves_done, status.moves_total),
+        None => format!("{} of {} moves done", status.moves_done, status.moves_total),
     }
 }
 
@@ -57,7 +57,7 @@ pub fn took(status: &OperationStatus) -> String {
 pub fn upgrade_step(status: &OperationStatus, upgrade: &UpgradeStatus) -> Option<String> {
     let to = clean(&upgrade.to);
     if status.state == OperationState::Paused {
-        return Some("paused; go on with: dcache cluster upgrade resume".into());
+        return Some("paused; to resume: dcache cluster upgrade resume".into());
     }
     if status.state != OperationState::Running {
         return None;
@@ -65,16 +65,16 @@ pub fn upgrade_step(status: &OperationStatus, upgrade: &UpgradeStatus) -> Option
     let name = clean(upgrade.current.as_ref()?);
     if to.is_empty() {
         return Some(match upgrade.phase? {
-            UpgradePhase::HandsOver | UpgradePhase::Restarts => format!("{name} starts again"),
-            UpgradePhase::ComesInSync => format!("the copies of {name} come in sync"),
-            UpgradePhase::Done => format!("{name} has started again; the next one follows"),
+            UpgradePhase::HandsOver | UpgradePhase::Restarts => format!("{name} is restarting"),
+            UpgradePhase::ComesInSync => format!("the replicas on {name} are syncing"),
+            UpgradePhase::Done => format!("{name} has restarted; moving on to the next node"),
         });
     }
     Some(match upgrade.phase? {
-        UpgradePhase::HandsOver => format!("{name} hands over what it serves; let it run"),
-        UpgradePhase::Restarts => format!("start {name} again with {to}; it has handed over what it serves"),
-        UpgradePhase::ComesInSync => format!("{name} runs {to}; its copies come in sync"),
-        UpgradePhase::Done => format!("{name} runs {to}; the next one follows"),
+        UpgradePhase::HandsOver => format!("{name} is switching its partitions over; do not stop it yet"),
+        UpgradePhase::Restarts => format!("restart {name} with {to}; it has switched its partitions over"),
+        UpgradePhase::ComesInSync => format!("{name} runs {to}; its replicas are syncing"),
+        UpgradePhase::Done => format!("{name} runs {to}; moving on to the next node"),
     })
 }
 
@@ -92,7 +92,7 @@ pub(super) fn started(status: &OperationStatus) -> String {
     let amount = format!("{} {parts}, {}", status.moves_total, format_size(status.bytes_total));
     match (status.state, steps(status).0) {
         (_, done) if moves_nothing(status) => {
-            let verb = if done == 0 { "started" } else { "is under way" };
+            let verb = if done == 0 { "started" } else { "is in progress" };
             format!("{} {verb}: {}", named(status), how_far(status))
         }
         (OperationState::Running, 0) => format!("{} started: {amount}", named(status)),
@@ -134,7 +134,7 @@ pub fn moving(each: &MoveStatus) -> String {
 pub fn guard(status: &OperationStatus) -> String {
     let rise = status.p99_rise_us as f64 / 1000.0;
     match status.pace.guard_p99_us {
-        0 => format!("p99 {rise:+.1} ms, not looked at"),
+        0 => format!("p99 {rise:+.1} ms, guard off"),
         allowed => format!("p99 {rise:+.1} ms of {:+.1} ms allowed", allowed as f64 / 1000.0),
     }
 }
@@ -147,16 +147,16 @@ pub(super) fn outcome(status: &OperationStatus) -> String {
     match status.kind {
         OperationKind::Snapshot => {
             let dir = status.snapshot.as_deref().map(clean).unwrap_or_default();
-            format!("{dir} has all {} partitions, after {took}", status.moves_total)
+            format!("all {} partitions written to {dir} in {took}", status.moves_total)
         }
         OperationKind::Rebalance => format!("{moved}, in {took}"),
         OperationKind::Add => format!("{nodes} {is} added: {moved}, in {took}"),
         OperationKind::Drain => format!("{nodes} {is} empty after {took}; it still serves as a proxy until removed"),
-        OperationKind::Remove => format!("{nodes} {is} removed after {took}; its process can be stopped"),
+        OperationKind::Remove => format!("{nodes} {is} removed after {took}; you can now stop its process"),
         OperationKind::Upgrade | OperationKind::Restart => format!("{}, in {took}", how_far(status)),
-        OperationKind::Secure => format!(
-            "all links between nodes are encrypted, with certificates of the cluster's authority; it took {took}"
-        ),
+        OperationKind::Secure => {
+            format!("all peer connections are encrypted with certificates from the cluster CA; took {took}")
+        }
     }
 }
 
@@ -164,10 +164,12 @@ pub(super) fn next(status: &OperationStatus) -> Option<String> {
     let node = clean(status.nodes.first().map_or("", String::as_str));
     match status.kind {
         OperationKind::Drain => {
-            Some(format!("dcache cluster remove {node}     or put it back: dcache cluster undrain {node}"))
+            Some(format!("dcache cluster remove {node}     or undo: dcache cluster undrain {node}"))
         }
         OperationKind::Add | OperationKind::Remove => Some("dcache cluster status".into()),
-        OperationKind::Upgrade => Some("who starts again serves less at first: dcache rebalance --plan".into()),
+        OperationKind::Upgrade => {
+            Some("restarted nodes serve fewer partitions at first; check the balance: dcache rebalance --plan".into())
+        }
         OperationKind::Restart => Some("dcache cluster status".into()),
         OperationKind::Secure => Some("dcache cert list".into()),
         OperationKind::Snapshot => status.snapshot.as_ref().map(|dir| format!("dcache snapshot verify {}", clean(dir))),

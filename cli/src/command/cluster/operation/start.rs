@@ -66,10 +66,10 @@ pub async fn start(
         }
         plans += 1;
         if !app.global.yes {
-            app.out.status("the cluster has changed since: this is the plan now");
+            app.out.status("the cluster has changed; this is the updated plan");
             (confirmation.confirm)(&next)?;
         } else if !does_the_same(&next, &request.plan) {
-            return Err(refused.hint("the plan is another one now: look at it with --dry-run, then run this again"));
+            return Err(refused.hint("the plan has changed: review it with --dry-run, then run the command again"));
         }
         request.plan = next;
     };

@@ -113,16 +113,16 @@ async fn fetch_status(control: &Control, id: OperationId) -> std::result::Result
 pub fn still_running(app: &App, status: &OperationStatus) {
     let id = status.id;
     app.out.status(&format!(
-        "still running as {id}; watch again with: dcache op watch {id}   stop it: dcache op cancel {id}"
+        "operation {id} is still running; watch it: dcache op watch {id}   cancel it: dcache op cancel {id}"
     ));
 }
 
 fn too_late(status: &OperationStatus, waited: Duration) -> CliError {
     let (id, waited) = (status.id, format_duration_ms(waited.as_millis() as u64));
-    CliError::new(Exit::Timeout, format!("{} is not over after {waited}", named(status)))
-        .why(format!("it goes on: {}", how_far(status)))
+    CliError::new(Exit::Timeout, format!("{} did not finish within {waited}", named(status)))
+        .why(format!("it is still running: {}", how_far(status)))
         .hint(format!("watch it: dcache op watch {id}"))
-        .hint(format!("stop it: dcache op cancel {id}"))
+        .hint(format!("cancel it: dcache op cancel {id}"))
 }
 
 /// A reporter that prints an operation's progress in the selected style.
@@ -207,7 +207,7 @@ impl ProgressReporter {
 
     /// Reports that no node responded to a poll.
     fn silent(&mut self, status: &OperationStatus, why: &str) {
-        let text = format!("no node answers, asking on: {}", clean(why));
+        let text = format!("no node is responding, retrying: {}", clean(why));
         match &self.form {
             ProgressStyle::Board(board) => board.show(&BoardReading { guard: text, ..self.reading(status) }),
             ProgressStyle::Lines if !self.is_silent => self.line(format!("{} {text}", named(status))),
@@ -276,7 +276,7 @@ impl ProgressReporter {
         match (status.state, &status.held) {
             (OperationState::Paused, _) => format!("{before}paused"),
             (OperationState::Cancelling, _) => format!("{before}cancelling"),
-            (_, Some(why)) if status.upgrade.is_none() => format!("{before}waits: {}", clean(why)),
+            (_, Some(why)) if status.upgrade.is_none() => format!("{before}waiting: {}", clean(why)),
             _ if status.upgrade.is_some() => {
                 let now = status.upgrade.as_ref().and_then(|upgrade| upgrade_step(status, upgrade));
                 now.map(|now| format!("{before}now: {now}")).unwrap_or_default()
@@ -284,7 +284,7 @@ impl ProgressReporter {
             _ if stalled >= STALLED_AFTER => {
                 let at: Vec<String> = status.moving.iter().take(MOVING_SHOWN).map(moving).collect();
                 let at = if at.is_empty() { String::new() } else { format!(" at {}", at.join(", ")) };
-                format!("{before}no change for {}{at}", format_duration_ms(stalled.as_millis() as u64))
+                format!("{before}no progress for {}{at}", format_duration_ms(stalled.as_millis() as u64))
             }
             _ => String::new(),
         }

@@ -48,15 +48,15 @@ async fn make_namespaces(app: &App, args: &SnapshotRestore, snapshot: &Opened) -
             continue;
         }
         if args.dry_run {
-            app.out.status(&format!("would make namespace {name}, with the properties that it had"));
+            app.out.status(&format!("would create namespace {name} with its saved settings"));
             continue;
         }
         control.set_namespace(spec).await.map_err(|error| {
             CliError::from(error)
-                .hint(format!("namespace {name} is missing, and could not be made as it was"))
-                .hint(format!("make it first, as you want it: dcache namespace set {name}"))
+                .hint(format!("namespace {name} does not exist and could not be created with its saved settings"))
+                .hint(format!("create it manually first: dcache namespace set {name}"))
         })?;
-        app.out.status(&format!("made namespace {name}, with the properties that it had"));
+        app.out.status(&format!("created namespace {name} with its saved settings"));
     }
     Ok(())
 }

@@ -25,10 +25,10 @@ const fn stat(title: &'static str, unit: &'static str, queries: &'static [(&'sta
 }
 
 const PANELS: &[Panel] = &[
-    stat("Health: 0 well, 1 degraded, 2 critical", "none", &[("max(dcache_health)", "")]),
+    stat("Health: 0 OK, 1 degraded, 2 critical", "none", &[("max(dcache_health)", "")]),
     stat("Nodes down", "none", &[(r#"max(dcache_nodes{state="down"})"#, "")]),
     stat(
-        "Partitions without all copies",
+        "Under-replicated partitions",
         "none",
         &[(r#"max(dcache_partitions{state="all"}) - max(dcache_partitions{state="in_sync"})"#, "")],
     ),
@@ -76,23 +76,23 @@ const PANELS: &[Panel] = &[
     ),
     line("Misses by cause", "ops", &[("sum by (cause) (rate(dcache_sampled_misses_total[5m]))", "{{cause}}")]),
     line(
-        "Miss ratio with parts of the present memory",
+        "Miss ratio by relative memory size",
         "percentunit",
         &[("avg by (namespace, memory) (dcache_miss_ratio_at)", "{{namespace}} x{{memory}}")],
     ),
     line(
-        "Seconds a second that clients wait, by stage",
+        "Client wait in seconds per second, by stage",
         "none",
         &[("sum by (stage) (rate(dcache_stage_seconds_total[1m]))", "{{stage}}")],
     ),
-    line("What doctor finds", "none", &[("max by (check, level) (dcache_finding)", "{{check}} {{level}}")]),
+    line("Doctor findings", "none", &[("max by (check, level) (dcache_finding)", "{{check}} {{level}}")]),
     line("Clients", "none", &[("dcache_connections", "{{instance}}")]),
     line(
         "Network",
         "Bps",
         &[("sum(rate(dcache_received_bytes_total[1m]))", "in"), ("sum(rate(dcache_sent_bytes_total[1m]))", "out")],
     ),
-    line("Copies behind", "s", &[("max by (to) (dcache_replication_lag_seconds)", "{{to}}")]),
+    line("Replica lag", "s", &[("max by (to) (dcache_replication_lag_seconds)", "{{to}}")]),
     line("Resident memory", "bytes", &[("process_resident_memory_bytes{job=\"dcache\"}", "{{instance}}")]),
     line("CPU", "none", &[("rate(process_cpu_seconds_total{job=\"dcache\"}[1m])", "{{instance}}")]),
 ];
