@@ -180,7 +180,7 @@ pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
         match tls.reload_if_changed(is_requested) {
             FileCheck::Renewed => {
                 core.set_certificate(tls.certificate());
-                tracing::info!(certificate = %tls.settings.cert.display(), "reloaded the certificate for new connections");
+                tracing::info!(certificate = %tls.settings.cert.display(), "reloaded the TLS certificate");
             }
             FileCheck::Refused(error) => {
                 let (cert, key) = (tls.settings.cert.display(), tls.settings.key.display());
