@@ -1,51 +1,66 @@
-//! The control machine: what a node does about what the cluster agreed on, as `step(Input) → Outputs`.
+//! The control state machine, which reacts to committed metadata and to changes of leader.
 //!
-//! [`ControlInput`] and [`ControlOutput`] together list everything the control path can be told and can do. The node crate selects an
-//! input, steps this, and performs the outputs; the machine waits for nothing and touches nothing. Forming a cluster and
-//! answering operators are requests the node crate carries out with the metadata log directly; they end up here as
-//! [`ControlInput::Committed`]. Who is up is found out in [`crate::heartbeat`].
+//! [`ControlInput`] and [`ControlOutput`] list every input and every action of the control path. The server selects an
+//! input, calls [`ControlMachine::step`] and performs the outputs; the machine itself never blocks or performs I/O. The
+//! server handles cluster formation and operator requests directly against the metadata log, and their results arrive
+//! here as [`ControlInput::Committed`]. Failure detection is in [`crate::heartbeat`].
 
 use crate::metadata::Metadata;
 use dcache_protocol::NodeId;
 use std::sync::Arc;
 
-/// What a node is told.
+/// An input to the [`ControlMachine`].
 #[derive(Clone, Debug)]
 pub enum ControlInput {
-    /// The metadata log applied up to this state.
+    /// The metadata log has been applied up to this state.
     Committed(Arc<Metadata>),
-    /// Who leads the metadata log, as far as this node knows.
-    Leadership { leader: Option<NodeId> },
+    /// This node's view of the metadata leader has been updated.
+    Leadership {
+        /// The leader, or `None` if no leader is known.
+        leader: Option<NodeId>,
+    },
 }
 
-/// What a node does.
+/// An action requested by the [`ControlMachine`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum ControlOutput {
-    /// Workers act on this from now on.
-    Publish { metadata: Arc<Metadata>, leader: Option<NodeId> },
-    /// Something an operator may want to read in the log.
+    /// Publishes a new view of the cluster to the workers.
+    Publish {
+        /// The latest committed metadata.
+        metadata: Arc<Metadata>,
+        /// The metadata leader, if known.
+        leader: Option<NodeId>,
+    },
+    /// Logs an event for operators.
     Report(ControlEvent),
 }
 
+/// A control path event that is written to the node's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ControlEvent {
-    Leader { name: Option<String> },
+    /// The metadata leader has changed.
+    Leader {
+        /// The new leader's name, or `None` if no leader is known.
+        name: Option<String>,
+    },
 }
 
-/// The machine. Owned by the control loop alone.
+/// The control state machine. Owned exclusively by the control loop.
 #[derive(Debug)]
 pub struct ControlMachine {
     metadata: Arc<Metadata>,
     leader: Option<NodeId>,
-    /// The leader that was reported last.
+    /// The most recently reported leader.
     reported: Option<NodeId>,
 }
 
 impl ControlMachine {
+    /// Creates a machine that starts from `metadata`, with no known leader.
     pub fn new(metadata: Arc<Metadata>) -> ControlMachine {
         ControlMachine { metadata, leader: None, reported: None }
     }
 
+    /// Processes one input and appends the resulting actions to `out`.
     pub fn step(&mut self, input: ControlInput, out: &mut Vec<ControlOutput>) {
         match input {
             ControlInput::Committed(metadata) => self.committed(metadata, out),
@@ -54,7 +69,8 @@ impl ControlMachine {
     }
 
     fn committed(&mut self, metadata: Arc<Metadata>, out: &mut Vec<ControlOutput>) {
-        // A log that is replayed or answers twice tells nothing new; an unformed state is always this node's own doing.
+        // Ignore stale states from log replay or duplicate delivery. An unformed state always originates on this node,
+        // so it is never stale.
         let is_old = metadata.epoch <= self.metadata.epoch && metadata.cluster_id == self.metadata.cluster_id;
         if metadata.is_formed() && is_old {
             return;
@@ -73,7 +89,8 @@ impl ControlMachine {
         out.push(ControlOutput::Publish { metadata: self.metadata.clone(), leader });
     }
 
-    /// A node that forms or joins a cluster knows the leader before it knows the leader's name. The report waits for the name.
+    /// Reports a change of leader once the leader's name is known. A node that forms or joins a cluster learns the
+    /// leader's ID before its name.
     fn report_leader(&mut self, out: &mut Vec<ControlOutput>) {
         let record = self.leader.and_then(|id| self.metadata.nodes.get(&id));
         if self.leader != self.reported && record.is_some() == self.leader.is_some() {

@@ -1,16 +1,18 @@
-//! Partitions whose copies are all gone: which node reads one from its disk, or whether it begins anew, empty.
+//! Disk recovery: decides which node loads a lost partition from disk, or whether the partition restarts empty.
 //!
 //! ```text
-//!  lost ─► the leader asks nodes for their files ─► Revive: that node reads its file ─► it serves, in a new generation
-//!                                               └─► there is none: a copy begins anew, empty
+//! lost ─► the leader lists the nodes' files ─► RecoverFromDisk ─► one node loads its file and serves a new generation
+//!                    └─► no usable file: the partition restarts empty
 //! ```
 //!
-//! A file is *complete* when its process wrote it after it had stopped serving, and was in sync until the end: every write that was
-//! acknowledged is in it, and strong namespaces live on. Otherwise the nodes that were in sync are waited for, and the newest file
-//! counts. A flush takes the files of all copies in sync along: so when none of these has one, what other nodes have is void too. Only
-//! when none of them returns in time can it not be known.
+//! A file is *complete* if its process wrote it after it stopped serving and was in sync until then. Such a file
+//! contains every acknowledged write, so strong namespaces survive. Without a complete file, the leader waits for the
+//! nodes that were in sync and then picks the newest file. A flush deletes the files on all in-sync nodes, so if none
+//! of them has a file, the files on other nodes are ignored too. A flush goes undetected only if no in-sync node
+//! returns in time.
 //!
-//! Pure: the host asks the nodes and proposes the command. Left out: what is in the files, and reading them.
+//! This module is pure: the caller queries the nodes and proposes the command. The file format and loading are
+//! implemented elsewhere.
 
 use crate::failover::{Configuration, DiskRecovery, Member, Registry};
 use crate::metadata::{Command, Metadata};
@@ -20,69 +22,76 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How long nodes that were in sync are waited for.
+/// Maximum time to wait for the previously in-sync nodes to return.
 pub const RECOVERY_DELAY: Duration = Duration::from_secs(60);
 
-/// Partitions of one command.
+/// Maximum number of partitions in one command.
 const MAX_PER_COMMAND: usize = 4096;
 
-/// The file of a partition that a node has on its disk.
+/// A description of one partition file on a node's disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoredPartition {
+    /// The partition stored in the file.
     pub partition: PartitionId,
+    /// The partition's generation when the file was written.
     pub generation: u64,
-    /// Of the last entry in it.
+    /// The term of the last entry in the file.
     pub term: u64,
+    /// The sequence number of the last entry in the file.
     pub seq: u64,
-    /// The process that wrote it.
+    /// The process that wrote the file.
     pub written_by: Incarnation,
-    /// That process wrote it after it had stopped serving.
+    /// Whether the process wrote the file after it had stopped serving.
     pub is_final: bool,
-    /// It had nothing then, and there is no file.
+    /// Whether the partition was empty, in which case no file exists.
     #[serde(default)]
     pub is_empty: bool,
+    /// The age of the file, in milliseconds.
     pub age_ms: u64,
 }
 
-/// What becomes of a partition that is lost.
+/// The leader's decision on how to recover one lost partition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RecoveryDecision {
+    /// The lost partition.
     pub partition: PartitionId,
-    /// Of the configuration that was looked at.
+    /// The configuration version on which the decision is based.
     pub version: u64,
-    /// Who reads it from its disk, and how old the file is; none: it begins anew, empty.
+    /// The process that loads the partition, and the age of its file in milliseconds. If `None`, the partition restarts
+    /// empty.
     pub from: Option<(DiskRecovery, u64)>,
 }
 
-/// The leader's memory of how long partitions have been lost.
+/// The leader's record of when it first saw each partition as lost.
 #[derive(Debug, Default)]
 pub struct LostSince {
     since: BTreeMap<PartitionId, Duration>,
 }
 
-/// Partitions that nobody serves before it is decided where they go on.
+/// Returns the lost partitions. They remain unavailable until they are recovered.
 pub fn lost(metadata: &Metadata) -> impl Iterator<Item = (PartitionId, &Configuration)> {
     let registry = metadata.registry();
     let numbered = (0..).map(PartitionId).zip(metadata.table.iter());
     numbered.filter(move |(_, config)| config.is_lost(&registry))
 }
 
-/// Partitions of one process that nobody serves, as a rule because only disks have them.
+/// Counts of one process's partitions that are unavailable, usually because they exist only on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Unserved {
-    /// This process reads them from its disk.
+    /// Number of partitions that this process is loading from its disk.
     pub reading: usize,
-    /// Other nodes are waited for: one of them reads the partition, or may have a newer file.
+    /// Number of partitions waiting for another node, which is loading the partition or may have a newer file.
     pub waiting: usize,
 }
 
 impl Unserved {
+    /// Counts the unavailable partitions of the process `me`.
     pub fn of(metadata: &Metadata, me: Member) -> Unserved {
         metadata.table.iter().fold(Unserved::default(), |mut unserved, config| {
             let is_reader = config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == me);
-            // What an earlier process of this node served went with its memory.
+            // If an earlier process on this node served the partition, its in-memory data is gone.
             let is_lacking = config.holder() == Some(me.node) && config.primary != Some(me);
             unserved.reading += usize::from(is_reader);
             unserved.waiting += usize::from(is_lacking && !is_reader);
@@ -92,7 +101,8 @@ impl Unserved {
 }
 
 impl LostSince {
-    /// On the leader, as long as there are lost partitions. `files`: of the processes that answered.
+    /// Returns the recovery command to propose, if any. The leader calls this while there are lost partitions. `files`
+    /// has an entry for each process that responded.
     pub fn step(
         &mut self,
         now: Duration,
@@ -122,7 +132,8 @@ impl LostSince {
     }
 }
 
-/// Where a lost partition goes on; none: that is not to be decided yet, or is being done.
+/// Chooses the file from which to recover a lost partition. Returns `Some(None)` to restart it empty, and `None` if it
+/// is too early to decide or recovery is already in progress.
 fn choose(
     config: &Configuration,
     registry: &Registry,
@@ -136,12 +147,12 @@ fn choose(
     let is_usable = |found: &&(Member, &StoredPartition)| {
         let (member, file) = found;
         let is_of_it = config.is_in_file_of(file.generation) && config.replicas.contains(&member.node);
-        // That it was empty once says nothing about later.
+        // An empty marker counts only if it is complete, because the partition may have received writes later.
         is_of_it && registry.is_alive(*member) && (!file.is_empty || is_complete(found))
     };
     if let Some(disk_recovery) = config.disk_recovery.filter(|disk_recovery| registry.is_alive(disk_recovery.member)) {
         let is_reading = |(member, _): &(Member, &StoredPartition)| *member == disk_recovery.member;
-        // One that cannot read its file has it no more.
+        // A node that fails to read its file stops listing it, and another source is chosen.
         if !responses.contains_key(&disk_recovery.member) || found.iter().filter(is_usable).any(is_reading) {
             return None;
         }
@@ -156,7 +167,7 @@ fn choose(
     if returned < config.in_sync.len() && !is_over {
         return None;
     }
-    // As long as none of those in sync has started again, they may only be cut off and have all of it in their memory.
+    // Until an in-sync node has restarted, these nodes may only be unreachable and still have all the data in memory.
     if !config.replicas.iter().any(|node| there(*node)) || returned == 0 && usable.is_empty() {
         return None;
     }
@@ -174,8 +185,8 @@ mod tests {
     use dcache_protocol::namespace::DEFAULT;
     use dcache_protocol::persist::Persist;
 
-    /// Nodes 1 and 2 had a copy of partition 0 in sync, node 3 had fallen behind. All were killed at once, and those that are `back`
-    /// started again with an incarnation 10 higher.
+    /// Returns metadata in which all nodes were killed at once. Nodes 1 and 2 were in sync for partition 0, and node 3
+    /// was behind. The nodes in `back` have restarted, with their incarnation increased by 10.
     fn killed(back: &[u64]) -> Metadata {
         let mut metadata = cluster(3);
         let mut spec = metadata.namespaces[DEFAULT].clone();
@@ -199,7 +210,8 @@ mod tests {
         Member { node: NodeId(id), incarnation: metadata.nodes[&NodeId(id)].incarnation }
     }
 
-    /// What nodes say: whether the file is a final one of the process before, and its seq; none: they have none.
+    /// Builds the nodes' responses. `of` gives each node's file as `(is_final, seq)`, written by its previous process,
+    /// or `None` if it has no file.
     fn files(metadata: &Metadata, of: &[(u64, Option<(bool, u64)>)]) -> BTreeMap<Member, Vec<StoredPartition>> {
         let file = |id: u64, (is_final, seq): (bool, u64)| StoredPartition {
             partition: PartitionId(0),
@@ -328,7 +340,7 @@ mod tests {
         let config = &metadata.table[0];
         assert_eq!((config.primary, config.generation, config.disk_recovery), (Some(reader), generation + 1, None));
         assert_eq!(config.in_sync, [reader]);
-        // Killed again before a new file was written: the one it was read from still counts.
+        // The node is killed again before it writes a new file, so the file that it loaded is still usable.
         let older = files(&metadata, &[(2, Some((false, 9)))]).into_values().next().expect("it answered");
         metadata.apply(&Command::ExpireAll { members: vec![reader] }, 0).expect("it was up");
         let mut again = node(2, 0);

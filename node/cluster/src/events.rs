@@ -1,51 +1,61 @@
-//! What happened to the cluster, in the order in which it was agreed: kept with the metadata, so every node tells the same, and
-//! bounded. The time is the proposing leader's wall clock: for people, no rule rests on it.
+//! The cluster event log: a bounded list of events in commit order.
 //!
-//! Left out: what one node alone sees (its log), and who leads.
+//! The log is part of the metadata, so every node reports the same events. Timestamps come from the proposing leader's
+//! wall clock. They are informational, and correctness never depends on them.
+//!
+//! Node-local events, which go to the node's own log, and changes of leader are not recorded here.
 
 use dcache_protocol::control::{ClusterEvent, EventKind, Severity};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// Events kept.
+/// Maximum number of events retained.
 pub const EVENTS_MAX: usize = 512;
 
-/// Events of one kind about one node within this time are one, with their counts added.
+/// Window within which counted events of the same kind and node are merged by adding their counts.
 pub const COALESCE_WINDOW_MS: u64 = 10_000;
 
-/// Whether such events near each other are one.
+/// Returns whether consecutive events of this kind are merged. See [`COALESCE_WINDOW_MS`].
 pub fn is_counted(kind: EventKind) -> bool {
     matches!(kind, EventKind::ReplicasInSync | EventKind::ReplicasLate | EventKind::HandedOver)
 }
 
-/// The newest events.
+/// The most recent cluster events.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct EventLog {
     newest: VecDeque<Arc<ClusterEvent>>,
-    /// Of the last one.
+    /// The sequence number of the latest event.
     seq: u64,
 }
 
-/// One that is to be recorded.
+/// An event that has no sequence number or timestamp yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewEvent {
+    /// The type of event.
     pub kind: EventKind,
+    /// The event's severity.
     pub level: Severity,
+    /// The name of the affected node, if any.
     pub node: Option<String>,
+    /// The number of affected partitions, for kinds that count them.
     pub count: u64,
+    /// The total that `count` is a part of, or 0 if there is none.
     pub of: u64,
+    /// Kind-specific text for the event's message.
     pub detail: String,
 }
 
 impl NewEvent {
+    /// Creates an informational event about the node `name`.
     pub fn of_node(kind: EventKind, name: &str) -> NewEvent {
         NewEvent { kind, level: Severity::Info, node: Some(name.into()), count: 0, of: 0, detail: String::new() }
     }
 }
 
 impl EventLog {
+    /// Appends an event, merging it with a recent one if possible. Drops the oldest event if the log is full.
     pub fn record(&mut self, at_unix_ms: u64, new_event: NewEvent) {
         let NewEvent { kind, level, node, mut count, of, detail } = new_event;
         let is_continuation = |last: &&Arc<ClusterEvent>| {
@@ -53,7 +63,7 @@ impl EventLog {
             is_counted(kind) && is_near && last.kind == kind && last.node == node && last.detail == detail
         };
         if let Some(at) = self.newest.iter().rev().take(4).find(is_continuation).map(|last| last.seq) {
-            // Whoever read it sees it again, with the sum.
+            // The merged event gets a new sequence number, so readers see it again with the new total.
             let before = self.newest.iter().position(|event| event.seq == at);
             count += before.and_then(|index| self.newest.remove(index)).map_or(0, |event| event.count);
         }
@@ -65,7 +75,7 @@ impl EventLog {
         self.newest.push_back(Arc::new(event));
     }
 
-    /// Those after a number, oldest first.
+    /// Returns the events with a sequence number above `seq`, oldest first.
     pub fn after(&self, seq: u64) -> impl Iterator<Item = &ClusterEvent> {
         self.newest.iter().map(|event| &**event).filter(move |event| event.seq > seq)
     }

@@ -1,27 +1,32 @@
-//! Who holds a partition's copies, as agreed, and how that changes: a dead primary gives way to an in-sync copy, copies join
-//! and leave the in-sync set, a partition whose copies are all gone goes on from a file that one of them wrote ([`crate::disk_recovery`]) or
-//! begins anew, empty.
+//! The committed replica set of a partition, and the rules for changing it.
 //!
-//! The rules are those of PacificA (W. Lin et al., "PacificA: Replication in Log-Based Distributed Storage Systems", 2008), the
-//! configuration manager being the metadata log, with what Kafka's replication learnt later: a process that restarted is not
-//! the copy that was in sync before (KIP-903), and a copy counts for commits before it is agreed to be in sync (KIP-497).
+//! If a primary fails, an in-sync replica is promoted. Replicas join and leave the in-sync set. A partition that has
+//! lost all its holders is recovered from disk ([`crate::disk_recovery`]) or restarts empty.
 //!
-//! Everything here is applied from the log, so it is pure, and it never looks at a clock: that a lease ran out is a command.
-//! Left out: what the copies do ([`crate::replication`]), and when leases run out ([`crate::membership`]).
+//! The rules follow PacificA (W. Lin et al., "PacificA: Replication in Log-Based Distributed Storage Systems", 2008),
+//! with the metadata log as the configuration manager. Two later fixes from Kafka also apply: a restarted process does
+//! not inherit its predecessor's in-sync status (KIP-903), and commits wait for a replica as soon as it is proposed for
+//! the in-sync set (KIP-497).
+//!
+//! All changes are applied from the log, so this module is pure and never reads a clock: lease expiry arrives as a
+//! command. Data replication is in [`crate::replication`], and lease expiry is decided in [`crate::membership`].
 
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{Incarnation, NodeId, NodeRecord, NodeState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// One process's life on one node. A restarted node is another member: its memory is empty, and what its disk has may be old.
+/// One process on one node. A restarted node is a different member, because its memory is empty and its files may be
+/// stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Member {
+    /// The node that the process runs on.
     pub node: NodeId,
+    /// The identifier that distinguishes this process from others on the same node.
     pub incarnation: Incarnation,
 }
 
-/// The processes registered, and whether their leases run.
+/// The registered process of each node, and whether it holds a lease.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Registry(BTreeMap<NodeId, RegisteredProcess>);
 
@@ -32,7 +37,7 @@ struct RegisteredProcess {
 }
 
 impl Registry {
-    /// As the nodes' records say.
+    /// Builds a registry from node records.
     pub fn of<'a>(nodes: impl Iterator<Item = &'a NodeRecord>) -> Registry {
         let registered = |node: &NodeRecord| {
             let is_alive = node.state == NodeState::Up;
@@ -41,106 +46,113 @@ impl Registry {
         Registry(nodes.map(registered).collect())
     }
 
+    /// Registers `member` as alive, replacing any earlier process of its node.
     pub fn register(&mut self, member: Member) {
         self.0.insert(member.node, RegisteredProcess { incarnation: member.incarnation, is_alive: true });
     }
 
-    /// False when that process was not registered as alive.
+    /// Marks `member` as expired. Returns `false` if it was not registered as alive.
     pub fn expire(&mut self, member: Member) -> bool {
         let found = self.0.get_mut(&member.node);
         let alive = found.filter(|known| known.incarnation == member.incarnation && known.is_alive);
         alive.map(|known| known.is_alive = false).is_some()
     }
 
+    /// Returns whether `member` is registered and its lease has not expired.
     pub fn is_alive(&self, member: Member) -> bool {
         let known = self.0.get(&member.node);
         known.is_some_and(|known| known.incarnation == member.incarnation && known.is_alive)
     }
 
-    /// Whether another process has taken the member's place, so that what it held is gone.
+    /// Returns whether `member` was removed or replaced by another process, so that its in-memory data is lost.
     fn is_gone(&self, member: Member) -> bool {
         self.0.get(&member.node).is_none_or(|known| known.incarnation != member.incarnation)
     }
 
-    /// The registered process of a node, if its lease runs.
+    /// Returns the registered process of `node` if its lease has not expired.
     pub fn alive(&self, node: NodeId) -> Option<Member> {
         let known = self.0.get(&node).filter(|known| known.is_alive)?;
         Some(Member { node, incarnation: known.incarnation })
     }
 
-    /// The registered process of a node.
+    /// Returns the registered process of `node`, whether or not it is alive.
     pub fn member(&self, node: NodeId) -> Option<Member> {
         self.0.get(&node).map(|known| Member { node, incarnation: known.incarnation })
     }
 }
 
-/// What is agreed about the copies of one partition.
+/// The committed replication state of one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Configuration {
-    /// Grows when the data is given up.
+    /// A counter that increases whenever the partition's data is discarded or reloaded from disk.
     pub generation: u64,
-    /// Grows with each change of the primary; fences what earlier ones say.
+    /// A counter that increases with each change of primary. It fences off messages from earlier primaries.
     pub term: u64,
-    /// Grows with each change at all.
+    /// A counter that increases with every change to this configuration.
     pub version: u64,
-    /// Serves the partition; none: nobody can.
+    /// The process that serves the partition, or `None` if the partition is unavailable.
     pub primary: Option<Member>,
-    /// Hold every acknowledged entry, in the order they would take over. Never empty once there was a primary.
+    /// The processes that hold every acknowledged entry, including the primary, in promotion order. Never empty once
+    /// the partition has had a primary.
     pub in_sync: Vec<Member>,
-    /// Nodes that should hold copies, the primary's included, in the order they would take over.
+    /// The nodes that should hold the partition, including the primary, in promotion order.
     #[serde(rename = "copies")]
     pub replicas: Vec<NodeId>,
-    /// It is on its way to other nodes; `replicas` has the old and the new ones until it is there.
+    /// The move in progress, if any. Until it completes, `replicas` contains both the old and the new nodes.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub moving: Option<Moving>,
-    /// All copies are gone, and one of their nodes reads the partition from its disk.
+    /// The disk recovery in progress, if all in-memory data was lost.
     #[serde(rename = "reviving", default, skip_serializing_if = "Option::is_none")]
     pub disk_recovery: Option<DiskRecovery>,
-    /// It was read from a disk. Files from this generation on have earlier states of it; none: only those of the present one do.
+    /// After a disk recovery, the oldest generation whose files hold an earlier state of this partition. If `None`,
+    /// only files of the current generation are valid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files_from: Option<u64>,
 }
 
-/// Who reads a partition from its disk, to serve it then.
+/// The process chosen to load a partition from its disk and then serve it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct DiskRecovery {
+    /// The process that loads the file.
     pub member: Member,
-    /// The file has every write that was acknowledged, so strong namespaces live on with it.
+    /// Whether the file contains every acknowledged write. If so, strong namespaces survive.
     pub is_complete: bool,
 }
 
-/// Where a partition goes, and where it goes back to when it must; the first node of each is the primary's.
+/// The source and target replica sets of a partition move. Each list starts with the primary.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Moving {
+    /// The replica set before the move, which a rollback restores.
     pub from: Vec<NodeId>,
+    /// The replica set after the move.
     pub to: Vec<NodeId>,
 }
 
-/// What the primary of a partition proposes for it.
+/// A configuration change proposed by a partition's primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
-    /// Holds everything; counts from now on.
+    /// Adds a replica that has caught up to the in-sync set.
     Expand(Member),
-    /// Does not answer; counts no more. Also cancels an `Expand` of it that may be on its way.
+    /// Removes an unresponsive replica from the in-sync set. Also cancels any in-flight `Expand` for it.
     Shrink(Member),
-    /// Takes over. The primary has stopped writing and all is committed.
+    /// Switches over to this replica. The primary has stopped accepting writes, and all its entries are committed.
     Transfer(Member),
-    /// The partition is where it was to go: all copies there are in sync and its primary is the first of them. The others go.
+    /// Completes a move and drops the old holders. All target nodes must be in sync, and the first must be the primary.
     Settle,
-    /// It has read the partition from its disk, and serves it from now on.
+    /// Makes the proposer the primary after it has loaded the partition from its disk.
     #[serde(rename = "Revive")]
     RecoverFromDisk,
 }
 
-/// A change that was not made: the partition is not as its proposer saw it.
+/// The error for a change that was rejected because the configuration no longer matches the proposer's view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("the partition's copies have changed meanwhile")]
 pub struct StaleProposal;
 
 impl Configuration {
-    /// Nobody holds anything yet.
+    /// Creates a configuration with no primary and no in-sync nodes.
     pub fn new(replicas: Vec<NodeId>) -> Configuration {
         Configuration {
             generation: 0,
@@ -155,7 +167,7 @@ impl Configuration {
         }
     }
 
-    /// A change the primary asked for, compared and set.
+    /// Applies a change proposed by `from` if the configuration is still at `version` (compare-and-set).
     pub fn change(
         &mut self,
         version: u64,
@@ -205,14 +217,15 @@ impl Configuration {
         Ok(())
     }
 
-    /// Only these hold copies from now on.
+    /// Replaces the replica set, and removes all other nodes from the in-sync set.
     fn hold(&mut self, replicas: Vec<NodeId>) {
         self.in_sync.retain(|member| replicas.contains(&member.node));
         self.replicas = replicas;
         self.order();
     }
 
-    /// Sends the partition to other copies, the first of which is to be primary. Nothing is given up before they are in sync.
+    /// Starts moving the partition to the nodes in `to`, the first of which becomes the primary. The old holders stay
+    /// until the new ones are in sync.
     pub fn begin_move(&mut self, version: u64, to: &[NodeId]) -> Result<(), StaleProposal> {
         let is_twice = to.iter().enumerate().any(|(index, node)| to[..index].contains(node));
         let Some(primary) = self.primary.filter(|_| version == self.version && self.moving.is_none()) else {
@@ -230,8 +243,8 @@ impl Configuration {
         Ok(())
     }
 
-    /// Ends a move where it stands: as long as a node that had a copy before is primary, the partition is where it was; after
-    /// that it is where it was to go, with copies in sync in place of those that do not answer.
+    /// Ends a move early. If the primary is one of the original holders, the move is rolled back; otherwise the target
+    /// replica set is kept. Nodes that are down are replaced by remaining in-sync nodes where possible.
     pub fn end_move(&mut self, version: u64, registry: &Registry) -> Result<(), StaleProposal> {
         let Some(primary) = self.primary.filter(|_| version == self.version) else { return Err(StaleProposal) };
         let Some(Moving { from, to }) = self.moving.take() else { return Err(StaleProposal) };
@@ -249,7 +262,7 @@ impl Configuration {
         Ok(())
     }
 
-    /// Other copies, in the order they would take over. Whoever is in sync stays one.
+    /// Replaces the replica set with `replicas`, given in promotion order. The new set must include every in-sync node.
     pub fn place(&mut self, version: u64, replicas: &[NodeId]) -> Result<(), StaleProposal> {
         let is_listed = |member: &Member| replicas.contains(&member.node);
         let is_twice = replicas.iter().enumerate().any(|(index, node)| replicas[..index].contains(node));
@@ -262,7 +275,7 @@ impl Configuration {
         Ok(())
     }
 
-    /// A node is gone for good, with what it held, and another has its place among the copies.
+    /// Replaces the permanently lost node `gone` with `by`, which starts without data.
     pub fn replace(&mut self, gone: NodeId, by: NodeId) {
         let lists = self.moving.iter_mut().flat_map(|moving| [&mut moving.from, &mut moving.to]);
         lists.flatten().filter(|node| **node == gone).for_each(|node| *node = by);
@@ -273,7 +286,8 @@ impl Configuration {
         }
     }
 
-    /// A node is gone for good and nobody takes its place; when it was the last copy, `heir` begins anew, empty.
+    /// Removes the permanently lost node `gone` without a replacement. If it was the last holder, the partition
+    /// restarts empty on `heir`.
     pub fn forget(&mut self, gone: NodeId, heir: Option<NodeId>, registry: &Registry) {
         self.moving.take_if(|moving| moving.from.contains(&gone) || moving.to.contains(&gone));
         self.replicas.retain(|node| *node != gone);
@@ -293,8 +307,10 @@ impl Configuration {
         self.in_sync.cold_sort_by_key(place);
     }
 
-    /// The leases of these have run out, all of them by now. When nobody in sync is left, all of them stay: the primary among
-    /// them can have acknowledged nothing since that the others lack, so whoever comes back first serves.
+    /// Handles the lease expiry of all `members` at once, promoting a replica if necessary.
+    ///
+    /// If no live in-sync node remains, the in-sync set is left unchanged. The primary cannot have acknowledged
+    /// anything that the others lack, so the first of them to return can serve.
     pub fn expire(&mut self, members: &[Member], registry: &Registry) {
         let Some(primary) = self.primary else { return };
         let is_left = |member: &Member| !members.contains(member);
@@ -311,19 +327,20 @@ impl Configuration {
         self.version += 1;
     }
 
-    /// No copy that was in sync is up, and only disks may have the partition.
+    /// Returns whether all in-sync nodes are down, so that the data may exist only on disk.
     pub fn is_lost(&self, registry: &Registry) -> bool {
         let is_alive = |member: &Member| registry.is_alive(*member);
         self.primary.is_none() && !self.in_sync.is_empty() && !self.in_sync.iter().any(is_alive)
     }
 
-    /// No disk has it: one of its nodes begins with nothing. False: there is none, or it is not lost.
+    /// Restarts a lost partition empty on one of its live nodes. Returns `false` if the partition is not lost or none
+    /// of its nodes is up.
     pub fn begin_empty(&mut self, registry: &Registry) -> bool {
         let member = self.replicas.iter().find_map(|node| registry.alive(*node)).filter(|_| self.is_lost(registry));
         member.map(|member| self.reset_to(member)).is_some()
     }
 
-    /// One of the partition's nodes is to read it from its disk.
+    /// Designates one of a lost partition's nodes to load it from disk.
     pub fn begin_disk_recovery(
         &mut self,
         version: u64,
@@ -339,7 +356,7 @@ impl Configuration {
         Ok(())
     }
 
-    /// What was there is given up, and the partition is what this member has.
+    /// Starts a new generation with `member` as the primary and only in-sync node. Data on other nodes is abandoned.
     fn reset_to(&mut self, member: Member) {
         self.generation += 1;
         self.term += 1;
@@ -347,26 +364,29 @@ impl Configuration {
         (self.primary, self.in_sync, self.disk_recovery, self.files_from) = (Some(member), vec![member], None, None);
     }
 
-    /// Whether a file that was written in a generation has this partition, as it is or was.
+    /// Returns whether a file written in `generation` holds the current or an earlier state of this partition.
     pub fn is_in_file_of(&self, generation: u64) -> bool {
         (self.files_from.unwrap_or(self.generation)..=self.generation).contains(&generation)
     }
 
-    /// As [`Configuration::recover`], but for a partition that is lost: its nodes may have it on their disks.
+    /// Behaves like [`Configuration::recover`], but leaves a lost partition alone because its nodes may have it on
+    /// disk.
     pub fn recover_kept(&mut self, registry: &Registry) -> bool {
         !self.is_lost(registry) && self.recover(registry)
     }
 
-    /// Finds a primary where there is none: a copy in sync that is up again, or, when all of them are gone for good, any copy,
-    /// empty. True when it changed something.
+    /// Chooses a primary if there is none, and returns whether the configuration changed.
+    ///
+    /// An in-sync node that is up again is preferred. If every in-sync process is permanently gone, the partition
+    /// restarts empty on any live node of its replica set.
     pub fn recover(&mut self, registry: &Registry) -> bool {
         if self.primary.is_some() {
             return false;
         }
         if let Some(member) = self.in_sync.iter().copied().find(|member| registry.is_alive(*member)) {
-            // It has everything, and nobody needs to read it from a disk.
+            // This node has all the data, so disk recovery is unnecessary.
             (self.primary, self.disk_recovery) = (Some(member), None);
-            // What it acknowledges from now on the others lack.
+            // Nodes that are still down will miss the writes acknowledged from now on.
             self.in_sync.retain(|member| registry.is_alive(*member));
         } else if self.in_sync.iter().all(|member| registry.is_gone(*member))
             && let Some(member) = self.replicas.iter().find_map(|node| registry.alive(*node))
@@ -381,34 +401,35 @@ impl Configuration {
         true
     }
 
-    /// The primary's node, or the one that is waited for: the first in sync.
+    /// Returns the primary's node. Without a primary, returns the first in-sync node, whose return is awaited.
     pub fn holder(&self) -> Option<NodeId> {
         self.primary.or_else(|| self.in_sync.first().copied()).map(|member| member.node)
     }
 
-    /// Nodes that hold copies beside the holder.
+    /// Returns the nodes of the replica set other than [`Configuration::holder`].
     pub fn backups(&self) -> impl Iterator<Item = NodeId> + '_ {
         let holder = self.holder();
         self.replicas.iter().copied().filter(move |node| Some(*node) != holder)
     }
 
-    /// Whether a process holds a copy or is to hold one.
+    /// Returns whether `member` holds this partition or is assigned to hold it.
     pub fn concerns(&self, member: Member) -> bool {
         self.replicas.contains(&member.node) || self.in_sync.contains(&member) || self.primary == Some(member)
     }
 
-    /// Whether another node could ever take over.
+    /// Returns whether the partition has a replica that could be promoted.
     pub fn is_replicated(&self) -> bool {
         self.replicas.len() > 1
     }
 
-    /// Live copies that are not in sync.
+    /// Returns the live members of the replica set that are not in sync.
     pub fn learners(&self, registry: &Registry) -> Vec<Member> {
         let alive = self.replicas.iter().filter_map(|node| registry.alive(*node));
         alive.filter(|member| !self.in_sync.contains(member)).collect()
     }
 
-    /// What makes this a configuration nothing may act on; invariant I6.
+    /// Checks the configuration's invariants, and describes the first violation. An invalid configuration must not be
+    /// acted on.
     pub fn check(&self) -> Result<(), String> {
         let mut nodes: Vec<NodeId> = self.in_sync.iter().map(|member| member.node).collect();
         nodes.cold_sort();
@@ -440,7 +461,7 @@ mod tests {
         Member { node: NodeId(node), incarnation: Incarnation(incarnation) }
     }
 
-    /// Nodes 1, 2 and 3 are up; 1 is primary, 2 in sync.
+    /// Returns a partition on the live nodes 1, 2 and 3. Node 1 is the primary and node 2 is in sync.
     fn three() -> (Configuration, Registry) {
         let mut registry = Registry::default();
         (1..=3).for_each(|node| registry.register(member(node, node * 10)));
@@ -532,7 +553,7 @@ mod tests {
         ids.iter().copied().map(NodeId).collect()
     }
 
-    /// On its way from 1 and 2 to 4 and 2; 4 is up and not in sync.
+    /// Returns a partition that is moving from nodes 1 and 2 to nodes 4 and 2. Node 4 is up but not in sync.
     fn moving() -> (Configuration, Registry) {
         let (mut configuration, mut registry) = three();
         configuration.place(configuration.version, &ids(&[1, 2])).expect("both are in sync");
@@ -579,7 +600,7 @@ mod tests {
         back.end_move(back.version, &registry).expect("on its way");
         back.check().expect("sound");
         assert_eq!((back.replicas, back.in_sync, back.moving), (ids(&[1, 2]), vec![one, two], None));
-        // The new primary serves; the other copy of the goal is lost.
+        // The new primary is serving, and the other target node fails.
         change(&mut moved, &registry, one, Change::Expand(four)).expect("a copy");
         change(&mut moved, &registry, one, Change::Transfer(four)).expect("in sync");
         expire(&mut moved, &mut registry, two);

@@ -1,7 +1,7 @@
-//! Health of a cluster from what is known of it: a pure judgement with stable check ids, so that the command line, the
-//! dashboard and a script say the same.
+//! Cluster health assessment.
 //!
-//! What each check is for, and how grave, is in `dcache_protocol::checks`.
+//! The assessment is a pure function with stable check IDs, so the CLI, the dashboard and scripts all report the same
+//! findings. The purpose and severity of each check are defined in `dcache_protocol::checks`.
 
 pub mod doctor;
 
@@ -13,35 +13,39 @@ use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{Eviction, Share, SlotRange};
 use std::collections::BTreeSet;
 
-/// What the cluster looks like from one node.
+/// The state of the cluster as seen from one node.
 #[derive(Clone, Copy, Debug)]
 pub struct ClusterSnapshot<'a> {
+    /// The status of every node.
     pub nodes: &'a [NodeStatus],
+    /// Whether the metadata log has a quorum.
     pub quorum: bool,
-    /// Voters that are nodes of the cluster no more.
+    /// Number of voters that are no longer cluster members.
     pub voters_gone: usize,
-    /// Slots without any owner in the table.
+    /// Slots that have no owner in the partition table.
     pub unowned: &'a [SlotRange],
+    /// The replication state of the partitions.
     pub replicas: ReplicaHealth,
-    /// The one under way.
+    /// The operation in progress, if any.
     pub operation: Option<&'a OperationBrief>,
 }
 
-/// How it stands with the partitions' further copies.
+/// A summary of the replication state of all partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaHealth {
-    /// Partitions that are to have any.
+    /// Number of partitions that should have replicas or have no primary.
     pub partitions: u16,
-    /// Of these, how many have all of them in sync.
+    /// Number of those partitions whose replicas are all in sync.
     pub in_sync: u16,
-    /// Of these, how many nobody serves.
+    /// Number of those partitions that have no primary.
     pub waiting: u16,
 }
 
 impl ReplicaHealth {
+    /// Computes the summary from the partition table.
     pub fn of(metadata: &Metadata) -> ReplicaHealth {
         let mut replicas = ReplicaHealth::default();
-        // As many as the cluster keeps, as far as there are nodes that are to hold them.
+        // The configured replica set size, limited by the number of nodes that may hold partitions.
         let holders = metadata.nodes.values().filter(|node| node.share == Share::Full).count();
         let kept = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.replicas) + 1).min(holders);
         for partition in &metadata.table {
@@ -57,12 +61,12 @@ impl ReplicaHealth {
         replicas
     }
 
-    /// Partitions that lack a copy in sync.
+    /// Returns the number of partitions that are missing an in-sync node.
     pub fn behind(self) -> u16 {
         self.partitions - self.in_sync
     }
 
-    /// `all_up`: whether copies are missing although every node is there.
+    /// Returns the replication findings. `all_up` is true if every node is serving, which changes the hint.
     fn findings(self, all_up: bool) -> impl Iterator<Item = Finding> {
         let finding = |check, message, hint: &str| finding(check, None, message, Some(hint.into()));
         let waiting = (self.waiting > 0).then(|| {
@@ -86,7 +90,7 @@ impl ReplicaHealth {
     }
 }
 
-/// Findings, worst first, and the health they add up to.
+/// Returns the cluster's overall health and its findings, most severe first.
 pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     let mut findings = Vec::new();
     for node in snapshot.nodes.iter().filter(|node| !node.serves()) {
@@ -97,7 +101,7 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     }
     findings.extend(snapshot.replicas.findings(snapshot.nodes.iter().all(NodeStatus::serves)));
     findings.extend(metadata(snapshot));
-    // A snapshot changes nothing, and one may be made every few hours.
+    // A running snapshot is not reported, because it changes nothing and may be scheduled every few hours.
     let is_quiet = |of: &&OperationBrief| {
         of.kind == OperationKind::Snapshot && of.held.is_none() && of.state != OperationState::Paused
     };
@@ -175,7 +179,7 @@ fn metadata(snapshot: ClusterSnapshot<'_>) -> Option<Finding> {
     })
 }
 
-/// Between machines that keep their clocks set it is some milliseconds.
+/// Clock offset at which a node is reported. Synchronised clocks differ by only a few milliseconds.
 const CLOCK_OFF_MS: u64 = 1000;
 
 fn off(node: &NodeStatus) -> Option<Finding> {
@@ -189,7 +193,7 @@ fn off(node: &NodeStatus) -> Option<Finding> {
     })
 }
 
-/// Writes stop a sixteenth below a limit.
+/// Reports a node that has rejected writes and is still full. Writes stop at 15/16 of a limit, so 90% counts as full.
 fn refusing(node: &NodeStatus) -> Option<Finding> {
     let report = node.report.as_ref()?;
     let full: Vec<&str> = report
@@ -199,7 +203,7 @@ fn refusing(node: &NodeStatus) -> Option<Finding> {
         .filter(|n| {
             let is_at = |used: u64, limit: u64| used.saturating_mul(10) >= limit.saturating_mul(9);
             let limit = n.memory_max_bytes.unwrap_or(u64::MAX).min(report.memory_limit_bytes);
-            // Others may have taken the room of one that evicts nothing.
+            // Other namespaces may have used up the memory that a non-evicting namespace needs.
             let is_out_of_memory =
                 n.eviction == Eviction::None && is_at(report.memory_used_bytes, report.memory_limit_bytes);
             is_at(n.memory_used_bytes, limit) || is_out_of_memory
@@ -213,7 +217,7 @@ fn refusing(node: &NodeStatus) -> Option<Finding> {
     })
 }
 
-/// At most eight ranges in words.
+/// Formats up to eight slot ranges, followed by a count of the rest.
 fn list(ranges: &[SlotRange]) -> String {
     let mut text: Vec<String> = ranges.iter().take(8).map(ToString::to_string).collect();
     if ranges.len() > 8 {

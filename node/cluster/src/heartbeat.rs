@@ -1,21 +1,24 @@
-//! Heartbeats: how a node keeps its lease, and how the metadata leader grants leases, as `step(now, Input) → Outputs`.
+//! Heartbeats: the state machine with which a node renews its lease and the metadata leader grants leases.
 //!
 //! ```text
-//!  every 200 ms   Send ─► the leader, or everyone while nobody is known to lead ─► Answered ─► Lease
-//!  on the leader  Heard ─► Confirm: does this node still lead? ─► Confirmed ─► Answer, with a lease or without
-//!                 Tick ─► Propose(Expire) for whom every lease has run out
+//! every 200 ms   Send to the leader (to all nodes if no leader is known) ─► Response ─► Lease
+//! on the leader  Heartbeat ─► Confirm leadership ─► Confirmed ─► Respond, with or without a lease
+//!                Tick ─► Propose(Expire) for each node whose leases have all expired
 //! ```
 //!
-//! One confirmation answers every heartbeat that came before it began, so a leader that was deposed without knowing it grants
-//! nothing that a new one does not wait for.
+//! A confirmation covers only the heartbeats that arrived before it started. A leader that was deposed without noticing
+//! therefore cannot grant a lease that its successor does not wait for.
 //!
-//! Only a leader that was confirmed lately judges others. One that is cut off hears nobody, and what it wrote into its log then could be
-//! agreed after the cut: healthy nodes would leave the copies in sync one by one, until a dead one is the last.
+//! Only a recently confirmed leader expires nodes. An isolated leader receives no heartbeats, and the expiries that it
+//! appended to its log could be committed after the network heals. Healthy nodes would then leave the in-sync sets one
+//! by one, until only a dead node remained.
 //!
-//! A lease is granted upon a state of the metadata, and counts once this node acts on that state or a later one: a node that
-//! was silent for long may have been replaced and registered again without having heard of it, and must not serve what it had
-//! before. The machine has a thread of its own, apart from the control path, since a node
-//! whose heartbeats wait behind other work would be taken for dead.
+//! A lease is granted for a metadata epoch, and takes effect once this node has applied that epoch or a later one. A
+//! node that was unreachable for a long time may have been failed over and registered again without knowing it, and
+//! must not serve its old partitions.
+//!
+//! The machine runs on its own thread, separate from the control path, because a node whose heartbeats queue behind
+//! other work would be declared dead.
 
 use crate::lease::lease_end;
 use crate::membership::{HEARTBEAT_INTERVAL, Membership};
@@ -26,26 +29,29 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Least time between two [`Input::Tick`]s; and the most while a node is silent, or this one may not say that it is there.
+/// Minimum interval between two [`Input::Tick`]s. Ticks run at this rate while another node is silent or this node is
+/// unfit to send heartbeats.
 const TICK: Duration = Duration::from_millis(20);
 
-/// So much sooner than it is due a tick may come.
+/// Maximum time by which a tick on the leader may fire early.
 const EARLY: Duration = Duration::from_millis(10);
 
-/// The same while all that is due is a heartbeat to the leader, which waits there for the others'.
+/// Maximum time by which a tick on a follower may fire early. The tick only sends a heartbeat, which the leader batches
+/// with others anyway.
 const BEATS_EARLY: Duration = Duration::from_millis(64);
 
-/// Heartbeats that come within this time are answered by one confirmation: each costs a message to every voter and back.
+/// Window within which heartbeats share one leadership confirmation. Each confirmation costs a round trip to every
+/// voter.
 const GATHER: Duration = Duration::from_millis(192);
 
-/// So much sooner a node sends its next heartbeat, counted from an answer. The leader answers with its own heartbeat, and waits little for
-/// those that come shortly before.
+/// Time by which a node shortens the interval from a response to its next heartbeat. The leader confirms a batch when
+/// its own heartbeat is due, so a heartbeat that arrives just before then waits the least.
 const AHEAD: Duration = Duration::from_millis(20);
 
-/// Heartbeats that may wait for one confirmation; more are answered without a lease.
+/// Maximum number of heartbeats waiting for a confirmation. Further heartbeats get a response without a lease.
 const WAITING_MAX: usize = 10_000;
 
-/// Leases that may wait for the state they were granted upon.
+/// Maximum number of leases waiting for their metadata epoch to be applied.
 const GRANTED_MAX: usize = 16;
 
 /// Time without a reply from the leader after which heartbeats go to every node.
@@ -54,83 +60,118 @@ const BROADCAST_AFTER: Duration = Duration::from_millis(750);
 /// Time after its election during which a leader confirms each heartbeat without batching.
 const UNBATCHED_PERIOD: Duration = Duration::from_millis(1500);
 
-/// What the machine is told.
+/// An input to the [`Heartbeats`] state machine.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// Time passed; due when [`Heartbeats::next_tick`] says. A node that is not fit to serve asks for no lease.
-    Tick { is_fit: bool },
-    /// This node acts on this state.
+    /// A timer tick, due at [`Heartbeats::next_tick`].
+    Tick {
+        /// Whether this node is fit to serve. An unfit node does not request a lease.
+        is_fit: bool,
+    },
+    /// This node has applied this metadata and is acting on it.
     Committed(Arc<Metadata>),
-    /// Who leads the metadata log, as far as this node knows.
-    Leadership { leader: Option<NodeId>, lead: Option<LeadingTerm> },
-    /// Another node's heartbeat. The answer goes to whoever asked under this number.
-    Heartbeat { request_id: u64, cluster_id: NodeId, node: NodeRecord },
-    /// Whether a majority still takes this node for the leader, asked for in that round, and if so the state that holds all
-    /// that was agreed before.
-    Confirmed { round: u64, upon: Option<Arc<Metadata>> },
-    /// The leader answered a heartbeat sent at that moment, with a lease granted upon that state or without.
-    Response { sent: Duration, leads: bool, lease: Option<Epoch> },
+    /// This node's view of the metadata leader has been updated.
+    Leadership {
+        /// The leader, or `None` if no leader is known.
+        leader: Option<NodeId>,
+        /// The leadership term, if this node is the leader.
+        lead: Option<LeadingTerm>,
+    },
+    /// A heartbeat from another node.
+    Heartbeat {
+        /// The ID that routes the response back to the sender.
+        request_id: u64,
+        /// The ID of the sender's cluster.
+        cluster_id: NodeId,
+        /// The sender's node record.
+        node: NodeRecord,
+    },
+    /// The result of a leadership confirmation.
+    Confirmed {
+        /// The round from the matching [`HeartbeatOutput::Confirm`].
+        round: u64,
+        /// The metadata with all previously committed entries applied, or `None` if no quorum confirmed this node as
+        /// leader.
+        upon: Option<Arc<Metadata>>,
+    },
+    /// The response to a heartbeat that this node sent.
+    Response {
+        /// The time at which the heartbeat was sent.
+        sent: Duration,
+        /// Whether the responding node is the leader.
+        leads: bool,
+        /// The metadata epoch for which a lease was granted, or `None` if it was refused.
+        lease: Option<Epoch>,
+    },
 }
 
-/// This node leads.
+/// A term in which this node is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeadingTerm {
+    /// The Raft term.
     pub term: u64,
-    /// For so long before it was elected, certainly, no earlier leader was confirmed by a majority.
+    /// The period before the election during which no earlier leader can have been confirmed by a quorum.
     pub quiet: Duration,
 }
 
-/// What is to be done.
+/// An action requested by the [`Heartbeats`] state machine.
 #[derive(Clone, Debug, PartialEq)]
 pub enum HeartbeatOutput {
-    /// Send this node's own record to another.
+    /// Sends a heartbeat with this node's record.
     Send {
+        /// The recipient.
         to: NodeId,
     },
+    /// Proposes a command to the metadata log.
     Propose(Command),
-    /// Find out whether this node still leads.
+    /// Checks with a quorum that this node is still the leader.
     Confirm {
+        /// The round number to return in [`Input::Confirmed`].
         round: u64,
     },
+    /// Responds to another node's heartbeat.
     Respond {
+        /// The ID from the matching [`Input::Heartbeat`].
         request_id: u64,
+        /// The metadata epoch for which a lease is granted, or `None` to refuse it.
         lease: Option<Epoch>,
     },
-    /// This node's lease runs until then, by its own clock.
+    /// Extends this node's lease.
     Lease {
+        /// The lease's expiry time on this node's monotonic clock.
         until: Duration,
     },
 }
 
-/// The machine. Owned by the heartbeat thread alone.
+/// The heartbeat state machine. Owned exclusively by the heartbeat thread.
 #[derive(Debug)]
 pub struct Heartbeats {
     me: NodeRecord,
     metadata: Arc<Metadata>,
     leader: Option<NodeId>,
     membership: Membership,
-    /// In which this node leads.
+    /// The current term, if this node is the leader.
     term: Option<u64>,
     beat_at: Option<Duration>,
     ticked_at: Duration,
-    /// At that tick a node was silent that is up.
+    /// Whether a node that is marked as up was silent at the last tick.
     has_silent_node: bool,
     responded_at: Duration,
-    /// Came since the last confirmation began, and before it.
+    /// Heartbeats that arrived after the last confirmation started. Earlier ones are in `confirming`.
     waiting: Vec<PendingBeat>,
     confirming: Vec<PendingBeat>,
     round: u64,
     requested_at: Option<Duration>,
-    /// When the last confirmation began.
+    /// The start time of the last confirmation.
     round_at: Duration,
     led_since: Duration,
-    /// When the last confirmation began that a majority answered, or the lead itself.
+    /// The start time of the last successful confirmation, or the time of the election if there has been none.
     confirmed_at: Duration,
-    /// Leases granted upon states that this node does not act on yet.
+    /// Leases granted for epochs that this node has not applied yet.
     granted: VecDeque<(Epoch, Duration)>,
 }
 
-/// A heartbeat that has no answer yet.
+/// A heartbeat that is waiting for a response.
 #[derive(Clone, Copy, Debug)]
 struct PendingBeat {
     node: NodeId,
@@ -145,6 +186,7 @@ enum BeatSource {
 }
 
 impl Heartbeats {
+    /// Creates the machine for the node `me`, with no known leader.
     pub fn new(me: NodeRecord, metadata: Arc<Metadata>) -> Heartbeats {
         Heartbeats {
             me,
@@ -167,7 +209,8 @@ impl Heartbeats {
         }
     }
 
-    /// One input. `now` is monotonic time since the process's start, which goes on in suspend.
+    /// Processes one input and appends the resulting actions to `out`. `now` is the monotonic time since the process
+    /// started, including any time spent suspended.
     pub fn step(&mut self, now: Duration, input: Input, out: &mut Vec<HeartbeatOutput>) {
         match input {
             Input::Tick { is_fit } => self.tick(now, is_fit, out),
@@ -248,7 +291,7 @@ impl Heartbeats {
             || is_broken(Rule::GrantsAreConfirmed)
     }
 
-    /// When the next [`Input::Tick`] is due.
+    /// Returns the time at which the next [`Input::Tick`] is due.
     pub fn next_tick(&self) -> Duration {
         let beat = self.beat_at.map_or(Duration::ZERO, |at| at + HEARTBEAT_INTERVAL);
         let due = match (self.metadata.is_formed(), self.waiting.is_empty()) {
@@ -260,12 +303,12 @@ impl Heartbeats {
         due.max(self.ticked_at + TICK)
     }
 
-    /// So much sooner that tick may come.
+    /// Returns how much earlier than [`Heartbeats::next_tick`] the tick may fire.
     pub fn early(&self) -> Duration {
         if self.membership.is_leading() {
             return EARLY;
         }
-        // Never so early that the next one is due at once.
+        // Limit the tolerance so that consecutive ticks cannot fire back to back.
         BEATS_EARLY.min(self.next_tick().saturating_sub(self.ticked_at) / 2)
     }
 
@@ -278,7 +321,7 @@ impl Heartbeats {
         let leader_responds = now.saturating_sub(self.responded_at) <= BROADCAST_AFTER;
         match self.leader.filter(|leader| *leader != self.me.id && leader_responds) {
             Some(to) => out.push(HeartbeatOutput::Send { to }),
-            // Nobody is known to lead, or it may have moved: whoever leads will hear it.
+            // The leader is unknown or may have changed, so send the heartbeat to every node.
             None => out.extend(self.metadata.peers_besides(self.me.id).map(|(to, _)| HeartbeatOutput::Send { to })),
         }
     }
@@ -289,8 +332,8 @@ impl Heartbeats {
         self.confirm(now, out);
     }
 
-    /// Asks, if something waits and nothing is asked already. Leases of the leader before are running out when it has just been elected:
-    /// then nobody waits for others.
+    /// Starts a leadership confirmation if heartbeats are waiting and none is in progress. A newly elected leader skips
+    /// batching, because its predecessor's leases are about to expire.
     fn confirm(&mut self, now: Duration, out: &mut Vec<HeartbeatOutput>) {
         if !self.membership.is_leading() {
             let refused = std::mem::take(&mut self.waiting);
@@ -325,7 +368,7 @@ impl Heartbeats {
         self.confirm(now, out);
     }
 
-    /// `upon`: the newest agreed state, while this node leads.
+    /// Responds to `heartbeats`. `upon` is the latest committed metadata, or `None` if leadership was not confirmed.
     fn respond(&mut self, heartbeats: &[PendingBeat], upon: Option<&Metadata>, out: &mut Vec<HeartbeatOutput>) {
         for PendingBeat { node, incarnation, source } in heartbeats {
             let may = |upon: &&Metadata| self.membership.may_grant(*node, *incarnation, upon);
@@ -348,7 +391,7 @@ impl Heartbeats {
         out: &mut Vec<HeartbeatOutput>,
     ) {
         if self.term != lead.map(|lead| lead.term) {
-            // Another may have led in between and granted leases.
+            // Another node may have been the leader in between and granted leases.
             self.membership.follow();
             self.confirmed(now, self.round, None, out);
             if let Some(lead) = lead {
@@ -360,7 +403,7 @@ impl Heartbeats {
         if leader != self.leader {
             self.leader = leader;
             self.responded_at = now;
-            // Leases are asked of it at once: what the one before granted is running out.
+            // Request a lease from the new leader immediately, because the previous one is about to expire.
             self.beat_at = None;
         }
     }
@@ -439,7 +482,7 @@ mod tests {
         step(&mut heartbeats, 2010, heartbeat_from(1, 2));
         assert!(!step(&mut heartbeats, 2470, TICKED).contains(&expire(3)));
         assert!(step(&mut heartbeats, 2480, TICKED).contains(&expire(3)));
-        // It lost the lead and won it again before it heard of that: node 2 has a lease of the leader between.
+        // The node lost and regained leadership without noticing. Node 2 may hold a lease from the interim leader.
         step(&mut heartbeats, 4000, leads(6, 600));
         assert_eq!(heartbeats.membership.expired(at(4900), &cluster()), None);
         let expired = heartbeats.membership.expired(at(5000), &cluster());

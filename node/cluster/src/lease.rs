@@ -1,67 +1,70 @@
-//! Leases: how a primary knows that it has not been replaced, and a leader that it may be.
+//! Leases, which guarantee that a primary stops serving before the metadata leader replaces it.
 //!
-//! A node asks by its heartbeat, naming the moment it sent it on its own clock; the answer is a lease of [`FailureTimeout::lease`]
-//! from that moment. The leader of the metadata counts from when it received it, on its clock, and a margin longer: so whatever the
-//! message's way took, and as long as no two clocks differ by more than [`DRIFT_PER_MILLE`] from true time, the lease is over
-//! before the leader says so. No clock is compared with another.
+//! A node requests a lease with each heartbeat. The lease lasts for [`FailureTimeout::lease`] from the time the
+//! heartbeat was sent, on the node's own clock. The metadata leader counts from the time it received the heartbeat, on
+//! its own clock, and adds a margin. The lease therefore expires on the node before the leader declares it expired,
+//! whatever the network delay, as long as no clock drifts by more than [`DRIFT_PER_MILLE`]. Timestamps from different
+//! clocks are never compared.
 //!
-//! (C. Gray, D. Cheriton, "Leases: An efficient fault-tolerant mechanism for distributed file cache consistency", SOSP 1989.)
+//! See C. Gray, D. Cheriton, "Leases: An efficient fault-tolerant mechanism for distributed file cache consistency",
+//! SOSP 1989.
 //!
-//! What the callers owe: clocks that go on in suspend (`CLOCK_BOOTTIME`), and grants only after a majority confirmed, later than
-//! the heartbeat came, that this leader still leads: a deposed one must grant nothing.
+//! Callers must use clocks that advance during suspend (`CLOCK_BOOTTIME`). They must also grant a lease only if a
+//! quorum confirmed their leadership after the heartbeat arrived, so that a deposed leader grants nothing.
 
 use crate::mutant::{Rule, is_broken};
 use dcache_protocol::{FailureTimeout, Incarnation, NodeId};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How far a second of a clock may be from a second.
+/// Maximum tolerated clock drift, in parts per thousand.
 pub const DRIFT_PER_MILLE: u32 = 20;
 
-/// When a lease ends, by the clock of the node that asked for it at that moment.
+/// Returns the expiry time of a lease requested at `sent`, on the requesting node's clock.
 pub fn lease_end(sent: Duration, timeout: FailureTimeout) -> Duration {
     sent + timeout.lease()
 }
 
-/// The longest time, by a leader's clock, that a lease can run. Both clocks may be wrong, one each way; and what is left over
-/// is for rounding.
+/// Returns the longest that a lease can last, measured on the leader's clock. The margin covers two clocks drifting in
+/// opposite directions, plus rounding.
 fn max_duration(timeout: FailureTimeout) -> Duration {
     timeout.lease() + timeout.lease() * DRIFT_PER_MILLE * 5 / 2 / 1000
 }
 
-/// What a leader knows of leases, by its own clock.
+/// The leader's record of outstanding leases, on its own clock.
 #[derive(Debug)]
 pub struct Leases {
-    /// Earlier leaders may have granted some that were asked for until then.
+    /// The latest time at which a lease granted by an earlier leader can have been requested.
     since: Duration,
     last_seen: BTreeMap<(NodeId, Incarnation), Duration>,
 }
 
 impl Leases {
-    /// Of a new leader. Leases that earlier ones granted were asked for until `since`, at the latest: no earlier leader can
-    /// have been confirmed after that.
+    /// Creates the record for a new leader. No earlier leader can have been confirmed after `since`, so all earlier
+    /// leases were requested by then.
     pub fn lead(since: Duration) -> Leases {
         let since = if is_broken(Rule::LeaderWaitsForEarlierLeases) { Duration::ZERO } else { since };
         Leases { since, last_seen: BTreeMap::new() }
     }
 
-    /// A heartbeat of a process came that may be answered by a lease now, or, if it is not registered, once it is.
+    /// Records a heartbeat that may result in a lease, either now or once `process` is registered.
     pub fn renew(&mut self, process: (NodeId, Incarnation), now: Duration) {
         let last_seen = self.last_seen.entry(process).or_insert(now);
         *last_seen = now.max(*last_seen);
     }
 
-    /// Whether the last lease of a process has certainly run out, whoever granted it.
+    /// Returns whether the last lease of `process` has definitely expired, whichever leader granted it.
     pub fn is_over(&self, process: (NodeId, Incarnation), now: Duration, timeout: FailureTimeout) -> bool {
         let last_seen = self.last_seen.get(&process).copied().unwrap_or(self.since);
         now > last_seen.max(self.since) + max_duration(timeout)
     }
 
+    /// Returns whether a heartbeat from `process` has arrived at or after `since`.
     pub fn is_seen_since(&self, process: (NodeId, Incarnation), since: Duration) -> bool {
         self.last_seen.get(&process).is_some_and(|last_seen| *last_seen >= since)
     }
 
-    /// Processes not heard for so long are no different from those never heard.
+    /// Forgets processes whose leases have expired. They are equivalent to processes that never sent a heartbeat.
     pub fn forget_silent(&mut self, now: Duration, timeout: FailureTimeout) {
         self.last_seen.retain(|_, last_seen| now <= *last_seen + max_duration(timeout));
     }
@@ -81,7 +84,7 @@ mod tests {
         let rates = [(980, 1020), (1000, 1000), (1020, 980), (980, 980)];
         let cases = [TIMEOUT, FailureTimeout::MAX].into_iter().flat_map(|timeout| rates.map(|rates| (timeout, rates)));
         for (timeout, (holder, leader)) in cases {
-            // Sent at 10 s, heard at once: the worst case.
+            // The worst case: the heartbeat is sent at 10 s and arrives without delay.
             let mut leases = Leases::lead(clock(1000, leader));
             leases.renew(NODE, clock(10_000, leader));
             let holds = |true_ms: &u64| clock(*true_ms, holder) < lease_end(clock(10_000, holder), timeout);

@@ -1,6 +1,8 @@
-//! Agreement, as state machines: what the cluster agrees on ([`metadata`]), who is up ([`membership`]), and where partitions go
-//! ([`ring`], [`placement`]), and what moves to get them there ([`plan`]).
-//! Everything here is pure: no I/O, no clock, no randomness, no async; deterministic containers only.
+//! Cluster coordination as state machines.
+//!
+//! This crate contains the replicated state ([`metadata`]), failure detection ([`membership`]), partition placement
+//! ([`ring`], [`placement`]) and the planning of moves ([`plan`]). All of it is pure: it uses no I/O, clocks,
+//! randomness or async code, and only deterministic containers.
 
 pub mod control;
 pub mod disk_recovery;

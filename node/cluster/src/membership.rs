@@ -1,11 +1,14 @@
-//! Membership: who is up. Nodes send heartbeats to the metadata leader; each asks for a lease there. A lease that has certainly
-//! run out becomes a [`Command::Expire`]; a heartbeat that says something new becomes a [`Command::Register`].
+//! Membership: the metadata leader's failure detector.
 //!
-//! Only the leader decides, and only by proposing: what the log says is what everyone acts on. There is no gossip: many
-//! opinions cannot fence.
+//! Nodes send heartbeats to the leader, and each heartbeat requests a lease. A lease that has definitely expired
+//! results in a [`Command::Expire`]. A heartbeat with new information results in a [`Command::Register`].
 //!
-//! A lease is granted to the process that is registered and up, and to none whose expiry was proposed: that may be agreed at
-//! any time from then on, and another node may take over what it served. How long leases last is in [`crate::lease`].
+//! Only the leader decides, and its decisions take effect only through the metadata log. There is no gossip, because
+//! fencing needs a single authority.
+//!
+//! A lease is granted only to a process that is registered and up. It is refused once the process's expiry has been
+//! proposed, because that proposal may commit at any time and another node may then be promoted. Lease durations are
+//! defined in [`crate::lease`].
 
 use crate::failover::Member;
 use crate::lease::Leases;
@@ -14,58 +17,62 @@ use dcache_protocol::{Incarnation, NodeId, NodeRecord, NodeState};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// How often a node renews its lease.
+/// Interval at which a node renews its lease.
 pub const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(200);
 
-/// A proposal for one node is not repeated sooner than this: the log needs time to answer.
+/// Minimum interval between proposals about the same node, which gives the log time to commit.
 const REPROPOSE_AFTER: Duration = Duration::from_millis(500);
 
-/// The leader's side. All times are monotonic, since the process's start.
+/// The leader's membership state. All times are monotonic and relative to the start of the process.
 #[derive(Debug, Default)]
 pub struct Membership {
-    /// While it leads.
+    /// The outstanding leases. `None` unless this node is the leader.
     leases: Option<Leases>,
     /// The start of the grace period in which this leader expires no lease.
     listening_since: Duration,
-    /// Processes that were registered when it was looked last; none: not since it leads.
+    /// The processes that were registered at the last check. `None` until the first check after the election.
     seen: Option<BTreeMap<NodeId, Incarnation>>,
     proposed: BTreeMap<NodeId, Duration>,
-    /// Processes whose expiry was proposed.
+    /// Processes whose expiry has been proposed.
     expiry_proposed: BTreeMap<NodeId, Incarnation>,
 }
 
 impl Membership {
-    /// This node won the lead `now`, and no earlier leader was confirmed after `since`: nobody is judged before every lease
-    /// granted until then has run out.
+    /// Starts acting as the leader, elected at `now`. No earlier leader was confirmed after `since`, and no node is
+    /// expired until all leases granted by then have ended.
     pub fn lead(&mut self, now: Duration, since: Duration) {
         *self = Membership { leases: Some(Leases::lead(since)), listening_since: now, ..Membership::default() };
     }
 
-    /// This node was out of touch with the majority until `now`: others were silent because they could not reach it.
+    /// Restarts the grace period after this leader was out of contact with a quorum. Other nodes were silent only
+    /// because they could not reach it.
     pub fn begin_grace_period(&mut self, now: Duration) {
         self.listening_since = now;
     }
 
+    /// Stops acting as the leader and discards all leader state.
     pub fn follow(&mut self) {
         *self = Membership::default();
     }
 
+    /// Returns whether this node is acting as the leader.
     pub fn is_leading(&self) -> bool {
         self.leases.is_some()
     }
 
-    /// A heartbeat arrived: from now on it may be answered by a lease. What it says anew is to be proposed.
+    /// Records a heartbeat, which may then be granted a lease. Returns a command to propose if the node's record has
+    /// changed.
     pub fn heartbeat(&mut self, now: Duration, node: &NodeRecord, metadata: &Metadata) -> Option<Command> {
         self.leases.as_ref()?;
         let known = metadata.nodes.get(&node.id)?;
         if known.state != NodeState::Up {
-            // Its expiry is agreed; once it is registered again it is judged anew.
+            // The expiry has been committed. The node starts afresh once it registers again.
             self.expiry_proposed.remove(&node.id);
         }
         if self.expiry_proposed.get(&node.id) != Some(&node.incarnation)
             && let Some(leases) = &mut self.leases
         {
-            // Also of one that is only about to register: it is not to be judged by its silence before that.
+            // Also record a process that is about to register, so that its earlier silence is not held against it.
             leases.renew((node.id, node.incarnation), now);
         }
         let has_changed = known.state != NodeState::Up
@@ -77,19 +84,20 @@ impl Membership {
         (has_changed && self.may_propose(now, node.id)).then(|| Command::Register { node: node.clone() })
     }
 
-    /// Whether a heartbeat of this process may be answered by a lease, once it is confirmed that this node still leads.
+    /// Returns whether this process may be granted a lease once this node's leadership is confirmed.
     pub fn may_grant(&self, node: NodeId, incarnation: Incarnation, metadata: &Metadata) -> bool {
         let is_up = |known: &NodeRecord| known.state == NodeState::Up && known.incarnation == incarnation;
         let is_expiry_proposed = self.expiry_proposed.get(&node) == Some(&incarnation);
         self.leases.is_some() && !is_expiry_proposed && metadata.nodes.get(&node).is_some_and(is_up)
     }
 
-    /// Nodes whose lease ran out, all in one command: which of them was lost first says nothing.
+    /// Returns a command that expires all nodes whose leases have ended. They share one command because the order in
+    /// which they were detected is meaningless.
     pub fn expired(&mut self, now: Duration, metadata: &Metadata) -> Option<Command> {
         let leases = self.leases.as_mut()?;
         let registered = metadata.nodes.values().map(|node| (node.id, node.incarnation)).collect();
         if let Some(seen) = self.seen.replace(registered) {
-            // Who registers has as much time for its first heartbeat as for any other.
+            // A newly registered process gets a full lease period for its first heartbeat.
             let is_new = |node: &&NodeRecord| seen.get(&node.id) != Some(&node.incarnation);
             let new = metadata.nodes.values().filter(is_new);
             new.for_each(|node| leases.renew((node.id, node.incarnation), now));
@@ -119,7 +127,8 @@ impl Membership {
         }
     }
 
-    /// While it leads: whether a node that is up has not been heard within the grace period of a new leader.
+    /// Returns whether a node that is marked as up has been silent for longer than a new leader's grace period. Always
+    /// `false` on a follower.
     pub fn has_silent_node(&self, now: Duration, metadata: &Metadata) -> bool {
         let Some(leases) = &self.leases else { return false };
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
@@ -192,7 +201,7 @@ mod tests {
             metadata.nodes.insert(NodeId(id), node(id, id * 10));
         }
         let mut membership = Membership::default();
-        // All leases have run out long ago.
+        // All leases expired long ago.
         membership.lead(at(5000), at(1000));
         assert!(membership.expired(at(5000), &metadata).is_none());
         membership.heartbeat(at(5100), &node(1, 10), &metadata);

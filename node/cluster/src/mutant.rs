@@ -1,42 +1,45 @@
-//! Rules that can be broken, one at a time, for the simulator to show that it would notice: in debug builds only.
-//! Those of a single copy are in [`crate::replication`].
+//! Mutation testing for the simulator, in debug builds only.
+//!
+//! Each safety rule can be disabled, one at a time, to prove that the simulator detects the violation. The rules for a
+//! single replica are in [`crate::replication`].
 
-/// A rule of the nodes together.
+/// A cluster-wide safety rule that the simulator can disable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// A lease counts only once the node acts on the state it was granted upon.
+    /// A lease takes effect only after the node has applied the metadata epoch that it was granted for.
     LeaseCountsUponItsState,
-    /// A new leader waits for the leases of earlier ones.
+    /// A new leader waits for the leases of earlier leaders to expire.
     LeaderWaitsForEarlierLeases,
-    /// A leader grants only what a majority confirmed after the heartbeat came.
+    /// A leader grants a lease only if a quorum confirmed its leadership after the heartbeat arrived.
     GrantsAreConfirmed,
-    /// With its vote a voter says when it last confirmed a leader.
+    /// A vote reports when the voter last confirmed a leader.
     VotesCarryConfirmations,
-    /// A node without a lease answers nothing for a strong namespace.
+    /// A node without a lease serves no requests for a strong namespace.
     ServesUnderLease,
-    /// A write is told once it is committed.
+    /// The reply to a write is held until the write is committed.
     WritesAreHeld,
-    /// A read is told once what it saw is committed.
+    /// The reply to a read is held until the data that it read is committed.
     ReadsAreHeld,
-    /// What expires is removed by the log.
+    /// The removal of an expired key is replicated through the log.
     ExpiryIsLogged,
-    /// A write of which nobody knows whether it ran is not sent again.
+    /// A write with an unknown outcome is not retried.
     WritesRunOnce,
-    /// A copy answers only while it is known to be new enough.
+    /// A replica serves reads only while it is known to be fresh enough.
     ReplicaReadsAreFresh,
-    /// What is in no other copy goes along with a partition that moves.
+    /// Unreplicated keys are transferred when their partition moves.
     UnreplicatedKeysMove,
-    /// Copies are told their primary's era before they confirm what it wrote.
+    /// Replicas receive the primary's invalidation time before they acknowledge its writes.
     ClockIsReplicated,
-    /// An entry has the same era on all copies.
+    /// An entry has the same invalidation time on the primary and all replicas.
     LogicalTimesMatch,
-    /// Marks are put again with the highest era that a node answered.
+    /// Invalidation records are sent again with the highest invalidation time that any node returned.
     InvalidationsPassAllClocks,
-    /// An invalidation is answered when every node that is up has its marks.
+    /// An invalidation is acknowledged only after every live node has its records.
     InvalidationsAreEverywhere,
-    /// When nodes come or go meanwhile, all are asked again.
+    /// If the membership changes during an invalidation, it is sent to all nodes again.
     InvalidationsOutliveChanges,
-    /// A node whose lease had a gap takes the others' marks before the next one counts.
+    /// After a gap in its lease, a node fetches the other nodes' invalidation records before its next lease takes
+    /// effect.
     InvalidationsAreCaughtUp,
 }
 
@@ -49,11 +52,12 @@ mod broken {
         static BROKEN: Cell<Option<Rule>> = const { Cell::new(None) };
     }
 
-    /// From now on that rule is broken on this thread.
+    /// Disables `rule` on this thread. `None` enables all rules again.
     pub fn break_rule(rule: Option<Rule>) {
         BROKEN.set(rule);
     }
 
+    /// Returns whether `rule` is disabled on this thread.
     pub fn is_broken(rule: Rule) -> bool {
         BROKEN.get() == Some(rule)
     }
@@ -62,7 +66,7 @@ mod broken {
 #[cfg(debug_assertions)]
 pub use broken::{break_rule, is_broken};
 
-/// Never, in a build for users.
+/// Returns `false`, because rules cannot be disabled in release builds.
 #[cfg(not(debug_assertions))]
 #[inline(always)]
 pub const fn is_broken(_: Rule) -> bool {

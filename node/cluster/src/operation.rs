@@ -1,26 +1,29 @@
-//! How an operation goes on: which of its moves begin next, which are taken back, when it waits, when it is over. On the metadata
-//! leader, as `step(now, metadata, pressure) → commands`; what a command may do is checked when it is applied.
+//! Drives the operation in progress: decides which moves start or roll back, and when the operation waits or ends.
+//!
+//! [`Operations::step`] runs on the metadata leader and returns commands to propose. Each command is validated when it
+//! is applied.
 //!
 //! ```text
-//!  waiting ── its nodes are up and have room for one more ─► moving ── the partition settles there ─► done
-//!     ▲                                                        │
-//!     └── a node of its goal is away for a while ──────────────┤
-//!                       cancelled, or that node is gone ───────┴─► failed: the partition is where it was
+//! waiting ── its nodes are up and have capacity ─► moving ── the partition settles ─► done
+//!    ▲                                               │
+//!    └── a target node is down for a while ──────────┤
+//!              cancelled, or a target is removed ────┴─► failed: the move is rolled back
 //! ```
 //!
-//! All that it must remember is in the metadata: another leader goes on where this one stopped. Kept here alone is what it can
-//! find out again: since when a node is away, and how far the operation has slowed down.
+//! All durable state is in the metadata, so a new leader resumes where the previous one stopped. Only state that can be
+//! rediscovered is kept here: how long each node has been down, and the current throttle.
 //!
-//! A move is judged by its goal, never by where the partition is: whoever is primary by now brings it there.
+//! A move is defined by its target nodes, never by the partition's current location. The current primary completes it,
+//! even after a failover.
 //!
-//! Slowing down: when the p99 of clients has risen above what it was when the operation began by more than the pace allows, half
-//! as many moves may be under way, and none at the least; when it is below again, one more each time it is looked
-//! (additive increase, multiplicative decrease; V. Jacobson, "Congestion avoidance and control", SIGCOMM 1988).
+//! If the clients' p99 latency has risen since the start of the operation by more than the pace allows, the number of
+//! concurrent moves is halved, down to zero. Otherwise it grows by one at each check (additive increase, multiplicative
+//! decrease; V. Jacobson, "Congestion avoidance and control", SIGCOMM 1988).
 //!
-//! Turns: all nodes begin moves at the same moments, as many as each may have under way, so that what they agree on about them
-//! goes together.
+//! Moves start in rounds. All nodes start as many moves as they may at the same time, so that the resulting metadata
+//! changes are batched.
 //!
-//! Left out: what moves ([`crate::plan`]), how one partition moves ([`crate::replication`]).
+//! [`crate::plan`] decides which partitions move, and [`crate::replication`] moves a single partition.
 
 use crate::failover::Configuration;
 use crate::metadata::{Command, Metadata, OperationStep};
@@ -31,46 +34,47 @@ use dcache_protocol::{NodeId, NodeState, PartitionId, Share};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a node of a move's goal may be away before the move is taken back, to be tried again when it is there.
+/// Time for which a target node may be down before its moves are rolled back. They are retried when it returns.
 const AWAY_MAX: Duration = Duration::from_secs(5);
 
-/// How long the moves to a node that stays away are waited for before they are given up.
+/// Time for which a target node may be down before its moves are abandoned.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(300);
 
-/// How often an operation may speed up, or slow down.
+/// Minimum interval between adjustments of the throttle.
 const ADAPT_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Moves that one command begins at most.
+/// Maximum number of moves that one command starts.
 const BEGIN_MAX: usize = 256;
 
-/// What clients feel.
+/// The latency that clients currently experience.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Pressure {
-    /// The worst p99 of any node lately, in microseconds; none: it is not known.
+    /// The highest recent p99 latency of any node, in microseconds, or `None` if unknown.
     pub p99_us: Option<u64>,
 }
 
-/// The leader's memory of the operation under way.
+/// The leader's volatile state for the operation in progress.
 #[derive(Debug, Default)]
 pub struct Operations {
     of: Option<OperationId>,
     away_since: BTreeMap<NodeId, Duration>,
     calm_p99_us: Option<u64>,
-    /// So many moves of each node may be under way; none: as many as its pace says.
+    /// The throttled limit on concurrent moves per node. If `None`, the limit from the operation's pace applies.
     allowed: Option<u16>,
     adapted_at: Duration,
-    /// When moves may begin again.
+    /// The earliest start of the next round of moves.
     next_turn: Duration,
     snapshot: snapshot::SnapshotWatch,
 }
 
 impl Operations {
-    /// Another node leads.
+    /// Discards all state. Called when this node is no longer the leader.
     pub fn follow(&mut self) {
         *self = Operations::default();
     }
 
-    /// By how much the p99 of clients has risen since the operation began, or since this node leads, in microseconds.
+    /// Returns the rise in client p99 latency, in microseconds, since the operation started or this node became the
+    /// leader.
     pub fn p99_rise_us(&self, pressure: Pressure) -> i64 {
         match (pressure.p99_us, self.calm_p99_us) {
             (Some(now), Some(calm)) => now as i64 - calm as i64,
@@ -78,12 +82,13 @@ impl Operations {
         }
     }
 
-    /// How long until moves may begin again; zero: they may now, as far as that goes.
+    /// Returns the time until the next round of moves may start, or zero if it is due.
     pub fn until_turn(&self, now: Duration) -> Duration {
         self.next_turn.saturating_sub(now)
     }
 
-    /// What is to be proposed now. To be called often while one is under way: after each change of the metadata.
+    /// Returns the commands to propose now. While an operation is in progress, call this frequently and after every
+    /// metadata change.
     pub fn step(&mut self, now: Duration, metadata: &Metadata, pressure: Pressure) -> Vec<Command> {
         let Some(operation) = metadata.operation() else {
             self.follow();
@@ -103,7 +108,7 @@ impl Operations {
         self.adapt(now, operation, pressure);
         let id = operation.id;
         let steps = match operation.state {
-            // They have no moves; how they go on is the node crate's.
+            // These operations have no moves, and the server drives them.
             _ if matches!(operation.kind, OperationKind::Upgrade | OperationKind::Secure | OperationKind::Restart)
                 && operation.state != OperationState::Cancelling =>
             {
@@ -155,7 +160,7 @@ impl Operations {
         let away = |node: &NodeId| self.away_since.get(node).map(|since| now.saturating_sub(*since));
         let longest_away = |each: &Move| each.to.iter().filter_map(|node| Some((away(node)?, *node))).max();
         let name = |node: NodeId| metadata.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.clone());
-        // Taken back: whose goal is away.
+        // Roll back running moves whose target is down or removed.
         for (each, partition) in of_state(operation, metadata, MoveState::Moving) {
             let Some((long, node)) = longest_away(each) else { continue };
             let is_gone = !metadata.nodes.contains_key(&node);
@@ -164,7 +169,7 @@ impl Operations {
                 push_cancel_move(&mut steps, (each.partition, partition.version), !is_gone, why);
             }
         }
-        // Given up: whose goal is gone, or stays away.
+        // Abandon waiting moves whose target was removed or has been down too long.
         for (each, _) in of_state(operation, metadata, MoveState::Waiting) {
             let gone = each.to.iter().find(|node| !metadata.nodes.contains_key(node));
             let lost = longest_away(each).filter(|(long, _)| *long >= GIVE_UP_AFTER).map(|(_, node)| node);
@@ -195,7 +200,7 @@ impl Operations {
         steps
     }
 
-    /// Moves that may begin, and why none of those that wait may.
+    /// Returns the moves to start now. If no move is running or can start, also returns the reason.
     fn begin(
         &self,
         now: Duration,
@@ -245,7 +250,7 @@ impl Operations {
         let mut is_any = false;
         for (each, partition) in of_state(operation, metadata, MoveState::Moving) {
             is_any = true;
-            // What has taken over already only has to settle.
+            // A move that has already switched over to a new node is left to complete.
             let can_go_back = partition.primary.is_some_and(|primary| {
                 partition.moving.as_ref().is_none_or(|moving| moving.from.contains(&primary.node))
             });
@@ -278,7 +283,7 @@ fn of_state<'a>(
     moves.filter_map(|each| Some((each, metadata.table.get(each.partition.index())?)))
 }
 
-/// Nodes that have work with a move: who reads, who gets a copy, and who drops one.
+/// Returns the nodes involved in a move: the source, and the nodes that gain or drop the partition.
 fn parts_of(each: &Move, partition: &Configuration) -> BTreeSet<NodeId> {
     let before = partition.moving.as_ref().map_or(&partition.replicas, |moving| &moving.from);
     let differ = |some: &[NodeId], others: &[NodeId]| -> Vec<NodeId> {
@@ -314,7 +319,7 @@ fn push_give_up(steps: &mut Vec<NextAction>, partition: PartitionId, reason: Str
     }
 }
 
-/// All moves are made or given up.
+/// Returns the final steps of an operation whose moves have all completed or failed.
 fn end(operation: &Operation, metadata: &Metadata) -> Vec<NextAction> {
     let failed = operation.count(MoveState::Failed);
     let lacks = |node: &NodeId| metadata.table.iter().filter(|partition| partition.replicas.contains(node)).count();
@@ -323,7 +328,7 @@ fn end(operation: &Operation, metadata: &Metadata) -> Vec<NextAction> {
     let why = match (failed, left) {
         (0, 0) => None,
         (_, 0) => Some(format!("{failed} of {} moves could not be made", operation.moves.len())),
-        // A failover or a repair meanwhile gave it something that no plan knew of.
+        // A concurrent failover or repair assigned partitions to the node that the plan did not include.
         (_, left) => Some(format!("{left} partitions have copies there still")),
     };
     let state = if why.is_some() { OperationState::Failed } else { OperationState::Done };
@@ -347,7 +352,7 @@ mod tests {
     use crate::plan;
     use dcache_protocol::operation::{Pace, PlanRequest};
 
-    /// Four nodes, the last of which is to get its share.
+    /// Returns a cluster of three nodes with an operation in progress that adds a fourth.
     fn growing(pace: Pace) -> Metadata {
         let mut metadata = cluster(3);
         metadata.apply(&Command::Register { node: node(4, 1) }, 0).expect("is new");
@@ -367,7 +372,8 @@ mod tests {
         metadata
     }
 
-    /// How many moves begin at each millisecond, if each is over, to be made once more, before the next.
+    /// Steps through the milliseconds in `ms`, and returns when moves started and how many. Each move is rolled back
+    /// immediately so that it can start again.
     fn begun(metadata: &mut Metadata, ms: std::ops::Range<u64>) -> Vec<(u64, usize)> {
         let (mut operations, mut begun) = (Operations::default(), Vec::new());
         for ms in ms {
@@ -385,9 +391,9 @@ mod tests {
 
     #[test]
     fn moves_begin_in_turns_as_many_as_a_node_may_have_under_way() {
-        // Of 4 MiB each at the least: three quarters of a second.
+        // Each move counts as at least 4 MiB, so a round takes 750 ms.
         let pace = Pace { rate_bytes: 16 << 20, moves_at_once: 3, guard_p99_us: 0 };
-        // The newcomer has part in all of them.
+        // The new node takes part in every move.
         let in_turns = [(1000, 3), (1750, 3), (2500, 3)];
         assert_eq!(begun(&mut growing(pace), 1000..3000), in_turns);
         let concurrency: Vec<_> = (1000..1010).map(|ms| (ms, 3)).collect();

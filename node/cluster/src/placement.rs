@@ -1,17 +1,19 @@
-//! Placement: which node owns which partition. Pure: same input, same table, on any node.
+//! Placement: assigns each partition to a primary. The same input gives the same table on every node.
 //!
-//! Consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam, SODA 2018), the bound being one partition: every
-//! node has a quota by weight, what it holds within its quota stays, and what is left over goes to the first nodes in ring
-//! order ([`crate::ring`]) that have room. So loads differ by at most one partition from the exact share, and a join or a leave
-//! moves exactly the newcomer's or the leaver's share, which is the least a balanced table can move with single copies.
+//! The algorithm is consistent hashing with bounded loads (Mirrokni, Thorup, Zadimoghaddam, SODA 2018), with a bound of
+//! one partition. Each node has a quota proportional to its weight and keeps its partitions up to that quota. The
+//! remaining partitions go to the first nodes in ring order ([`crate::ring`]) with spare capacity. Each node is
+//! therefore within one partition of its exact share. A join or leave moves exactly that node's share, which is the
+//! minimum for a balanced table without replicas.
 //!
-//! Clients are told ranges of slots, and some of them pay for every range (Lettuce, `CLUSTER SLOTS` replies), so partitions are
-//! given and taken in runs: the first layout is one run a node in ring order; later a node gives away its smallest runs first,
-//! and a run goes to its neighbours where they have room. With 10 nodes and 1024 partitions, 200 joins and leaves end at 85
-//! ranges.
+//! Clients receive slot ranges, and each range has a cost (in Lettuce, and in the size of `CLUSTER SLOTS` replies), so
+//! partitions are assigned in contiguous runs. The initial layout has one run per node, in ring order. Later, a node
+//! releases its smallest runs first, and a run goes to its neighbours if they have capacity. With 10 nodes and 1024
+//! partitions, 200 joins and leaves result in 85 ranges.
 //!
-//! Against the bare ring (every partition to its first candidate). `load` is the fullest node's over the mean, `moved` is over
-//! the share of the node that joined or left, `ranges` are what clients see after the change; a test keeps the figures true.
+//! The table compares this with a bare ring, where each partition goes to its first candidate. `load` is the load of
+//! the fullest node relative to the mean, `moved` is relative to the share of the node that joined or left, and
+//! `ranges` is the number of slot ranges afterwards. A test verifies these numbers.
 //!
 //! ```text
 //! partitions  change      ring: load  moved  ranges   placed: load  moved  ranges
@@ -25,7 +27,7 @@
 //!      16384  100 to 99        1.299   0.95   16199          1.003   0.99     196
 //! ```
 //!
-//! Left out: copies beyond the first ([`place_replicas`] adds them), and pacing; a plan says what moves, not when.
+//! [`place_replicas`] adds the replicas. Placement decides which partitions move, but not when.
 
 mod replicas;
 
@@ -38,18 +40,20 @@ use dcache_protocol::{NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Who holds a partition.
+/// The nodes assigned to one partition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Assignment {
-    /// Serves the partition.
+    /// The node that serves the partition.
     pub primary: Option<NodeId>,
-    /// Hold copies, in the order they would take over.
+    /// The replicas, in promotion order.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub backups: Vec<NodeId>,
 }
 
-/// A table written as runs of equal entries, for serde's `with`. Neighbours mostly share their nodes, so a first layout of
-/// 16384 partitions takes some 40 bytes a node, not half a megabyte, in every message, log and snapshot.
+/// Run-length encoding of a partition table, for `#[serde(with)]`.
+///
+/// Adjacent partitions usually have the same nodes. An initial layout of 16384 partitions therefore takes about 40
+/// bytes per node, instead of half a megabyte, in every message, log entry and snapshot.
 pub mod runs {
     use super::{Deserialize, Serialize};
     use dcache_protocol::SLOTS;
@@ -62,12 +66,14 @@ pub mod runs {
         entry: T,
     }
 
+    /// Serialises `table` as runs of equal entries.
     pub fn serialize<T: Serialize + PartialEq, S: Serializer>(table: &[T], serializer: S) -> Result<S::Ok, S::Error> {
         let runs = table.chunk_by(|a, b| a == b);
-        // No table is longer than SLOTS, so no run's length is cut.
+        // A table has at most `SLOTS` entries, so the cast cannot truncate.
         serializer.collect_seq(runs.map(|run| Run { count: run.len() as u16, entry: &run[0] }))
     }
 
+    /// Expands runs into a table. Fails if the table would have more entries than there are slots.
     pub fn deserialize<'de, T: Deserialize<'de> + Clone, D: Deserializer<'de>>(
         deserializer: D,
     ) -> Result<Vec<T>, D::Error> {
@@ -82,28 +88,32 @@ pub mod runs {
     }
 }
 
-/// A node that may hold partitions.
+/// A node that is eligible to hold partitions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Candidate {
+    /// The node's ID.
     pub id: NodeId,
-    /// Relative share, 1 to 10000; 0: holds nothing.
+    /// The node's relative weight, from 1 to 10000. A node with weight 0 holds nothing.
     pub weight: u32,
-    /// Partitions that do not divide evenly are spread over zones.
+    /// The node's zone. Partitions left over after an even division are spread across zones.
     pub zone: String,
 }
 
-/// One partition changes nodes.
+/// A change of one partition's primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Reassignment {
+    /// The reassigned partition.
     pub partition: PartitionId,
-    /// `None`: nobody held it.
+    /// The previous primary, or `None` if the partition was unassigned.
     pub source: Option<NodeId>,
+    /// The new primary.
     pub target: NodeId,
 }
 
-/// How many partitions each node should hold: its exact share rounded down or up. Who is rounded up: first those that hold that
-/// many today (`held`), so that nothing moves for rounding's sake, then the zones that got least, then the largest remainder,
-/// then the smaller id.
+/// Returns the number of partitions that each node should hold: its exact share, rounded down or up.
+///
+/// Nodes that already hold more than the rounded-down share (`held`) are rounded up first, so that rounding causes no
+/// moves. Ties go to the zone with the largest deficit, then to the largest remainder, then to the smallest ID.
 pub fn quotas(partitions: u16, nodes: &[Candidate], held: &BTreeMap<NodeId, u16>) -> BTreeMap<NodeId, u16> {
     let nodes = distinct(nodes);
     let total: u64 = nodes.values().map(|node| u64::from(node.weight)).sum();
@@ -111,7 +121,7 @@ pub fn quotas(partitions: u16, nodes: &[Candidate], held: &BTreeMap<NodeId, u16>
     let mut quotas: BTreeMap<NodeId, u16> =
         nodes.values().map(|node| (node.id, (exact(node) / total) as u16)).collect();
     let mut left = u64::from(partitions) - quotas.values().map(|quota| u64::from(*quota)).sum::<u64>();
-    // What each zone is short of its exact share, in units of 1/total partitions.
+    // Each zone's deficit against its exact share, in units of `1 / total` partitions.
     let mut short: BTreeMap<&str, i64> = BTreeMap::new();
     for node in nodes.values() {
         *short.entry(&node.zone).or_default() += (exact(node) % total) as i64;
@@ -132,8 +142,10 @@ pub fn quotas(partitions: u16, nodes: &[Candidate], held: &BTreeMap<NodeId, u16>
     quotas
 }
 
-/// The table for these nodes that is nearest to `today` (empty: none yet). Nodes not in `nodes` lose what they hold. Without
-/// nodes nobody holds anything. `partitions` is a power of two up to 16384.
+/// Returns the balanced table for `nodes` that is closest to the current table `today`, which may be empty.
+///
+/// Nodes that are not in `nodes` lose their partitions. If `nodes` is empty, every partition is unassigned.
+/// `partitions` must be a power of two up to 16384.
 pub fn place(partitions: u16, nodes: &[Candidate], today: &[Assignment]) -> Vec<Assignment> {
     let by_id = distinct(nodes);
     let count = usize::from(partitions);
@@ -147,20 +159,22 @@ pub fn place(partitions: u16, nodes: &[Candidate], today: &[Assignment]) -> Vec<
     primary.into_iter().map(|primary| Assignment { primary, backups: Vec::new() }).collect()
 }
 
-/// How many partitions each node holds that holds any.
+/// Counts the partitions of each node, omitting nodes that have none.
 pub(crate) fn held(primary: &[Option<NodeId>]) -> BTreeMap<NodeId, u16> {
     let mut held = BTreeMap::new();
     primary.iter().flatten().for_each(|node| *held.entry(*node).or_default() += 1);
     held
 }
 
-/// Takes partitions from nodes above their quotas, and gives these and the free ones to those below. What nodes without a quota
-/// hold stays theirs. The quotas add up to the number of all other partitions.
+/// Takes partitions from nodes above their quota, and assigns them and all unassigned partitions to nodes below their
+/// quota.
+///
+/// Nodes without a quota keep their partitions. The quotas must add up to the number of remaining partitions.
 pub(crate) fn settle(primary: &mut [Option<NodeId>], nodes: &[Candidate], quotas: &BTreeMap<NodeId, u16>) {
     let now = held(primary);
     let mut held: BTreeMap<NodeId, u16> =
         quotas.keys().map(|node| (*node, now.get(node).copied().unwrap_or_default())).collect();
-    // From left to right, so that a giver sees what its neighbour gave and gives beside it.
+    // Go from left to right, so that each node can release partitions next to those that its neighbour released.
     let mut met = BTreeSet::new();
     let is_first = |node: &NodeId| quotas.contains_key(node) && met.insert(*node);
     let givers: Vec<NodeId> = primary.iter().copied().flatten().filter(is_first).collect();
@@ -177,7 +191,7 @@ pub(crate) fn settle(primary: &mut [Option<NodeId>], nodes: &[Candidate], quotas
     fill(primary, &ring, &mut capacity);
 }
 
-/// What changes between two tables, in the order of partitions.
+/// Returns the changes of primary between two tables, in partition order.
 pub fn moves(today: &[Assignment], next: &[Assignment]) -> Vec<Reassignment> {
     let change = |(number, after): (usize, &Assignment)| {
         let source = today.get(number).and_then(|before| before.primary);
@@ -187,12 +201,12 @@ pub fn moves(today: &[Assignment], next: &[Assignment]) -> Vec<Reassignment> {
     next.iter().enumerate().filter_map(change).collect()
 }
 
-/// Nodes that may hold something, in an order that is theirs and not the caller's.
+/// Returns the nodes with a non-zero weight by ID, so that the caller's ordering cannot affect the result.
 fn distinct(nodes: &[Candidate]) -> BTreeMap<NodeId, &Candidate> {
     nodes.iter().filter(|node| node.weight > 0).map(|node| (node.id, node)).collect()
 }
 
-/// A stretch of neighbouring partitions: first and one past the last.
+/// A half-open range of adjacent partitions.
 type Run = (usize, usize);
 
 fn runs_where(primary: &[Option<NodeId>], owner: Option<NodeId>) -> Vec<Run> {
@@ -206,8 +220,8 @@ fn runs_where(primary: &[Option<NodeId>], owner: Option<NodeId>) -> Vec<Run> {
     runs
 }
 
-/// Takes `surplus` partitions from a node: whole small runs first, then one end of the longest. Of equals, and of the two ends,
-/// the one beside partitions that are free or a taker's, since there ranges join.
+/// Unassigns `surplus` partitions of `node`: whole small runs first, then one end of the longest run. Ties favour
+/// partitions next to unassigned ones or next to a receiving node, so that ranges can merge.
 fn release(primary: &mut [Option<NodeId>], node: NodeId, mut surplus: usize, is_taker: impl Fn(&NodeId) -> bool) {
     let joins = |primary: &[Option<NodeId>], beside: Option<usize>| {
         beside.and_then(|at| primary.get(at)).is_some_and(|owner| owner.as_ref().is_none_or(&is_taker))
@@ -230,11 +244,12 @@ fn release(primary: &mut [Option<NodeId>], node: NodeId, mut surplus: usize, is_
     }
 }
 
-/// Candidates looked at for one that takes a whole run.
+/// Maximum number of ring candidates examined when looking for one that can take a whole run.
 const CANDIDATES_WEIGHED: usize = 8;
 
-/// Gives every free run to nodes with room: to its neighbours first, whose ranges grow by it, then to the first node in ring
-/// order that takes all of it, then to the first that takes a part.
+/// Assigns every unassigned run to nodes with spare capacity. A run goes first to its neighbours, which extends their
+/// ranges, then to the first node in ring order that can take all of it, and otherwise to the first that can take a
+/// part.
 fn fill(primary: &mut [Option<NodeId>], ring: &Ring, capacity: &mut BTreeMap<NodeId, usize>) {
     for (start, end) in runs_where(primary, None) {
         let mut take = |beside: Option<usize>, from_start: bool, run: Run| {
@@ -257,7 +272,7 @@ fn fill(primary: &mut [Option<NodeId>], ring: &Ring, capacity: &mut BTreeMap<Nod
             let order = ring.candidates(PartitionId(start as u16), count).filter(|node| left(node) > 0);
             let first: Vec<NodeId> = order.take(CANDIDATES_WEIGHED).collect();
             let whole = first.iter().find(|node| left(node) >= end - start);
-            // Quotas add up to the number of partitions, so room never runs out before them.
+            // The quotas add up to the number of partitions, so capacity cannot run out first.
             let Some(node) = whole.or(first.first()).copied() else { return };
             let taken = capacity.get_mut(&node).map_or(0, |capacity| take_up_to(capacity, end - start));
             primary[start..start + taken].fill(Some(node));
@@ -295,7 +310,7 @@ mod tests {
         1 + table.windows(2).filter(|pair| pair[0].primary != pair[1].primary).count()
     }
 
-    /// The least number of partitions any balanced table for `nodes` must take from where they are.
+    /// Returns the minimum number of partitions that must move to reach any balanced table for `nodes`.
     fn least_moves(partitions: u16, nodes: &[Candidate], today: &[Assignment]) -> usize {
         let total: u64 = nodes.iter().map(|n| u64::from(n.weight)).sum();
         let held = counts(today);
@@ -335,7 +350,7 @@ mod tests {
         let nodes = [node(1, 100, "a"), node(2, 100, "a"), node(3, 100, "b"), node(4, 100, "b"), node(5, 100, "c")];
         let quotas = quotas(1027, &nodes, &BTreeMap::new());
         assert_eq!(quotas.values().map(|q| usize::from(*q)).sum::<usize>(), 1027);
-        // 205.4 each: two are rounded up, and not both in one zone.
+        // The exact share is 205.4, so two nodes in different zones are rounded up.
         let up: BTreeSet<&str> = nodes.iter().filter(|n| quotas[&n.id] == 206).map(|n| n.zone.as_str()).collect();
         assert_eq!(up.len(), 2);
     }
@@ -349,7 +364,7 @@ mod tests {
             let newcomer = NodeId(before + 1);
             assert!(moves.iter().all(|m| m.target == newcomer));
             assert_eq!(moves.len(), usize::from(counts(&next)[&newcomer]));
-            // The newcomer's runs lie where two givers meet, one for every two of them.
+            // The new node gets one run per pair of existing nodes, at the boundary between them.
             assert!(ranges(&next) <= (before + before.div_ceil(2)) as usize, "{} ranges", ranges(&next));
         }
     }
@@ -399,7 +414,7 @@ mod tests {
         assert_eq!(place(64, &[node(2, 0, "")], &today), vec![Assignment::default(); 64]);
     }
 
-    /// One row of the table at the top of this file.
+    /// Computes one row of the table in the module documentation.
     fn row(partitions: u16, before: u64, after: u64) -> String {
         let bare = |nodes: u64| -> Vec<Assignment> {
             let ring = Ring::new(equal(nodes).iter().map(|node| (node.id, node.weight)));

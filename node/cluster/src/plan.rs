@@ -1,27 +1,28 @@
-//! The planner: which partitions change nodes so that every node holds its share, and in which order. Pure: same metadata, same
-//! load, same request, same plan, on any node.
+//! The planner: decides which partitions move, and in which order, so that every node holds its share.
+//!
+//! The planner is pure. The same metadata, load and request give the same plan on every node.
 //!
 //! ```text
-//!  metadata ─► situation ─┬─ by count:          count, roles, placement ─┐
-//!  request ─┘   who may   └─ by memory or load: weighted ────────────────┴─► tables before and after ─► moves, in an order
-//!               hold what
+//! metadata ─► situation ─┬─ by count: count, roles, placement ─┐
+//! request ────┘          └─ by memory or load: weighted ───────┴─► target table ─► ordered moves
 //! ```
 //!
-//! What is meant by a share. Nodes with [`Share::Full`] that are up hold partitions by weight. An add counts its nodes among
-//! them, a drain and a remove do not count theirs. All others that are up give away what they hold. Partitions that lack copies
-//! get them, as far as there are nodes: a plan does what [`crate::repair`] would do too, and repair does nothing after it.
+//! Nodes that are up and have [`Share::Full`] receive partitions in proportion to their weight. An add includes its
+//! nodes in this set; a drain or remove excludes them. All other nodes that are up give away their partitions.
+//! Under-replicated partitions receive new replicas if there are enough nodes, so a plan leaves no work for
+//! [`crate::repair`].
 //!
-//! Nodes that are down keep what they are to hold copies of, in every plan but their own drain or remove: they may come back
-//! with it before repair gives it to others, and that is repair's decision, which waits for a grace a plan does not know. Nothing
-//! moves to them. A partition whose primary is on a node that is up is moved whether or not its other copies are down, since
-//! it is read from its primary. One without a primary waits for its last copy: nobody can read it, it stays, and a warning says
-//! so; of a drained node it must be moved by another plan when it is back, or be given up.
+//! A node that is down receives nothing, but keeps its replicas unless the plan drains or removes it. It may still
+//! return with its data, and repair decides when to stop waiting for it. A partition whose primary is up can move even
+//! if its replicas are down, because the data is read from the primary. A partition without a primary cannot be read,
+//! so it stays in place and the plan has a warning. If it is on a drained node, it must be moved by another plan once
+//! it is available, or be abandoned.
 //!
-//! What a move costs: its new holders are sent the partition. A primary that changes among copies in sync costs only what
-//! namespaces without copies hold, which is nowhere else. So of the tables that are balanced a plan takes one with as few new
-//! holders as there can be, then with as few changes of primaries.
+//! A move costs one transfer of the partition for each new holder. A switchover among in-sync nodes transfers only the
+//! unreplicated namespaces. Among the balanced tables, the planner therefore minimises the number of new holders first,
+//! and the number of primary changes second.
 //!
-//! Left out: when moves begin and how fast they go (`operation`), and what is done while a node is upgraded (no moves).
+//! [`crate::operation`] schedules and paces the moves. Upgrades involve no moves and are not planned here.
 
 mod check;
 mod count;
@@ -42,27 +43,28 @@ use situation::Situation;
 use std::collections::BTreeMap;
 use std::fmt::{self, Write};
 
-/// What partitions and nodes carry, as far as it is known.
+/// The measured load of partitions and nodes. It may be incomplete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Load {
-    /// By number; those missing at the end carry nothing.
+    /// The load of each partition, indexed by number. Partitions beyond the end count as having no load.
     pub partitions: Vec<PartitionLoad>,
-    /// Nodes that answered.
+    /// The load of each node that responded.
     pub nodes: BTreeMap<NodeId, NodeLoad>,
 }
 
+/// The measured load of one partition.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PartitionLoad {
-    /// Memory of its primary's entries.
+    /// Memory used by the partition's entries on its primary.
     pub bytes: u64,
-    /// Of these, of namespaces without copies.
+    /// The part of `bytes` that belongs to unreplicated namespaces.
     pub uncopied_bytes: u64,
-    /// Requests a second.
+    /// Requests per second.
     pub ops: u64,
 }
 
 impl PartitionLoad {
-    /// What a copy holds that is not the primary.
+    /// Returns the number of bytes that each replica holds.
     fn copied_bytes(&self) -> u64 {
         self.bytes.saturating_sub(self.uncopied_bytes)
     }
@@ -76,10 +78,12 @@ impl PartitionLoad {
     }
 }
 
+/// The measured memory usage of one node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct NodeLoad {
-    /// Limit of its cache memory; 0: as it said when it registered.
+    /// The cache memory limit. If 0, the limit from the node's registration applies.
     pub memory_bytes: u64,
+    /// The cache memory in use.
     pub used_bytes: u64,
 }
 
@@ -89,27 +93,51 @@ impl Load {
     }
 }
 
-/// Why there is no plan, or why one cannot be carried out. The operator's to mend.
+/// The reason why a plan cannot be made or executed. The operator must resolve it.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
+    /// This kind of operation has no moves.
     #[error("operations of kind {0} have no moves to plan")]
     NotPlanned(OperationKind),
+    /// No node has the given name.
     #[error("there is no node {name:?}{}", did_you_mean(near))]
-    NoSuchNode { name: String, near: Vec<String> },
+    NoSuchNode {
+        /// The requested name.
+        name: String,
+        /// The most similar node names.
+        near: Vec<String>,
+    },
+    /// The partition number is out of range. The second field is the highest valid number.
     #[error("there is no partition {}: they are numbered 0 to {}", .0.0, .1)]
     NoSuchPartition(PartitionId, u16),
-    /// Names where there are to be none, or none where there are to be some.
+    /// The request names nodes where none are allowed, or names none where some are required.
     #[error("{0}")]
     Nodes(String),
+    /// The node to add is down.
     #[error("node {0} is down: it can be given nothing before it is back")]
     Down(String),
+    /// No eligible node remains for the partitions of the named nodes.
     #[error("nothing is left to hold what {0} holds: no other node is up that is to hold partitions")]
     NoNodeLeft(String),
+    /// A pinned partition is on a node that is being drained or removed.
     #[error("partition {} is pinned, and {node} is to give up its copy of it: leave out the pin", partition.0)]
-    Pinned { partition: PartitionId, node: String },
+    Pinned {
+        /// The pinned partition.
+        partition: PartitionId,
+        /// The name of the node that is being drained or removed.
+        node: String,
+    },
+    /// The cluster has changed since the plan was made.
     #[error("{}", stale(*planned, *now, *partition))]
-    Stale { planned: Epoch, now: Epoch, partition: Option<PartitionId> },
-    /// Of a plan that somebody wrote.
+    Stale {
+        /// The topology epoch that the plan was made for.
+        planned: Epoch,
+        /// The current topology epoch.
+        now: Epoch,
+        /// The partition whose holders differ from the plan, if that is the cause.
+        partition: Option<PartitionId>,
+    },
+    /// The plan is invalid, typically because it was edited manually.
     #[error("the plan cannot be carried out: {0}")]
     Invalid(String),
 }
@@ -126,12 +154,12 @@ fn stale(planned: Epoch, now: Epoch, partition: Option<PartitionId>) -> String {
     format!("{what}: make the plan anew")
 }
 
-/// The number of the last change of nodes, of their shares, of who holds what.
+/// Returns the epoch of the last change to the nodes, their shares or the partition assignments.
 pub fn topology_of(metadata: &Metadata) -> Epoch {
     metadata.topology
 }
 
-/// What is to be done for `request`.
+/// Computes the plan for `request`.
 pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<Plan, PlanError> {
     let situation = Situation::of(metadata, request)?;
     let mut warnings = situation.warnings(metadata);
@@ -183,23 +211,24 @@ pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<P
     Ok(plan)
 }
 
-/// Whether the same nodes hold copies, and the same one is primary. In which order the others would take over is nothing to
-/// move for.
+/// Returns whether two replica sets have the same primary and the same nodes. A different promotion order does not
+/// justify a move.
 fn is_same(before: &[NodeId], after: &[NodeId]) -> bool {
     before.len() == after.len() && before.first() == after.first() && after.iter().all(|node| before.contains(node))
 }
 
-/// Bytes to be sent so that the copies after have what those before have: to new holders all that is copied, to another
-/// primary what is not.
+/// Returns the number of bytes that a move transfers: the replicated data to each new holder, plus the unreplicated
+/// data if the primary changes.
 fn copied(before: &[NodeId], after: &[NodeId], load: PartitionLoad) -> u64 {
     let new = after.iter().filter(|node| !before.contains(node)).count() as u64;
     let is_handed_over = before.first() != after.first();
     new * load.copied_bytes() + if is_handed_over { load.bytes - load.copied_bytes() } else { 0 }
 }
 
-/// A hash of what a plan does (FNV-1a of 64 bits, folded: Fowler, Noll, Vo; draft-eastlake-fnv), not of the figures it was made
-/// with: those are measured, and a byte more or less makes no other plan. Of debugging text, since this crate writes no JSON and
-/// ids are compared only among plans of one build.
+/// Returns a plan's ID: a 64-bit FNV-1a hash (Fowler, Noll, Vo; draft-eastlake-fnv) of its actions, folded to 32 bits.
+///
+/// Measured load is excluded, so that small fluctuations do not change the ID. The hash covers `Debug` output, because
+/// this crate writes no JSON and IDs are compared only within one build.
 fn id_of(plan: &Plan) -> String {
     struct Fnv(u64);
     impl Write for Fnv {
@@ -214,7 +243,7 @@ fn id_of(plan: &Plan) -> String {
     let Plan { cluster, epoch, kind, nodes, by, moves, to, .. } = plan;
     let mut moves: Vec<_> = moves.iter().map(|each| (each.partition, &each.from, &each.to)).collect();
     moves.cold_sort();
-    // Writing into a hash does not fail.
+    // Writing to the hasher cannot fail.
     let _ = write!(hash, "{:?}", (cluster, epoch, kind, nodes, by, moves, to));
     format!("{:08x}", (hash.0 >> 32) as u32 ^ hash.0 as u32)
 }

@@ -1,13 +1,13 @@
-//! What the metadata leader mends by itself: which nodes receive the log and which of them vote, and copies whose node stays
-//! away.
+//! Automatic repair by the metadata leader: maintains the members and voters of the metadata log, and rebuilds lost
+//! replicas.
 //!
 //! ```text
-//!  a node is down, or its log is ──► 10 s ──► another one votes in its place
-//!                └──► rebuild-after ──► its copies are built on other nodes, some at a time
+//! a node is down, or its log has stopped ──► 10 s ──► another node replaces it as a voter
+//! a node is down ──► rebuild-after ──► its replicas are rebuilt on other nodes, a few at a time
 //! ```
 //!
-//! A node that comes back before that has only to catch up. Nothing here decides who serves what ([`crate::failover`]), and a
-//! partition that waits for its last copy is left alone: nobody else has what that one holds.
+//! A node that returns earlier only has to catch up. Repair never chooses primaries; see [`crate::failover`]. It leaves
+//! a partition without a primary alone, because no live node has its data.
 
 use crate::metadata::{Command, Metadata};
 use crate::placement::{Assignment, Candidate, place_replicas};
@@ -15,56 +15,59 @@ use dcache_protocol::{NodeId, NodeRecord, NodeState, PartitionId, Share};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-/// How long a voter may be down before another node votes in its place.
+/// Time for which a voter may be down before another node replaces it.
 pub const VOTER_GRACE: Duration = Duration::from_secs(10);
 
-/// Copies that are built at the same time, in the whole cluster: each takes memory and network of two nodes.
+/// Maximum number of replicas being built at once across the cluster. Each uses memory and bandwidth on two nodes.
 pub const MAX_CONCURRENT_REBUILDS: usize = 32;
 
-/// How many of `nodes` vote on metadata: 3, or 5 from 30 nodes on.
+/// Returns the number of voters for a cluster of `nodes` nodes: up to 3, or 5 if there are 30 or more.
 pub fn voters_of(nodes: usize) -> usize {
     if nodes >= 30 { 5 } else { nodes.min(3) }
 }
 
-/// Who takes part in the metadata log.
+/// The membership of the metadata log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
+    /// The members that vote.
     pub voters: BTreeSet<NodeId>,
-    /// Voters and those that only receive it.
+    /// All members, including non-voters.
     pub all: BTreeSet<NodeId>,
-    /// Have received nearly all of it.
+    /// Members that are nearly up to date with the log.
     pub current: BTreeSet<NodeId>,
-    /// Do not answer it, whether or not they are up: a log whose disk failed takes part no more.
+    /// Members that do not respond to log replication. Such a node may still be up, for example if its disk has failed.
     pub silent: BTreeSet<NodeId>,
 }
 
-/// Something to be done by the leader. A task that fails comes again.
+/// An action for the leader to perform. A task that fails is returned again by a later step.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Task {
-    /// The node is to receive the log.
+    /// Adds the node to the metadata log as a non-voter.
     Enrol(NodeId),
-    /// The node is none of the cluster any more.
+    /// Removes a node that has left the cluster from the metadata log.
     Dismiss(NodeId),
+    /// Makes these nodes the voters.
     Elect(BTreeSet<NodeId>),
+    /// Proposes a command to the metadata log.
     Propose(Command),
 }
 
-/// The leader's memory of who has been down for how long.
+/// The leader's record of how long each node has been down or unresponsive.
 #[derive(Debug, Default)]
 pub struct Repair {
     down_since: BTreeMap<NodeId, Duration>,
     silent_since: BTreeMap<NodeId, Duration>,
-    /// Members of the log alone, and since when.
+    /// Log members that are no longer cluster members, and when that was first seen.
     strange_since: BTreeMap<NodeId, Duration>,
 }
 
 impl Repair {
-    /// Another node leads: it counts anew.
+    /// Discards all timers. Called when another node is the leader, which keeps its own.
     pub fn follow(&mut self) {
         *self = Repair::default();
     }
 
-    /// On the leader, about once a second. `now` is monotonic.
+    /// Returns the repair tasks that are due. The leader calls this about once per second. `now` is monotonic.
     pub fn step(&mut self, now: Duration, metadata: &Metadata, members: &Members) -> Vec<Task> {
         let is_down = |node: &NodeId| metadata.nodes.get(node).is_some_and(|node| node.state == NodeState::Down);
         self.down_since.retain(|node, _| is_down(node));
@@ -108,7 +111,7 @@ impl Repair {
             tasks.extend(notified.into_iter().map(Task::Dismiss));
         }
         let grace = metadata.rebuild_after();
-        // Somebody sees to it, and brings it back.
+        // A node that is under maintenance or being upgraded is expected to return, so its replicas are not rebuilt.
         let lost: BTreeSet<NodeId> = away(grace).into_iter().filter(|node| !is_worked_on(node)).collect();
         let replicas = rebuilt(metadata, &lost);
         if !replicas.is_empty() {
@@ -118,8 +121,8 @@ impl Repair {
     }
 }
 
-/// Who is to vote: those who do, but for each that stays away or is gone one that is there, of a zone without a voter if
-/// possible. A voter is never taken away without another in its place.
+/// Returns the desired voters. Each lost or removed voter is replaced by a live, up-to-date node, preferably in a zone
+/// without a voter. A voter is never dropped without a replacement.
 fn voters(metadata: &Metadata, members: &Members, away: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let is_gone = |node: &NodeId| away.contains(node) || !metadata.nodes.contains_key(node);
     let mut voters: BTreeSet<NodeId> = members.voters.iter().copied().filter(|node| !is_gone(node)).collect();
@@ -137,7 +140,7 @@ fn voters(metadata: &Metadata, members: &Members, away: &BTreeSet<NodeId>) -> BT
     if voters.len() < members.voters.len().min(wanted) { members.voters.clone() } else { voters }
 }
 
-/// Partitions that are to have other copies, with the version that was looked at.
+/// Returns the partitions that need new replicas, each with its current version and new replica set.
 fn rebuilt(metadata: &Metadata, away: &BTreeSet<NodeId>) -> Vec<(PartitionId, u64, Vec<NodeId>)> {
     let Some(spec) = &metadata.spec else { return Vec::new() };
     let is_candidate = |node: &&NodeRecord| !away.contains(&node.id) && node.share == Share::Full;
@@ -152,7 +155,7 @@ fn rebuilt(metadata: &Metadata, away: &BTreeSet<NodeId>) -> Vec<(PartitionId, u6
         let is_there = |node: &NodeId| metadata.nodes.contains_key(node) && !away.contains(node);
         partition.replicas.iter().copied().filter(|node| in_sync(node) || is_there(node)).collect()
     };
-    // What moves gets all its copies where it goes.
+    // A moving partition gets its replicas from the move.
     let is_still = |number: usize| metadata.table[number].primary.is_some() && metadata.table[number].moving.is_none();
     let is_short = |number: &usize| is_still(*number) && stays(*number).len() < wanted;
     let short: Vec<usize> = (0..metadata.table.len()).filter(is_short).collect();
@@ -318,7 +321,6 @@ mod tests {
     fn copies_of_a_node_that_stays_away_are_built_elsewhere_some_at_a_time() {
         let (mut metadata, mut repair) = (cluster(4), Repair::default());
         let log = members(&[1, 2, 3], &[1, 2, 3, 4]);
-        // All copies are in sync.
         sync(&mut metadata);
         let grace = Duration::from_millis(metadata.spec.as_ref().expect("formed").rebuild_after_ms);
         expire(&mut metadata, 4);
@@ -331,7 +333,7 @@ mod tests {
             let Command::Place { replicas } = &command else { unreachable!("found as such") };
             assert!(replicas.len() <= MAX_CONCURRENT_REBUILDS);
             metadata.apply(&command, 0).expect("nothing changed meanwhile");
-            // No more before some of these are built.
+            // No further rebuild starts until some of these finish.
             if replicas.len() == MAX_CONCURRENT_REBUILDS {
                 assert_eq!(repair.step(secs(1) + grace, &metadata, &log).iter().find(is_placing), None);
             }
@@ -351,7 +353,7 @@ mod tests {
         matches!(task, Task::Propose(Command::Place { .. }))
     }
 
-    /// Every copy on a node that is up comes in sync.
+    /// Adds every replica on a live node to the in-sync set.
     fn sync(metadata: &mut Metadata) {
         let registry = metadata.registry();
         for number in 0..metadata.partitions {

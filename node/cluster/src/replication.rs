@@ -1,36 +1,48 @@
-//! One copy of a partition: the log of effects, who has how much of it, and when an entry is committed.
+//! The replication state machine of one partition on one node: its log of effects, the replicas' progress, and the
+//! commit rule.
 //!
 //! ```text
-//!   primary:  write ─► log ─► Append to the peers ─► Ack ─► committed when every member in sync has it ─► reply
-//!   backup:   Append ─► log ─► Ack;  applied to the store once committed, so a tail that is cut was never applied
-//!   learner:  Behind ─► Chunk, Chunk … of the primary's store, and its log from where the first was read ─► Ack
+//! primary:  write ─► log ─► Append to the peers ─► Ack ─► committed once all in-sync members have it ─► reply
+//! replica:  Append ─► log ─► Ack; applied to the store only once committed, so a truncated tail was never applied
+//! learner:  Behind ─► Chunk, Chunk … of the primary's store, plus its log from the start of the sync ─► Ack
 //! ```
 //!
-//! An acknowledged entry is on every member in sync, and only these can become primary: no clock is needed for that. Reads
-//! rest on the primary's lease. A member that is to become in sync counts for commits before that is agreed, so there is no
-//! moment in which it could take over without an entry that was acknowledged. What a new primary has beyond its commit is
-//! neither lost nor known to be acknowledged: reads wait until all of it is committed.
+//! # Commits and reads
 //!
-//! A full sync needs no moment at which the store stands still. Its pieces are read while the primary goes on writing, each as
-//! the store is then, and the log from before the first piece is applied over them. Effects are absolute (a whole value, or
-//! nothing), so doing again what a piece has already leads to the same store, once everything up to the last piece is applied.
-//! Until then the copy holds a mixture, with effects that may never be committed: it is nobody's data, and a change of the term
-//! ends it. A piece that was read before what the copy has applied meanwhile would bring old values back, and ends it too.
+//! An acknowledged entry is on every in-sync member, and only those can become primary, so durability does not depend
+//! on clocks. Reads rely on the primary's lease. Commits wait for a joining member even before its addition to the
+//! in-sync set is committed, so it can never be promoted without an acknowledged entry. A new primary cannot know
+//! whether the entries beyond its commit point were acknowledged, so it keeps them, and reads wait until they are
+//! committed.
 //!
-//! What is agreed reaches each node in its time. A node may still have a copy that was given up, and is to have another one: it
-//! will drop the first. So a learner is taken in only once it acts on what the primary does.
+//! # Full sync
 //!
-//! A copy that has lost entries by itself (*lossy*) answers misses for what other copies hold. As primary it serves nobody until
-//! it is the only one in sync, and then begins its log at a place no other copy has: all others can but come by a full sync, and
-//! what was missing once stays so.
+//! A full sync does not pause the store. The primary keeps writing while chunks are read, and the log from before the
+//! first chunk is applied on top of them. Effects are absolute (a whole value, or a removal), so replaying one that a
+//! chunk already contains is harmless. The stores converge once the log is applied up to the last chunk. Until then the
+//! learner's store is inconsistent and may contain effects that never commit, so it is not used, and a change of term
+//! aborts the sync. A chunk that is older than the entries already applied would restore old values, so it aborts the
+//! sync too.
 //!
-//! Sources: PacificA (Lin et al., 2008), Viewstamped Replication Revisited (Liskov, Cowling, 2012); what is agreed is in
-//! [`crate::failover`].
+//! Nodes learn of configuration changes at different times. A lagging node may still hold an abandoned replica, which
+//! it will drop before building a new one. A learner is therefore admitted only once it has reached the primary's
+//! configuration version.
 //!
-//! Pure: the host says what came and what time it is, and does what [`ReplicaOutput`] asks, in order. Left out: the store, how messages
-//! travel, how many syncs a node runs at once, leases' length.
+//! # Lossy replicas
 //!
-//! In debug builds each rule can be broken, so that the simulator can show that it would notice.
+//! A *lossy* replica has evicted entries on its own, and would report misses for keys that other replicas hold. If
+//! promoted, it does not serve until it is the only in-sync member. It then restarts its log at a position that no
+//! other replica has. This forces them all into a full sync, so a key that was reported missing cannot reappear.
+//!
+//! # Scope
+//!
+//! The protocol follows PacificA (Lin et al., 2008) and Viewstamped Replication Revisited (Liskov, Cowling, 2012). The
+//! committed configuration is in [`crate::failover`].
+//!
+//! The machine is pure. The caller supplies messages and the time, and performs each [`ReplicaOutput`] in order. The
+//! caller also owns the store, the transport, the limit on concurrent syncs, and the lease duration.
+//!
+//! In debug builds each rule can be disabled, to prove that the simulator detects the violation.
 
 mod backup;
 mod dirty;
@@ -51,149 +63,231 @@ use std::time::Duration;
 
 pub use primary::{Lag, SyncState};
 
-/// What a write did, to be done again by the other copies: absolute values and times, nothing left to decide. Empty: nothing.
+/// The encoded effect of a write, which replicas replay. It contains absolute values and times, so replay is
+/// deterministic. An empty effect is a no-op.
 pub type EffectBytes = Bytes;
 
-/// Entries of one message at most.
+/// Maximum number of entries in one message.
 const BATCH: usize = 512;
 
-/// Bytes of entries sent to a peer beyond what it acknowledged, at most; one entry may always be.
+/// Maximum unacknowledged bytes in flight to one peer. A single entry may exceed this limit.
 const IN_FLIGHT_BYTES: u64 = 1 << 20;
 
-/// Chunks sent to a learner beyond what it acknowledged, at most.
+/// Maximum number of unacknowledged chunks in flight to one learner.
 const WINDOW: u64 = 4;
 
-/// An entry not acknowledged for so long is sent again.
+/// Time after which unacknowledged entries are resent.
 const RESEND_AFTER: Duration = Duration::from_millis(60);
 
-/// A sync with chunks on their way and nothing that came back for so long begins anew.
+/// Initial timeout after which a full sync restarts if none of its chunks in flight is acknowledged.
 const SNAPSHOT_AGAIN_AFTER: Duration = Duration::from_millis(300);
 
-/// So often that time is doubled, each time it was too short: chunks are seldom lost, and a learner that is busy, or is sent a thousand
-/// partitions at once, would never have the whole of one.
+/// Maximum number of times the full-sync timeout doubles. Chunks are rarely lost, and without backoff a busy learner,
+/// or one that receives a thousand partitions at once, would never finish.
 const DOUBLED_MAX: u32 = 5;
 
-/// A proposal is made again after this: it may have been lost.
+/// Time after which a proposal is repeated, in case it was lost.
 const REPROPOSE_AFTER: Duration = Duration::from_millis(100);
 
-/// Where an entry stands. Two logs that have the same entry at a place have the same before it.
+/// The position of an entry in the log. Two logs that share a position are identical up to it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Position {
+    /// The term of the primary that wrote the entry.
     pub term: u64,
+    /// The entry's sequence number.
     pub seq: u64,
 }
 
+/// An entry of the replication log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
+    /// The entry's position in the log.
     pub position: Position,
+    /// The effect to apply to the store.
     pub effect: EffectBytes,
 }
 
-/// Between two copies; about a log of this generation, and good in this term alone.
+/// A message between the holders of a partition. It is valid only within its generation and term.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Message {
+    /// The sender.
     pub from: Member,
+    /// The sender's generation of the partition.
     pub generation: u64,
+    /// The sender's term.
     pub term: u64,
+    /// The payload.
     pub body: Body,
 }
 
+/// The payload of a replication [`Message`].
 #[derive(Clone, Debug, PartialEq)]
 pub enum Body {
-    /// From the primary: entries after a place, which are its own, and how far all is committed. `term_start` is the end of
-    /// its log when its term began.
-    Append { previous: Position, entries: Vec<Entry>, commit: u64, term_start: u64 },
-    /// The log is the primary's up to `seq`; the store has what came up to `applied`. `attempt`: of the syncs this copy asked
-    /// for; while it runs, the copy has not all data. `config_version`: the version of the configuration it acts on, if it says that.
-    Ack { seq: u64, applied: u64, attempt: u64, has_data: bool, config_version: Option<u64> },
-    /// What was appended does not fit; this is a place from which it might. None: there is no data at all. A sync is accepted
-    /// when it names this attempt.
-    Behind { known: Option<Position>, attempt: u64 },
-    /// A piece of the store, which holds what came up to `as_of`. The log goes on from `start`. On the last one, `end`: all data
-    /// is there once everything up to that seq is applied.
-    Chunk { attempt: u64, index: u64, start: Position, as_of: u64, state: EffectBytes, end: Option<u64> },
-    /// The chunks up to this one are in the store.
-    Loaded { attempt: u64, index: u64 },
-    /// That sync does not go on; ask for another one.
-    GivenUp { attempt: u64 },
-    /// The sender's term is over.
+    /// Log entries and the commit point, sent by the primary.
+    Append {
+        /// The position in the primary's log just before `entries`.
+        previous: Position,
+        /// The entries to append. May be empty.
+        entries: Vec<Entry>,
+        /// The highest committed sequence number.
+        commit: u64,
+        /// The primary's last sequence number at the start of its term.
+        term_start: u64,
+    },
+    /// A replica's acknowledgement of log entries.
+    Ack {
+        /// The sequence number up to which the replica's log matches the primary's.
+        seq: u64,
+        /// The highest sequence number applied to the replica's store.
+        applied: u64,
+        /// The number of the replica's current or next full sync.
+        attempt: u64,
+        /// Whether the replica's store is complete. `false` during a full sync.
+        has_data: bool,
+        /// The configuration version that the replica has applied, if it reports one.
+        config_version: Option<u64>,
+    },
+    /// A replica's rejection of an `Append` that does not connect to its log.
+    Behind {
+        /// A position from which the replica may be able to resume, or `None` if it has no data.
+        known: Option<Position>,
+        /// The attempt number that a full sync must use to be accepted.
+        attempt: u64,
+    },
+    /// One chunk of the primary's store, sent during a full sync.
+    Chunk {
+        /// The full sync that the chunk belongs to.
+        attempt: u64,
+        /// The chunk's index within the sync, starting at 0.
+        index: u64,
+        /// The position after which the learner's log starts.
+        start: Position,
+        /// The sequence number up to which the chunk reflects all writes.
+        as_of: u64,
+        /// The encoded store entries.
+        state: EffectBytes,
+        /// Set on the last chunk. The learner's store is complete once it has applied this sequence number.
+        end: Option<u64>,
+    },
+    /// A learner's acknowledgement of chunks.
+    Loaded {
+        /// The full sync that the chunks belong to.
+        attempt: u64,
+        /// The index of the last chunk loaded into the store.
+        index: u64,
+    },
+    /// The primary has aborted a full sync, and the learner must request a new one.
+    GivenUp {
+        /// The aborted sync.
+        attempt: u64,
+    },
+    /// The rejection of a message from an older term or generation.
     Newer,
 }
 
-/// What the host is to do, in this order.
+/// An action for the caller. Outputs must be performed in order.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ReplicaOutput {
+    /// Sends a message to another holder of the partition.
     Send(Member, Message),
-    /// Bring to the metadata leader.
+    /// Submits a configuration change to the metadata leader.
     Propose {
+        /// The configuration version that the change is based on.
         version: u64,
+        /// The proposed change.
         change: Change,
     },
-    /// Do this to the store, one after the other.
+    /// Applies these effects to the store, in order.
     Apply(Vec<EffectBytes>),
-    /// Empty the store.
+    /// Empties the store.
     Clear,
-    /// Put these entries into the store, besides what it has and over it.
+    /// Loads a chunk into the store, overwriting existing entries with the same keys.
     Load(EffectBytes),
-    /// Read the next piece of the store, from its beginning if there is no cursor, and hand it to [`Replica::send_chunk`]; any
-    /// time later, if [`Replica::wants_chunk`] still.
+    /// Reads the next chunk of the store and passes it to [`Replica::send_chunk`]. This may be deferred, provided that
+    /// [`Replica::wants_chunk`] still returns `true`.
     ReadChunk {
+        /// The learner that the chunk is for.
         to: Member,
+        /// The full sync that the chunk belongs to.
         attempt: u64,
+        /// The scan cursor, or `None` to start from the beginning.
         cursor: Option<u64>,
     },
-    /// Tell the log the next piece of what the store has in namespaces without copies, addressed to that member, from the
-    /// beginning if there is no cursor, and say so by [`Replica::carried`]; any time later, if [`Replica::wants_unreplicated`] still.
+    /// Appends the next chunk of unreplicated keys to the log, then calls [`Replica::carried`]. This may be deferred,
+    /// provided that [`Replica::wants_unreplicated`] still returns `true`.
     ReadUnreplicated {
+        /// The future primary, to which the entries are addressed.
         to: Member,
+        /// The scan cursor, or `None` to start from the beginning.
         cursor: Option<u64>,
     },
-    /// Fetch what is agreed: others know newer.
+    /// Fetches the committed configuration, because a peer has a newer one.
     FetchConfiguration,
 }
 
-/// Why an operation was not even begun. It certainly did not happen.
+/// The reason why a request was rejected before it started. The request definitely had no effect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
+    /// This node is not the primary, or lacks the partition's data.
     #[error("another node is primary")]
     NotPrimary,
+    /// The primary's lease has expired.
     #[error("the lease has run out: this node may have been replaced")]
     NoLease,
+    /// The primary is paused for a switchover.
     #[error("the partition is being handed over")]
     Parked,
+    /// The primary is lossy, and other members are still in sync.
     #[error("this copy lost entries and does not serve before it is alone in sync")]
     AloneFirst,
+    /// Fewer members are in sync than writes require.
     #[error("fewer copies are in sync than the namespace asks for")]
     TooFewInSync,
 }
 
-/// A rule to break.
+/// A deliberate protocol bug that the simulator must detect.
 #[cfg(debug_assertions)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Mutant {
+    /// The primary keeps serving after its lease has expired.
     ReadsWithoutLease,
+    /// Commits do not wait for a member that is joining the in-sync set.
     CommitIgnoresPending,
+    /// Replies are released before their writes are committed.
     AckBeforeAll,
+    /// Reads do not wait for uncommitted writes.
     ReadsUncommitted,
+    /// The primary keeps serving during a switchover.
     TransferWithoutParking,
+    /// A replica keeps log entries that conflict with the new primary's.
     KeepsConflictingTail,
+    /// A replica truncates its log to the end of each `Append`, even a resent one.
     CutsBeyondResend,
+    /// A learner with an outdated configuration is admitted to the in-sync set.
     TakesInWhoIsLate,
+    /// A learner accepts the first chunk of an obsolete sync.
     AcceptsOldAttempt,
+    /// A learner loads a chunk that is older than the entries it has applied.
     LoadsOldChunk,
+    /// A learner treats its store as complete before applying the log up to the last chunk.
     WholeBeforeEnd,
+    /// A learner is admitted to the in-sync set before its store is complete.
     ExpandsBeforeEnd,
+    /// A partly synced store is treated as complete after a change of term.
     ServesHalfInNewTerm,
+    /// The primary trims log entries that a running sync still needs.
     KeepsNoLogForSync,
+    /// A lossy primary serves while other members are in sync.
     LossyServesImmediately,
+    /// A lossy primary lets replicas resume from its log instead of forcing a full sync.
     LossyResumesFromLog,
 }
 
-/// What this copy has of the partition's data.
+/// The completeness of a replica's store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ReplicaData {
     None,
-    /// The first chunks of a sync; `next` is due, `end` is known with the last one.
+    /// A full sync is in progress. `next` is the index of the expected chunk, and `end` is set by the last chunk.
     Some {
         next: u64,
         end: Option<u64>,
@@ -201,7 +295,7 @@ enum ReplicaData {
     All,
 }
 
-/// One copy of one partition.
+/// The replication state of one partition on one node, whether as primary, replica or learner.
 #[derive(Debug)]
 pub struct Replica {
     me: Member,
@@ -209,37 +303,39 @@ pub struct Replica {
     learners: Vec<Member>,
     min_in_sync: usize,
     failure_timeout: FailureTimeout,
-    /// Of what the log begins after and what is applied.
+    /// Whether the store contains all data up to `applied`.
     data: ReplicaData,
-    /// The store has lost entries that other copies hold.
+    /// Whether the store has lost entries that other replicas hold.
     is_lossy: bool,
     log: Log,
-    /// The store holds everything up to here; after a sync has begun, besides what its chunks hold of what comes after.
+    /// The highest sequence number applied to the store. Chunks from a full sync may also contain later writes.
     applied: u64,
     commit: u64,
     discarded: u64,
-    // As primary.
+    // State used by the primary.
     lease_end: Duration,
     parked: Option<Member>,
     carry: Option<Carry>,
     peers: Vec<ReplicaProgress>,
     in_flight_bytes: u64,
-    /// The last entry that was ever sent to anyone in this term.
+    /// The highest sequence number sent to any peer in this term.
     sent_through: u64,
-    /// Counts for commits, but is not agreed to be in sync yet.
+    /// A member that commits already wait for, although its addition to the in-sync set is not committed yet.
     pending: Option<Member>,
     proposed_at: Option<Duration>,
-    /// The log is longer than it may be, since someone has not got it.
+    /// Whether the log exceeds its size limit because a member has not acknowledged entries.
     is_held_up: bool,
-    /// The end of the log when this term began; reads wait until it is committed.
+    /// The last sequence number at the start of this term. Reads wait until it is committed.
     term_start: u64,
     dirty: Dirty,
-    // As backup.
-    /// The term whose beginning this log was cut to.
+    // State used by replicas and learners.
+    /// The latest term for which stale entries have been truncated from this log.
     cut_term: u64,
-    /// Counts the syncs asked for, so that what belongs to an earlier one is known; whether one is awaited.
+    /// The current full sync's number, which identifies messages from earlier syncs. `awaits_sync` is set once that
+    /// sync has been requested.
     attempt: u64,
     awaits_sync: bool,
+    /// The bug to inject, if any.
     #[cfg(debug_assertions)]
     pub mutant: Option<Mutant>,
 }
@@ -256,7 +352,8 @@ macro_rules! broken {
 use broken;
 
 impl Replica {
-    /// A copy without data, of which nothing is agreed. `min_in_sync`: writes are refused while fewer members are in sync.
+    /// Creates a replica with no data and no committed configuration. Writes are refused while fewer than `min_in_sync`
+    /// members, including the primary, are in sync.
     pub fn new(me: Member, replicas: Configuration, min_in_sync: usize) -> Replica {
         let blank =
             Configuration { version: 0, term: 0, generation: 0, primary: None, in_sync: Vec::new(), ..replicas };
@@ -296,7 +393,8 @@ impl Replica {
         self.failure_timeout = timeout;
     }
 
-    /// The primary of a partition that had no other copies until now: its store is the data. It serves on without a break.
+    /// Creates the primary of a partition that had no replicas until now. Its existing store is authoritative, and it
+    /// continues to serve without interruption.
     pub fn alone(me: Member, replicas: &Configuration) -> Replica {
         let mut replica = Replica::new(me, replicas.clone(), 1);
         let start = Position { term: replicas.term, seq: 1 };
@@ -308,104 +406,114 @@ impl Replica {
         replica
     }
 
-    /// A copy that was read from a disk, where it was as of an entry of a generation. It goes on by the log if the primary has that entry
-    /// still, and is built anew otherwise. Without an entry it is built anew, and its store is left alone until that begins.
+    /// Creates a replica whose store was loaded from disk, at position `as_of` of `generation`.
+    ///
+    /// It resumes from the primary's log if that still contains the position, and needs a full sync otherwise. If
+    /// `as_of` is `None`, it always needs a full sync, and its store is left untouched until the sync starts.
     pub fn returned(me: Member, replicas: &Configuration, generation: u64, as_of: Option<Position>) -> Replica {
         let mut replica = Replica::new(me, replicas.clone(), 1);
         replica.configuration.generation = generation;
         let Some(as_of) = as_of else { return replica };
         replica.data = ReplicaData::All;
         replica.log.begin(as_of);
-        // It may never have been committed.
+        // `commit` stays at 0, because this entry may never have been committed.
         replica.applied = as_of.seq;
         replica
     }
 
-    /// Bytes of entries on their way to each peer at most, instead of the usual 1 MiB.
+    /// Overrides the limit on unacknowledged bytes in flight to each peer. The default is 1 MiB.
     pub fn limit_in_flight(&mut self, bytes: u64) {
         self.in_flight_bytes = bytes;
     }
 
+    /// Returns the configuration that this replica has applied.
     pub fn configuration(&self) -> &Configuration {
         &self.configuration
     }
 
+    /// Returns whether this node is the primary in its current configuration.
     pub fn is_primary(&self) -> bool {
         self.configuration.primary == Some(self.me)
     }
 
-    /// Everything up to here is acknowledged by every member in sync.
+    /// Returns the highest sequence number that all in-sync members are known to have acknowledged.
     pub fn commit(&self) -> u64 {
         self.commit
     }
 
-    /// The end of the log.
+    /// Returns the position of the end of the log.
     pub fn last(&self) -> Position {
         self.log.last()
     }
 
-    /// What the log is known to be made of from here on; entries before are in the store alone.
+    /// Returns the position after which the log starts. Earlier entries exist only in the store.
     pub fn base(&self) -> Position {
         self.log.base()
     }
 
-    /// The store holds everything up to here, if it has all data.
+    /// Returns the position up to which the log is applied to the store. Meaningful only if [`Replica::has_data`] is
+    /// `true`.
     pub fn applied(&self) -> Position {
         self.log.position(self.applied).unwrap_or(self.log.base())
     }
 
-    /// Whether the store has everything that came up to what is applied. Not so during a full sync.
+    /// Returns whether the store is complete up to the applied position. Returns `false` during a full sync.
     pub fn has_data(&self) -> bool {
         self.data == ReplicaData::All
     }
 
-    /// Whether nothing has come yet of what it is to hold.
+    /// Returns whether this replica has not received any data yet.
     pub fn holds_nothing(&self) -> bool {
         self.data == ReplicaData::None
     }
 
+    /// Returns whether the store has lost entries that other replicas hold.
     pub fn is_lossy(&self) -> bool {
         self.is_lossy
     }
 
+    /// Iterates over the entries in the log, oldest first.
     pub fn entries(&self) -> impl Iterator<Item = &Entry> {
         self.log.iter()
     }
 
-    /// The entry at a seq, if the log has it still or already.
+    /// Returns the entry with sequence number `seq`, or `None` if it is not in the log.
     pub fn entry(&self, seq: u64) -> Option<&Entry> {
         self.log.get(seq)
     }
 
-    /// What goes into the store once all up to there is known to be committed.
+    /// Returns the unapplied effects up to sequence number `commit`.
     pub fn due(&self, commit: u64) -> impl Iterator<Item = &EffectBytes> {
         let to = commit.min(self.log.last().seq);
         self.log.after(self.applied).take(to.saturating_sub(self.applied) as usize).map(|entry| &entry.effect)
     }
 
-    /// Entries of this copy that its new primary did not have, and that were thrown away.
+    /// Returns the number of entries discarded because a new primary did not have them.
     pub fn discarded(&self) -> u64 {
         self.discarded
     }
 
-    /// Bytes of the log.
+    /// Returns the size of the log in bytes.
     pub fn log_bytes(&self) -> u64 {
         self.log.bytes()
     }
 
-    /// The lease runs until this moment of the node's own clock.
+    /// Extends the lease to `lease_end`, measured on this node's clock.
     pub fn renew(&mut self, lease_end: Duration) {
         self.lease_end = self.lease_end.max(lease_end);
     }
 
-    /// This copy has evicted by itself, which only the primary may do and the log then says. To be called before a miss can be
-    /// seen. It holds until the store is emptied, or this copy's store has become what all others are made from.
+    /// Records that this replica has evicted entries on its own. Normally only the primary evicts, and replicates the
+    /// eviction through the log.
+    ///
+    /// Call this before the resulting miss can be observed. The replica stays lossy until its store is cleared or
+    /// becomes the source for all other replicas.
     pub fn note_lossy(&mut self) {
         self.is_lossy = true;
         self.begin_alone();
     }
 
-    /// Whether a store that lacks what others hold must not be seen yet.
+    /// Returns whether this replica is lossy, and so must not serve while others are in sync.
     fn must_be_alone(&self) -> bool {
         self.is_lossy && !broken!(self, LossyServesImmediately)
     }
@@ -423,13 +531,16 @@ impl Replica {
         (self.parked.is_some() && !broken!(self, TransferWithoutParking)).then_some(Refusal::Parked)
     }
 
-    /// Whether this copy answers clients now; invariant I1: never two at once.
+    /// Returns whether this replica can serve clients at `now`. At most one holder of a partition serves at any time.
     pub fn serves(&self, now: Duration) -> bool {
         self.refusal(now).is_none()
     }
 
-    /// Appends what a write did, which is in the store already or will be before anything else is. The reply is due when the
-    /// seq that is returned is committed. `key`: its hash, for reads to wait for that too; none: nobody waits for this write.
+    /// Appends a write's effect to the log and returns its sequence number. The reply may be sent once that number is
+    /// committed.
+    ///
+    /// The write must already be in the store, or be applied before any other. `key` is the hash of the written key, so
+    /// that reads of it wait for the commit too. If it is `None`, reads do not wait.
     pub fn write(&mut self, now: Duration, key: Option<u64>, effect: EffectBytes) -> Result<u64, Refusal> {
         if let Some(refusal) = self.refusal(now) {
             return Err(refusal);
@@ -446,7 +557,8 @@ impl Replica {
         Ok(seq)
     }
 
-    /// The seq that must be committed before what the store says of a key may be told; at or below [`Replica::commit`]: now.
+    /// Returns the sequence number that must be committed before a read of `key` is answered. If it is at most
+    /// [`Replica::commit`], the reply can be sent immediately.
     pub fn read(&self, now: Duration, key: u64) -> Result<u64, Refusal> {
         if let Some(refusal) = self.refusal(now) {
             return Err(refusal);
@@ -457,9 +569,11 @@ impl Replica {
         Ok(self.dirty.seq(key).max(self.term_start))
     }
 
-    /// The seq that must be committed for what was read before to be the newest: once every member in sync has acknowledged an
-    /// entry that none had been sent before, none of them had taken over until then. That is an entry of no effect, unless there
-    /// is one that is not sent yet; no clock has a part in it. At or below [`Replica::commit`]: nobody else could take over.
+    /// Returns the sequence number whose commit proves that earlier reads were up to date, without relying on clocks.
+    ///
+    /// If every in-sync member acknowledges an entry that was first sent after the read, none of them had been promoted
+    /// at the time of the read. An unsent entry is used if there is one; otherwise a no-op is appended. If the result
+    /// is at most [`Replica::commit`], no other member could have been promoted.
     pub fn confirm(&mut self, now: Duration) -> Result<u64, Refusal> {
         if let Some(refusal) = self.refusal(now) {
             return Err(refusal);
@@ -476,8 +590,8 @@ impl Replica {
         Ok(last + 1)
     }
 
-    /// Up to where held replies may go out, of the term they were held in. None: they never will; what became of them is
-    /// unknown.
+    /// Returns the sequence number up to which replies held in `term` may be released. Returns `None` if they must
+    /// never be released, in which case their outcome is unknown.
     pub fn watermark(&self, now: Duration, term: u64) -> Option<u64> {
         if self.configuration.term != term
             || !self.is_primary()
@@ -488,7 +602,8 @@ impl Replica {
         Some(if broken!(self, AckBeforeAll) { self.log.last().seq } else { self.commit })
     }
 
-    /// Stops serving, so that another member in sync can take over once all is committed. Until the next configuration.
+    /// Pauses serving until the next configuration, so that `successor` can become primary once all entries are
+    /// committed. Returns whether the primary is paused.
     pub fn park(&mut self, now: Duration, successor: Member) -> bool {
         let may = self.serves(now) && self.pending.is_none() && self.configuration.in_sync.contains(&successor);
         if may && successor != self.me {
@@ -498,7 +613,8 @@ impl Replica {
         self.parked.is_some()
     }
 
-    /// What is agreed now. `learners`: live copies that are not in sync.
+    /// Applies the committed configuration `new`. `learners` are the live members of the replica set that are not in
+    /// sync.
     pub fn configure(
         &mut self,
         now: Duration,
@@ -533,7 +649,8 @@ impl Replica {
         if new.generation != old.generation {
             self.clear(out);
             self.commit = 0;
-            // Who is in sync without having heard of the generation is who it began with, empty, and may not be primary any more.
+            // A member that is already in sync when it first sees a generation must be its initial member, even if it
+            // is no longer the primary. Its empty store is therefore complete.
             self.data =
                 if self.configuration.in_sync.contains(&self.me) { ReplicaData::All } else { ReplicaData::None };
         }
@@ -543,29 +660,30 @@ impl Replica {
         self.peers.clear();
         self.dirty.clear();
         if matches!(self.data, ReplicaData::Some { .. }) {
-            // Chunks have effects that the next primary may never have had.
+            // The chunks may contain effects that the new primary never received.
             if broken!(self, ServesHalfInNewTerm) {
                 self.data = ReplicaData::All;
             } else {
                 self.clear(out);
             }
         }
-        // What an earlier primary was asked for is void.
+        // A sync requested from the previous primary is obsolete.
         (self.attempt, self.awaits_sync) = (self.attempt + 1, false);
         if self.is_primary() {
-            // What was not known to be committed may have been acknowledged: all of it counts.
+            // Entries not known to be committed may still have been acknowledged, so apply all of them.
             self.apply(u64::MAX, out);
             self.applied = self.log.last().seq;
             self.term_start = self.applied;
             self.sent_through = self.applied;
         } else if self.applied > self.commit && !self.configuration.in_sync.contains(&self.me) && old.version > 0 {
-            // The store has what the others may never get. (The last one in sync waits to be primary again, and keeps it.)
+            // The store contains writes that the others may never receive. An in-sync member keeps its store, because
+            // it may become primary again.
             self.clear(out);
         }
     }
 
-    /// A lossy primary that is alone in sync: from now on the data is what it holds. Its log begins at a place that no other
-    /// copy's has, so that none of them can go on from what it had.
+    /// Makes a lossy primary's store authoritative once it is the only in-sync member. The log restarts at a position
+    /// that no other replica has, which forces them into a full sync.
     fn begin_alone(&mut self) {
         let is_alone = self.configuration.in_sync == [self.me] && self.pending.is_none();
         if !self.must_be_alone() || !is_alone || !self.is_primary() || !self.has_data() {
@@ -582,7 +700,7 @@ impl Replica {
         self.peers.iter_mut().for_each(ReplicaProgress::lose);
     }
 
-    /// Gives up what is held; a full sync will bring what the others have.
+    /// Discards the store and the log. A full sync is needed to restore the data.
     fn clear(&mut self, out: &mut Vec<ReplicaOutput>) {
         self.log.begin(Position::default());
         (self.data, self.applied, self.is_lossy) = (ReplicaData::None, 0, false);
@@ -594,12 +712,12 @@ impl Replica {
         Message { from: self.me, generation: self.configuration.generation, term: self.configuration.term, body }
     }
 
-    /// Whether time passing means nothing to this copy: [`Replica::tick`] may be left out.
+    /// Returns whether this replica has no pending work, so that calls to [`Replica::tick`] can be skipped.
     pub fn is_idle(&self) -> bool {
         if self.is_primary() { self.is_primary_idle() } else { self.data == ReplicaData::All && !self.awaits_sync }
     }
 
-    /// A message of another copy.
+    /// Handles a message from another holder of the partition.
     pub fn receive(&mut self, now: Duration, message: Message, out: &mut Vec<ReplicaOutput>) {
         let Message { from, generation, term, body } = message;
         let mine = (self.configuration.generation, self.configuration.term);
@@ -641,8 +759,11 @@ impl Replica {
         }
     }
 
-    /// Forgets entries that are committed and applied beyond a budget, except those that a peer on its way needs still. Beyond
-    /// `log_bytes_max` it waits for no learner; a member in sync that holds it up is proposed to leave.
+    /// Trims committed and applied entries until the log fits in `backlog_bytes`, but keeps those that a peer still
+    /// needs.
+    ///
+    /// Above `log_bytes_max`, entries are no longer kept for learners. If the log is still too large, the slowest
+    /// in-sync member is proposed for removal.
     pub fn trim(&mut self, backlog_bytes: u64, log_bytes_max: u64) {
         let done = self.commit.min(self.applied);
         let needed = if self.is_primary() { self.needed_by_peers() } else { u64::MAX };

@@ -1,29 +1,30 @@
-//! Consistent hashing: a ring of virtual nodes gives every partition an order of candidates. Pure.
+//! A consistent hashing ring with virtual nodes, which gives each partition a preference order of nodes.
 //!
-//! Karger et al., "Consistent Hashing and Random Trees", STOC 1997: nodes and keys are hashed onto one circle, and a key
-//! belongs to the first node met clockwise. A node stands on the circle at many points (virtual nodes, as Dynamo calls them,
-//! SOSP 2007), as many as its weight asks for, so that shares even out; a join or a leave changes only what lay between its
-//! points and their predecessors.
+//! Nodes and keys are hashed onto a circle, and a key belongs to the first node clockwise from it (Karger et al.,
+//! "Consistent Hashing and Random Trees", STOC 1997). Each node has many points on the circle, in proportion to its
+//! weight, which evens out the shares (Dynamo's virtual nodes, SOSP 2007). A join or leave affects only the arcs
+//! between that node's points and their predecessors.
 //!
 //! ```text
-//!         n1·      ·n3        partition ── hash ──► a place on the circle
-//!      n2·            ·n1     walking clockwise from there, each node once: n1, n3, n2
-//!         ·n3      ·n2
+//!     n1·      ·n3        partition ── hash ──► a position on the circle
+//!  n2·            ·n1     distinct nodes, clockwise from there: n1, n3, n2
+//!     ·n3      ·n2
 //! ```
 //!
-//! The order alone leaves loads uneven (some 10 % over the mean at 100 points a node); [`crate::placement`] takes candidates
-//! from here and bounds every node's load to its quota.
+//! The ring alone leaves the load uneven, about 10% above the mean with 100 points per node. [`crate::placement`] takes
+//! its candidates from the ring and limits each node to its quota.
 
 use dcache_protocol::{NodeId, PartitionId, Slot};
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Virtual nodes of a node with the default weight.
+/// Number of virtual nodes for a node with the default weight.
 pub const POINTS_AT_DEFAULT_WEIGHT: u32 = 128;
 
-/// Points on the circle at most; beyond it every node's number shrinks alike (weights go up to 10000, nodes to a thousand).
+/// Maximum number of points on the ring. Above it, all nodes' points are scaled down proportionally. Weights can reach
+/// 10000, and clusters a thousand nodes.
 const POINTS_MAX: u64 = 1 << 18;
 
-/// The circle: points in ascending order.
+/// A hash ring, stored as points in ascending order.
 #[derive(Clone, Debug)]
 pub struct Ring {
     points: Vec<(u64, NodeId)>,
@@ -31,7 +32,8 @@ pub struct Ring {
 }
 
 impl Ring {
-    /// A ring of nodes with their weights (100 is [`POINTS_AT_DEFAULT_WEIGHT`] points; at least one point each).
+    /// Builds a ring from nodes and their weights. Weight 100 gives [`POINTS_AT_DEFAULT_WEIGHT`] points, and every node
+    /// gets at least one.
     pub fn new(nodes: impl IntoIterator<Item = (NodeId, u32)>) -> Ring {
         let weights: BTreeMap<NodeId, u64> =
             nodes.into_iter().map(|(node, weight)| (node, u64::from(weight))).collect();
@@ -47,7 +49,7 @@ impl Ring {
         Ring { points, nodes: weights.len() }
     }
 
-    /// Every node once, in the order they are met clockwise from the partition's place.
+    /// Returns each node once, in clockwise order from the partition's position.
     pub fn candidates(&self, partition: PartitionId, partitions: u16) -> impl Iterator<Item = NodeId> + '_ {
         let place = place_of(partition.slots(partitions).first);
         let start = self.points.partition_point(|(point, _)| *point < place);
@@ -61,12 +63,13 @@ impl Ring {
     }
 }
 
-/// A partition's place follows from its first slot, whatever the number of partitions.
+/// Returns the ring position for a partition's first slot. It does not depend on the number of partitions.
 fn place_of(slot: Slot) -> u64 {
     hash(u64::MAX, u64::from(slot.number()))
 }
 
-/// A fixed 64-bit mix of two words (splitmix64, Steele et al., OOPSLA 2014). Part of the table's meaning: it must never change.
+/// Mixes two 64-bit words with splitmix64 (Steele et al., OOPSLA 2014). Placement depends on this function, so it must
+/// never change.
 fn hash(a: u64, b: u64) -> u64 {
     mix(mix(a) ^ b.wrapping_mul(0x9E37_79B9_7F4A_7C15))
 }
@@ -131,7 +134,7 @@ mod tests {
 
     #[test]
     fn places_never_change() {
-        // Another value here means another table from the same metadata: two versions of the program would disagree.
+        // If this value changed, two dcache versions would compute different tables from the same metadata.
         assert_eq!(hash(1, 0), 6791897765849424158);
         let first: Vec<u64> = owners(&[(1, 100), (2, 100), (3, 100)]).iter().step_by(2048).map(|node| node.0).collect();
         assert_eq!(first, [1, 2, 1, 2, 1, 1, 1, 3]);

@@ -1,12 +1,13 @@
-//! How a snapshot comes about: what each node still has to write, when the manifest may be written, and when all of it is over.
+//! Snapshot coordination: decides which partitions remain to be written, when to write the manifest, and when the
+//! snapshot is complete.
 //!
 //! ```text
-//!  each primary writes its partitions ─► all have a file, and whoever has it is up ─► those nodes write the manifest ─► done
+//! each primary writes its partitions ─► every partition has a file on a live node ─► those nodes write the manifest ─► done
 //! ```
 //!
-//! A node that goes away takes its files along, unless the folder is one that all nodes see: whoever serves its partitions by then looks for
-//! them, and writes what it does not find. All that has to be remembered is in the metadata, so nodes and leaders may change at any moment.
-//! Left out: files, which are the node crate's.
+//! If a node fails, its files become unavailable unless the directory is shared. The new primaries look for those files
+//! and rewrite any that they cannot find. All state is in the metadata, so nodes and leaders may change at any time.
+//! File I/O is implemented outside this crate.
 
 use crate::metadata::{Metadata, OperationStep};
 use dcache_protocol::operation::{Operation, OperationState};
@@ -14,37 +15,37 @@ use dcache_protocol::snapshot::{FORMAT, Manifest, Snapshot, SnapshotFile};
 use dcache_protocol::{NodeId, NodeState, PartitionId};
 use std::time::Duration;
 
-/// How long nothing may come of it before it is given up: nobody can do anything else with the cluster meanwhile.
+/// Time without progress after which a snapshot fails. It blocks all other operations while it runs.
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 
 const LOST: &str = "nobody serves partition";
 
-/// The snapshot that nodes are to write now.
+/// Returns the snapshot that nodes should be writing, if one is running and not paused.
 pub fn in_progress(metadata: &Metadata) -> Option<(&Operation, &Snapshot)> {
     let operation = metadata.operation().filter(|operation| operation.state == OperationState::Running)?;
     Some((operation, operation.snapshot.as_ref()?))
 }
 
-/// Whether a file can be reckoned with: the process that has it runs.
+/// Returns whether `file` is available, meaning that the process that wrote it is still up.
 pub fn is_there(metadata: &Metadata, file: &SnapshotFile) -> bool {
     let holder = metadata.nodes.get(&file.node);
     holder.is_some_and(|node| node.state == NodeState::Up && node.incarnation == file.incarnation)
 }
 
-/// Partitions without a file, ascending.
+/// Returns the partitions that have no available file, in ascending order.
 pub fn missing<'a>(metadata: &'a Metadata, snapshot: &'a Snapshot) -> impl Iterator<Item = PartitionId> + 'a {
     let has_file = |number: &PartitionId| snapshot.files.get(number).is_some_and(|file| is_there(metadata, file));
     (0..metadata.partitions).map(PartitionId).filter(move |number| !has_file(number))
 }
 
-/// Whether a node is to write the manifest now.
+/// Returns whether `node` should write the manifest now.
 pub fn should_write_manifest(metadata: &Metadata, snapshot: &Snapshot, node: NodeId) -> bool {
     snapshot.files.values().any(|file| file.node == node)
         && !snapshot.manifest_writers.contains(&node)
         && missing(metadata, snapshot).next().is_none()
 }
 
-/// What stands in the manifest, whichever node writes it. It names no users, and has nothing secret.
+/// Builds the manifest, which is the same on every node. It contains no users or secrets.
 pub fn manifest(metadata: &Metadata, operation: &Operation, snapshot: &Snapshot, alone: NodeId) -> Manifest {
     let files: Vec<SnapshotFile> = snapshot.files.values().cloned().collect();
     Manifest {
@@ -64,14 +65,14 @@ pub fn manifest(metadata: &Metadata, operation: &Operation, snapshot: &Snapshot,
     }
 }
 
-/// The leader's memory of one: since when nothing came of it.
+/// The leader's record of when the snapshot last made progress.
 #[derive(Debug, Default)]
 pub struct SnapshotWatch {
     seen: Option<(Duration, usize)>,
 }
 
 impl SnapshotWatch {
-    /// What is to be agreed on next.
+    /// Returns the next step to propose, if any.
     pub fn step(&mut self, now: Duration, metadata: &Metadata, operation: &Operation) -> Option<OperationStep> {
         let snapshot = operation.snapshot.as_ref()?;
         if operation.state != OperationState::Running {
@@ -91,7 +92,7 @@ impl SnapshotWatch {
         let is_lost = |number: &PartitionId| metadata.table[number.index()].primary.is_none();
         let lost = first.filter(is_lost).map(|number| format!("{LOST} {number}"));
         if now.saturating_sub(since) < GIVE_UP_AFTER {
-            // What a node waits for, it says itself.
+            // Nodes report their own reasons for waiting, and those must not be overwritten.
             let is_own = operation.held.as_ref().is_none_or(|held| held.starts_with(LOST));
             return (is_own && operation.held != lost).then_some(OperationStep::Held(lost));
         }
@@ -133,7 +134,7 @@ mod tests {
         metadata
     }
 
-    /// Each primary writes what it serves and is missing.
+    /// Records a file for every missing partition, written by its primary. Returns the number of files.
     fn write(metadata: &mut Metadata) -> usize {
         let (_, snapshot) = in_progress(metadata).expect("one");
         let file = |partition: PartitionId| {
@@ -175,7 +176,7 @@ mod tests {
         assert!(!writes_manifest(&metadata, 1) && had > 0);
         let served = |metadata: &Metadata| metadata.table.iter().all(|partition| partition.primary.is_some());
         if !served(&metadata) {
-            // Without other copies they wait for it, and so does the snapshot.
+            // Without an in-sync replica, the partitions and the snapshot wait for the node to return.
             let lost = progress.step(Duration::ZERO, &metadata, metadata.operation().expect("one"));
             assert!(matches!(lost, Some(OperationStep::Held(Some(_)))), "{lost:?}");
             metadata.apply(&Command::Register { node: node(2, 9) }, 0).expect("another process");

@@ -1,4 +1,4 @@
-//! What `dcache doctor` finds beside what the status shows all the time: figures that are off, which may be as they should.
+//! Additional checks for `dcache doctor`. They flag unusual metrics, which do not always indicate a problem.
 
 use dcache_protocol::checks;
 use dcache_protocol::control::{ClusterStatus, Finding, NodeReport, NodeStatus, PartitionTable};
@@ -7,45 +7,51 @@ use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::usage::{LargestKeys, Usage};
 
-/// Below this many requests a second no key or partition is hot.
+/// Request rate, per second, below which no key or partition is reported as hot.
 const BUSY_FROM: f64 = 1000.0;
 
-/// The share of requests from which on one of many is hot.
+/// Fraction of all requests at which a key or partition is hot.
 const HOT_SHARE: f64 = 0.2;
 
-/// How often slower than the others a node may be.
+/// Ratio of a node's p99 latency to the other nodes' median at which the node is reported as slow.
 const SLOWER: f64 = 8.0;
 
-/// A p99 that is nobody's trouble, in microseconds.
+/// The p99 latency, in microseconds, below which a node is never reported as slow.
 const QUICK_US: f64 = 1000.0;
 
 const BIG_BYTES: u64 = 16 << 20;
 
-/// What a process has beside its keys, however few these are.
+/// Fixed memory overhead of the process, independent of the number of keys.
 const PROGRAM_BYTES: u64 = 28 << 20;
 
-/// The share of a node's memory that may be in swap, and of the processors' time that may go to other guests.
+/// Tolerated fraction of a node's memory in swap, and of CPU time stolen by other guests.
 const SWAPPED: f64 = 0.05;
 const STOLEN: f64 = 0.2;
 
-/// Copies may be so far behind.
+/// Replication lag at which replicas are reported.
 const BEHIND_MS: u64 = 1000;
 
-/// The share of requests that may fail, and from how many errors a second on that counts.
+/// Tolerated fraction of failed requests, and the minimum number of errors per second to report.
 const FAILING: f64 = 0.01;
 const ERRORS_FROM: f64 = 1.0;
 
-/// The share of evicted keys that may be asked for again within a minute, and the sampled misses it takes to say so.
+/// Tolerated fraction of evicted keys that are requested again within a minute, and the minimum number of sampled
+/// misses to report.
 const TOO_SOON: f64 = 0.1;
 const SAMPLED_MIN: u64 = 1000;
 
-/// What there is to look at.
+/// The data that the checks examine.
 #[derive(Clone, Copy, Debug)]
 pub struct Evidence<'a> {
+    /// The cluster status, including each node's report.
     pub status: &'a ClusterStatus,
+    /// The partition table, with request rates.
     pub partitions: &'a PartitionTable,
+    /// The most frequently requested keys.
     pub hot: &'a Usage,
+    /// The largest keys.
     pub largest: &'a LargestKeys,
+    /// The causes of cache misses, per namespace.
     pub misses: &'a Misses,
 }
 
@@ -53,7 +59,7 @@ fn finding(id: &str, node: Option<&str>, message: String, hint: &str) -> Finding
     checks::finding(id, node, message, Some(hint.into()))
 }
 
-/// All findings, the gravest first.
+/// Runs all checks and returns their findings together with those of the status, most severe first.
 pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
     let nodes = &evidence.status.nodes;
     let mut findings = evidence.status.findings.clone();
@@ -137,7 +143,7 @@ fn slow(nodes: &[NodeStatus], node: &NodeStatus, report: &NodeReport) -> Option<
     let others = nodes.iter().filter(|other| other.id != node.id).filter_map(|other| p99(other.report.as_ref()?));
     let mut others: Vec<f64> = others.collect();
     others.cold_sort_by(f64::total_cmp);
-    // Of two nodes nobody knows which is the odd one.
+    // With only two nodes, neither can be identified as the outlier.
     let median = *others.get(others.len() / 2).filter(|_| others.len() >= 2)?;
     let own = p99(report)?;
     (own >= QUICK_US && own >= median * SLOWER).then(|| {
@@ -210,7 +216,7 @@ fn hot_partition(table: &PartitionTable) -> Option<Finding> {
     let all: u64 = table.ops_a_second.iter().sum();
     let (number, ops) = table.ops_a_second.iter().enumerate().max_by_key(|(_, ops)| **ops)?;
     let share = *ops as f64 / all.max(1) as f64;
-    // A few large partitions have large shares.
+    // With few partitions, each one naturally receives a large fraction of the requests.
     let is_hot = all as f64 >= BUSY_FROM && share >= HOT_SHARE && table.ops_a_second.len() as f64 > 2.0 / HOT_SHARE;
     is_hot.then(|| {
         let node = table.primary.get(number).copied().flatten().and_then(|index| table.nodes.get(usize::from(index)));

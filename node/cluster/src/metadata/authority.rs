@@ -1,7 +1,7 @@
-//! The cluster's own certificate authority, by which nodes know each other, and how links between them are protected.
+//! The cluster CA, with which nodes authenticate each other, and the TLS mode of peer connections.
 //!
-//! Who reads the metadata does not have the authority: the root's private key is in it only sealed, with a key that each node keeps in
-//! a file of its own. What is sealed here is opened by the node crate.
+//! Read access to the metadata does not give control of the CA. The root's private key is stored encrypted with the
+//! cluster key, which each node keeps in a separate file. Decryption happens outside this crate.
 
 use super::{ChangeRefused, Metadata};
 use dcache_protocol::NodeId;
@@ -9,39 +9,52 @@ use dcache_protocol::operation::OperationKind;
 use dcache_protocol::tls::{NEW_ROOT, TlsMode};
 use serde::{Deserialize, Serialize};
 
-/// Largest certificate or sealed key; those of P-256 take some hundred bytes.
+/// Maximum size of a certificate or encrypted key. With P-256, each takes a few hundred bytes.
 const TEXT_BYTES_MAX: usize = 8 << 10;
 
+/// The cluster CA and the state of its rollout.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Authority {
-    /// The root's certificate, as PEM.
+    /// The root certificate in PEM format.
     pub root: String,
-    /// Its private key, sealed with the cluster key; in hexadecimal digits.
+    /// The root's private key, encrypted with the cluster key and hex-encoded.
     pub sealed_key: String,
-    /// `off`: links are plain, while nodes get their certificates. `optional`: nodes open encrypted ones, and take both. `required`: they
-    /// take encrypted ones only.
+    /// The TLS mode of peer connections:
+    ///
+    /// - `off`: connections are unencrypted while nodes obtain their certificates.
+    /// - `optional`: nodes open encrypted connections and accept both kinds.
+    /// - `required`: nodes accept only encrypted connections.
     #[serde(default)]
     pub links: TlsMode,
-    /// Another root takes the place of this one.
+    /// The CA rotation in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub renewal: Option<Renewal>,
 }
 
-/// How far another root is. A certificate counts at every node before anybody shows it, and for as long as anybody may.
+/// The stage of a CA rotation. Every node trusts a root before any node presents a certificate from it, and for as long
+/// as any node might.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Renewal {
-    /// It is to be made.
+    /// A new root has been requested but not created yet.
     Wanted,
-    /// Nodes take certificates of both, and get this one's key.
-    Next { root: String, sealed_key: String },
-    /// It is the authority's own now, and nodes make themselves certificates of it. Those of the one before, which this is, count still.
-    Before { root: String },
+    /// Nodes trust both roots, and obtain the key for the new one.
+    Next {
+        /// The new root certificate in PEM format.
+        root: String,
+        /// The new root's encrypted private key.
+        sealed_key: String,
+    },
+    /// The new root is active, and nodes issue themselves certificates from it. The previous root is still trusted.
+    Before {
+        /// The previous root certificate in PEM format.
+        root: String,
+    },
 }
 
 impl Authority {
-    /// The sealed key that nodes are to be able to open.
+    /// Returns the newest encrypted root key, which every node must be able to decrypt.
     pub fn newest_key(&self) -> &str {
         match &self.renewal {
             Some(Renewal::Next { sealed_key, .. }) => sealed_key,
@@ -49,7 +62,7 @@ impl Authority {
         }
     }
 
-    /// Whose certificates count.
+    /// Returns the trusted root certificates.
     pub fn roots(&self) -> impl Iterator<Item = &str> {
         let other = match &self.renewal {
             Some(Renewal::Next { root, .. } | Renewal::Before { root }) => Some(&**root),
@@ -59,26 +72,45 @@ impl Authority {
     }
 }
 
+/// One step in enabling TLS between nodes or rotating the CA.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum AuthorityChange {
-    /// A root, or another one in its place as long as nothing relies on it.
-    Make { root: String, sealed_key: String },
-    /// From `off` by `optional` to `required`, with these nodes, which have certificates, and no others.
-    Links { mode: TlsMode, nodes: Vec<NodeId> },
-    /// The next root is used from now on; these nodes have its key.
-    UseNext { nodes: Vec<NodeId> },
-    /// The root before counts no more; these nodes have certificates of the new one.
-    DropBefore { nodes: Vec<NodeId> },
+    /// Sets the first root, or the next root during a rotation. Replaces an existing root only if nothing depends on it
+    /// yet.
+    Make {
+        /// The root certificate in PEM format.
+        root: String,
+        /// The root's encrypted private key.
+        sealed_key: String,
+    },
+    /// Advances the TLS mode from `off` to `optional`, or from `optional` to `required`.
+    Links {
+        /// The new TLS mode.
+        mode: TlsMode,
+        /// The nodes that have certificates. Must include every member.
+        nodes: Vec<NodeId>,
+    },
+    /// Activates the next root.
+    UseNext {
+        /// The nodes that have the next root's key. Must include every member.
+        nodes: Vec<NodeId>,
+    },
+    /// Stops trusting the previous root.
+    DropBefore {
+        /// The nodes that have certificates from the new root. Must include every member.
+        nodes: Vec<NodeId>,
+    },
 }
 
 impl Metadata {
-    /// How nodes are to protect what they say to each other.
+    /// Returns the TLS mode of peer connections.
     pub fn links(&self) -> TlsMode {
         self.authority.as_ref().map_or(TlsMode::Off, |authority| authority.links)
     }
 
-    /// An operation to secure links begins; where they are secured already, it is for another root.
+    /// Handles the start of a `Secure` operation. If `to` is `NEW_ROOT`, requests a CA rotation, which requires TLS to
+    /// be enforced already.
     pub(super) fn want_root(&mut self, to: Option<&str>) -> Result<(), ChangeRefused> {
         match &mut self.authority {
             Some(authority) if to == Some(NEW_ROOT) && authority.links == TlsMode::Required => {
@@ -90,7 +122,8 @@ impl Metadata {
         }
     }
 
-    /// Takes back what an operation to secure links has begun: nodes open plain links again, and still take both.
+    /// Rolls back a `Secure` operation. A pending CA rotation is abandoned; otherwise nodes open unencrypted
+    /// connections again and still accept both kinds.
     pub(super) fn leave_links(&mut self) -> Result<(), ChangeRefused> {
         let Some(authority) = &mut self.authority else { return Ok(()) };
         match (authority.links, &authority.renewal) {
@@ -145,7 +178,7 @@ impl Metadata {
                 let before = std::mem::replace(&mut authority.root, std::mem::take(root));
                 authority.sealed_key = std::mem::take(sealed_key);
                 authority.renewal = Some(Renewal::Before { root: before });
-                // They name the root before.
+                // Join tokens refer to the previous root.
                 self.tokens.clear();
                 Ok(())
             }
@@ -163,7 +196,8 @@ impl Metadata {
                 };
                 match (authority.links, *mode) {
                     (now, mode) if now == mode => return Err(ChangeRefused::NoChange),
-                    // Some nodes would open plain links that others refuse.
+                    // `optional` cannot be skipped, or some nodes would open unencrypted connections that others
+                    // reject.
                     (TlsMode::Off, TlsMode::Optional) | (TlsMode::Optional, TlsMode::Required) => {
                         authority.links = *mode
                     }
@@ -283,7 +317,7 @@ mod tests {
         assert_eq!(describe(at(&mut metadata, 50, using("a", 8))), "the token is used up");
         assert_eq!(describe(at(&mut metadata, 100, using("b", 8))), "the token has run out");
         assert_eq!(describe(at(&mut metadata, 50, using("c", 8))), "the cluster knows no such token");
-        // A member that is removed does not come back by the token it came with.
+        // A removed member is not readmitted by the token that it joined with.
         metadata.apply(&Command::Register { node: super::super::tests::node(7, 1) }, 0).expect("it joins");
         assert!(metadata.tokens.iter().all(|token| token.awaited.is_empty()) && metadata.admits(NodeId(7)));
         metadata.nodes.remove(&NodeId(7));

@@ -1,5 +1,4 @@
-//! Partitions whose copies are all gone: they wait for what nodes have on their disks, and go on where the leader says
-//! ([`crate::disk_recovery`]).
+//! Applies the leader's disk recovery decisions ([`crate::disk_recovery`]) to lost partitions.
 
 use super::{ChangeRefused, Metadata};
 use crate::disk_recovery::RecoveryDecision;
@@ -12,13 +11,13 @@ use dcache_protocol::{Consistency, NamespaceSpec, NodeId, Persist};
 use std::collections::BTreeMap;
 
 impl Metadata {
-    /// When the keys of a namespace go to disk: what the default says holds where nothing is said.
+    /// Returns a namespace's persistence policy. If it has none, it inherits that of the `default` namespace.
     pub fn persist_of(&self, spec: &NamespaceSpec) -> Persist {
         let default = || self.namespaces.get(DEFAULT).and_then(|spec| spec.persist);
         spec.persist.or_else(default).unwrap_or_default()
     }
 
-    /// Whether nodes write keys of any namespace to their disks.
+    /// Returns whether any namespace is persisted to disk.
     pub fn persists(&self) -> bool {
         self.namespaces.values().any(|spec| self.persist_of(spec) != Persist::Off)
     }
@@ -37,7 +36,8 @@ impl Metadata {
     }
 }
 
-/// Where lost partitions go on: one event a node, and one for those that begin empty.
+/// Returns the events for a recovery: one per loading node and file completeness, and one for all partitions that
+/// restart empty.
 pub(super) fn recovery_events(
     metadata: &Metadata,
     recoveries: &[RecoveryDecision],
@@ -73,7 +73,8 @@ pub(super) fn recovery_events(
     events
 }
 
-/// Finds a primary where there is none. `persists`: a partition that is lost waits for what the nodes' disks have.
+/// Chooses a primary if there is none. If `persists` is set, a lost partition waits for disk recovery instead of
+/// restarting empty.
 pub(super) fn recover(partition: &mut Configuration, registry: &Registry, persists: bool) {
     match persists {
         true => partition.recover_kept(registry),

@@ -1,4 +1,4 @@
-//! What people are told of a command once it is applied: the events that it makes.
+//! Derives cluster events from applied commands.
 
 use super::disk_recovery::recovery_events;
 use super::{Command, Metadata, OperationStep};
@@ -8,22 +8,22 @@ use dcache_protocol::control::{EventKind, Severity};
 use dcache_protocol::operation::{OperationId, OperationState, Totals};
 use dcache_protocol::{NodeId, NodeRecord, NodeState, PartitionId, Share};
 
-/// What is looked at before a command, to tell what it did.
+/// The state captured before a command is applied, used to determine its effects.
 pub(super) struct Before {
-    /// The node that it is about, or the one it takes the name of.
+    /// The record of the affected node, or of the node whose name it takes.
     node: Option<NodeRecord>,
-    /// Partitions served by each process that is taken for down.
+    /// The partitions served by each process that is being expired.
     served: Vec<(NodeId, Vec<PartitionId>)>,
-    /// Versions of the partitions that are to change.
+    /// The versions of the partitions that the command may change.
     versions: Vec<u64>,
-    /// Of what plans are made from.
+    /// A hash of the topology. See `topology_of`.
     topology: u64,
 }
 
-/// A number for all that plans are made from and a command can change; equal only for what is equal.
+/// Returns a hash of the planner's inputs that `command` can change.
 fn topology_of(metadata: &Metadata, command: &Command) -> u64 {
     use std::hash::{DefaultHasher, Hash, Hasher};
-    // Compared within one call alone, so it matters to nobody how it is computed.
+    // Hashes are compared only within one call to `apply`, so the algorithm need not be stable.
     let mut hasher = DefaultHasher::new();
     for node in metadata.nodes.values() {
         (node.id, node.state == NodeState::Up, node.share as u8, node.weight, &node.zone).hash(&mut hasher);
@@ -36,7 +36,7 @@ fn topology_of(metadata: &Metadata, command: &Command) -> u64 {
         numbers.filter_map(|number| metadata.table.get(number.index())).for_each(&mut add);
     };
     match command {
-        // The usual ones while partitions move.
+        // These commands are frequent during moves, so hash only the partitions that they name.
         Command::Change { changes, .. } => add_some(&mut changes.iter().map(|(number, ..)| *number)),
         Command::StepOperation { step: OperationStep::Begin(moves), .. } => {
             add_some(&mut moves.iter().map(|(number, _)| *number))
@@ -46,7 +46,7 @@ fn topology_of(metadata: &Metadata, command: &Command) -> u64 {
     hasher.finish()
 }
 
-/// What each of these serves that is up.
+/// Returns the partitions served by each live process in `members`.
 fn served(metadata: &Metadata, members: &[Member]) -> Vec<(NodeId, Vec<PartitionId>)> {
     let registry = metadata.registry();
     let served = |member: &Member| {
@@ -79,7 +79,7 @@ impl Before {
         before
     }
 
-    /// Whether what plans are made from is another one now.
+    /// Returns whether `command` changed the topology on which plans are based.
     pub fn is_of_topology(&self, metadata: &Metadata, command: &Command) -> bool {
         self.topology != topology_of(metadata, command)
     }
@@ -127,12 +127,12 @@ impl Before {
                 }]
             }
             Command::SetLibrary { .. } | Command::DeleteLibrary { .. } | Command::RestoreLibraries { .. } => Vec::new(),
-            // Events are for all who may look at the cluster.
+            // Users and tokens produce no events, because every user who can view the cluster can read events.
             Command::SetUsers { .. } | Command::DeleteUsers { .. } => Vec::new(),
             Command::AddToken { .. } | Command::DeleteToken { .. } => Vec::new(),
-            // Said by the operation.
+            // The operation reports its own progress.
             Command::ChangeAuthority { .. } => Vec::new(),
-            // Nodes that join are told of.
+            // An event is recorded when the node joins.
             Command::ChangeTokens { .. } => Vec::new(),
             Command::ChangeSettings { .. } => {
                 let changes =
@@ -178,7 +178,7 @@ impl Before {
         }
     }
 
-    /// `persists`: nodes write keys to their disks.
+    /// Returns the event for a node's registration. `persists` is true if any namespace is persisted to disk.
     fn registered(self, node: &NodeRecord, persists: bool) -> NewEvent {
         let of_kind = |kind| NewEvent::of_node(kind, &node.name);
         match self.node {
@@ -201,7 +201,7 @@ impl Before {
         }
     }
 
-    /// The changes that were made, counted by kind and node.
+    /// Returns events for the changes that were applied, grouped by kind and node.
     fn changed(
         self,
         metadata: &Metadata,
@@ -218,7 +218,7 @@ impl Before {
                 Change::Expand(member) => (EventKind::ReplicasInSync, Severity::Info, member, ""),
                 Change::Shrink(member) => (EventKind::ReplicasLate, Severity::Warning, member, ""),
                 Change::Transfer(member) => (EventKind::HandedOver, Severity::Info, member, from),
-                // Said by the operation, and when it began.
+                // The operation reports completed moves, and a recovery is reported when it starts.
                 Change::Settle | Change::RecoverFromDisk => continue,
             };
             let node = Some(name(&member.node));
@@ -231,7 +231,7 @@ impl Before {
     }
 }
 
-/// What people want to know of an operation that goes on.
+/// Returns the event for an operation step, or `None` if the step is too minor to report.
 fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option<NewEvent> {
     let operation = metadata.operations.get(&id)?;
     let (level, what) = match step {

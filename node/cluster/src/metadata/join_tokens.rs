@@ -1,30 +1,35 @@
-//! Tokens with which new nodes join a cluster whose links are encrypted. Each is known by the hash of its secret, and good for some nodes and
-//! some time. Those that ended are kept for a while, to be told from ones that never were.
+//! Join tokens, which admit new nodes to a cluster with encrypted peer connections.
+//!
+//! A token is identified by the hash of its secret, and is valid for a limited time and number of nodes. Expired and
+//! exhausted tokens are kept for a while, so that errors can distinguish them from unknown tokens.
 
 use super::{ChangeRefused, Metadata};
 use dcache_protocol::NodeId;
 use dcache_protocol::tls::TlsMode;
 use serde::{Deserialize, Serialize};
 
-/// The oldest that ended makes room for another one.
+/// Maximum number of stored join tokens. At the limit, a new token replaces the oldest expired or exhausted one.
 pub const TOKENS_MAX: usize = 100;
 
-/// Nodes that one may bring in.
+/// Maximum number of nodes that one token can admit.
 pub const USES_MAX: u16 = 1000;
 
-/// Of a hash, in hexadecimal digits.
+/// Length of a hash in hexadecimal digits.
 const HASH_DIGITS: usize = 64;
 
+/// A join token as stored in the metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinTokenRecord {
-    /// SHA-256 of its secret, in hexadecimal digits.
+    /// The hex-encoded SHA-256 hash of the token's secret.
     pub hash: String,
+    /// The expiry time, as a Unix time in milliseconds.
     pub expires_unix_ms: u64,
-    /// How many nodes it was made for.
+    /// The number of nodes that the token can admit.
     pub uses: u16,
+    /// The number of nodes that have used the token.
     pub used: u16,
-    /// Nodes that have a certificate by it, and are no members yet.
+    /// Nodes that obtained a certificate with this token but are not members yet.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub awaited: Vec<NodeId>,
 }
@@ -35,15 +40,30 @@ impl JoinTokenRecord {
     }
 }
 
+/// A change to the cluster's join tokens.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum JoinTokenChange {
-    Create { hash: String, expires_unix_ms: u64, uses: u16 },
-    Use { hash: String, node: NodeId },
+    /// Creates a token.
+    Create {
+        /// The hex-encoded SHA-256 hash of the token's secret.
+        hash: String,
+        /// The expiry time, as a Unix time in milliseconds.
+        expires_unix_ms: u64,
+        /// The number of nodes that the token can admit.
+        uses: u16,
+    },
+    /// Redeems a token for one node.
+    Use {
+        /// The hex-encoded SHA-256 hash of the presented secret.
+        hash: String,
+        /// The joining node.
+        node: NodeId,
+    },
 }
 
 impl Metadata {
-    /// Whether a certificate of this node counts: it is a member, or is about to become one.
+    /// Returns whether certificates of `node` are accepted: it is a member, or has redeemed a join token.
     pub fn admits(&self, node: NodeId) -> bool {
         self.nodes.contains_key(&node) || self.tokens.iter().any(|token| token.awaited.contains(&node))
     }
@@ -88,7 +108,7 @@ impl Metadata {
         }
     }
 
-    /// From here on it counts as a member, for as long as it is one.
+    /// Removes `node` from the tokens' pending lists. From now on it is admitted only while it is a member.
     pub(super) fn note_joined(&mut self, node: NodeId) {
         self.tokens.iter_mut().for_each(|token| token.awaited.retain(|awaited| *awaited != node));
     }

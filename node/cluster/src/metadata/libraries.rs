@@ -1,71 +1,81 @@
-//! Libraries of functions, as the cluster agrees on them: their code, and what each one registers, said by whoever proposed it.
+//! Function libraries in the metadata: their code, and the functions that the proposer found in it.
 //!
-//! Names are in order and bounds are kept here, for all ways of changing libraries. Errors are worded as clients are to read them.
-//! What code means is not known here.
+//! This module validates names and enforces limits for every command that changes libraries. Its error messages are
+//! sent to clients verbatim. It does not interpret the code.
 
 use super::{ChangeRefused, Metadata};
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-/// Most libraries of a cluster.
+/// Maximum number of libraries in a cluster.
 pub const LIBRARIES_MAX: usize = 64;
 
-/// Most functions of a library.
+/// Maximum number of functions in a library.
 pub const FUNCTIONS_MAX: usize = 1024;
 
-/// The longest code of a library.
+/// Maximum size of a library's code.
 pub const LIBRARY_BYTES_MAX: usize = 512 << 10;
 
-/// All libraries together, names and descriptions included.
+/// Maximum total size of all libraries, including function names and descriptions.
 pub const LIBRARIES_BYTES_MAX: usize = 2 << 20;
 
-/// The longest name of a library or of a function.
+/// Maximum length of a library or function name.
 const NAME_BYTES_MAX: usize = 256;
 
 /// All libraries, by name.
 pub type Libraries = BTreeMap<String, Arc<Library>>;
 
+/// A library loaded with `FUNCTION LOAD`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Library {
-    /// As it was loaded, with its first line.
+    /// The source code as it was loaded, including the shebang line.
     pub code: Arc<str>,
-    /// By name.
+    /// The functions that the library registers, by name.
     pub functions: BTreeMap<String, Function>,
 }
 
+/// The properties of a registered function.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Function {
+    /// The description given at registration, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub description: Option<String>,
+    /// The flags given at registration.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub flags: BTreeSet<FunctionFlag>,
 }
 
-/// What a function may do.
+/// A Redis function flag, which declares what a function may do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum FunctionFlag {
+    /// `no-writes`: the function only reads data.
     NoWrites,
+    /// `allow-oom`: the function may run when the memory limit is reached.
     AllowOom,
+    /// `allow-stale`: the function may run on a stale replica.
     AllowStale,
+    /// `no-cluster`: the function must not run in cluster mode.
     NoCluster,
+    /// `allow-cross-slot-keys`: the function may access keys in several slots.
     AllowCrossSlotKeys,
 }
 
-/// What becomes of the libraries that there are when others are restored.
+/// The policy for existing libraries when others are restored.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Restore {
-    /// They stay, and none may have a name of the new ones.
+    /// Keeps existing libraries, and fails if a name collides.
     Append,
-    /// They stay, except those with a name of the new ones.
+    /// Keeps existing libraries, but replaces those whose names collide.
     Replace,
-    /// They go.
+    /// Deletes all existing libraries.
     Flush,
 }
 
 impl FunctionFlag {
+    /// All function flags.
     pub const ALL: [FunctionFlag; 5] = [
         FunctionFlag::NoWrites,
         FunctionFlag::AllowOom,
@@ -74,7 +84,7 @@ impl FunctionFlag {
         FunctionFlag::AllowCrossSlotKeys,
     ];
 
-    /// As clients write it.
+    /// Returns the flag's name as clients write it.
     pub fn name(self) -> &'static str {
         match self {
             FunctionFlag::NoWrites => "no-writes",
@@ -87,7 +97,7 @@ impl FunctionFlag {
 }
 
 impl Library {
-    /// About what it takes of memory and of the log.
+    /// Returns the library's approximate size in memory and in the metadata log.
     pub fn bytes(&self) -> usize {
         let described = |function: &Function| function.description.as_ref().map_or(0, String::len);
         let functions = self.functions.iter().map(|(name, function)| name.len() + described(function));
@@ -95,7 +105,8 @@ impl Library {
     }
 }
 
-/// The library that has a function, whose name is matched in any case.
+/// Looks up a function by name, ignoring ASCII case. Returns the library's name, the library, and the function's
+/// registered name.
 pub fn find<'a>(libraries: &'a Libraries, function: &str) -> Option<(&'a str, &'a Arc<Library>, &'a str)> {
     libraries.iter().find_map(|(name, library)| {
         let exact = library.functions.get_key_value(function).map(|(name, _)| name);
@@ -104,13 +115,13 @@ pub fn find<'a>(libraries: &'a Libraries, function: &str) -> Option<(&'a str, &'
     })
 }
 
-/// Letters, digits and underscores, one at least.
+/// Returns whether `name` is a valid library or function name: 1 to 256 ASCII letters, digits or underscores.
 pub fn is_name(name: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
     (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_word)
 }
 
-/// Whether these may be all that there are.
+/// Validates the names and limits of a cluster's complete set of libraries.
 pub fn check(libraries: &Libraries) -> Result<(), String> {
     if libraries.len() > LIBRARIES_MAX {
         return Err(format!("a cluster has at most {LIBRARIES_MAX} libraries"));
@@ -141,11 +152,11 @@ pub fn check(libraries: &Libraries) -> Result<(), String> {
     Ok(())
 }
 
-/// What is said of a name that is none.
+/// The error message for an invalid name.
 pub const NAMES: &str =
     "Library names can only contain letters, numbers, or underscores(_) and must be at least one character long";
 
-/// Said of a library that a change would bring, and that is there.
+/// Returns the error message for a library that already exists.
 pub fn exists(name: &str) -> String {
     format!("Library '{name}' already exists")
 }
@@ -180,7 +191,7 @@ impl Metadata {
         if policy == Restore::Append
             && let Some(name) = restored.keys().find(|name| libraries.contains_key(*name))
         {
-            // As Redis words it here.
+            // Redis omits the quotes in this message.
             return Err(ChangeRefused::Invalid(format!("Library {name} already exists")));
         }
         libraries.extend(restored.iter().map(|(name, library)| (name.clone(), library.clone())));

@@ -1,5 +1,7 @@
-//! The metadata's part in operations: they begin, go on and end here, one at a time, each step as a command of the metadata
-//! leader or of a person. What is done next is decided in [`crate::operation`]; that it may be done is checked here.
+//! Applies the commands that start, advance and end operations.
+//!
+//! Only one operation runs at a time. Each step is a command from the metadata leader or an operator.
+//! [`crate::operation`] decides on the next step, and this module checks that the step is allowed.
 
 use super::{ChangeRefused, Configurations, Metadata};
 use crate::failover::StaleProposal;
@@ -12,68 +14,85 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-/// Operations kept, the one under way included.
+/// Maximum number of operations retained, including the one in progress.
 pub const OPERATIONS_MAX: usize = 16;
 
-/// What an operation begins with.
+/// The parameters of a new operation.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Start {
+    /// The kind of operation.
     pub kind: OperationKind,
+    /// The nodes that the operation applies to.
     pub nodes: Vec<NodeId>,
-    /// The plan's, and the topology it was made for.
+    /// The ID of the plan.
     pub plan: String,
+    /// The topology epoch that the plan was made for.
     pub topology: Epoch,
+    /// The limits on the speed of moves.
     pub pace: Pace,
+    /// The planned moves, in order.
     pub moves: Vec<Move>,
-    /// Of an upgrade: the version that nodes are to run; of a snapshot: its folder.
+    /// The target version of an upgrade, the directory of a snapshot, or `NEW_ROOT` for a CA rotation.
     #[serde(default)]
     pub to: Option<String>,
 }
 
-/// What changes about an operation under way.
+/// A change to the operation in progress.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum OperationStep {
-    /// These moves begin, each if its partition has that version still.
+    /// Starts these moves. A move is skipped unless its partition still has the given version.
     Begin(Vec<(PartitionId, u64)>),
-    /// These moves end where they stand; `waits`: to be tried again.
+    /// Ends moves in progress early.
     #[serde(rename = "takeBack")]
     CancelMoves {
+        /// Each partition and its expected configuration version.
         moves: Vec<(PartitionId, u64)>,
+        /// Whether the moves are retried later. Otherwise they are marked as failed.
         waits: bool,
+        /// The reason, for the operation's notes.
         why: String,
     },
-    /// These moves, none of which has begun, will not be made.
+    /// Abandons moves that have not started.
     GiveUp {
+        /// The partitions whose moves are abandoned.
         moves: Vec<PartitionId>,
+        /// The reason, for the operation's notes.
         why: String,
     },
-    /// Of an upgrade: whose turn it is.
+    /// Starts upgrading or restarting this node.
     #[serde(rename = "turn")]
     BeginNodeUpgrade(NodeId),
-    /// Whose turn it was runs the version, and has its copies in sync.
+    /// Records that this node runs the target version and its replicas are in sync.
     #[serde(rename = "turnOver")]
     EndNodeUpgrade(NodeId),
-    /// Of a snapshot: these files are whole.
+    /// Records that these snapshot files are complete.
     Wrote(Vec<SnapshotFile>),
-    /// Of a snapshot: that node has written the manifest.
+    /// Records that this node has written the snapshot's manifest.
     #[serde(rename = "told")]
     ManifestWritten(NodeId),
-    /// Why it does not go on, or that it does again.
+    /// Sets the reason why the operation is blocked, or clears it.
     Held(Option<String>),
+    /// Stops starting new moves.
     Pause,
+    /// Resumes a paused operation.
     Resume,
+    /// Starts cancelling the operation.
     Cancel,
+    /// Changes the limits on the speed of moves.
     Pace(Pace),
+    /// Ends the operation. No move may be in progress.
     End {
+        /// The final state.
         state: OperationState,
+        /// The reason for a failure or cancellation.
         why: Option<String>,
     },
 }
 
 impl Metadata {
-    /// The one that is under way.
+    /// Returns the operation in progress, if any.
     pub fn operation(&self) -> Option<&Operation> {
         self.operations
             .values()
@@ -211,7 +230,7 @@ impl Metadata {
                     return Err(ChangeRefused::Invalid("it is no upgrade".into()));
                 };
                 let name = self.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
-                // One that went back to another build has its turn again.
+                // A node that reverted to another build is upgraded again.
                 upgrade.done.retain(|done| done != node);
                 let text = match step {
                     OperationStep::BeginNodeUpgrade(node) => {
@@ -225,7 +244,7 @@ impl Metadata {
                     }
                 };
                 if !operation.nodes.contains(node) {
-                    // It joined since, with an old build.
+                    // The node joined with an old build after the upgrade started.
                     operation.nodes.push(*node);
                     operation.names.push(name);
                 }
@@ -262,7 +281,7 @@ impl Metadata {
                         };
                         (OperationState::Cancelling, text)
                     }
-                    // Asked for twice, or too late.
+                    // The request is a duplicate or came too late.
                     (OperationStep::Pause, OperationState::Paused)
                     | (OperationStep::Resume, OperationState::Running) => {
                         return Err(ChangeRefused::NoChange);
@@ -295,17 +314,17 @@ impl Metadata {
                 operation.why.clone_from(why);
                 operation.ended_unix_ms = Some(at_unix_ms);
                 if *state == OperationState::Cancelled {
-                    // Nobody tried to make those.
+                    // Cancelled moves do not count as failures.
                     operation.totals.failed = 0;
                 }
                 let (kind, nodes) = (operation.kind, operation.nodes.clone());
-                // A drain that was not gone through with leaves the node what it has.
+                // After a cancelled drain, the node keeps its remaining partitions and may receive more.
                 if matches!(kind, OperationKind::Drain | OperationKind::Remove) && *state == OperationState::Cancelled {
                     for node in nodes {
                         self.nodes.entry(node).and_modify(|record| record.share = Share::Full);
                     }
                 }
-                // Who was to get something and has got nothing waits as before.
+                // After a cancelled add, nodes that received nothing go back to waiting to be added.
                 if kind == OperationKind::Add && *state == OperationState::Cancelled {
                     for node in holding_nothing(&self.table, &self.operations[&id].nodes) {
                         self.nodes.entry(node).and_modify(|record| record.share = Share::Joined);
@@ -317,7 +336,7 @@ impl Metadata {
         if changed == 0 { Err(ChangeRefused::NoChange) } else { Ok(()) }
     }
 
-    /// Partitions that have settled: their moves are made.
+    /// Marks the moves of `partitions` as done.
     pub(super) fn note_settled(&mut self, partitions: impl Iterator<Item = PartitionId>) {
         let Some(operation) = self.operations.values_mut().next_back() else { return };
         for partition in partitions {
@@ -328,7 +347,7 @@ impl Metadata {
         }
     }
 
-    /// Another node has the place of one that is gone.
+    /// Replaces the node `gone` with `by` throughout the operation in progress.
     pub(super) fn replace_in_operation(&mut self, gone: NodeId, by: NodeId) {
         let last = self.operations.values_mut().next_back();
         let Some(operation) = last.filter(|last| !last.state.is_over()).map(Arc::make_mut) else { return };
@@ -339,7 +358,7 @@ impl Metadata {
         all.filter(|node| **node == gone).for_each(|node| *node = by);
     }
 
-    /// Whether a node gets its share, gives up what it has, or only is there.
+    /// Sets whether `node` is assigned partitions, is drained, or has only joined.
     pub(super) fn set_share(&mut self, node: NodeId, share: Share) -> Result<(), ChangeRefused> {
         if let Some(running) = self.operation().filter(|running| running.nodes.contains(&node)) {
             return Err(ChangeRefused::OperationRuns { id: running.id, kind: running.kind });
@@ -367,7 +386,8 @@ impl Metadata {
         if std::mem::replace(&mut record.is_stopping, true) { Err(ChangeRefused::NoChange) } else { Ok(()) }
     }
 
-    /// Takes a node out of the cluster. `loses`: also when partitions have their only copy there; it must be down then.
+    /// Removes a node from the cluster. A node that holds partitions must be down, and `loses` must be set if it is the
+    /// last in-sync holder of any of them.
     pub(super) fn remove_node(&mut self, node: NodeId, loses: bool) -> Result<(), ChangeRefused> {
         let Some(record) = self.nodes.get(&node) else { return Err(ChangeRefused::NoSuchNode(node)) };
         let (is_up, name) = (record.state == NodeState::Up, record.name.clone());
@@ -396,7 +416,7 @@ impl Metadata {
     }
 }
 
-/// Those of some nodes that have no copy of anything.
+/// Returns the nodes in `nodes` that are in no replica set.
 fn holding_nothing(table: &Configurations, nodes: &[NodeId]) -> Vec<NodeId> {
     let holds_nothing = |node: &&NodeId| !table.iter().any(|partition| partition.replicas.contains(node));
     nodes.iter().filter(holds_nothing).copied().collect()
@@ -406,7 +426,7 @@ fn snapshot_in(dir: String) -> Snapshot {
     Snapshot { dir, ..Snapshot::default() }
 }
 
-/// Partitions of a snapshot have files; how many that are new.
+/// Records completed snapshot files, and returns the number that are new or changed.
 fn wrote(operation: &mut Operation, files: &[SnapshotFile]) -> usize {
     let Some(snapshot) = &mut operation.snapshot else { return 0 };
     let mut changed = 0;
@@ -416,7 +436,7 @@ fn wrote(operation: &mut Operation, files: &[SnapshotFile]) -> usize {
         changed += usize::from(snapshot.files.insert(file.partition, file.clone()).as_ref() != Some(file));
     }
     if changed > 0 {
-        // What they wrote names other files.
+        // Manifests written earlier list a different set of files.
         snapshot.manifest_writers.clear();
     }
     changed

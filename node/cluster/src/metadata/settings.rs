@@ -1,5 +1,7 @@
-//! Settings that hold on all nodes, as texts by name. What a text means is for who acts on it; here they are only bounded. The last changes
-//! are kept, so that they can be told and taken back.
+//! Cluster-wide settings, stored as strings by name.
+//!
+//! The code that uses a setting interprets its value; changes are only checked against size limits here. Recent changes
+//! are kept so that they can be listed and rolled back.
 
 use super::{ChangeRefused, Metadata};
 use dcache_protocol::control::rebuild_after_default;
@@ -14,43 +16,46 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Changes that are kept.
+/// Maximum number of revisions retained.
 pub const REVISIONS_MAX: usize = 50;
 
-/// More than there are settings.
+/// Maximum number of stored settings, which is more than the number that exist.
 const SETTINGS_MAX: usize = 256;
 
-/// Of a name and its value together.
+/// Maximum combined length of a setting's name and value.
 const BYTES_MAX: usize = 1024;
 
+/// The explicitly set cluster-wide settings and their recent history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClusterSettings {
     values: BTreeMap<String, String>,
-    /// The newest last.
+    /// The most recent revisions, oldest first.
     revisions: VecDeque<Arc<SettingsRevision>>,
 }
 
 impl ClusterSettings {
-    /// None: nobody set it.
+    /// Returns the value of a setting, or `None` if it is not set.
     pub fn get(&self, name: &str) -> Option<&str> {
         self.values.get(name).map(String::as_str)
     }
 
+    /// Returns all explicitly set values, by name.
     pub fn values(&self) -> &BTreeMap<String, String> {
         &self.values
     }
 
-    /// Of the newest change; 0: there was none.
+    /// Returns the number of the latest revision, or 0 if there is none.
     pub fn revision(&self) -> u64 {
         self.revisions.back().map_or(0, |revision| revision.number)
     }
 
-    /// The newest last.
+    /// Returns the retained revisions, oldest first.
     pub fn revisions(&self) -> impl Iterator<Item = &SettingsRevision> {
         self.revisions.iter().map(|revision| &**revision)
     }
 
+    /// Returns whether no setting has ever been changed.
     pub fn is_untouched(&self) -> bool {
         self.revisions.is_empty()
     }
@@ -98,38 +103,38 @@ impl Metadata {
         Ok(())
     }
 
-    /// How long a node may be down before its copies are built on other nodes.
+    /// Returns how long a node may be down before its replicas are rebuilt on other nodes.
     pub fn rebuild_after(&self) -> Duration {
         let set = self.settings.get(REBUILD_AFTER).and_then(|text| parse_duration_ms(text).ok());
         set.map_or_else(|| self.rebuild_after_at_first(), Duration::from_millis)
     }
 
-    /// What `cluster init` was given.
+    /// Returns the rebuild delay that was passed to `cluster init`.
     pub fn rebuild_after_at_first(&self) -> Duration {
         Duration::from_millis(self.spec.as_ref().map_or_else(rebuild_after_default, |spec| spec.rebuild_after_ms))
     }
 
-    /// Whether nodes that join get their share by themselves.
+    /// Returns whether joining nodes are assigned partitions automatically.
     pub fn rebalances_itself(&self) -> bool {
         self.settings.get(AUTO_REBALANCE).map_or_else(|| self.rebalances_itself_at_first(), |text| text == "yes")
     }
 
-    /// What `cluster init` was given.
+    /// Returns whether automatic rebalancing was enabled by `cluster init`.
     pub fn rebalances_itself_at_first(&self) -> bool {
         self.spec.as_ref().is_some_and(|spec| spec.auto_rebalance)
     }
 
-    /// When snapshots are made; none: only when somebody asks for one.
+    /// Returns the snapshot schedule, or `None` if snapshots are taken only on request.
     pub fn snapshot_schedule(&self) -> Option<Schedule> {
         self.settings.get(SNAPSHOT_SCHEDULE)?.parse().ok()
     }
 
-    /// Whether a node that comes back takes over again what it served before.
+    /// Returns whether partitions fail back to their preferred primary when it returns.
     pub fn is_failback_enabled(&self) -> bool {
         self.settings.get(FAILBACK) != Some("no")
     }
 
-    /// Whether operators see only the first parts of keys' names.
+    /// Returns whether operators see only the prefixes of key names.
     pub fn hides_key_names(&self) -> bool {
         self.settings.get(KEY_NAMES).is_some_and(|text| text != "plain")
     }

@@ -1,42 +1,50 @@
-//! The table of partitions within the metadata: one entry a partition, by number. A clone shares every entry with the original
-//! until one of them changes it, since each change of the metadata makes a new state and touches few of a thousand partitions.
+//! The copy-on-write partition table of the metadata.
+//!
+//! Every metadata change creates a new state but touches only a few of about a thousand partitions. A clone therefore
+//! shares each entry with the original until one of them modifies it.
 
 use crate::failover::Configuration;
 use serde::{Deserialize, Serialize};
 use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
+/// The configuration of each partition, indexed by partition number.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Configurations(#[serde(with = "crate::placement::runs")] Vec<Arc<Configuration>>);
 
 impl Configurations {
+    /// Returns the number of partitions.
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
+    /// Returns whether the table has no partitions.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
+    /// Returns the configuration at `index`, or `None` if it is out of range.
     pub fn get(&self, index: usize) -> Option<&Configuration> {
         self.0.get(index).map(|entry| &**entry)
     }
 
+    /// Returns the configuration at `index` for modification, cloning it first if it is shared.
     pub fn get_mut(&mut self, index: usize) -> Option<&mut Configuration> {
         self.0.get_mut(index).map(Arc::make_mut)
     }
 
+    /// Iterates over the configurations in partition order.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &Configuration> + ExactSizeIterator + Clone {
         self.0.iter().map(|entry| &**entry)
     }
 
-    /// Every entry is taken for changed.
+    /// Iterates mutably over the configurations, cloning each one that is shared.
     pub fn iter_mut(&mut self) -> impl Iterator<Item = &mut Configuration> {
         self.0.iter_mut().map(Arc::make_mut)
     }
 
-    /// Whether an entry is the same in both; seldom more than one comparison of addresses.
+    /// Returns whether both tables have the same entry at `index`. This usually takes only a pointer comparison.
     pub fn is_same(&self, other: &Configurations, index: usize) -> bool {
         match (self.0.get(index), other.0.get(index)) {
             (Some(own), Some(theirs)) => Arc::ptr_eq(own, theirs) || own == theirs,

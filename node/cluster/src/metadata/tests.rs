@@ -1,4 +1,5 @@
-//! The metadata's promises: commands do what they say, refusals change nothing, everyone comes to the same state.
+//! Tests that commands have their documented effect, refused commands change nothing, and all nodes reach the same
+//! state.
 
 use super::libraries::{Function, LIBRARIES_BYTES_MAX, LIBRARIES_MAX, LIBRARY_BYTES_MAX, Restore, find};
 use super::*;
@@ -45,7 +46,7 @@ fn form(partitions: u16, nodes: u64, namespaces: Vec<NamespaceSpec>) -> Command 
     Command::Form { cluster_id: NodeId(99), spec: spec(partitions), nodes, table, namespaces, users: Users::new() }
 }
 
-/// A formed cluster of 128 partitions with a further copy each.
+/// Returns a formed cluster with 128 partitions, each with one replica.
 pub(crate) fn cluster(nodes: u64) -> Metadata {
     let Command::Form { cluster_id, spec, nodes, table, namespaces, users } = form(128, nodes, Vec::new()) else {
         unreachable!()
@@ -64,7 +65,7 @@ fn formed() -> Metadata {
     metadata
 }
 
-/// The refusal of `command`, which changed nothing.
+/// Applies `command`, asserts that it is refused without changing anything, and returns the reason.
 fn refused(metadata: &Metadata, command: Command) -> ChangeRefused {
     let mut after = metadata.clone();
     let refusal = after.apply(&command, 0).expect_err("is refused");
@@ -157,7 +158,7 @@ fn the_level_is_the_lowest_of_all_nodes_rises_with_the_last_and_keeps_older_buil
     }
     let late = refused(&metadata, at(1, 5, 1));
     assert!(late.to_string().contains("speaks level 1; the cluster is at 2"), "{late}");
-    // Not even in the place of one of its name that is gone, which it would take otherwise.
+    // An old build cannot even replace a node of the same name that is down.
     let gone = Command::Expire { node: NodeId(2), incarnation: Incarnation(2) };
     metadata.apply(&gone, 0).expect("it was up");
     let Command::Register { node: mut heir } = at(9, 1, 1) else { unreachable!() };
@@ -188,14 +189,14 @@ fn an_upgrade_takes_turns_and_knows_who_came_in_a_place_or_joined() {
     step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(1))).expect("its turn");
     step(&mut metadata, OperationStep::EndNodeUpgrade(NodeId(1))).expect("done");
     step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(2))).expect("its turn");
-    // It lost its data directory, and has another id.
+    // The node lost its data directory and returns with a new ID.
     let gone = Command::Expire { node: NodeId(2), incarnation: Incarnation(1) };
     metadata.apply(&gone, 0).expect("it was up");
     let heir = NodeRecord { name: "n2".into(), ..node(9, 1) };
     metadata.apply(&Command::Register { node: heir }, 0).expect("in its place");
     assert_eq!((upgrade(&metadata).current, upgrade(&metadata).done), (Some(NodeId(9)), vec![NodeId(1)]));
     step(&mut metadata, OperationStep::EndNodeUpgrade(NodeId(9))).expect("done");
-    // One that went back, and one that joined.
+    // One node reverts to its old build, and a new node joins.
     step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(1))).expect("its turn again");
     assert_eq!(upgrade(&metadata).done, [NodeId(9)]);
     metadata.apply(&Command::Register { node: node(4, 1) }, 0).expect("it joins");
@@ -297,7 +298,7 @@ proptest! {
         for command in &commands {
             let before = here.clone();
             let result = here.apply(command, 0);
-            // The other node reads the command from the log, and sometimes begins from a snapshot.
+            // The other node reads the command from the log, and restores its state from a snapshot.
             let command: Command = serde_json::from_str(&serde_json::to_string(command).expect("writes")).expect("reads");
             prop_assert_eq!(&there.apply(&command, 0), &result);
             there = serde_json::from_str(&serde_json::to_string(&there).expect("writes")).expect("reads");
@@ -424,7 +425,7 @@ fn users_are_kept_with_hashes_and_come_with_the_level() {
         "older builds need not know of them"
     );
 
-    // A cluster has the users of the node that formed it.
+    // A new cluster inherits the users of the node that formed it.
     let Command::Form { cluster_id, spec, mut nodes, table, namespaces, .. } = form(16, 3, Vec::new()) else {
         unreachable!()
     };

@@ -1,23 +1,28 @@
-//! Where the further copies of partitions go, the primaries being placed: on other nodes, in other zones as far as there are
-//! any, each node to its share, and as few as possible away from where they are.
+//! Replica placement, given the primaries.
 //!
-//! It is a flow of least cost (after Garage's layout: A. Auvolat, M. Meyer, "Optimal assignment of partitions", 2022): from each
-//! partition, over its zones, of which none takes more than its part, to nodes, of which none takes more than its share; where
-//! a copy is already it costs nothing, elsewhere 1. What may stay is kept first, at no cost; then each missing copy takes the
-//! cheapest path there is, over copies that make room if need be. So no table that keeps to the same shares moves fewer.
+//! Each replica is placed on a different node from its primary, and in a different zone where possible. Every node
+//! receives its share, and as few replicas as possible move. In this module an *assignment* is one partition on one
+//! node, as either primary or replica, and `replicas` is the size of a replica set including the primary.
 //!
-//! With 1024 partitions a node that joins moves its share, as one that leaves does: 512 copies of 2 each among 3 nodes, 186
-//! among 10, 31 of 3 each among 100 nodes in 3 zones; among 10 in 5 zones 283 for a share of 279, since primaries move too.
+//! The problem is solved as a minimum-cost flow, following Garage's layout (A. Auvolat, M. Meyer, "Optimal assignment
+//! of partitions", 2022). Flow runs from each partition through its zones, each capped per partition, to the nodes,
+//! each capped at its share. An edge costs 0 if the node already holds the partition, and 1 otherwise. Existing
+//! assignments are kept first. Each missing replica then takes the cheapest augmenting path, displacing others if
+//! necessary. No table with the same shares needs fewer moves.
 //!
-//! Left out: who is primary (the parent module), and pacing.
+//! With 1024 partitions, a join or leave moves that node's share. With replica sets of 2, that is 512 assignments among
+//! 3 nodes and 186 among 10. With sets of 3, it is 31 among 100 nodes in 3 zones; among 10 nodes in 5 zones, 283 move
+//! for a share of 279, because primaries move too.
+//!
+//! The parent module chooses the primaries. Pacing is handled elsewhere.
 
 use super::{Assignment, Candidate, distinct};
 use dcache_protocol::NodeId;
 use dcache_protocol::sort::ColdSort;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-/// The table with the copies added: `replicas` of each partition, its primary among them, as far as there are nodes. `today`:
-/// where copies are now.
+/// Returns `table` with replicas added, so that each partition has `replicas` holders including its primary, if there
+/// are enough nodes. `today` is the current placement.
 pub fn place_replicas(
     table: &[Assignment],
     nodes: &[Candidate],
@@ -27,24 +32,25 @@ pub fn place_replicas(
     place_replicas_around(table, nodes, replicas, today, &Around::default())
 }
 
-/// What is not to be touched when copies are placed.
+/// Existing assignments that replica placement must not change.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Around {
-    /// Partitions that stay as they are today.
+    /// Partitions that keep their current holders.
     pub fixed: BTreeSet<usize>,
-    /// Zones of the copies that a partition keeps on other nodes than those copies are placed on.
+    /// For each partition, the zones of holders that it keeps on nodes outside the candidate list.
     pub elsewhere: BTreeMap<usize, Vec<String>>,
 }
 
 impl Around {
-    /// Copies a partition is to have on the nodes that copies are placed on, so many at all and so many nodes given.
+    /// Returns the number of holders that `partition` needs among `nodes` candidates to reach `replicas` holders in
+    /// total.
     fn wanted(&self, partition: usize, replicas: usize, nodes: usize) -> usize {
         let elsewhere = self.elsewhere.get(&partition).map_or(0, Vec::len);
         replicas.saturating_sub(elsewhere).clamp(1, nodes.max(1))
     }
 }
 
-/// As [`place_replicas`], around what must not be touched.
+/// Behaves like [`place_replicas`], but preserves the assignments in `around`.
 pub(crate) fn place_replicas_around(
     table: &[Assignment],
     nodes: &[Candidate],
@@ -58,7 +64,8 @@ pub(crate) fn place_replicas_around(
     flow.table(table)
 }
 
-/// How many copies each node is to hold, its primaries among them; `primaries`: how many it is to be primary of.
+/// Returns the number of partitions that each node should hold, as primary or replica. `primaries` gives the number
+/// that each node should be the primary of.
 pub(crate) fn replica_shares(
     nodes: &[Candidate],
     replicas: usize,
@@ -76,7 +83,8 @@ pub(crate) fn replica_shares(
     ground.nodes.into_iter().zip(shares).collect()
 }
 
-/// Holders of all copies, whoever of them is primary: as few new ones as there can be while each node holds its share.
+/// Chooses the holders of each partition without deciding which is the primary. Each node gets its share, with as few
+/// new holders as possible.
 pub(crate) fn place_holders(
     nodes: &[Candidate],
     replicas: usize,
@@ -101,12 +109,13 @@ pub(crate) fn place_holders(
     flow.table(&unassigned).into_iter().map(|holders| holders.backups).collect()
 }
 
-/// Copies of a partition that one zone may hold at most, so that all find a place.
+/// Returns the lowest per-zone limit on a partition's holders that still lets all of them be placed.
 pub(crate) fn zone_cap(nodes: &[Candidate], replicas: usize) -> usize {
     Ground::new(nodes, replicas, 0, &[], &Around::default()).zone_cap
 }
 
-/// What nodes of these weights and zones are to hold of a total of copies, of which a zone can hold so much at most.
+/// Divides `total` assignments among `nodes` by weight. A zone gets at most `most_in_zone`, unless its nodes' minimums
+/// in `floors` add up to more.
 pub(crate) fn targets(nodes: &[Candidate], total: u64, most_in_zone: u64, floors: &[u64]) -> Vec<u64> {
     let mut zones: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (number, node) in nodes.iter().enumerate() {
@@ -132,12 +141,12 @@ pub(crate) fn targets(nodes: &[Candidate], total: u64, most_in_zone: u64, floors
     targets
 }
 
-/// Parts of a total by weight, none above its cap nor below its floor, as whole numbers. Remainders go to those that hold more than their part,
-/// then to the largest, then to the first.
+/// Divides `total` into integer parts by weight, each between its floor and its cap. Rounding up favours entries that
+/// already hold more than their part, then the largest remainder, then the lowest index.
 fn shares(total: u64, wanted: &[Quota]) -> Vec<u64> {
     let product = |a: u64, b: u64| u128::from(a) * u128::from(b);
     let mut parts = vec![None; wanted.len()];
-    // Who would get less than its floor or more than its cap gets that, and the others share the rest.
+    // Clamp the entries that would fall below their floor or exceed their cap, and divide the rest among the others.
     loop {
         let taken: u64 = parts.iter().flatten().sum();
         let open = || wanted.iter().zip(&parts).enumerate().filter(|(_, (_, part))| part.is_none());
@@ -183,23 +192,24 @@ struct Quota {
     held: u64,
 }
 
-/// Where a path is.
+/// A vertex of the flow graph.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PathPlace {
-    /// A partition that lacks a copy.
+    /// A partition that needs another replica.
     Partition(usize),
-    /// One that lacks a copy in a zone.
+    /// A partition and the zone in which it needs another replica.
     Zone(usize, usize),
-    /// A node with one copy too many.
+    /// A node that has just received another replica.
     Node(usize),
 }
 
-/// What searches for paths write down.
+/// Scratch state that is reused across augmenting path searches.
 struct PathSearch {
     costs: Vec<i32>,
     before: Vec<Option<PathPlace>>,
     is_queued: Vec<bool>,
-    /// From here no node with room can be reached: paths that were found since never lead here, so it stays so.
+    /// Vertices from which no node with spare capacity is reachable. Later paths never pass through them, so they stay
+    /// that way.
     is_dead: Vec<bool>,
     reached: Vec<usize>,
 }
@@ -228,25 +238,25 @@ impl PathSearch {
         (self.costs[place], self.before[place]) = (cost, before);
     }
 
-    /// The search reached no node with room.
+    /// Marks all visited vertices as dead after a search that found no node with spare capacity.
     fn give_up(&mut self) {
         self.reached.iter().for_each(|place| self.is_dead[*place] = true);
     }
 }
 
-/// Nodes and zones by number, and how much they may hold.
+/// The candidate nodes and zones, indexed by number, and their capacities.
 struct Ground {
     nodes: Vec<NodeId>,
     number_of: BTreeMap<NodeId, usize>,
     weights: Vec<u64>,
     zone_of: Vec<usize>,
     zone_names: Vec<String>,
-    /// Copies of a partition in one zone at most, the primary's included.
+    /// Maximum number of a partition's holders in one zone, including the primary.
     zone_cap: usize,
     partitions: usize,
-    /// Copies of all partitions on these nodes.
+    /// Total number of assignments to distribute among these nodes.
     total: u64,
-    /// Copies each node has today.
+    /// Each node's current number of assignments.
     held: Vec<u64>,
 }
 
@@ -294,7 +304,8 @@ impl Ground {
         backups.iter().filter_map(|id| self.number_of.get(id).copied()).collect()
     }
 
-    /// Copies each node is to hold, no fewer than its floor: by zones first, then inside each.
+    /// Returns each node's target number of assignments, which is at least its floor. The total is divided among zones
+    /// first, then within each zone.
     fn shares(&self, floors: &[u64]) -> Vec<u64> {
         let in_zone = |zone: usize| (0..self.nodes.len()).filter(move |node| self.zone_of[*node] == zone);
         let of_zones: Vec<Quota> = (0..self.zone_names.len())
@@ -320,25 +331,25 @@ impl Ground {
     }
 }
 
-/// Partitions, zones and nodes by number.
+/// The flow network. Partitions, zones and nodes are identified by index.
 struct Flow {
     nodes: Vec<NodeId>,
     zone_of: Vec<usize>,
     zones: usize,
     nodes_in: Vec<Vec<usize>>,
-    /// Copies of a partition in one zone at most, the primary's included.
+    /// Maximum number of a partition's holders in one zone, including the primary.
     zone_cap: usize,
-    /// Further copies a node may take.
+    /// Maximum number of replicas on each node.
     capacity: Vec<usize>,
-    /// Further copies of each partition.
+    /// Number of replicas that each partition needs.
     wanted: Vec<usize>,
     primary: Vec<Option<usize>>,
-    /// Nodes that have the partition's data now.
+    /// The nodes that currently hold each partition's data.
     today: Vec<Vec<usize>>,
-    /// Zones of copies on other nodes, which stay there.
+    /// For each partition, the zones of holders that remain on non-candidate nodes.
     elsewhere: Vec<Vec<usize>>,
     backups: Vec<Vec<usize>>,
-    /// Partitions by node, in no order; those that stay as they are are none of them.
+    /// The partitions that each node is a replica of, unordered. Fixed partitions are excluded.
     held: Vec<Vec<usize>>,
 }
 
@@ -406,7 +417,7 @@ impl Flow {
         self.held[node].retain(|other| *other != partition);
     }
 
-    /// As many copies as may stay where they are, stay.
+    /// Keeps as many replicas as possible on their current nodes.
     fn keep(&mut self) {
         for partition in 0..self.backups.len() {
             for node in self.today[partition].clone() {
@@ -421,7 +432,7 @@ impl Flow {
                 }
             }
         }
-        // Where one was kept that could as well stay elsewhere, another may stay in its place.
+        // Swapping which existing holders are kept may allow more replicas to stay.
         self.complete(false);
     }
 
@@ -432,13 +443,13 @@ impl Flow {
         self.complete(true);
     }
 
-    /// Puts a copy on a node with room, the one with most of it; false when there is none.
+    /// Places one replica on the eligible node with the most spare capacity. Returns `false` if there is none.
     fn put(&mut self, partition: usize) -> bool {
         let has_capacity = |node: &usize| self.held[*node].len() < self.capacity[*node];
         let fits = |node: &usize| self.in_zone(partition, self.zone_of[*node]) < self.zone_cap;
         let free =
             (0..self.nodes.len()).filter(has_capacity).filter(|node| self.is_free(partition, *node)).filter(fits);
-        // Of equals the first after the primary's, which is another for each primary.
+        // Break ties by distance from the primary, so that different primaries choose different nodes.
         let from = self.primary[partition].unwrap_or(partition);
         let best = free.max_by_key(|node| {
             let left = (self.capacity[*node] - self.held[*node].len()) * 64 / self.capacity[*node].max(1);
@@ -448,7 +459,8 @@ impl Flow {
         best.map(|node| self.add(partition, node)).is_some()
     }
 
-    /// Places what is missing by the cheapest path, as long as there is one. `may_move`: copies may go where they are not yet.
+    /// Places the missing replicas along the cheapest paths, while paths exist. Unless `may_move` is set, only nodes
+    /// that already hold the data are used.
     fn complete(&mut self, may_move: bool) {
         let mut search = PathSearch::new(self.backups.len() * (1 + self.zones) + self.nodes.len());
         for partition in 0..self.backups.len() {
@@ -472,10 +484,10 @@ impl Flow {
         }
     }
 
-    /// The cheapest way to a node with room, by Bellman and Ford's method with a queue.
+    /// Finds the cheapest path to a node with spare capacity, using queue-based Bellman-Ford.
     ///
-    /// It ends at the first way that costs as little as any can: nothing when copies stay, and 1 once as many as can be have
-    /// stayed, since one that cost less would let another stay.
+    /// The search stops at the first path with the lowest possible cost. That is 0 while replicas are being kept in
+    /// place, and 1 afterwards, because a cheaper path would have let another replica stay.
     fn cheapest(&self, partition: usize, may_move: bool, search: &mut PathSearch) -> Option<Vec<PathPlace>> {
         search.begin();
         let start = PathPlace::Partition(partition);
@@ -532,7 +544,7 @@ impl Flow {
                 };
                 match may_move {
                     true => self.nodes_in[zone].iter().copied().for_each(&mut to),
-                    // Only these cost nothing.
+                    // Only the current holders have zero cost.
                     false => self.today[partition].iter().copied().for_each(&mut to),
                 }
                 if self.backups[partition].iter().any(|node| self.zone_of[*node] == zone) {
@@ -558,7 +570,7 @@ impl Flow {
         }
     }
 
-    /// Backups in the order they would take over: those that have the data first.
+    /// Returns `table` with the chosen replicas in promotion order. Nodes that already hold the data come first.
     fn table(self, table: &[Assignment]) -> Vec<Assignment> {
         let backups = |partition: usize| {
             let mut backups = self.backups[partition].clone();
@@ -599,7 +611,7 @@ mod tests {
         counts
     }
 
-    /// Copies in the second table that are not where they were in the first.
+    /// Counts the assignments in `next` that are not in `today`.
     fn moved(today: &[Assignment], next: &[Assignment]) -> usize {
         let new = |(before, after): (&Assignment, &Assignment)| {
             let before = all_of(before);
@@ -612,7 +624,7 @@ mod tests {
         place_replicas(&place(partitions, nodes, today), nodes, replicas, today)
     }
 
-    /// Copies on distinct nodes, as many as there can be, and no more in one zone than must be.
+    /// Asserts that each partition has as many distinct holders as possible, spread evenly across zones.
     fn check(table: &[Assignment], nodes: &[Candidate], replicas: usize) {
         let zone_of: BTreeMap<NodeId, &str> = nodes.iter().map(|node| (node.id, node.zone.as_str())).collect();
         let zones: std::collections::BTreeSet<&str> = zone_of.values().copied().collect();

@@ -1,5 +1,7 @@
-//! Whether a plan can be carried out now, wherever it comes from: a plan is a file, and people may edit it. So what is looked at
-//! is what it says, not whether its id is that of its contents. What is not looked at: whether it is a good plan.
+//! Checks that a plan can be executed against the current metadata.
+//!
+//! A plan is a file that operators may edit, so only its contents are checked and its ID need not match them. The
+//! plan's quality is not assessed.
 
 use super::situation::node_named;
 use super::{Metadata, NodeId, OperationKind, Plan, PlanError, PlannedMove, topology_of};
@@ -7,7 +9,7 @@ use dcache_protocol::NodeState;
 use dcache_protocol::operation::{Move, MoveState};
 use std::collections::BTreeSet;
 
-/// The plan's moves with nodes by id, or what is wrong with it.
+/// Validates `plan` and returns its moves, with node names resolved to IDs.
 pub fn check(plan: &Plan, metadata: &Metadata) -> Result<Vec<Move>, PlanError> {
     if plan.cluster != metadata.name {
         return Err(PlanError::Invalid(format!("it is for cluster {:?}, this is {:?}", plan.cluster, metadata.name)));
@@ -57,7 +59,7 @@ fn checked(planned: &PlannedMove, metadata: &Metadata) -> Result<Move, PlanError
     if as_set(&to).len() != to.len() {
         return invalid(format!("would have two copies on one node: {}", planned.to.join(", ")));
     }
-    // More than that many it may have only if it has them already.
+    // A partition may exceed the configured replica set size only if it already does.
     let most = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.replicas) + 1).max(from.len());
     if to.len() > most {
         return invalid(format!("would have {} copies, more than {most}", to.len()));

@@ -1,8 +1,9 @@
-//! The table in which every node has its share of partitions by number: of primaries, and of copies.
+//! Balancing by partition count: every node gets its share of primaries and of replicas.
 //!
-//! Primaries are placed first ([`crate::placement`]: as few change nodes as can be, in runs), then exchanged among each other
-//! where that saves a copy ([`super::roles`]), then the further copies follow ([`crate::placement::place_replicas`]: as few new
-//! ones as these primaries allow). Where other primaries would have allowed fewer, it is done the other way round. What stays where it is counts towards its nodes' shares.
+//! Primaries are placed first, in runs and with as few changes as possible ([`crate::placement`]). They are then
+//! exchanged where that avoids a data transfer ([`super::roles`]). Finally the replicas are placed, with as few new
+//! holders as these primaries allow ([`crate::placement::place_replicas`]). If choosing the holders first needs fewer
+//! transfers, that result is used instead. Partitions that cannot move count towards their nodes' shares.
 
 use super::NodeId;
 use super::roles;
@@ -13,14 +14,14 @@ use crate::placement::{
 use dcache_protocol::sort::ColdSort;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How often a table is looked at again that came out short.
+/// Maximum number of times that placement is repeated when the shares cannot be met.
 const ROUNDS: usize = 4;
 
-/// Holders of each partition after, the primary first.
+/// Returns the new holders of each partition, primary first.
 ///
-/// Zones may not let a node have its share, as when those that are down keep copies beside it. What it lacks goes to others, and
-/// by that they have other shares. So such a table is placed again from what it is itself, until a plan made after this one
-/// would move nothing.
+/// Zone limits can keep a node from reaching its share, for example if nodes in its zone are down but keep their
+/// replicas. The shortfall goes to other nodes, which changes their shares. Placement is then repeated on its own
+/// result, so that a subsequent plan would move nothing.
 pub(super) fn place(situation: &Situation) -> Vec<Vec<NodeId>> {
     let mut placed = place_once(situation);
     for _ in 0..ROUNDS {
@@ -38,7 +39,7 @@ pub(super) fn place(situation: &Situation) -> Vec<Vec<NodeId>> {
 
 struct Placed {
     after: Vec<Vec<NodeId>>,
-    /// Shares could not be kept to.
+    /// Whether some partitions could not be placed within the shares.
     is_short: bool,
 }
 
@@ -60,9 +61,10 @@ fn place_once(situation: &Situation) -> Placed {
     Placed { after, is_short }
 }
 
-/// The table made the other way round: who holds copies first, so as few are made as can be, then who of them is primary. Not
-/// the usual way, since primaries change more often by it and their ranges are cut up; and none when holders and primaries do
-/// not go together.
+/// Chooses the holders first, to minimise transfers, and then picks a primary among them. Returns `None` if the
+/// primaries cannot be balanced among these holders.
+///
+/// This is only the fallback, because it changes more primaries and fragments their slot ranges.
 fn holders_first(
     situation: &Situation,
     today: &[Assignment],
@@ -80,14 +82,14 @@ fn holders_first(
     Some(Placed { after, is_short })
 }
 
-/// Copies that are not where they were.
+/// Counts the new holders in `after`, each of which needs a transfer.
 fn made(situation: &Situation, after: &[Vec<NodeId>]) -> u64 {
     let new =
         |(before, after): (&Vec<NodeId>, &Vec<NodeId>)| after.iter().filter(|node| !before.contains(node)).count();
     situation.today.iter().zip(after).map(|all| new(all) as u64).sum()
 }
 
-/// Copies that nodes lack of their shares.
+/// Returns a lower bound on the number of transfers: the sum of the nodes' deficits against their shares.
 fn least(situation: &Situation, shares: &BTreeMap<NodeId, u64>) -> u64 {
     let mut held: BTreeMap<NodeId, u64> = BTreeMap::new();
     situation.today.iter().flatten().for_each(|node| *held.entry(*node).or_default() += 1);
@@ -98,7 +100,7 @@ fn assignment(holders: &[NodeId]) -> Assignment {
     Assignment { primary: holders.first().copied(), backups: holders.iter().skip(1).copied().collect() }
 }
 
-/// The primary, then those that have a copy already in the order they would take over, then the others.
+/// Orders a partition's holders: the primary, then existing holders in their current promotion order, then new ones.
 pub(super) fn holders(
     situation: &Situation,
     number: usize,
@@ -115,13 +117,13 @@ pub(super) fn holders(
 }
 
 struct Primaries {
-    /// Of partitions that do not stay as they are.
+    /// The new primary of each partition that is not fixed.
     placed: Vec<Option<NodeId>>,
-    /// Copies each node is to hold, its primaries among them.
+    /// The number of partitions that each node should hold, as primary or replica.
     shares: BTreeMap<NodeId, u64>,
 }
 
-/// The primaries as a table of their own.
+/// Returns a table that contains only the primaries.
 fn table(situation: &Situation, today: &[Assignment], placed: &[Option<NodeId>]) -> Vec<Assignment> {
     let primary = |number: usize| if situation.is_fixed(number) { today[number].primary } else { placed[number] };
     (0..placed.len()).map(|number| Assignment { primary: primary(number), backups: Vec::new() }).collect()
@@ -136,7 +138,7 @@ fn primaries(situation: &Situation, today: &[Assignment]) -> Primaries {
     let total = (today.len() - of_fixed.len() + of_fixed.iter().flatten().count()) as u16;
     let quotas = quotas_around(total, &situation.nodes, &held(&now), &fixed);
 
-    // What stays is nobody's while the rest is given and taken.
+    // Assign fixed partitions to a placeholder node, so that `settle` leaves them alone.
     let placeholder = (0..=u64::MAX).rev().map(NodeId).find(|node| !known.contains(node));
     let mut placed: Vec<Option<NodeId>> = (0..today.len())
         .map(|number| if situation.is_fixed(number) { placeholder } else { today_of(number) })
@@ -149,7 +151,8 @@ fn primaries(situation: &Situation, today: &[Assignment]) -> Primaries {
     Primaries { placed, shares }
 }
 
-/// Quotas of which none is below what its node keeps in any case; the others share what is left.
+/// Returns quotas that are at least each node's number of fixed partitions (`floors`). The other nodes share the
+/// remainder.
 fn quotas_around(
     partitions: u16,
     nodes: &[Candidate],
@@ -176,8 +179,8 @@ fn quotas_around(
     }
 }
 
-/// Gives partitions that came out short a copy on whatever node there is: better in a full zone than not at all. Whether there
-/// were any.
+/// Adds holders to under-replicated partitions, ignoring zone limits because a replica in a full zone is better than
+/// none. Returns whether any were added.
 fn complete(situation: &Situation, after: &mut [Vec<NodeId>]) -> bool {
     let mut is_short = false;
     let mut count: BTreeMap<NodeId, usize> = situation.nodes.iter().map(|node| (node.id, 0)).collect();

@@ -1,21 +1,24 @@
-//! The order in which moves begin. Each pair of a node that sends and one that receives is spread evenly over the whole, so that
-//! at any time every node has about its part of the work, and none waits for one that everybody sends to (stride scheduling,
-//! C. Waldspurger, W. Weihl, 1995: the move in the middle of its stride comes when its time has come). Hot partitions come last:
-//! by then most of the plan is done, and what is learnt from it may speak against moving them.
+//! Orders the moves of a plan.
+//!
+//! The moves of each source and target pair are spread evenly over the plan, so that all nodes share the work at any
+//! time and no target becomes a bottleneck. This is stride scheduling (C. Waldspurger, W. Weihl, 1995), with each move
+//! due at the middle of its stride. Hot partitions move last, so that the effect of the other moves is known before
+//! deciding to move them.
 
 use super::{Load, NodeId};
 use dcache_protocol::sort::ColdSort;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
 
-/// A partition is hot with more than this share of its node's requests, in percent...
+/// Percentage of its node's requests that a partition must exceed to be hot.
 const HOT_PERCENT: u64 = 10;
-/// ... and so many times what partitions have on average: on a small node every partition has a large share.
+/// Multiple of the mean request rate per partition that a partition must also reach to be hot. On a small node, every
+/// partition has a large percentage.
 const HOT_MEANS: u64 = 5;
 
 pub(super) struct MoveOrder {
     pub partitions: Vec<usize>,
-    /// Those of them that are hot.
+    /// The hot partitions among `partitions`.
     pub hot: Vec<Hot>,
 }
 
@@ -60,7 +63,7 @@ fn hot(changed: &[usize], before: &[Vec<NodeId>], load: &Load) -> Vec<Hot> {
     changed.iter().filter_map(is_hot).collect()
 }
 
-/// Who sends, and who receives first: the new holder, or else the new primary.
+/// Returns a move's source and its main target: the first new holder, or else the new primary.
 fn pair(before: &[NodeId], after: &[NodeId]) -> (Option<NodeId>, Option<NodeId>) {
     let new = after.iter().find(|node| !before.contains(node));
     (before.first().copied(), new.or(after.first()).copied())
@@ -83,7 +86,7 @@ fn interleaved(changed: &[usize], before: &[Vec<NodeId>], after: &[Vec<NodeId>])
             partitions.iter().zip(0..).map(|(partition, stride)| Due { stride, strides, partition: *partition });
         due.extend(of_pair);
     }
-    // The middles of strides compared as fractions; of equals, those of pairs in their order.
+    // Compare the stride midpoints as fractions. The sort is stable, so ties keep the order of their pairs.
     let middle =
         |a: &Due, b: &Due| -> Ordering { ((2 * a.stride + 1) * b.strides).cmp(&((2 * b.stride + 1) * a.strides)) };
     due.cold_sort_by(middle);
@@ -101,7 +104,7 @@ mod tests {
 
     #[test]
     fn at_any_time_each_node_has_its_part_of_the_work() {
-        // 60 from each of 1, 2 and 3 to 4, as partitions in runs.
+        // Nodes 1, 2 and 3 each send a run of 60 partitions to node 4.
         let before: Vec<Vec<NodeId>> = (0..180).map(|partition| holders(&[1 + partition / 60])).collect();
         let after = vec![holders(&[4]); 180];
         let changed: Vec<usize> = (0..180).collect();
@@ -124,7 +127,7 @@ mod tests {
         assert_eq!(ordered.partitions, [10, 11, 12, 14, 15, 16, 17, 18, 19, 13]);
         let warnings: Vec<String> = ordered.hot.iter().map(|hot| hot.warning(|node| format!("n{}", node.0))).collect();
         assert_eq!(warnings, ["partition 13 is hot (55 % of n2): it moves last, or pin it with --pin 13"]);
-        // 10 % and more of their nodes, but as all others.
+        // Each partition has 10% of its node's requests, but none is above the mean.
         load.partitions[13].ops = 100;
         assert!(of(&[1, 13], &before, &after, &load).hot.is_empty());
     }

@@ -1,24 +1,28 @@
-//! Exchanges primaries so that fewer copies are made: a node that already holds as many copies as it should is not given a
-//! primary it has no copy of, while it could be primary of one it has.
+//! Exchanges primaries between nodes to avoid data transfers.
 //!
-//! That happens when a node is back after a failover: it holds all its copies and is primary of none. Giving it any partitions
-//! would copy these to it, and others away from it; giving it some of those it holds copies nothing.
+//! A node that already holds its share should become the primary of partitions that it holds, not of others. The
+//! typical case is a node that returns after a failover: it has all its replicas but no primaries. Giving it arbitrary
+//! partitions would transfer those to it and others away from it, whereas promoting its replicas transfers nothing.
 //!
-//! It is a flow of least cost, each partition to one node, each node its number of primaries, made cheaper by cancelling negative
-//! cycles (M. Klein, 1967). A partition costs 1 where it is not today; a node that gets more partitions it has no copy of than
-//! it lacks copies costs [`REPLICA_COST`] for each of these. Cycles are looked for among nodes, not partitions, by Bellman and Ford's
-//! method: there are few of them. A partition costs [`REPLICA_COST`] more where a copy that could stay would have to leave for its zone's
-//! sake. Each node stands there twice, for what it has copies of and what it has not:
+//! This is a minimum-cost flow that assigns each partition to one node and keeps each node's number of primaries. It is
+//! optimised by cancelling negative cycles (M. Klein, 1967). The costs are:
+//!
+//! - 1 for a partition whose primary changes;
+//! - [`REPLICA_COST`] for each new partition that a node receives beyond its deficit;
+//! - [`REPLICA_COST`] if the zone limit would displace a replica that could otherwise stay.
+//!
+//! Bellman-Ford searches for cycles among nodes rather than partitions, because there are far fewer nodes. Each node
+//! has two vertices, one for partitions whose data it holds and one for new partitions:
 //!
 //! ```text
-//!   has a copy        ┌───────────┐ ──► one of them leaves
-//!   of what comes ──► │ a: copies │
-//!                     └──┬─────▲──┘
-//!        one copy fewer  │     │  one copy more is made, which costs when a lacks none
-//!        is made         │     │
-//!                     ┌──▼─────┴──┐
-//!   has none      ──► │ a: new    │ ──► one of them leaves
-//!                     └───────────┘
+//!                  ┌──────────┐
+//! gains a held ──► │   held   │ ──► loses a held partition
+//! partition        └──┬────▲──┘
+//!      one transfer   │    │   one transfer more, which has a cost
+//!      fewer          │    │   if the node has no deficit
+//!                  ┌──▼────┴──┐
+//! gains a new  ──► │   new    │ ──► loses a new partition
+//! partition        └──────────┘
 //! ```
 
 use super::NodeId;
@@ -27,10 +31,11 @@ use crate::placement::zone_cap;
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 
-/// Cost of a copy, more than all changes of primaries together.
+/// Cost of one transfer. It exceeds the cost of all primary changes combined.
 const REPLICA_COST: i64 = 1 << 20;
 
-/// Exchanges primaries among nodes that lack as many copies as `shares` says they are to hold more than today.
+/// Exchanges primaries to minimise transfers. A node's deficit is its entry in `shares` minus the number of partitions
+/// that it holds now.
 pub(super) fn exchange(situation: &Situation, shares: &BTreeMap<NodeId, u64>, primary: &mut [Option<NodeId>]) {
     let mut lacks: BTreeMap<NodeId, i64> = shares.iter().map(|(node, share)| (*node, *share as i64)).collect();
     for node in situation.today.iter().flatten() {
@@ -42,7 +47,8 @@ pub(super) fn exchange(situation: &Situation, shares: &BTreeMap<NodeId, u64>, pr
     Graph::new(situation, lacks, &situation.today, full, primary).improve(primary);
 }
 
-/// Makes primaries of `holders` alone, as few others than today as that allows. False when it does not.
+/// Reassigns primaries so that each is one of its partition's `holders`, with as few changes as possible. Returns
+/// `false` if that is impossible.
 pub(super) fn confine(situation: &Situation, holders: &[Vec<NodeId>], primary: &mut [Option<NodeId>]) -> bool {
     let lacks = situation.nodes.iter().map(|node| (node.id, 0)).collect();
     Graph::new(situation, lacks, holders, vec![Vec::new(); holders.len()], primary).improve(primary);
@@ -50,37 +56,38 @@ pub(super) fn confine(situation: &Situation, holders: &[Vec<NodeId>], primary: &
     (0..holders.len()).all(|number| situation.is_fixed(number) || is_held(number))
 }
 
-/// The cheapest partition to go from one place to another.
+/// An edge: the cheapest partition to move from one vertex to another.
 #[derive(Clone, Copy)]
 struct Arc {
     cost: i64,
-    /// How much more the ranges of primaries are cut up by it; of ways that cost the same the one that does least of it.
+    /// The increase in slot range fragmentation, which breaks ties between edges of equal cost.
     frays: i64,
     partition: usize,
 }
 
 struct Graph {
     nodes: Vec<NodeId>,
-    /// None: not to be moved.
+    /// The current choice of primary for each partition, or `None` if the partition must not move.
     owner: Vec<Option<usize>>,
-    /// Partitions by owner.
+    /// The partitions that each node owns.
     owned: Vec<Vec<usize>>,
-    /// Nodes that have copies.
+    /// For each partition, the nodes that hold its data.
     held: Vec<Vec<usize>>,
     primary_today: Vec<Option<usize>>,
     zone_of: Vec<String>,
-    /// Zones of which a partition can take no further node without losing a copy that could stay.
+    /// For each partition, the zones in which a new holder would displace a replica that could otherwise stay.
     full: Vec<Vec<String>>,
-    /// Copies a node lacks.
+    /// Each node's deficit: the number of partitions that it needs to reach its share.
     lacks: Vec<i64>,
-    /// Partitions a node owns without having a copy.
+    /// For each node, the number of partitions that it owns without holding their data.
     new: Vec<i64>,
-    /// From place to place: a node's number twice, one more for what is new to it.
+    /// The adjacency matrix. Node `n` has vertex `2 * n` for held partitions and `2 * n + 1` for new ones.
     arcs: Vec<Vec<Option<Arc>>>,
 }
 
 impl Graph {
-    /// `held`: who has or is to have copies, so that primaries there cost none. `full`: see [`Graph::full`].
+    /// Builds the graph. `held` lists each partition's current or planned holders, which can become primary without a
+    /// transfer. For `full`, see [`Graph::full`].
     fn new(
         situation: &Situation,
         lacks: BTreeMap<NodeId, i64>,
@@ -117,12 +124,12 @@ impl Graph {
         graph
     }
 
-    /// Cancels cycles until nothing can be saved.
+    /// Cancels negative cycles until none remain, and writes the result to `primary`.
     fn improve(mut self, primary: &mut [Option<NodeId>]) {
         if !self.is_wasteful() {
             return;
         }
-        // Each cycle saves something, so they end; the bound is for when they would not.
+        // Each cycle lowers the cost, so the loop terminates. The bound is only a safeguard.
         for _ in 0..4 * primary.len() {
             let Some(cycle) = self.negative_cycle() else { break };
             self.cancel(&cycle);
@@ -157,14 +164,15 @@ impl Graph {
         crowds + i64::from(self.primary_today[partition] != Some(node))
     }
 
-    /// Neighbours it is parted from less those it joins.
+    /// Returns the change in fragmentation if `partition` moves: the neighbours that it leaves minus those that it
+    /// joins.
     fn frays(&self, partition: usize, from: usize, to: usize) -> i64 {
         let beside = [partition.checked_sub(1), Some(partition + 1)];
         let owners = beside.into_iter().flatten().filter_map(|at| self.owner.get(at).copied().flatten());
         owners.map(|owner| i64::from(owner == from) - i64::from(owner == to)).sum()
     }
 
-    /// Finds the ways out of a node anew.
+    /// Recomputes the outgoing edges of both vertices of `node`.
     fn update_edges(&mut self, node: usize) {
         for from in [2 * node, 2 * node + 1] {
             self.arcs[from].fill(None);
@@ -192,7 +200,7 @@ impl Graph {
         self.arcs[has_not][has] = Some(Arc { cost, frays: 0, partition: nothing });
     }
 
-    /// Places in a row, the last leading to the first, whose ways cost less than nothing together.
+    /// Returns the vertices of a cycle with a negative total cost, in order.
     fn negative_cycle(&self) -> Option<Vec<usize>> {
         let size = self.arcs.len();
         let (mut costs, mut before) = (vec![0i64; size], vec![None; size]);
@@ -240,7 +248,8 @@ fn zone<'a>(situation: &'a Situation, node: &NodeId) -> &'a str {
     found.map(|candidate| candidate.zone.as_str()).unwrap_or_default()
 }
 
-/// Where more copies can stay than there is place for beside a new primary, one of them leaves in any case and no zone is full.
+/// Returns the zones that have reached `cap` for `partition`. If the replica set is already complete, a new primary
+/// displaces a holder anyway, so no zone counts as full.
 fn full_zones(situation: &Situation, partition: usize, cap: usize) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     let holders = situation.today[partition].iter();
@@ -255,7 +264,7 @@ fn full_zones(situation: &Situation, partition: usize, cap: usize) -> Vec<String
     counts.into_iter().filter(|(_, count)| *count >= cap).map(|(zone, _)| zone.to_string()).collect()
 }
 
-/// A cycle among predecessors, in the direction of the ways.
+/// Finds a cycle in the predecessor list, and returns it in edge direction.
 fn cycle_in(before: &[Option<usize>]) -> Option<Vec<usize>> {
     let mut met_from = vec![usize::MAX; before.len()];
     for start in 0..before.len() {

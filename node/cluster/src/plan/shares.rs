@@ -1,4 +1,4 @@
-//! What each node holds before and after a plan, how uneven that is, and what of it an operator should know beforehand.
+//! A plan's summary: each node's partitions before and after, the imbalance, and warnings for the operator.
 
 use super::situation::Situation;
 use super::{Balance, Load, Metadata, NodeId};
@@ -6,10 +6,10 @@ use dcache_protocol::operation::PlannedShare;
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeRecord, NodeState};
 
-/// Memory in use above which a node is thought to evict, in percent of its limit.
+/// Memory usage, as a percentage of the limit, above which a node is expected to evict.
 const MEMORY_PERCENT: u64 = 90;
 
-/// All nodes that hold something before or after, by name.
+/// Summarises each node that holds partitions before or after the plan, sorted by name.
 pub(super) fn of(metadata: &Metadata, load: &Load, before: &[Vec<NodeId>], after: &[Vec<NodeId>]) -> Vec<PlannedShare> {
     let mut nodes: Vec<&NodeRecord> = metadata.nodes.values().collect();
     nodes.cold_sort_by_key(|node| &node.name);
@@ -34,7 +34,7 @@ pub(super) fn of(metadata: &Metadata, load: &Load, before: &[Vec<NodeId>], after
     nodes.iter().map(share).filter(holds).collect()
 }
 
-/// What of the partitions' bytes a node holds.
+/// Returns the number of bytes that `node` holds under `table`.
 fn bytes(table: &[Vec<NodeId>], load: &Load, node: NodeId) -> u64 {
     table.iter().enumerate().map(|(partition, holders)| load.of(partition).held_by(holders, node)).sum()
 }
@@ -53,7 +53,7 @@ pub(super) fn memory_warning(share: &PlannedShare) -> Option<String> {
     ))
 }
 
-/// Nodes of which nothing is known though they are up.
+/// Returns a warning for each involved node that is up but did not report its load.
 pub(super) fn unreported_nodes(metadata: &Metadata, load: &Load, situation: &Situation) -> Vec<String> {
     let mut silent: Vec<&NodeRecord> = metadata
         .nodes
@@ -71,8 +71,10 @@ pub(super) fn unreported_nodes(metadata: &Metadata, load: &Load, situation: &Sit
     silent.into_iter().map(warning).collect()
 }
 
-/// By how much the node that has most for its weight has more than its share, in percent of the share. Shares are those after
-/// the plan: an add begins with what the nodes before have too much. Nodes that are to hold nothing have no share.
+/// Returns the largest percentage by which a node exceeds its weighted share under `table`.
+///
+/// Shares refer to the state after the plan, so before an add the existing nodes appear overloaded. Nodes that should
+/// hold nothing are ignored.
 pub(super) fn imbalance(
     situation: &Situation,
     by: Balance,

@@ -1,5 +1,6 @@
-//! What a plan starts from: who may hold partitions, who holds them today, and what must stay where it is. Here requests are
-//! understood: names become nodes, and what cannot be asked for is refused. How partitions move is decided by others.
+//! The planner's input: the eligible nodes, the current holders, and the partitions that must not move.
+//!
+//! This module resolves the node names in a request and rejects invalid requests. The other modules decide the moves.
 
 use super::{Metadata, NodeId, OperationKind, PlanError, PlanRequest, Share};
 use crate::placement::{Around, Candidate};
@@ -9,18 +10,18 @@ use std::collections::{BTreeMap, BTreeSet};
 
 #[derive(Clone)]
 pub(super) struct Situation {
-    /// Nodes the request is about, those it leaves to us to find among them.
+    /// The nodes that the request applies to, including those selected implicitly.
     pub named: Vec<NodeId>,
-    /// Nodes that are to hold their share.
+    /// The nodes that are eligible to hold partitions.
     pub nodes: Vec<Candidate>,
-    /// Copies of a partition that are wanted, the primary's among them.
+    /// The desired replica set size, including the primary.
     pub replicas: usize,
-    /// Holders of each partition, the primary or who is waited for first.
+    /// The current holders of each partition. The first is the primary, or the node whose return is awaited.
     pub today: Vec<Vec<NodeId>>,
     pub around: Around,
-    /// Copies of partitions on nodes that are down and keep them.
+    /// For each partition, the replicas that stay on nodes that are down.
     pub down: BTreeMap<usize, Vec<NodeId>>,
-    /// Partitions nobody serves: none of their copies can be read.
+    /// Partitions without a live primary, whose data cannot be read.
     pub waiting: BTreeSet<usize>,
 }
 
@@ -63,7 +64,7 @@ impl Situation {
                 situation.waiting.insert(number);
                 situation.around.fixed.insert(number);
             }
-            // The primary, which is up, has one copy; so the plan has one to place at least.
+            // Leave room for the primary, so that the plan places at least one holder on a live node.
             let stays = |node: &&NodeId| full.contains(node) && !is_up(node);
             let down: Vec<NodeId> = holders.iter().filter(stays).take(replicas - 1).copied().collect();
             if !down.is_empty() {
@@ -95,7 +96,7 @@ impl Situation {
         self.around.fixed.contains(&partition)
     }
 
-    /// What an operator is to know who reads the plan.
+    /// Returns warnings about nodes that are down, unavailable partitions and too few nodes.
     pub fn warnings(&self, metadata: &Metadata) -> Vec<String> {
         let mut warnings = Vec::new();
         let count = |count: usize| if count == 1 { "1 partition".to_string() } else { format!("{count} partitions") };
@@ -157,7 +158,7 @@ fn named(metadata: &Metadata, request: &PlanRequest) -> Result<Vec<NodeId>, Plan
     }
 }
 
-/// The node of that name, or the names most like it.
+/// Returns the node called `name`. If there is none, the error suggests the most similar names.
 pub fn node_named<'a>(metadata: &'a Metadata, name: &str) -> Result<&'a NodeRecord, PlanError> {
     let found = metadata.nodes.values().find(|node| node.name == name);
     found.ok_or_else(|| {

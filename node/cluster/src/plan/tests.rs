@@ -1,4 +1,4 @@
-//! The planner's promises: shares are exact, no table that keeps to them copies less, a plan carried out leaves nothing to plan.
+//! Tests that plans give exact shares, use the minimum number of transfers, and leave nothing to move once executed.
 
 use super::*;
 use crate::failover::{Configuration, Registry};
@@ -17,7 +17,7 @@ fn zone_of(id: u64, zones: &[&str]) -> String {
     zones[id as usize % zones.len()].into()
 }
 
-/// A cluster whose every copy is in sync.
+/// Returns a cluster in which every replica is in sync.
 fn cluster(partitions: u16, replicas: u8, nodes: Vec<NodeRecord>) -> Metadata {
     let candidates: Vec<Candidate> = nodes
         .iter()
@@ -51,7 +51,7 @@ fn request(kind: OperationKind, nodes: &[&str]) -> PlanRequest {
     PlanRequest { kind, nodes, by: Balance::Count, pins: Vec::new(), to: None }
 }
 
-/// A load under which every node answered and holds so many bytes a partition.
+/// Returns a load in which every node responded and each partition has `bytes` bytes.
 fn known(metadata: &Metadata, bytes: u64) -> Load {
     let partition = PartitionLoad { bytes, uncopied_bytes: 0, ops: 10 };
     let nodes =
@@ -63,7 +63,7 @@ fn planned(metadata: &Metadata, request: &PlanRequest) -> Plan {
     plan(metadata, &known(metadata, 100), request).expect("is planned")
 }
 
-/// The cluster after the plan, with the nodes' shares as it means them.
+/// Returns the metadata after executing `plan`, including the changes to the nodes' shares.
 fn carried_out(metadata: &Metadata, plan: &Plan) -> Metadata {
     let moves = check(plan, metadata).expect("is as it was");
     let mut after = metadata.clone();
@@ -100,7 +100,7 @@ fn primaries_changed(plan: &Plan) -> usize {
     plan.moves.iter().filter(|each| each.from.first() != each.to.first()).count()
 }
 
-/// Primaries that change although their new node has a copy.
+/// Counts the primary changes in which the new primary already holds the partition.
 fn roles_changed(plan: &Plan) -> usize {
     plan.moves.iter().filter(|each| each.from.first() != each.to.first() && each.from.contains(&each.to[0])).count()
 }
@@ -109,8 +109,10 @@ fn ranges(table: &[Vec<NodeId>]) -> usize {
     1 + table.windows(2).filter(|pair| pair[0].first() != pair[1].first()).count()
 }
 
-/// The least number of copies that any table makes which gives every node its share, rounded down or up as is cheapest. Zones
-/// have their parts by their nodes, none more than its cap, and nodes share their zone's part. All weights are equal.
+/// Returns a lower bound on the transfers needed to give every node its share, with the cheapest rounding.
+///
+/// Each zone's share is proportional to its number of nodes, up to its cap, and is divided equally among its nodes. All
+/// weights must be equal.
 fn least(
     today: &BTreeMap<NodeId, usize>,
     nodes: &BTreeMap<NodeId, String>,
@@ -135,7 +137,7 @@ fn least(
         }
         full.extend(over);
     };
-    // What nodes of a zone keep of what they have when it holds so many.
+    // The number of existing assignments that a zone's nodes keep if the zone holds `part` in total.
     let kept = |zone: &String, part: usize| -> usize {
         let here = nodes.iter().filter(|(_, of)| *of == zone).map(|(id, _)| today.get(id).copied().unwrap_or(0));
         let (floor, up) = (part / size(zone), part % size(zone));
@@ -164,7 +166,7 @@ struct Step {
     flow: usize,
 }
 
-/// Follows a cluster from 3 over 4, 6 and 5 to 3 nodes, and checks each plan.
+/// Resizes a cluster from 3 nodes to 4, 6, 5 and back to 3, checking each plan.
 fn followed(replicas: u8, zones: &[&str]) -> Vec<Step> {
     let mut metadata = equal(3, replicas, zones);
     let mut steps = Vec::new();
@@ -206,7 +208,7 @@ fn followed(replicas: u8, zones: &[&str]) -> Vec<Step> {
         let again = planned(&after, &self::request(OperationKind::Rebalance, &[]));
         assert_eq!(again.moves, [], "nothing is left to move");
         let name = format!("{} to {} nodes", counts(&before, false).len(), nodes.len());
-        // A node of a single copy holds its share of primaries, whatever the zones.
+        // Without replicas, each node holds its share of primaries regardless of zones.
         let lower = match replicas {
             0 => nodes.keys().map(|id| (*id, String::new())).collect(),
             _ => nodes.clone(),
@@ -249,7 +251,7 @@ fn no_plan_copies_more_than_it_must() {
         for zones in [&["a"][..], &["a", "b"], &["a", "b", "c"], &["a", "b", "c", "d", "e"]] {
             for step in followed(replicas, zones) {
                 let name = format!("{replicas} further copies in {zones:?}, {}", step.name);
-                // Zones of unlike sizes can make it impossible to copy no more than nodes lack.
+                // With unequal zones, the minimum can exceed the sum of the nodes' deficits.
                 assert!(step.flow >= step.least, "{name}: {} is less than nodes lack", step.flow);
                 assert_eq!(step.made, step.flow, "{name}: of these, nodes lack {}", step.least);
                 assert!(step.roles <= step.changed && step.changed <= step.made + step.roles, "{name}");
@@ -263,7 +265,7 @@ fn failed(metadata: &Metadata, request: &PlanRequest) -> PlanError {
     plan(metadata, &Load::default(), request).expect_err("is no plan")
 }
 
-/// The node goes down: copies in sync take over, and it has none any more.
+/// Marks a node as down. Its in-sync replicas are promoted, and it leaves the in-sync sets.
 fn fail(metadata: &mut Metadata, id: u64) {
     metadata.nodes.entry(NodeId(id)).and_modify(|node| node.state = NodeState::Down);
     let registry = metadata.registry();
@@ -331,7 +333,7 @@ fn nodes_that_are_down_keep_what_they_have_and_what_waits_stays() {
     let mut metadata = equal(5, 1, &["a"]);
     fail(&mut metadata, 3);
     let kept = metadata.backups_of(NodeId(3)).count();
-    // Another goes with the only copies in sync of what was the first one's.
+    // A second node fails, which held the last in-sync data of some of the first node's partitions.
     fail(&mut metadata, 4);
     let waiting = metadata.table.iter().filter(|partition| partition.primary.is_none()).count();
     assert!(waiting > 0);
@@ -351,7 +353,7 @@ fn nodes_that_are_down_keep_what_they_have_and_what_waits_stays() {
         assert!(after.backups_of(NodeId(3)).count() + after.partitions_of(NodeId(3)).count() >= kept);
         check(&plan, &metadata).expect("can be carried out");
     }
-    // Its own drain is the exception: others are sent what it had, but for what only it had.
+    // Removing the node is the exception: its partitions move, except for those that have no primary.
     let plan = planned(&metadata, &request(OperationKind::Remove, &["n3"]));
     assert!(plan.moves.iter().all(|each| !each.to.contains(&"n3".to_string())));
     let left = plan.shares.iter().find(|share| share.node == "n3").expect("held something").replicas_after;
@@ -456,7 +458,7 @@ fn a_plan_is_checked_by_what_it_says() {
     assert!(check(&plan, &down).expect_err("is down").to_string().ends_with("which is down"));
 }
 
-/// Some partitions have much and most have little, as with Zipf's law, in no order of number.
+/// Returns a Zipf-like load, in which a few partitions are large and busy. Rank is unrelated to partition number.
 fn skewed(metadata: &Metadata) -> Load {
     let mut load = known(metadata, 0);
     let count = load.partitions.len();
@@ -568,7 +570,8 @@ proptest! {
         nodes in drawn(), replicas in 0u8..4, what in 0usize..3, pins in prop::collection::vec(0u16..64, 0..6),
         bytes in prop::collection::vec(0u64..1000, 64),
     ) {
-        // First all that are not new hold their share; then some fail, some are drained, and the new ones come.
+        // Start with a balanced cluster of the existing nodes. Then some fail, some are drained, and the new ones are
+        // added.
         let records: Vec<NodeRecord> = nodes.iter().zip(1u64..).map(|(drawn, id)| NodeRecord {
             weight: drawn.weight,
             share: if drawn.share == 0 { Share::Joined } else { Share::Full },
@@ -620,7 +623,7 @@ proptest! {
         }
         let again = self::plan(&after, &load, &request).expect("is planned");
         prop_assert_eq!(again.moves, vec![]);
-        // Bytes given and received are the nodes' before and after.
+        // The change in total memory usage is bounded by the size of the partitions.
         let sum = |used: fn(&dcache_protocol::operation::PlannedShare) -> u64| plan.shares.iter().map(used).sum::<u64>();
         let moved = sum(|share| share.used_bytes_after).abs_diff(sum(|share| share.used_bytes_before));
         prop_assert!(moved <= bytes.iter().sum::<u64>() * 5);

@@ -1,22 +1,25 @@
-//! The table in which every node has its share of bytes or of requests, not of partitions.
+//! Balancing by memory or by request rate instead of by partition count.
 //!
-//! Bytes are those of all copies a node holds; requests are those of its primaries, since these answer them. A node's target is
-//! its part of the total by weight, of bytes as far as its zone may hold so many copies. To hit it exactly would be a packing
-//! problem, and figures change while partitions move, so a node has its share when it is within 5 % of it, or within what
-//! partitions have on average, whichever is more.
+//! A node's bytes include its replicas. Its requests include only its primaries, which serve them. Its target is its
+//! weighted share of the total; for bytes, the zone limit also caps the target. Hitting the target exactly is a packing
+//! problem, and the metrics change while partitions move. A node therefore counts as balanced if it is within 5% of its
+//! target or within one average partition, whichever is larger.
 //!
-//! It is a greedy search that ends: first what must move goes, the largest first, to the node that has least for its weight (R.
-//! Graham's longest processing time first, 1969). Then, as long as a node is not within its bounds, one partition goes from a
-//! node above its target to one below: the largest that overshoots neither, or else the smallest that still brings them closer
-//! together; where there is none, two are exchanged. Each step makes the sum of squared distances less, so none is undone. Large
-//! partitions first means few moves, though not provably the fewest.
+//! The search is greedy. Partitions that must move go first, largest first, each to the node with the lowest load for
+//! its weight (R. Graham's longest processing time first, 1969). Then, while a node is out of tolerance, one partition
+//! moves from a node above its target to a node below. It is the largest that overshoots neither target, or else the
+//! smallest that still narrows the gap. If there is none, two partitions are exchanged. Each step reduces the sum of
+//! squared deviations, so the search terminates. Moving large partitions first needs few moves, though not provably the
+//! fewest.
 //!
-//! Requests follow the primary, so another copy is made primary where one holds at least half of what could be moved otherwise:
-//! that copies nothing.
+//! Requests follow the primary, and a switchover transfers no replicated data. A switchover is therefore preferred if
+//! it shifts at least half as much load as the best transfer.
 //!
-//! A partition that has more than the share of its node fits nowhere better. It stays, its node's target is what it has, and the
-//! others share the rest. Left out: numbers. By bytes a node may have few primaries, by requests a new node gets no copies but
-//! those it is primary of.
+//! A partition that exceeds its node's entire share fits no better elsewhere. It stays, it sets a minimum for that
+//! node's target, and the other nodes share the rest.
+//!
+//! Partition counts are not balanced here. When balancing by memory, a node may end up with few primaries; when
+//! balancing by requests, a new node receives only the partitions that it becomes the primary of.
 
 use super::count::holders;
 use super::situation::Situation;
@@ -25,13 +28,13 @@ use crate::placement::{targets, zone_cap};
 use dcache_protocol::sort::ColdSort;
 use std::collections::{BTreeMap, BTreeSet};
 
-/// How far from its share a node may be, in percent of it.
+/// Tolerated deviation of a node from its target, in percent.
 const TOLERANCE_PERCENT: i128 = 5;
 
 pub(super) struct Weighted {
-    /// Holders of each partition, the primary first.
+    /// The new holders of each partition, primary first.
     pub after: Vec<Vec<NodeId>>,
-    /// Partitions that have more than the share of the node they are on.
+    /// Partitions that alone exceed the share of their node.
     pub giants: Vec<Giant>,
 }
 
@@ -52,7 +55,7 @@ impl Giant {
     }
 }
 
-/// None when nothing is known of what is to be balanced.
+/// Balances the partitions by memory or request rate. Returns `None` if the measured total is zero.
 pub(super) fn place(situation: &Situation, load: &Load, by: Balance) -> Option<Weighted> {
     let mut table = LoadTable::new(situation, load, by);
     table.place_what_must_move();
@@ -64,17 +67,17 @@ pub(super) fn place(situation: &Situation, load: &Load, by: Balance) -> Option<W
     table.even_out();
     let after = (0..table.after.len()).map(|number| {
         let (primary, others) = (table.after[number].first().copied(), table.after[number].iter().skip(1));
-        // Those that are down are added there.
+        // `holders` adds back the replicas on nodes that are down.
         let others = others.filter(|node| table.numbers.contains_key(node)).copied().collect();
         holders(situation, number, primary, others)
     });
     Some(Weighted { after: after.collect(), giants })
 }
 
-/// What makes two nodes more even.
+/// A step that reduces the imbalance between two nodes.
 enum BalancingStep {
     One(usize),
-    /// The first goes, the second comes.
+    /// The overloaded node gives away the first partition and receives the second.
     Exchange(usize, usize),
 }
 
@@ -87,12 +90,12 @@ struct LoadTable<'a> {
     zones: BTreeMap<NodeId, &'a str>,
     zone_cap: usize,
     after: Vec<Vec<NodeId>>,
-    /// What each node has.
+    /// Each node's current load.
     held: Vec<i128>,
-    /// What it should have, and how far from that it may be.
+    /// Each node's target load. `tolerance` holds the permitted deviation.
     target: Vec<i128>,
     tolerance: Vec<i128>,
-    /// Partitions a node could give away.
+    /// The partitions that each node could give away.
     at: Vec<BTreeSet<usize>>,
     giants: BTreeSet<usize>,
 }
@@ -117,7 +120,7 @@ impl<'a> LoadTable<'a> {
         }
     }
 
-    /// What a node has of a partition.
+    /// Returns the load that `partition` puts on `node`.
     fn value(&self, partition: usize, node: NodeId) -> i128 {
         let (load, holders) = (self.load.of(partition), &self.after[partition]);
         match self.by {
@@ -127,7 +130,7 @@ impl<'a> LoadTable<'a> {
         }
     }
 
-    /// Whether a partition moves when the node gives away what is balanced.
+    /// Returns whether `node` can shed load by giving away `partition`.
     fn moves_with_donor(&self, partition: usize, node: NodeId) -> bool {
         match self.by {
             Balance::Load => self.after[partition].first() == Some(&node),
@@ -154,7 +157,7 @@ impl<'a> LoadTable<'a> {
         }
     }
 
-    /// Whether the zone has room for one more copy, were that of `without` not there.
+    /// Returns whether the zone of `node` can take another holder of `partition`, not counting the holder `without`.
     fn zone_has_capacity(&self, partition: usize, node: NodeId, without: Option<NodeId>) -> bool {
         let zone = self.zones[&node];
         let holders = self.after[partition].iter().filter(|other| Some(**other) != without);
@@ -163,7 +166,7 @@ impl<'a> LoadTable<'a> {
         here + elsewhere.filter(|other| *other == zone).count() < self.zone_cap
     }
 
-    /// Gives partitions to nodes that are to hold them where those that do are not, and as many copies as are wanted.
+    /// Moves partitions off ineligible nodes, and brings every replica set to the desired size.
     fn place_what_must_move(&mut self) {
         let mut missing: Vec<usize> = Vec::new();
         for partition in 0..self.after.len() {
@@ -210,13 +213,14 @@ impl<'a> LoadTable<'a> {
         }
     }
 
-    /// Compares what two nodes have, each for its weight.
+    /// Compares the loads of nodes `a` and `b` relative to their weights.
     fn for_weight(&self, of_a: i128, a: usize, of_b: i128, b: usize) -> std::cmp::Ordering {
         let weight = |number: usize| i128::from(self.situation.nodes[number].weight);
         (of_a * weight(b)).cmp(&(of_b * weight(a)))
     }
 
-    /// Of copies whose primary is to leave: by requests the one that has fewest for its weight, else the next in line.
+    /// Chooses a new primary if the old one is leaving. When balancing by requests, this is the holder with the lowest
+    /// load for its weight; otherwise it is the next in promotion order.
     fn choose_primary(&mut self, partition: usize) {
         let today = self.situation.today[partition].first();
         if self.by != Balance::Load || self.after[partition].first() == today {
@@ -229,7 +233,7 @@ impl<'a> LoadTable<'a> {
         }
     }
 
-    /// Sets targets and bounds; tells which partitions have more than the share of their node.
+    /// Computes the targets and tolerances. Returns the partitions that alone exceed the share of their node.
     fn aim(&mut self, total: i128) -> Vec<Giant> {
         let weight = |number: usize| i128::from(self.situation.nodes[number].weight);
         let weights: i128 = (0..self.nodes.len()).map(weight).sum();
@@ -262,7 +266,8 @@ impl<'a> LoadTable<'a> {
         giants
     }
 
-    /// What one zone can hold: a partition has so many copies there at most, but its primary can be anywhere.
+    /// Returns the maximum load of one zone. The zone limit caps its bytes but not its requests, because primaries can
+    /// be in any zone.
     fn most_in_zone(&self, total: i128) -> u64 {
         match self.by {
             Balance::Load => total as u64,
@@ -273,16 +278,16 @@ impl<'a> LoadTable<'a> {
         }
     }
 
-    /// How much more than its target a node has.
+    /// Returns a node's load minus its target.
     fn excess(&self, number: usize) -> i128 {
         self.held[number] - self.target[number]
     }
 
     fn even_out(&mut self) {
-        // Nodes for which nothing can be done, though others may have changed since: these are looked at again at the end.
+        // Nodes for which no step was found. They are retried at the end if other nodes have changed since.
         let mut stuck: BTreeSet<usize> = BTreeSet::new();
         let mut is_changed = false;
-        // Each step brings nodes nearer to their targets, so they end; the bound is for when they would not.
+        // Each step brings nodes closer to their targets, so the loop terminates. The bound is only a safeguard.
         for _ in 0..8 * self.after.len() {
             let outside = |number: &usize| self.excess(*number).abs() - self.tolerance[*number];
             let worst = (0..self.nodes.len()).filter(|number| outside(number) > 0 && !stuck.contains(number));
@@ -318,7 +323,7 @@ impl<'a> LoadTable<'a> {
         }
     }
 
-    /// Whether a partition can go from one node to another.
+    /// Returns whether `partition` may move from `giver` to `taker`.
     fn can_go(&self, partition: usize, giver: usize, taker: usize) -> bool {
         let (from, to) = (self.nodes[giver], self.nodes[taker]);
         match self.after[partition].contains(&to) {
@@ -327,13 +332,13 @@ impl<'a> LoadTable<'a> {
         }
     }
 
-    /// The partition that makes the two most even.
+    /// Finds the single move that best balances two nodes.
     fn one(&self, (giver, taker): (usize, usize)) -> Option<BalancingStep> {
         let (excess, lack) = (self.excess(giver), -self.excess(taker));
         let fits = excess.min(lack);
         let closer = excess + lack;
         let node = self.nodes[giver];
-        // Of those that fit the largest; of those that do not the smallest.
+        // Prefer the largest partition that fits, or else the smallest that does not.
         let rank = |value: i128| if value <= fits { (true, value) } else { (false, -value) };
         let mut best: [Option<((bool, i128), usize)>; 2] = [None, None];
         for partition in self.at[giver].iter().copied() {
@@ -342,7 +347,7 @@ impl<'a> LoadTable<'a> {
                 continue;
             }
             let is_held = self.after[partition].contains(&self.nodes[taker]);
-            // A backup is moved rather than a primary, with which clients go along.
+            // On a tie, move a replica rather than a primary, because moving a primary redirects clients.
             let is_better = |(other, number): ((bool, i128), usize)| {
                 let is_backup = |partition: usize| self.after[partition].first() != Some(&node);
                 (rank(value), is_backup(partition)) > (other, is_backup(number))
@@ -361,7 +366,7 @@ impl<'a> LoadTable<'a> {
         }
     }
 
-    /// Two partitions whose exchange makes the two most even.
+    /// Finds the exchange of two partitions that best balances two nodes.
     fn exchange(&self, (giver, taker): (usize, usize)) -> Option<BalancingStep> {
         let (excess, lack) = (self.excess(giver), -self.excess(taker));
         let fits = excess.min(lack);
@@ -375,7 +380,7 @@ impl<'a> LoadTable<'a> {
         let (gives, takes) = (values(giver), values(taker));
         let mut best: Option<(i128, usize, usize)> = None;
         for (value, goes) in gives.into_iter().filter(|(_, goes)| self.can_go(*goes, giver, taker)) {
-            // The smallest that may come so that not too much goes, and what follows it.
+            // Start at the smallest partition to receive that keeps the net transfer from overshooting.
             let first = takes.partition_point(|(other, _)| value - other > fits);
             let comes = takes[first..].iter().find(|(_, comes)| self.can_go(*comes, taker, giver));
             let Some((other, comes)) = comes else { continue };
@@ -392,7 +397,7 @@ impl<'a> LoadTable<'a> {
         self.leave(partition);
         let holders = &mut self.after[partition];
         match holders.iter().position(|node| *node == to) {
-            // It takes over, and the other stays a copy.
+            // The target is already a replica, so switch over and keep the old primary as a replica.
             Some(place) => holders.swap(0, place),
             None => holders.iter_mut().filter(|node| **node == from).for_each(|node| *node = to),
         }

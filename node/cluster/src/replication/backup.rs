@@ -1,4 +1,4 @@
-//! What a copy does with what the primary sends: entries, and in a full sync the pieces of its store.
+//! The replica's side of replication: appends log entries, and loads chunks during a full sync.
 
 use super::{Body, Entry, Position, Replica, ReplicaData, ReplicaOutput, broken};
 use crate::failover::Configuration;
@@ -19,7 +19,7 @@ impl Replica {
         let term = self.configuration.term;
         if self.cut_term != term {
             self.cut_term = term;
-            // Of an older term, and the new primary never had it.
+            // An entry is stale if it is from an older term and the new primary never had it.
             let is_stale = |position: Position| position.term < term && position.seq > term_start;
             if is_stale(self.log.last()) && !broken!(self, KeepsConflictingTail) {
                 self.discard(term_start);
@@ -39,7 +39,7 @@ impl Replica {
             match self.log.position(entry.position.seq) {
                 Some(held) if held == entry.position || broken!(self, KeepsConflictingTail) => continue,
                 Some(_) => self.discard(entry.position.seq - 1),
-                // Committed, applied and forgotten.
+                // The entry was already committed, applied and trimmed.
                 None if entry.position.seq <= self.log.base().seq => continue,
                 None => {}
             }
@@ -49,7 +49,7 @@ impl Replica {
             self.log.cut(through);
         }
         if std::mem::take(&mut self.awaits_sync) {
-            // One that was asked for before may still come, and would be older than what is here now.
+            // The sync requested earlier may still arrive, and would be older than the current data.
             self.attempt += 1;
         }
         self.commit_through(commit.min(through), out);
@@ -62,7 +62,7 @@ impl Replica {
         Body::Ack { seq, applied: self.applied, attempt: self.attempt, has_data: self.has_data(), config_version }
     }
 
-    /// Tells a primary that may wait for this copy to act on what is agreed.
+    /// Reports this replica's configuration version to the primary, if the primary may be waiting for it.
     pub(super) fn ack_config_version(&self, out: &mut Vec<ReplicaOutput>) {
         let Configuration { term, primary, in_sync, moving, .. } = &self.configuration;
         let is_awaited = moving.is_some() || !in_sync.contains(&self.me);
@@ -75,13 +75,14 @@ impl Replica {
         }
     }
 
-    /// A place of this log that the primary's has, if it goes back so far.
+    /// Returns a position that the primary's log also contains unless it has been trimmed, or `None` if this replica
+    /// has no data.
     fn known(&self) -> Option<Position> {
         let known = || self.log.position(self.commit).unwrap_or(self.log.base());
         (self.data != ReplicaData::None).then(known)
     }
 
-    /// Throws away what comes after an entry.
+    /// Discards the entries after sequence number `after`.
     fn discard(&mut self, after: u64) {
         self.discarded += self.log.last().seq.saturating_sub(after);
         self.log.cut(after);
@@ -92,7 +93,7 @@ impl Replica {
         Body::Behind { known, attempt: self.attempt }
     }
 
-    /// What is committed goes into the store.
+    /// Advances the commit point to `seq` and applies the newly committed entries.
     fn commit_through(&mut self, seq: u64, out: &mut Vec<ReplicaOutput>) {
         self.commit = self.commit.max(seq);
         self.apply(self.commit, out);
@@ -106,7 +107,7 @@ impl Replica {
         }
     }
 
-    /// A piece of the primary's store. What is asked for is one sync after the other, so what names another is of no use.
+    /// Loads one chunk of the primary's store. Only one sync runs at a time, so chunks from other attempts are ignored.
     #[expect(clippy::too_many_arguments, reason = "a message taken apart")]
     pub(super) fn load(
         &mut self,
@@ -131,7 +132,7 @@ impl Replica {
             return Some(Body::Loaded { attempt, index: due - 1 });
         }
         if index > due {
-            // One between was lost or overtaken, and none is sent twice.
+            // A chunk was lost or reordered. Chunks are never resent, so restart the sync.
             return self.request_new_sync(out);
         }
         if index == 0 {
@@ -140,7 +141,7 @@ impl Replica {
             self.log.begin(start);
         }
         if as_of < self.applied && !broken!(self, LoadsOldChunk) {
-            // Entries that came after it was read are in the store, and would give way to what was before them.
+            // The store has entries newer than this chunk, which would overwrite them with old values.
             return self.request_new_sync(out);
         }
         out.push(ReplicaOutput::Load(state));
@@ -149,7 +150,7 @@ impl Replica {
         Some(if self.has_data() { self.ack(self.log.last().seq) } else { Body::Loaded { attempt, index } })
     }
 
-    /// All data is there when everything is applied that any of the chunks may have.
+    /// Completes the sync once the log is applied up to the last write that any chunk may contain.
     fn finish_sync(&mut self) {
         if let ReplicaData::Some { end: Some(end), .. } = self.data
             && (self.applied >= end || broken!(self, WholeBeforeEnd))
@@ -159,7 +160,7 @@ impl Replica {
         }
     }
 
-    /// The sync that is awaited or runs will not be finished.
+    /// Abandons the requested or running sync, if any, and returns the request for a new one.
     pub(super) fn request_new_sync(&mut self, out: &mut Vec<ReplicaOutput>) -> Option<Body> {
         match self.data {
             ReplicaData::Some { .. } => self.clear(out),

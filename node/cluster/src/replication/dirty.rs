@@ -1,23 +1,24 @@
-//! Which keys have writes that are not committed: by the keys' hashes, the seq of the last one. A table of its own since it is
-//! asked for each read and told of each write.
+//! Tracks keys with uncommitted writes, mapping each key's hash to the sequence number of its last write.
 //!
-//! What is committed needs no removal: a seq that is committed holds nobody up. It goes when the table is full, so that the table
-//! is as big as there were uncommitted writes at a time.
+//! This is a specialised hash table because every read queries it and every write updates it. Committed entries block
+//! no reads, so they are removed lazily, when the table fills up. The table's size therefore follows the number of
+//! concurrent uncommitted writes.
 
-/// Slots at least, once there are any.
+/// Minimum number of slots once the table is allocated.
 const SLOTS: usize = 32;
 
-/// Open addressing over a power of two of slots; seq 0: free.
+/// An open-addressing table with a power-of-two number of slots. Sequence number 0 marks a free slot.
 #[derive(Debug, Default)]
 pub struct Dirty {
     slots: Vec<(u64, u64)>,
     used: usize,
-    /// The slots of before, to be the next ones.
+    /// The previous allocation, reused by the next rebuild.
     spare: Vec<(u64, u64)>,
 }
 
 impl Dirty {
-    /// The last seq of a key, or 0, or one that is committed.
+    /// Returns the sequence number of the last write to `key`. Without an uncommitted write, returns 0 or a committed
+    /// sequence number.
     pub fn seq(&self, key: u64) -> u64 {
         if self.slots.is_empty() { 0 } else { self.slots[self.place(key)].1 }
     }
@@ -26,7 +27,7 @@ impl Dirty {
         (self.slots, self.used, self.spare) = (Vec::new(), 0, Vec::new());
     }
 
-    /// `commit`: seqs up to here need not be remembered.
+    /// Records a write to `key`. Entries up to `commit` may be dropped.
     pub fn note(&mut self, key: u64, seq: u64, commit: u64) {
         if (self.used + 1) * 2 > self.slots.len() {
             self.renew(commit);
@@ -36,10 +37,10 @@ impl Dirty {
         self.slots[place] = (key, seq);
     }
 
-    /// The slot of a key, or a free one; half of them are.
+    /// Returns the slot of `key`, or the free slot for it. At least half of the slots are always free.
     fn place(&self, key: u64) -> usize {
         let mask = self.slots.len() - 1;
-        // The partition was chosen by some of the hash's bits: all of its keys have these in common.
+        // Remix the hash, because all keys of a partition share the bits that selected the partition.
         let mixed = key.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
         let mut at = mixed as usize & mask;
         while self.slots[at].1 != 0 && self.slots[at].0 != key {
@@ -60,7 +61,7 @@ impl Dirty {
             let place = self.place(slot.0);
             self.slots[place] = *slot;
         }
-        // One of very many writes is not kept for those few that come after them.
+        // Do not keep a large allocation left over from a burst of writes.
         self.spare = if old.len() > size * 2 { Vec::new() } else { old };
     }
 }

@@ -1,19 +1,19 @@
-//! The entries a copy knows still, and how many bytes they are. Left out: when they may be forgotten.
+//! The in-memory replication log and its size accounting. The caller decides when to trim it.
 
 use super::{Entry, Position};
 use std::collections::VecDeque;
 
-/// What an entry costs besides its effect's bytes: its place here, and its part of what effects share.
+/// Memory overhead per entry: its slot in the log, plus its share of the effects' shared allocation.
 const ENTRY_BYTES: u64 = (size_of::<Logged>() + 2 * size_of::<usize>()) as u64;
 
 #[derive(Debug)]
 struct Logged {
     entry: Entry,
-    /// Bytes of all entries up to this one, since the log was begun.
+    /// The cumulative size of all entries up to and including this one, since the log was last restarted.
     through: u64,
 }
 
-/// What comes after `base`, without gaps.
+/// A contiguous sequence of entries that follows `base`.
 #[derive(Debug, Default)]
 pub struct Log {
     base: Position,
@@ -26,7 +26,7 @@ pub fn cost(entry: &Entry) -> u64 {
 }
 
 impl Log {
-    /// Where the log begins: entries up to here are in the store alone.
+    /// Returns the position after which the log starts. Entries up to it exist only in the store.
     pub fn base(&self) -> Position {
         self.base
     }
@@ -39,7 +39,7 @@ impl Log {
         self.entries.back().map_or(0, |logged| logged.through - self.base_through)
     }
 
-    /// Nothing is known any more; what comes next comes after there.
+    /// Discards all entries and restarts the log after `base`.
     pub fn begin(&mut self, base: Position) {
         *self = Log { base, ..Log::default() };
     }
@@ -57,7 +57,7 @@ impl Log {
         self.entries.get(self.index(seq)?).map(|logged| &logged.entry)
     }
 
-    /// The entry at a seq, or what the log begins after; none: it is not known any more, or not yet.
+    /// Returns the position at `seq`, which may be the base. Returns `None` if `seq` was trimmed or is beyond the end.
     pub fn position(&self, seq: u64) -> Option<Position> {
         if seq == self.base.seq {
             return Some(self.base);
@@ -74,7 +74,7 @@ impl Log {
         self.entries.range(from..).map(|logged| &logged.entry)
     }
 
-    /// Bytes of the entries after one place and up to another.
+    /// Returns the size of the entries after `after`, up to and including `to`.
     pub fn bytes_between(&self, after: u64, to: u64) -> u64 {
         let through = |seq: u64| {
             let index = seq.checked_sub(self.base.seq + 1).map(|index| (index as usize).min(self.entries.len()));
@@ -86,12 +86,12 @@ impl Log {
         through(to).saturating_sub(through(after))
     }
 
-    /// Forgets what comes after a place.
+    /// Removes the entries after `seq`.
     pub fn cut(&mut self, seq: u64) {
         self.entries.truncate(seq.saturating_sub(self.base.seq) as usize);
     }
 
-    /// Forgets entries up to a place, as long as the log is more than so many bytes.
+    /// Removes the oldest entries, up to sequence number `up_to`, while the log is larger than `bytes`.
     pub fn forget(&mut self, up_to: u64, bytes: u64) {
         while self.bytes() > bytes && self.entries.front().is_some_and(|first| first.entry.position.seq <= up_to) {
             if let Some(first) = self.entries.pop_front() {

@@ -1,16 +1,16 @@
-//! A partition on its way to other nodes, at its primary.
+//! The primary's side of a partition move.
 //!
 //! ```text
-//!   the new copies come in sync, as learners do ─► what is not copied is carried to the successor ─► parked ─► Transfer
-//!   the successor, now primary: all copies it is to have are in sync ─► Settle
+//! old primary:  new replicas sync as learners ─► unreplicated keys go to the successor ─► writes pause ─► Transfer
+//! new primary:  all target nodes are in sync ─► Settle
 //! ```
 //!
-//! Entries of namespaces without copies are in no backup, and go along by the log: from the moment the move is known the host
-//! records what is done to them too, addressed to the successor, and it tells the log what there is already, piece by piece
-//! ([`ReplicaOutput::ReadUnreplicated`]), each piece under the lock under which such entries change. So the log has every one of them in order,
-//! and once all of it is committed the successor has them. Whoever else gets the log passes over them.
+//! Keys in unreplicated namespaces exist only on the primary, and are transferred through the log. Once the move is
+//! known, the caller logs writes to those keys too, addressed to the successor. It also logs the existing keys chunk by
+//! chunk ([`ReplicaOutput::ReadUnreplicated`]), holding the lock that protects them. The log therefore contains all of
+//! these keys in write order, and the successor has them once the log is committed. Other replicas skip these entries.
 //!
-//! Left out: which partitions move and when (`operation`), how fast the host reads.
+//! [`crate::operation`] decides which partitions move and when. The caller paces the reads.
 
 use super::primary::NextChunk;
 use super::{Replica, ReplicaOutput};
@@ -18,20 +18,21 @@ use crate::failover::{Change, Member};
 use dcache_protocol::NodeId;
 use std::time::Duration;
 
-/// Bytes of log that the successor has not acknowledged beyond which nothing more is carried.
+/// Unacknowledged log bytes at the successor at which the transfer of unreplicated keys pauses.
 const AHEAD_BYTES: u64 = 1 << 20;
 
-/// What is not copied on its way to a successor.
+/// The state of a transfer of unreplicated keys to the successor.
 #[derive(Debug)]
 pub(super) struct Carry {
     pub to: Member,
     next: NextChunk,
-    /// The log up to here has all of it, once nothing is left to be read.
+    /// The sequence number at which the transfer is complete. Valid once all chunks have been read.
     end: u64,
 }
 
 impl Replica {
-    /// The node to which, as long as this copy is primary, what is done in namespaces without copies is to be recorded too.
+    /// Returns the future primary if this node is the primary of a moving partition. Writes to unreplicated namespaces
+    /// must then be logged for that node too.
     pub fn addressee(&self) -> Option<NodeId> {
         let first = *self.configuration.moving.as_ref()?.to.first()?;
         (self.is_primary() && first != self.me.node).then_some(first)
@@ -42,7 +43,8 @@ impl Replica {
         self.configuration.in_sync.iter().copied().find(|member| member.node == node)
     }
 
-    /// One more step of the move, if there is one: what is to be proposed, unless it is that this copy parks.
+    /// Advances the move, pausing this primary once the successor is ready. Returns `Settle` if the move can be
+    /// completed.
     pub(super) fn move_on(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) -> Option<Change> {
         let moving = self.configuration.moving.as_ref().filter(|_| self.is_primary())?;
         let is_in_sync = |node: &NodeId| self.configuration.in_sync.iter().any(|member| member.node == *node);
@@ -68,7 +70,8 @@ impl Replica {
 
     pub(super) fn carry_on(&mut self, to: Member, out: &mut Vec<ReplicaOutput>) {
         if self.carry.as_ref().is_none_or(|carry| carry.to != to) {
-            // At the end of an earlier move that it has not heard of yet, it drops what it was carried.
+            // Wait until the successor has the current configuration. Otherwise it would drop the transferred keys on
+            // learning that an earlier move has ended.
             if !self.is_up_to_date(to) {
                 return;
             }
@@ -87,12 +90,13 @@ impl Replica {
         }
     }
 
-    /// Whether a piece of the rest that was asked for is still to be told the log.
+    /// Returns whether a requested chunk of unreplicated keys is still needed.
     pub fn wants_unreplicated(&self, to: Member) -> bool {
         self.carry.as_ref().is_some_and(|carry| carry.to == to && carry.next == NextChunk::Reading)
     }
 
-    /// The piece that [`ReplicaOutput::ReadUnreplicated`] asked for is in the log. `next`: where the one after it begins; none: it was the last.
+    /// Records that the chunk requested by [`ReplicaOutput::ReadUnreplicated`] is in the log. `next` is the cursor of
+    /// the following chunk, or `None` after the last.
     pub fn carried(&mut self, to: Member, next: Option<u64>, out: &mut Vec<ReplicaOutput>) {
         if !self.wants_unreplicated(to) {
             return;
@@ -105,8 +109,8 @@ impl Replica {
         self.carry_on(to, out);
     }
 
-    /// What was carried to a copy that is not in sync any more, or not the successor, is void. `has_gaps`: it may have been neither
-    /// for a while.
+    /// Discards the transfer if its target is no longer the in-sync successor. Also does so if `has_gaps` is set,
+    /// because a missed configuration may have interrupted it.
     pub(super) fn keep_carry(&mut self, has_gaps: bool) {
         let is_continuation = |carry: &Carry| !has_gaps && self.successor() == Some(carry.to);
         if !self.carry.as_ref().is_some_and(is_continuation) {

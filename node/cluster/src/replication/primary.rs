@@ -1,4 +1,5 @@
-//! What the primary knows of the other copies and sends them: the log, within bounds, and its store to those that lack it.
+//! The primary's side of replication: tracks each peer's progress, sends the log with flow control, and runs full
+//! syncs.
 
 use super::{
     BATCH, Body, DOUBLED_MAX, EffectBytes, Position, REPROPOSE_AFTER, RESEND_AFTER, Replica, ReplicaOutput,
@@ -7,96 +8,106 @@ use super::{
 use crate::failover::{Change, Member};
 use std::time::Duration;
 
-/// What a primary knows of another copy.
+/// The primary's view of one peer.
 #[derive(Debug)]
 pub(super) struct ReplicaProgress {
     member: Member,
-    /// In sync or learning. Who is neither is remembered for `floor`, until its node comes back as another member.
+    /// Whether the peer is in sync or a learner. Other peers are kept only for their `floor`, until their node
+    /// restarts.
     is_wanted: bool,
-    /// Has the log up to here; none: it was not heard of in this term, or is to get everything anew.
+    /// The highest acknowledged sequence number. `None` if the peer has not responded in this term or needs a full
+    /// sync.
     acked: Option<u64>,
-    /// Has in its store what came up to here.
+    /// The highest sequence number applied to the peer's store.
     applied: u64,
-    /// It has said so, after all syncs begun for it.
+    /// Whether the peer has reported a complete store since its last sync started.
     has_data: bool,
-    /// The newest version that it has said it acts on, and its attempt then. None: it does not say that.
+    /// The newest configuration version that the peer has reported, and its attempt number at that time. `None` if it
+    /// reports no version.
     config_version: Option<(u64, u64)>,
-    /// The last entry sent.
+    /// The sequence number of the last entry sent.
     sent: u64,
-    /// When the last message went out, and since when an answer is due.
+    /// The time of the last message sent. `silent_since` is the time since which a response has been outstanding.
     sent_at: Duration,
     silent_since: Duration,
-    /// Attempts below may have cost it its data: what it said of that before does not count.
+    /// The lowest attempt number for which a report of a complete store is trusted. A sync may have cleared the store
+    /// since an earlier report.
     floor: u64,
-    /// The log it was given begins after this.
+    /// The sequence number after which the peer's log starts, as set by its last full sync.
     begins: u64,
     sync: Option<Sync>,
-    /// Syncs that fell silent since one came to its end.
+    /// The number of syncs that have timed out since one last completed.
     silent_syncs: u32,
-    /// It is in sync and what it has does not fit, so it was sent all of the log; since when.
+    /// The time at which the whole log was first resent, if this in-sync peer has rejected an `Append`.
     rewound_at: Option<Duration>,
 }
 
-/// The store on its way to a learner.
+/// A full sync in progress to one learner.
 #[derive(Debug)]
 struct Sync {
     attempt: u64,
-    /// The end of the log before the first piece was read: from here on the learner needs the log.
+    /// The end of the log before the first chunk was read. The learner needs all later entries.
     start: Position,
-    /// Chunks sent, and those of them that were acknowledged.
+    /// The number of chunks sent. `loaded` is the number acknowledged.
     sent: u64,
     loaded: u64,
-    /// What comes next.
+    /// The state of the next chunk.
     next: NextChunk,
-    /// The end of the log when the host began to read the piece it reads now.
+    /// The last sequence number when the caller started reading the current chunk.
     reads_as_of: Option<u64>,
-    /// When something was sent or came back last. Time counts only while chunks are on their way: a host that reads late is
-    /// not the learner's fault.
+    /// The time of the last progress. The timeout runs only while chunks are in flight, so slow reads on the primary do
+    /// not abort the sync.
     progress_at: Duration,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum NextChunk {
-    /// The host reads a piece.
+    /// The caller has been asked to read the chunk.
     Reading,
-    /// To be read from there.
+    /// The chunk starts at this cursor and has not been requested yet.
     From(u64),
     Nothing,
 }
 
 impl ReplicaProgress {
-    /// Nothing it has counts any more.
+    /// Forgets the peer's progress and aborts its sync.
     pub(super) fn lose(&mut self) {
         (self.acked, self.applied, self.has_data, self.sync) = (None, 0, false, None);
     }
 
-    /// Entries after this must be kept for it, if any.
+    /// Returns the sequence number after which entries must be kept for this peer, if any.
     fn needs(&self) -> Option<u64> {
         let start = self.sync.as_ref().map(|sync| sync.start.seq);
         self.acked.or(start).filter(|_| self.is_wanted)
     }
 }
 
-/// How far a copy is behind the primary.
+/// The replication lag of one peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Lag {
+    /// The peer.
     pub member: Member,
-    /// Entries it has not acknowledged; all there are, when nothing was heard of it.
+    /// Number of entries that the peer has not acknowledged. This is all of them if it has not responded yet.
     pub unacknowledged: u64,
-    /// Entries it is not known to have in its store.
+    /// Number of entries that the peer is not known to have applied.
     pub unapplied: u64,
+    /// The peer's progress towards the in-sync set.
     pub sync_state: SyncState,
 }
 
+/// A peer's progress towards the in-sync set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SyncState {
+    /// The peer is in the committed in-sync set.
     InSync,
-    /// Counts already, and is proposed.
+    /// The peer has been proposed for the in-sync set, and commits already wait for it.
     Pending,
-    /// Gets the store; so many chunks it has.
+    /// The peer is receiving a full sync.
     Syncing {
+        /// The number of chunks that the peer has loaded.
         chunks: u64,
     },
+    /// The peer is not in sync, and no full sync is running.
     Learner,
 }
 
@@ -136,17 +147,17 @@ impl Replica {
         }
     }
 
-    /// Members in sync besides this one.
+    /// Returns the in-sync members other than this one.
     fn others(&self) -> impl Iterator<Item = Member> + '_ {
         self.configuration.in_sync.iter().copied().filter(|member| *member != self.me)
     }
 
-    /// Whom commits wait for.
+    /// Returns the members that commits wait for.
     pub(super) fn counted(&self) -> impl Iterator<Item = Member> + '_ {
         self.others().chain(self.pending)
     }
 
-    /// Whether commits wait for it.
+    /// Returns whether commits wait for `member`.
     fn counts(&self, member: Member) -> bool {
         self.pending == Some(member) || self.configuration.in_sync.contains(&member)
     }
@@ -175,12 +186,13 @@ impl Replica {
         }
     }
 
-    /// How far each other copy is, as the primary knows it; empty on a backup.
+    /// Returns the lag of every peer. Empty unless this node is the primary.
     pub fn lags(&self) -> impl Iterator<Item = Lag> + '_ {
         let peers = if self.is_primary() { &self.peers[..] } else { &[] };
         peers.iter().filter(|peer| peer.is_wanted).map(|peer| self.lag_of(peer))
     }
 
+    /// Returns the lag of `member`, or `None` if it is not a peer or this node is not the primary.
     pub fn lag(&self, member: Member) -> Option<Lag> {
         self.peer(member).filter(|_| self.is_primary()).map(|peer| self.lag_of(peer))
     }
@@ -201,7 +213,7 @@ impl Replica {
             && self.peers.iter().filter(|peer| peer.is_wanted).all(is_level)
     }
 
-    /// Sends what is new; to be called after a batch of writes, and after messages, and by [`Replica::tick`].
+    /// Sends new entries to the peers. Call this after a batch of writes or messages; [`Replica::tick`] also calls it.
     pub fn flush(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         if !self.is_primary() {
             return;
@@ -227,11 +239,11 @@ impl Replica {
         match peer.acked {
             Some(acked) if resends && acked < peer.sent => peer.sent = acked,
             Some(_) if peer.sent < end || (resends && (peer.applied < commit || is_late)) => {}
-            // Not heard of yet: ask whether it has what this log ends with.
+            // The peer has not responded yet, so probe whether it has the end of this log.
             None if resends => peer.sent = end,
             _ => return,
         }
-        // What is not in the log any more cannot be sent: from where it can go on, its answer says.
+        // Trimmed entries cannot be sent. Probe at the end of the log instead; the peer's response gives its position.
         let Some(mut previous) = self.log.position(peer.sent).or_else(|| {
             peer.sent = end;
             self.log.position(end)
@@ -267,7 +279,7 @@ impl Replica {
         }
     }
 
-    /// Time passes: sends again what was not answered, and proposes what is due.
+    /// Handles timeouts: resends unacknowledged entries and proposes any configuration change that is due.
     pub fn tick(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         if !self.is_primary() {
             return;
@@ -278,8 +290,8 @@ impl Replica {
         self.propose_next(now, out);
     }
 
-    /// What is due, unless it was proposed a moment ago. To be called also when something happened that a partition on its way
-    /// may have waited for: while it is parked, its clients wait too.
+    /// Proposes the next configuration change, unless one was proposed recently. Also call this after any event that a
+    /// move may be waiting for, because clients wait while the primary is paused.
     pub(super) fn propose_next(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         let settles = self.move_on(now, out);
         if self.proposed_at.is_some_and(|at| now.saturating_sub(at) < REPROPOSE_AFTER) {
@@ -298,7 +310,7 @@ impl Replica {
         self.propose(now, change, out);
     }
 
-    /// Who counts and had better not.
+    /// Returns a member that commits wait for but that should leave the in-sync set.
     fn leaving(&self, now: Duration) -> Option<Member> {
         let end = self.log.last().seq;
         let counted = || self.counted();
@@ -306,7 +318,7 @@ impl Replica {
             return counted().next();
         }
         let is_silent = |member: &Member| {
-            // One that was about to join and is gone is not sent anything any more.
+            // A pending member that has gone away is no longer a peer, and counts as silent.
             self.peer(*member).is_none_or(|peer| {
                 let awaited = peer.acked.is_none_or(|acked| acked < end);
                 let since = peer.rewound_at.unwrap_or(peer.silent_since).min(peer.silent_since);
@@ -340,7 +352,7 @@ impl Replica {
         let peer = &mut self.peers[index];
         let is_running = peer.sync.as_ref().is_some_and(|sync| sync.attempt == attempt);
         if !counts && !is_running && attempt < peer.floor {
-            // Said before that sync was given up, or not knowing that it was.
+            // The peer sent this before it learned that the sync was aborted.
             out.push(ReplicaOutput::Send(from, self.message(Body::GivenUp { attempt })));
             return;
         }
@@ -351,13 +363,14 @@ impl Replica {
                 (peer.acked, peer.sent) = (Some(peer.acked.unwrap_or(0).max(known.seq)), known.seq);
                 self.flush(now, out);
             }
-            // It has all that this log begins after, for it has all that is committed.
+            // An in-sync peer has every committed entry, including the log's base, so resend from there.
             None if counts && now.saturating_sub(peer.sent_at) >= RESEND_AFTER => {
                 peer.rewound_at.get_or_insert(now);
                 (peer.acked, peer.sent) = (Some(peer.acked.unwrap_or(0).max(base)), base);
                 self.flush(now, out);
             }
-            // Others' entries that are missing here must not come back by way of a sync that is none.
+            // Start a full sync, unless this primary is lossy: the entries that it lost must not come back from other
+            // replicas.
             None if !counts && !is_running && !must_be_alone => {
                 peer.silent_since = now;
                 peer.lose();
@@ -371,15 +384,16 @@ impl Replica {
         }
     }
 
-    /// Whether a piece that was asked for is still to be read.
+    /// Returns whether a requested chunk is still needed.
     pub fn wants_chunk(&self, to: Member, attempt: u64) -> bool {
         let sync = self.peer(to).filter(|_| self.is_primary()).and_then(|peer| peer.sync.as_ref());
         sync.is_some_and(|sync| sync.attempt == attempt && sync.next == NextChunk::Reading)
     }
 
-    /// The host is about to read a piece that was asked for; false: it is not wanted any more. A host that reads while others
-    /// write must say so: until [`Replica::send_chunk`] the learner is sent no entries, for what is written meanwhile may be
-    /// missing in the piece, and would be undone by it.
+    /// Records that the caller is about to read a requested chunk. Returns `false` if the chunk is no longer needed.
+    ///
+    /// This call is required if writes can run during the read. No entries are sent to the learner until
+    /// [`Replica::send_chunk`], because the chunk may miss concurrent writes and would overwrite them.
     pub fn begin_chunk(&mut self, to: Member, attempt: u64) -> bool {
         let as_of = self.log.last().seq;
         let is_wanted = self.wants_chunk(to, attempt);
@@ -391,8 +405,10 @@ impl Replica {
         is_wanted
     }
 
-    /// The piece that [`ReplicaOutput::ReadChunk`] asked for, of the store as it is now. `next`: where the one after it begins; none:
-    /// this is the last. A walk may tell an entry twice, and must tell every entry that was there all the time.
+    /// Sends the chunk requested by [`ReplicaOutput::ReadChunk`]. `next` is the cursor of the following chunk, or
+    /// `None` for the last.
+    ///
+    /// The scan may return an entry twice, but must return every entry that exists throughout the scan.
     pub fn send_chunk(
         &mut self,
         now: Duration,
@@ -409,7 +425,7 @@ impl Replica {
         let Some(index) = self.index_of(to) else { return };
         let Some(sync) = self.peers[index].sync.as_mut() else { return };
         let reads_as_of = sync.reads_as_of.take();
-        // The piece has all that was written before it was read, and nothing that was written after now.
+        // The chunk contains every write up to `as_of`, and none after `last`.
         let as_of = reads_as_of.unwrap_or(last);
         if sync.sent == sync.loaded {
             sync.progress_at = now;
@@ -456,7 +472,7 @@ impl Replica {
                     peer.silent_syncs = 0;
                 }
                 if peer.acked.is_none() {
-                    // The log it begins with the first chunk.
+                    // The first chunk restarts the learner's log at `start`.
                     (peer.acked, peer.sent) = (Some(sync.start.seq), sync.start.seq);
                 }
                 self.read_on(index, out);
@@ -466,7 +482,7 @@ impl Replica {
         }
     }
 
-    /// Chunks that nothing came back for: the learner begins anew.
+    /// Aborts the syncs whose chunks have timed out, so that their learners start again.
     fn end_silent_syncs(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         for index in 0..self.peers.len() {
             let peer = &mut self.peers[index];
@@ -481,7 +497,7 @@ impl Replica {
         }
     }
 
-    /// Where a peer on its way needs the log from.
+    /// Returns the lowest sequence number after which a peer still needs the log.
     pub(super) fn needed_by_peers(&self) -> u64 {
         self.peers.iter().filter_map(ReplicaProgress::needs).min().unwrap_or(u64::MAX)
     }
@@ -490,14 +506,15 @@ impl Replica {
         self.is_primary() && self.peers.iter().any(|peer| peer.sync.is_some())
     }
 
-    /// The log became too long for those that are still on their way. Their next word is answered by that.
+    /// Aborts the syncs whose log entries have been trimmed. The learner is notified in response to its next message.
     pub(super) fn end_syncs_without_log(&mut self) {
         let base = self.log.base().seq;
         let lacks = |peer: &&mut ReplicaProgress| peer.sync.is_some() && peer.needs().is_some_and(|needs| needs < base);
         self.peers.iter_mut().filter(lacks).for_each(ReplicaProgress::lose);
     }
 
-    /// `(attempt, seq)`: the sync the peer is at or would ask for next, and the end of the log it has.
+    /// Handles an acknowledgement. `attempt` is the peer's current or next sync, and `seq` is the last entry that it
+    /// has.
     pub(super) fn acked(
         &mut self,
         now: Duration,
@@ -512,7 +529,7 @@ impl Replica {
         let peer = &mut self.peers[index];
         let is_running = peer.sync.as_ref().is_some_and(|sync| sync.attempt == attempt);
         match has_data {
-            // From before it was sent another store.
+            // This acknowledgement predates a later full sync.
             true if attempt < peer.floor => return,
             true => (peer.sync, peer.has_data) = (None, true),
             false if is_running => peer.has_data = false,
@@ -533,16 +550,17 @@ impl Replica {
         }
     }
 
-    /// A learner that has caught up counts from now on, and is proposed.
+    /// Admits a learner that has caught up: commits start waiting for it, and it is proposed for the in-sync set.
     fn take_in(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         if self.pending.is_some() || self.parked.is_some() || self.must_be_alone() {
             return;
         }
-        // What was there when the term began may have been acknowledged.
+        // Entries from before this term may have been acknowledged to clients.
         let needed = self.commit.max(self.term_start);
         let has_all = |peer: &ReplicaProgress| {
             let has_data = peer.has_data || broken!(self, ExpandsBeforeEnd);
-            // A log that begins after something that others in sync lack could not follow one of these as primary.
+            // The learner's log must start at a committed entry. Otherwise it could not follow a promoted replica that
+            // lacks that entry.
             has_data && peer.begins <= self.commit && peer.acked.is_some_and(|acked| acked >= needed)
         };
         let is_learner = |peer: &ReplicaProgress| {
@@ -556,7 +574,8 @@ impl Replica {
         }
     }
 
-    /// Whether an acknowledgement is not older than what was heard before. It may be of a copy that its node has dropped since.
+    /// Records the peer's configuration version. Returns `false` for an acknowledgement that is older than a previous
+    /// one, which may come from a replica that the node has since dropped.
     pub(super) fn is_current(&mut self, from: Member, config_version: Option<u64>, attempt: u64) -> bool {
         let Some(index) = self.index_of(from) else { return false };
         let (reported, known) =
@@ -568,12 +587,12 @@ impl Replica {
         true
     }
 
-    /// Whether another copy acts on something older than this one does, and may drop what it has when it goes on.
+    /// Returns whether `peer` has an older configuration than this node. It may drop its data when it catches up.
     fn is_late(&self, peer: &ReplicaProgress) -> bool {
         peer.config_version.is_some_and(|(config_version, _)| config_version < self.configuration.version)
     }
 
-    /// Whether something waits for a copy to act on what is agreed.
+    /// Returns whether a move or an admission is waiting for `member` to apply the current configuration.
     fn is_awaited(&self, member: Member) -> bool {
         self.configuration.moving.is_some() || !self.configuration.in_sync.contains(&member)
     }

@@ -1,10 +1,11 @@
-//! Copies that talk to each other in one test's hands, and what each rule is for. Under faults: `tests/sim`.
+//! Tests each replication rule with replicas that exchange messages in memory. Fault injection tests are in
+//! `tests/sim`.
 
 use super::*;
 use dcache_protocol::{Incarnation, NodeId};
 use std::collections::BTreeMap;
 
-/// Bytes of a piece of the store.
+/// Size of a full-sync chunk, in bytes.
 const CHUNK: usize = 3;
 
 fn member(node: u64) -> Member {
@@ -33,11 +34,11 @@ fn effect(byte: u8) -> EffectBytes {
     EffectBytes::copy_from_slice(&[byte])
 }
 
-/// Copies that hand each other every message at once, and the stores they fill: effects one after the other.
+/// A group of replicas with instant message delivery. Each store is the concatenation of its applied effects.
 struct Pair {
     replicas: BTreeMap<Member, (Replica, Vec<u8>)>,
     proposed: Vec<Change>,
-    /// Pieces of what is in no other copy that were asked for.
+    /// The requested chunks of unreplicated keys.
     unreplicated: Vec<(Member, Option<u64>)>,
 }
 
@@ -76,7 +77,7 @@ impl Pair {
         seq
     }
 
-    /// What is due at a moment goes out, and everything that follows from it.
+    /// Ticks `node` at `now` and processes all resulting messages.
     fn tick(&mut self, node: u64, now: Duration) {
         let mut out = Vec::new();
         self.of(node).tick(now, &mut out);
@@ -124,7 +125,7 @@ fn a_write_is_committed_when_every_copy_in_sync_has_it() {
     let primary = pair.of(1);
     assert_eq!(primary.watermark(ms(0), 1), Some(seq));
     assert!(primary.read(ms(0), 7).is_ok_and(|seq| seq <= primary.commit()));
-    // The backup learns of the commit with the next message, and has it in its store from then on.
+    // The replica learns of the commit from the next message, and only then applies the entry.
     assert!(pair.store(2).is_empty());
     pair.tick(1, ms(200));
     assert_eq!(pair.store(2), [7]);
@@ -143,7 +144,7 @@ fn a_learner_gets_the_store_in_pieces_and_counts_before_it_is_agreed_to_be_in_sy
     pair.tick(1, ms(100));
     assert_eq!(pair.store(2), (1..=20).collect::<Vec<u8>>());
     assert_eq!(pair.proposed, [Change::Expand(member(2))]);
-    // Something else was agreed before that: it is proposed again though nobody writes.
+    // Another change was committed first. The proposal is repeated even without new writes.
     pair.configure(&configuration(1, 1, 2, Some(1), &[1]), &[2]);
     pair.tick(1, ms(150));
     assert_eq!(pair.proposed, [Change::Expand(member(2)), Change::Expand(member(2))]);
@@ -234,7 +235,7 @@ fn the_last_copy_in_sync_keeps_what_it_has_while_nobody_is_primary() {
     pair.configure(&configuration(1, 3, 3, Some(1), &[1]), &[]);
     assert!(pair.of(1).serves(ms(0)));
     assert_eq!(pair.store(1), [7]);
-    // Replaced by another, it has what that may not have.
+    // Once replaced, the node discards its store, because the new primary may lack its last write.
     pair.write(1, 8);
     pair.configure(&configuration(1, 3, 4, Some(1), &[1, 2]), &[]);
     pair.write(1, 9);
@@ -268,9 +269,9 @@ fn messages_of_an_older_term_are_refused_and_of_a_newer_one_make_it_ask() {
     assert_eq!(out, [ReplicaOutput::FetchConfiguration]);
 }
 
-// ---- Full syncs.
+// Full syncs.
 
-/// A primary of one partition, to which a test says what the others would.
+/// A primary whose peers are simulated by the test.
 struct Primary {
     replica: Replica,
     out: Vec<ReplicaOutput>,
@@ -319,7 +320,7 @@ fn bodies(out: &[ReplicaOutput]) -> Vec<&Body> {
     sent.map(|message| &message.body).collect()
 }
 
-/// Seqs of the entries of each message.
+/// Returns the sequence numbers of the entries in each `Append`.
 fn appended(out: &[ReplicaOutput]) -> Vec<Vec<u64>> {
     let entries = |body: &&Body| match body {
         Body::Append { entries, .. } => Some(entries.iter().map(|entry| entry.position.seq).collect()),
@@ -367,7 +368,7 @@ fn so_many_chunks_are_on_their_way_and_a_slow_host_does_not_end_a_sync() {
     assert_eq!(reads(&primary.receive(5100, 2, Body::Loaded { attempt: 3, index: 1 })), [Some(13)]);
     let lag = primary.replica.lag(member(2)).expect("a learner");
     assert_eq!((lag.sync_state, lag.unacknowledged), (SyncState::Syncing { chunks: 2 }, 0));
-    // Nothing comes back: a new one, which the learner asks for.
+    // The sync times out, and the learner requests a new one.
     assert!(!bodies(&primary.tick(5399)).contains(&&Body::GivenUp { attempt: 3 }));
     assert!(bodies(&primary.tick(5400)).contains(&&Body::GivenUp { attempt: 3 }));
     assert_eq!(bodies(&primary.receive(5401, 2, behind(3))), [&Body::GivenUp { attempt: 3 }]);
@@ -430,7 +431,7 @@ fn what_a_copy_said_before_its_sync_does_not_count() {
     assert_eq!(proposals(&primary.receive(1, 2, ack(last, 3, true))), [], "it may have emptied its store since");
     assert_eq!(proposals(&primary.receive(2, 2, Body::Loaded { attempt: 3, index: 0 })), []);
     assert_eq!(proposals(&primary.receive(3, 2, ack(last, 3, false))), []);
-    // Nor when it was not wanted for a while.
+    // The old acknowledgement is also ignored after the learner was removed and added again.
     let configuration = primary.replica.configuration().clone();
     primary.commit(&configuration, &[]);
     primary.commit(&configuration, &[2]);
@@ -454,7 +455,7 @@ fn a_member_in_sync_is_sent_the_log_and_never_a_store() {
     assert_eq!((reads(&out), appended(&out)), (vec![], vec![vec![11]]), "all that is committed it has");
     let out = primary.receive(201, 2, Body::Behind { known, attempt: 1 });
     assert!(out.is_empty(), "not again and again: {out:?}");
-    // One that has not even that is of no use.
+    // A member that lacks committed entries is removed from the in-sync set.
     primary.receive(300, 2, Body::Behind { known: None, attempt: 1 });
     assert_eq!(proposals(&primary.tick(600)), [Change::Shrink(member(2))]);
 }
@@ -486,7 +487,7 @@ fn a_member_in_sync_that_holds_up_too_long_a_log_is_proposed_to_leave() {
     }
     primary.tick(0);
     primary.receive(1, 2, ack(20, 1, true));
-    // Slow, and not silent.
+    // Node 3 is slow but still responds.
     primary.receive(250, 3, ack(2, 1, true));
     primary.replica.trim(500, 10_000);
     assert_eq!(proposals(&primary.tick(250)), []);
@@ -545,7 +546,7 @@ fn it_is_idle_when_everyone_has_everything() {
     assert!(!primary.replica.is_idle(), "one is to be taken in");
 }
 
-/// A copy that asked for a sync, and what it does with what comes.
+/// A learner that has requested a full sync, with its primary simulated by the test.
 struct Learner {
     replica: Replica,
     attempt: u64,
@@ -638,7 +639,7 @@ fn a_new_term_or_word_of_the_primary_ends_a_sync() {
     assert!(!learner.replica.has_data() && learner.replica.last() == Position::default());
 }
 
-// ---- Lossy copies.
+// Lossy replicas.
 
 #[test]
 fn a_lossy_copy_serves_when_no_other_can_bring_back_what_it_lost() {
@@ -655,7 +656,7 @@ fn a_lossy_copy_serves_when_no_other_can_bring_back_what_it_lost() {
     pair.configure(&configuration(1, 2, 3, Some(2), &[2]), &[3]);
     assert!(pair.of(2).serves(ms(0)) && !pair.of(2).is_lossy());
     assert_eq!(pair.of(2).read(ms(0), 7), Ok(pair.of(2).commit()), "nobody else is waited for");
-    // What another copy had is no longer part of the log, be it all there was.
+    // Even a fully caught-up replica cannot resume from the log, and needs a full sync.
     let mut out = Vec::new();
     let body = Body::Behind { known: Some(last), attempt: 1 };
     pair.of(2).receive(ms(120), Message { from: member(3), generation: 1, term: 2, body }, &mut out);
@@ -690,7 +691,7 @@ fn a_read_is_confirmed_by_an_entry_that_nobody_had_been_sent_before_it() {
     pair.carry_out(member(1), sent);
     pair.tick(1, ms(102));
     assert_eq!((pair.of(1).commit(), pair.store(2)), (3, &[7][..]), "it changes nothing");
-    // The other one has taken over, and this one has not heard of it.
+    // Node 2 has been promoted, but node 1 does not know it yet.
     let (mut out, mut responses) = (Vec::new(), Vec::new());
     pair.of(2).configure(ms(103), &configuration(1, 2, 2, Some(2), &[1, 2]), Vec::new(), &mut out);
     let seq = pair.of(1).confirm(ms(0)).expect("knows no better");
@@ -710,7 +711,7 @@ fn a_read_is_confirmed_by_an_entry_that_nobody_had_been_sent_before_it() {
     assert_eq!(alone, pair.of(1).commit(), "nobody could take over from one that is alone");
 }
 
-/// From node 1 alone to node 2 alone.
+/// Returns the configuration of a move from node 1 to node 2, without replicas.
 fn on_its_way(version: u64, primary: u64, in_sync: &[u64]) -> Configuration {
     let moving = crate::failover::Moving { from: vec![NodeId(1)], to: vec![NodeId(2)] };
     let replicas = vec![NodeId(1), NodeId(2)];
@@ -724,7 +725,7 @@ fn a_partition_that_moves_takes_along_what_is_in_no_other_copy_before_it_is_hand
     let mut primary = Replica::alone(member(1), &alone);
     primary.renew(ms(1000));
     assert!(primary.serves(ms(0)), "without a break");
-    // Two pieces are there already.
+    // The store already contains two effects.
     pair.replicas.insert(member(1), (primary, vec![1, 2]));
     pair.configure(&on_its_way(2, 1, &[1]), &[2]);
     assert_eq!(pair.of(1).addressee(), Some(NodeId(2)));
@@ -758,7 +759,7 @@ fn what_was_carried_to_a_successor_that_fell_behind_is_carried_again() {
     pair.configure(&on_its_way(2, 1, &[1, 2]), &[]);
     pair.tick(1, ms(100));
     pair.of(1).carried(member(2), None, &mut Vec::new());
-    // It was taken out of the set and came back, by a sync that emptied its store perhaps.
+    // The successor leaves and rejoins the in-sync set, possibly through a full sync that cleared its store.
     pair.configure(&on_its_way(3, 1, &[1]), &[2]);
     pair.configure(&on_its_way(4, 1, &[1, 2]), &[]);
     pair.tick(1, ms(300));
@@ -766,7 +767,7 @@ fn what_was_carried_to_a_successor_that_fell_behind_is_carried_again() {
     assert!(pair.of(1).serves(ms(300)));
 }
 
-/// What node 2 says of all there is, acting on this version.
+/// Returns an acknowledgement from a caught-up peer at configuration `version`.
 fn ack_with_version(version: u64) -> Body {
     Body::Ack { seq: 0, applied: 0, attempt: 1, has_data: true, config_version: Some(version) }
 }
@@ -800,7 +801,7 @@ fn nothing_is_carried_to_a_successor_that_has_an_earlier_move_to_end() {
     };
     assert_eq!(unreplicated(primary.receive(0, 2, ack_with_version(3))), 0);
     assert_eq!(unreplicated(primary.receive(1, 2, ack_with_version(5))), 1);
-    // This node did not hear of the end of that move, and of the beginning of the next.
+    // The primary missed the configuration between the end of that move and the start of the next.
     primary.commit(&on_its_way(7, 1, &[1, 2]), &[]);
     assert_eq!(unreplicated(primary.receive(2, 2, ack_with_version(7))), 1);
 }

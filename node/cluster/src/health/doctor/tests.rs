@@ -1,4 +1,4 @@
-//! Each check is made true once, and none of them is in a cluster that is well.
+//! Tests that each doctor check can be triggered, and that none fires on a healthy cluster.
 
 use super::*;
 use dcache_protocol::checks::CHECKS;
@@ -54,7 +54,7 @@ fn row(name: &str, share: f64) -> UsageRow {
     serde_json::from_value(row).expect("a row")
 }
 
-/// What is found once something was changed.
+/// Applies `change` to a healthy cluster and returns the IDs of the checks that fire.
 fn found(change: impl FnOnce(&mut Vec<NodeReport>, &mut PartitionTable, &mut Usage, &mut LargestKeys)) -> Vec<String> {
     let mut reports = ["n1", "n2", "n3"].map(report).to_vec();
     let mut table = PartitionTable { epoch: Epoch(1), ops_a_second: vec![100; 64], ..PartitionTable::default() };
