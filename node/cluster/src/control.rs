@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_is_published_once() {
+    fn metadata_change_is_published_once() {
         let before = Arc::new(cluster(3));
         let mut control = ControlMachine::new(before.clone());
         let mut after = (*before).clone();
@@ -127,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_is_reported_and_published_once() {
+    fn leader_is_reported_and_published_once() {
         let metadata = Arc::new(cluster(3));
         let mut control = ControlMachine::new(metadata.clone());
         let leader = Some(NodeId(3));
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_without_a_name_yet_is_not_reported_as_missing() {
+    fn leader_report_waits_for_its_name() {
         let alone = Arc::new(Metadata::standalone(node(1, 1)));
         let mut control = ControlMachine::new(alone.clone());
         let leader = Some(NodeId(3));

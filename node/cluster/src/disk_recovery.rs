@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_file_of_those_in_sync_counts_once_all_of_them_are_back() {
+    fn newest_file_wins_once_in_sync_nodes_return() {
         let (all, some) = (killed(&[1, 2, 3]), killed(&[1, 3]));
         let of = [(1, Some((false, 7))), (2, Some((false, 9))), (3, Some((false, 5)))];
         assert_eq!(decided(&all, 1, &of), Some(Some((NodeId(2), false))));
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn partitions_are_unserved_until_their_file_is_read() {
+    fn partition_is_unserved_until_its_file_is_loaded() {
         let unserved = |metadata: &Metadata, id| {
             let Unserved { reading, waiting } = Unserved::of(metadata, process(metadata, id));
             (reading, waiting)
@@ -272,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_complete_file_needs_nobody_else() {
+    fn complete_file_is_used_without_waiting() {
         let metadata = killed(&[2, 3]);
         assert_eq!(decided(&metadata, 1, &[(2, Some((true, 3))), (3, None)]), Some(Some((NodeId(2), true))));
         let behind = [(2, None), (3, Some((true, 99)))];
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_flushed_stays_gone() {
+    fn flushed_data_is_not_recovered() {
         let metadata = killed(&[1, 2, 3]);
         assert_eq!(decided(&metadata, 1, &[(1, None), (2, None), (3, Some((true, 99)))]), Some(None));
         let last = killed(&[3]);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn that_a_partition_was_empty_counts_only_for_who_was_in_sync_until_then() {
+    fn empty_marker_counts_only_if_complete() {
         let metadata = killed(&[1, 2]);
         let mut stored = files(&metadata, &[(1, Some((true, 7))), (2, Some((false, 5)))]);
         let empty = stored.get_mut(&process(&metadata, 1)).expect("it answered");
@@ -305,7 +305,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_was_only_cut_off_serves_again_whoever_reads_a_file() {
+    fn returning_in_sync_node_cancels_disk_recovery() {
         let mut metadata = killed(&[3]);
         let (mut waiting, files) = (LostSince::default(), files(&metadata, &[(3, Some((false, 5)))]));
         waiting.step(Duration::ZERO, &metadata, &BTreeMap::new());
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn who_reads_is_left_to_it_and_who_cannot_is_replaced() {
+    fn reader_is_replaced_only_if_it_fails() {
         let mut metadata = killed(&[1, 2]);
         let of = [(1, Some((false, 7))), (2, Some((false, 9)))];
         let command = LostSince::default().step(Duration::ZERO, &metadata, &files(&metadata, &of)).expect("decided");

@@ -90,7 +90,7 @@ mod tests {
     }
 
     #[test]
-    fn events_are_numbered_bounded_and_counts_near_each_other_are_one() {
+    fn events_are_numbered_bounded_and_coalesced() {
         let mut events = EventLog::default();
         events.record(1000, NewEvent::of_node(EventKind::NodeUp, "n1"));
         events.record(2000, in_sync("n1", 3));

@@ -478,7 +478,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_primary_gives_way_to_a_copy_in_sync() {
+    fn in_sync_replica_replaces_dead_primary() {
         let (mut configuration, mut registry) = three();
         let term = configuration.term;
         expire(&mut configuration, &mut registry, member(1, 10));
@@ -487,7 +487,7 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_copy_is_in_sync_no_more_and_takes_nothing_over() {
+    fn expired_replica_is_not_promoted() {
         let (mut configuration, mut registry) = three();
         expire(&mut configuration, &mut registry, member(2, 20));
         assert_eq!((configuration.primary, configuration.in_sync.clone()), (Some(member(1, 10)), vec![member(1, 10)]));
@@ -498,7 +498,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_copy_in_sync_is_waited_for_and_serves_again() {
+    fn last_in_sync_node_serves_when_it_returns() {
         let (mut configuration, mut registry) = three();
         expire(&mut configuration, &mut registry, member(1, 10));
         expire(&mut configuration, &mut registry, member(2, 20));
@@ -510,7 +510,7 @@ mod tests {
     }
 
     #[test]
-    fn of_copies_lost_at_once_any_that_comes_back_serves() {
+    fn any_simultaneously_expired_node_can_resume_serving() {
         for (gone, back) in [(1, 2), (2, 1)] {
             let (mut configuration, mut registry) = three();
             let both = [member(1, 10), member(2, 20)];
@@ -528,7 +528,7 @@ mod tests {
     }
 
     #[test]
-    fn a_copy_that_is_left_takes_over_when_others_are_lost_at_once() {
+    fn surviving_replica_is_promoted_after_simultaneous_failures() {
         let (mut configuration, mut registry) = three();
         let version = configuration.version;
         configuration.change(version, member(1, 10), Change::Expand(member(3, 30)), &registry).expect("alive");
@@ -539,7 +539,7 @@ mod tests {
     }
 
     #[test]
-    fn when_all_that_was_in_sync_is_gone_the_partition_begins_anew() {
+    fn partition_restarts_empty_after_losing_in_sync_nodes() {
         let (mut configuration, mut registry) = three();
         expire(&mut configuration, &mut registry, member(1, 10));
         expire(&mut configuration, &mut registry, member(2, 20));
@@ -575,7 +575,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_gives_nothing_up_before_all_is_there() {
+    fn move_keeps_old_holders_until_complete() {
         let (mut moved, registry) = moving();
         let (one, four) = (member(1, 10), member(4, 40));
         assert_eq!((&moved.replicas, moved.in_sync.len()), (&ids(&[1, 2, 4]), 2));
@@ -592,7 +592,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_that_ends_early_ends_where_its_primary_is() {
+    fn cancelled_move_follows_the_current_primary() {
         let (mut moved, mut registry) = moving();
         let (one, two, four) = (member(1, 10), member(2, 20), member(4, 40));
         let mut back = moved.clone();
@@ -610,7 +610,7 @@ mod tests {
     }
 
     #[test]
-    fn a_move_goes_on_after_a_failover_wherever_that_leads() {
+    fn move_continues_after_failover() {
         let (mut moved, mut registry) = moving();
         let (one, two, four) = (member(1, 10), member(2, 20), member(4, 40));
         expire(&mut moved, &mut registry, one);
@@ -622,7 +622,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_compared_and_set() {
+    fn stale_or_invalid_changes_are_rejected() {
         let (mut configuration, registry) = three();
         let (primary, version) = (member(1, 10), configuration.version);
         let before = configuration.clone();

@@ -277,7 +277,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_lost_node_is_named_with_its_slots() {
+    fn lost_node_is_reported_with_its_slots() {
         let nodes = [
             node("n1", NodeState::Up, true, 100),
             node("n2", NodeState::Down, false, 100),
@@ -292,7 +292,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_node_whose_log_stopped_serves_and_is_no_voter_to_count_on() {
+    fn node_with_stopped_log_is_not_a_voter() {
         let mut nodes = ["n1", "n2", "n3"].map(|name| node(name, NodeState::Up, true, 100));
         let report = NodeReport { log_stopped: Some("No space left on device".into()), ..NodeReport::default() };
         nodes[1].report = Some(report);
@@ -303,7 +303,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_node_that_refuses_writes_is_told_as_long_as_it_is_full() {
+    fn rejected_writes_are_reported_while_node_is_full() {
         let found = |of_node: u64, of_namespace: u64, memory_max_bytes, refused| {
             let namespace = NamespaceStats {
                 name: "a".into(),
@@ -328,7 +328,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_clock_that_is_off_is_named() {
+    fn clock_offset_is_reported() {
         let found = |clock_ahead_ms| {
             let mut nodes = ["n1", "n2", "n3"].map(|name| node(name, NodeState::Up, true, 100));
             nodes[1].report = Some(NodeReport { clock_ahead_ms, ..NodeReport::default() });
@@ -344,7 +344,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn missing_copies_are_told_and_partitions_that_wait_are_critical() {
+    fn missing_replicas_degrade_and_unavailable_partitions_are_critical() {
         let up = [node("n1", NodeState::Up, true, 100)];
         let found = |replicas| {
             let (health, findings) = assess(ClusterSnapshot { nodes: &up, replicas, ..snapshot() });
@@ -362,7 +362,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_node_that_started_again_serves_nothing_before_it_took_its_place() {
+    fn restarted_node_is_unavailable_until_registered() {
         let mut nodes = ["n1", "n2", "n3"].map(|name| node(name, NodeState::Up, true, 100));
         nodes[1].restarted = true;
         let (health, findings) = assess(ClusterSnapshot { nodes: &nodes, ..snapshot() });
@@ -372,7 +372,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_voter_that_is_gone_counts_until_another_one_votes() {
+    fn removed_voter_is_reported_until_replaced() {
         let nodes = ["n1", "n2"].map(|name| node(name, NodeState::Up, true, 100));
         let (health, findings) = assess(ClusterSnapshot { nodes: &nodes, voters_gone: 1, ..snapshot() });
         assert_eq!((health, findings[0].check.as_str()), (Health::Degraded, "META-04"));
@@ -380,7 +380,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn levels_add_up() {
+    fn health_follows_the_most_severe_finding() {
         let up = node("n1", NodeState::Up, true, 100);
         assert_eq!(checks(std::slice::from_ref(&up), true), (Health::Healthy, vec![]));
         assert_eq!(checks(std::slice::from_ref(&up), false).0, Health::Critical);

@@ -451,7 +451,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_go_to_the_leader_or_to_everyone() {
+    fn heartbeats_go_to_leader_or_all_nodes() {
         let mut heartbeats = Heartbeats::new(node(1), cluster());
         let everyone = [2, 3].map(|id| HeartbeatOutput::Send { to: NodeId(id) });
         let leads = [HeartbeatOutput::Send { to: NodeId(3) }];
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_waits_for_leases_granted_before_its_election_and_for_those_of_a_lead_in_between() {
+    fn new_leader_waits_for_all_earlier_leases() {
         let mut heartbeats = Heartbeats::new(node(1), cluster());
         let expire = |id| HeartbeatOutput::Propose(Command::Expire { node: NodeId(id), incarnation: Incarnation(id) });
         let leads = |term, quiet| Input::Leadership {
@@ -490,7 +490,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_is_granted_once_a_majority_confirmed_the_lead_after_the_heartbeat_came() {
+    fn lease_requires_confirmation_started_after_the_heartbeat() {
         let mut heartbeats = leader();
         assert_eq!(step(&mut heartbeats, 10, heartbeat_from(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
         assert_eq!(step(&mut heartbeats, 11, heartbeat_from(2, 3)), [], "it came after the question");
@@ -506,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_that_come_soon_after_one_another_are_confirmed_together() {
+    fn close_heartbeats_share_one_confirmation() {
         let mut heartbeats = leader();
         let confirmed = |round| Input::Confirmed { round, upon: Some(cluster()) };
         let granted = |request_id| HeartbeatOutput::Respond { request_id, lease: Some(Epoch(1)) };
@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn time_passes_seldom_while_all_are_heard() {
+    fn ticks_are_infrequent_unless_a_node_is_silent() {
         let mut heartbeats = leader();
         step(&mut heartbeats, 4990, heartbeat_from(2, 2));
         step(&mut heartbeats, 4990, heartbeat_from(3, 3));
@@ -541,7 +541,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_not_confirmed_grants_nothing_itself_included() {
+    fn unconfirmed_leader_grants_no_leases() {
         let mut heartbeats = leader();
         assert_eq!(step(&mut heartbeats, 10, TICKED), [HeartbeatOutput::Confirm { round: 1 }], "its own heartbeat");
         assert_eq!(step(&mut heartbeats, 20, heartbeat_from(1, 2)), []);
@@ -557,7 +557,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_counts_once_the_node_acts_on_what_it_was_granted_upon() {
+    fn lease_takes_effect_after_its_epoch_is_applied() {
         let mut heartbeats = Heartbeats::new(node(2), cluster());
         let newer = |epoch| Arc::new(Metadata { epoch: Epoch(epoch), ..(*cluster()).clone() });
         let completed = |ms, epoch| Input::Response { sent: at(ms), leads: true, lease: Some(Epoch(epoch)) };
@@ -576,7 +576,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_expires_who_is_silent() {
+    fn leader_expires_silent_nodes() {
         let mut heartbeats = leader();
         step(&mut heartbeats, 1000, heartbeat_from(1, 2));
         step(&mut heartbeats, 1000, Input::Confirmed { round: 1, upon: Some(cluster()) });
@@ -588,7 +588,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_that_is_cut_off_judges_nobody_and_hears_all_out_when_it_is_back() {
+    fn isolated_leader_expires_nothing_until_grace_period_ends() {
         let mut heartbeats = leader();
         let proposals =
             |out: Vec<HeartbeatOutput>| out.into_iter().filter(|output| matches!(output, HeartbeatOutput::Propose(_)));
@@ -614,7 +614,7 @@ mod tests {
     }
 
     #[test]
-    fn a_standalone_node_beats_for_nobody() {
+    fn standalone_node_sends_no_heartbeats() {
         let mut heartbeats = Heartbeats::new(node(1), Arc::new(Metadata::standalone(node(1))));
         assert_eq!(step(&mut heartbeats, 5000, TICKED), []);
     }

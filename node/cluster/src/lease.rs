@@ -79,7 +79,7 @@ mod tests {
     const LEASE: Duration = TIMEOUT.lease();
 
     #[test]
-    fn a_lease_is_over_for_its_holder_before_the_leader_says_so() {
+    fn lease_expires_on_holder_before_leader() {
         let clock = |true_ms: u64, per_mille: u64| Duration::from_micros(true_ms * per_mille);
         let rates = [(980, 1020), (1000, 1000), (1020, 980), (980, 980)];
         let cases = [TIMEOUT, FailureTimeout::MAX].into_iter().flat_map(|timeout| rates.map(|rates| (timeout, rates)));
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_waits_for_the_leases_of_earlier_ones() {
+    fn new_leader_waits_for_earlier_leases() {
         let now = Duration::from_secs(100);
         let mut leases = Leases::lead(now);
         assert!(!leases.is_over(NODE, now + LEASE, TIMEOUT));

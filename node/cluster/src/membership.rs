@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_node_expires_after_its_lease_and_not_before() {
+    fn silent_node_expires_only_after_its_lease() {
         let metadata = two_nodes();
         let mut membership = Membership::default();
         assert!(membership.expired(at(9000), &metadata).is_none(), "a follower judges nobody");
@@ -195,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_hears_everyone_out_and_judges_who_stays_silent_together() {
+    fn new_leader_expires_silent_nodes_together_after_grace() {
         let mut metadata = two_nodes();
         for id in [3, 4] {
             metadata.nodes.insert(NodeId(id), node(id, id * 10));
@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_just_joined_is_not_judged_by_its_silence_before() {
+    fn new_node_gets_a_full_lease_period() {
         let mut metadata = two_nodes();
         let mut membership = Membership::default();
         membership.lead(at(0), at(0));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_to_expire_gets_no_lease_until_it_registered_again() {
+    fn expiring_node_gets_no_lease_until_reregistered() {
         let mut metadata = two_nodes();
         let mut membership = Membership::default();
         membership.lead(at(0), at(0));
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn a_restarted_or_moved_or_returned_node_registers() {
+    fn restarted_or_returning_node_is_registered() {
         let mut metadata = two_nodes();
         let mut membership = Membership::default();
         membership.lead(at(0), at(0));
@@ -267,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_of_another_process_do_not_renew_the_registered_one() {
+    fn heartbeat_from_another_process_does_not_renew_lease() {
         let metadata = two_nodes();
         let mut membership = Membership::default();
         membership.lead(at(0), at(0));

@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn moves_begin_in_turns_as_many_as_a_node_may_have_under_way() {
+    fn moves_start_in_rounds_up_to_concurrency_limit() {
         // Each move counts as at least 4 MiB, so a round takes 750 ms.
         let pace = Pace { rate_bytes: 16 << 20, moves_at_once: 3, guard_p99_us: 0 };
         // The new node takes part in every move.

@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_layout_is_one_run_a_node() {
+    fn initial_layout_has_one_run_per_node() {
         for count in 1..=20 {
             let table = place(1024, &equal(count), &[]);
             assert_eq!(ranges(&table), count as usize);
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_divide_evenly_is_spread_over_zones() {
+    fn remainder_is_spread_across_zones() {
         let nodes = [node(1, 100, "a"), node(2, 100, "a"), node(3, 100, "b"), node(4, 100, "b"), node(5, 100, "c")];
         let quotas = quotas(1027, &nodes, &BTreeMap::new());
         assert_eq!(quotas.values().map(|q| usize::from(*q)).sum::<usize>(), 1027);
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_moves_exactly_the_newcomers_share() {
+    fn join_moves_exactly_the_new_nodes_share() {
         for (before, partitions) in [(3u64, 1024u16), (10, 1024), (3, 16384)] {
             let today = place(partitions, &equal(before), &[]);
             let next = place(partitions, &equal(before + 1), &today);
@@ -385,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leave_moves_exactly_the_leavers_share() {
+    fn leave_moves_exactly_the_leaving_nodes_share() {
         let today = place(1024, &equal(10), &[]);
         let stay: Vec<Candidate> = equal(10).into_iter().filter(|node| node.id != NodeId(4)).collect();
         let moves = moves(&today, &place(1024, &stay, &today));
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_is_written_as_runs_and_its_length_is_bounded() {
+    fn table_is_run_length_encoded_and_bounded() {
         #[derive(Serialize, Deserialize)]
         struct Table(#[serde(with = "runs")] Vec<Assignment>);
         let table = place(16384, &equal(3), &[]);
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_of_no_weight_holds_nothing() {
+    fn zero_weight_node_holds_nothing() {
         let today = place(64, &equal(3), &[]);
         let nodes = [node(1, 100, ""), node(2, 0, ""), node(3, 100, "")];
         assert_eq!(counts(&place(64, &nodes, &today)), BTreeMap::from([(NodeId(1), 32), (NodeId(3), 32)]));
@@ -436,7 +436,7 @@ mod tests {
     }
 
     #[test]
-    fn the_comparison_with_the_bare_ring_is_true() {
+    fn documented_ring_comparison_is_accurate() {
         let changes = [(3, 4), (10, 11), (100, 101), (100, 99)];
         let rows = [1024, 16384].map(|partitions| changes.map(|(before, after)| row(partitions, before, after)));
         let table: String = rows.iter().flatten().map(|row| format!("//! {row}\n")).collect();
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_do_not_change_by_themselves_nor_without_nodes() {
+    fn placement_is_stable_and_empty_without_nodes() {
         let table = place(1024, &equal(7), &[]);
         assert_eq!(place(1024, &equal(7), &table), table);
         assert_eq!(place(4, &[], &[]), vec![Assignment::default(); 4]);
@@ -454,7 +454,7 @@ mod tests {
         #![proptest_config(ProptestConfig::with_cases(96))]
 
         #[test]
-        fn every_change_is_whole_balanced_minimal_and_the_same_everywhere(
+        fn placement_is_complete_balanced_minimal_and_deterministic(
             before in clusters(), after in clusters(), power in 4u32..11
         ) {
             let partitions = 1u16 << power;

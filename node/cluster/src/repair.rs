@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_stays_away_is_replaced_and_one_that_comes_back_in_time_is_not() {
+    fn voter_is_replaced_only_after_the_grace_period() {
         let (mut metadata, mut repair) = (cluster(4), Repair::default());
         let log = members(&[1, 2, 3], &[1, 2, 3, 4]);
         assert_eq!(elected(&repair.step(secs(1), &metadata, &log)), None);
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_whose_log_stays_silent_loses_its_vote_and_nothing_else() {
+    fn voter_with_silent_log_loses_only_its_vote() {
         let (mut metadata, mut repair) = (cluster(4), Repair::default());
         sync(&mut metadata);
         let silent = Members { silent: [NodeId(2)].into(), ..members(&[1, 2, 3], &[1, 2, 3, 4]) };
@@ -253,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn without_another_node_a_voter_that_is_away_stays_one() {
+    fn down_voter_is_kept_without_a_replacement() {
         let (mut metadata, mut repair) = (cluster(3), Repair::default());
         expire(&mut metadata, 2);
         let log = members(&[1, 2, 3], &[1, 2, 3]);
@@ -262,7 +262,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_without_the_log_get_it_and_strangers_lose_it_once_they_do_not_vote() {
+    fn log_membership_follows_cluster_membership() {
         let (metadata, mut repair) = (cluster(4), Repair::default());
         let tasks = repair.step(secs(1), &metadata, &members(&[1, 2, 9], &[1, 2, 9, 4]));
         assert_eq!(tasks[0], Task::Enrol(NodeId(3)));
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_a_node_that_is_worked_on_are_not_built_elsewhere() {
+    fn replicas_are_not_rebuilt_during_maintenance() {
         let (mut metadata, mut repair) = (cluster(4), Repair::default());
         let log = members(&[1, 2, 3], &[1, 2, 3, 4]);
         sync(&mut metadata);
@@ -291,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_a_node_whose_turn_it_is_to_be_upgraded_are_not_built_elsewhere() {
+    fn replicas_are_not_rebuilt_during_node_upgrade() {
         let (mut metadata, mut repair) = (cluster(4), Repair::default());
         let log = members(&[1, 2, 3], &[1, 2, 3, 4]);
         sync(&mut metadata);
@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_of_a_node_that_stays_away_are_built_elsewhere_some_at_a_time() {
+    fn lost_replicas_are_rebuilt_in_batches() {
         let (mut metadata, mut repair) = (cluster(4), Repair::default());
         let log = members(&[1, 2, 3], &[1, 2, 3, 4]);
         sync(&mut metadata);

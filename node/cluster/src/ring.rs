@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_is_met_once() {
+    fn candidates_list_every_node_once() {
         let ring = Ring::new((1..=7).map(|id| (NodeId(id), 100)));
         for partition in (0..1024).map(PartitionId) {
             let mut met: Vec<NodeId> = ring.candidates(partition, 1024).collect();
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_moves_partitions_only_to_the_newcomer() {
+    fn join_moves_partitions_only_to_the_new_node() {
         let before = owners(&[(1, 100), (2, 100), (3, 100)]);
         let after = owners(&[(1, 100), (2, 100), (3, 100), (4, 100)]);
         let moved: Vec<NodeId> = before.iter().zip(&after).filter(|(a, b)| a != b).map(|(_, b)| *b).collect();
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn weight_is_the_number_of_virtual_nodes() {
+    fn share_is_proportional_to_weight() {
         let counts = counts(&owners(&[(1, 100), (2, 400)]));
         let ratio = counts[&NodeId(2)] as f64 / counts[&NodeId(1)] as f64;
         assert!((2.8..5.6).contains(&ratio), "four times the weight got {ratio} times the partitions");
@@ -133,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn places_never_change() {
+    fn ring_positions_never_change() {
         // If this value changed, two dcache versions would compute different tables from the same metadata.
         assert_eq!(hash(1, 0), 6791897765849424158);
         let first: Vec<u64> = owners(&[(1, 100), (2, 100), (3, 100)]).iter().step_by(2048).map(|node| node.0).collect();
@@ -141,7 +141,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_the_nodes_does_not_matter() {
+    fn node_order_does_not_matter() {
         assert_eq!(owners(&[(1, 100), (2, 150), (3, 50)]), owners(&[(3, 50), (1, 100), (2, 150)]));
     }
 }

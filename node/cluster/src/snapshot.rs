@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_lost_node_had_is_written_again_and_then_the_manifest() {
+    fn lost_files_are_rewritten_before_the_manifest() {
         let (mut metadata, mut progress) = (begun(), SnapshotWatch::default());
         let partitions = usize::from(metadata.partitions);
         let writes_manifest = |metadata: &Metadata, number| {
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_which_nothing_comes_is_given_up_unless_it_is_paused() {
+    fn stalled_snapshot_fails_unless_paused() {
         let (mut metadata, mut progress) = (begun(), SnapshotWatch::default());
         step(&mut metadata, OperationStep::Held(Some("n1: the disk is full".into())));
         let mut at = |metadata: &Metadata, seconds| {

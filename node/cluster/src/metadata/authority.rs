@@ -242,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn links_are_switched_over_step_by_step_and_back_until_they_are_all_encrypted() {
+    fn peer_tls_rollout_is_staged_and_reversible() {
         let mut metadata = cluster(3);
         assert!(change(&mut metadata, make()).is_err(), "there is no operation");
         assert!(start(&mut metadata, Some(NEW_ROOT)).is_err(), "there is nothing to renew");
@@ -297,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_admits_as_many_nodes_as_it_is_for_until_it_runs_out() {
+    fn join_token_is_limited_by_uses_and_expiry() {
         let mut metadata = cluster(1);
         let at =
             |metadata: &mut Metadata, now, change| metadata.apply(&Command::ChangeTokens { change }, now).map(drop);

@@ -93,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clone_changes_nothing_of_the_original_and_shares_what_it_does_not_change() {
+    fn clones_share_unchanged_entries() {
         let before: Configurations = (0..4).map(held_by).collect();
         let mut after = before.clone();
         after[2] = held_by(9);

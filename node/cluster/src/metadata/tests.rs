@@ -74,7 +74,7 @@ fn refused(metadata: &Metadata, command: Command) -> ChangeRefused {
 }
 
 #[test]
-fn forming_places_every_slot_and_is_the_first_epoch() {
+fn forming_assigns_every_slot_at_epoch_one() {
     let metadata = formed();
     assert!(metadata.is_formed());
     assert_eq!(metadata.epoch, Epoch(1));
@@ -87,7 +87,7 @@ fn forming_places_every_slot_and_is_the_first_epoch() {
 }
 
 #[test]
-fn a_cluster_is_formed_once_and_only_whole() {
+fn form_is_accepted_once_and_only_if_valid() {
     assert_eq!(refused(&formed(), form(16, 3, Vec::new())), ChangeRefused::AlreadyFormed);
     let empty = Metadata::empty();
     let Command::Form { cluster_id, spec, nodes, table, namespaces, .. } = form(16, 3, Vec::new()) else {
@@ -111,7 +111,7 @@ fn a_cluster_is_formed_once_and_only_whole() {
 }
 
 #[test]
-fn a_node_registers_expires_and_comes_back() {
+fn node_registers_expires_and_returns() {
     let mut metadata = formed();
     assert_eq!(refused(&metadata, Command::Register { node: node(2, 1) }), ChangeRefused::NoChange);
     let stale = Command::Expire { node: NodeId(2), incarnation: Incarnation(7) };
@@ -134,7 +134,7 @@ fn a_node_registers_expires_and_comes_back() {
 }
 
 #[test]
-fn the_level_is_the_lowest_of_all_nodes_rises_with_the_last_and_keeps_older_builds_out() {
+fn level_follows_lowest_node_and_excludes_older_builds() {
     let at = |id: u64, incarnation: u64, level: u16| Command::Register {
         node: NodeRecord { level, version: format!("0.{level}.0"), ..node(id, incarnation) },
     };
@@ -169,7 +169,7 @@ fn the_level_is_the_lowest_of_all_nodes_rises_with_the_last_and_keeps_older_buil
 }
 
 #[test]
-fn an_upgrade_takes_turns_and_knows_who_came_in_a_place_or_joined() {
+fn upgrade_tracks_replaced_and_joined_nodes() {
     let mut metadata = formed();
     let start = Start {
         kind: OperationKind::Upgrade,
@@ -225,7 +225,7 @@ fn namespaces_are_set_and_deleted() {
 }
 
 #[test]
-fn namespaces_are_counted() {
+fn namespace_count_is_limited() {
     let mut metadata = formed();
     for number in metadata.namespaces.len()..namespace::NAMESPACES_MAX {
         let spec = namespace(&format!("n{number}"), &format!("{number}:"));
@@ -238,7 +238,7 @@ fn namespaces_are_counted() {
 }
 
 #[test]
-fn a_standalone_node_owns_every_slot() {
+fn standalone_node_owns_every_slot() {
     let metadata = Metadata::standalone(node(7, 1));
     assert!(!metadata.is_formed());
     assert!(Slot::all().all(|slot| metadata.holder_of(slot).is_some_and(|node| node.id == NodeId(7))));
@@ -246,7 +246,7 @@ fn a_standalone_node_owns_every_slot() {
 }
 
 #[test]
-fn metadata_of_another_format_or_without_its_table_is_not_acted_on() {
+fn check_rejects_unknown_format_and_invalid_table() {
     assert!(Metadata { format: FORMAT + 1, ..formed() }.check().is_err_and(|why| why.contains("another version")));
     assert!(Metadata { table: Configurations::default(), ..formed() }.check().is_err());
     assert!(
@@ -258,7 +258,7 @@ fn metadata_of_another_format_or_without_its_table_is_not_acted_on() {
 }
 
 #[test]
-fn what_was_written_before_stays_readable() {
+fn older_serialised_forms_remain_readable() {
     let command: Command =
         serde_json::from_str(r#"{"expire":{"node":"0000000000000002","incarnation":"0000000000000001"}}"#)
             .expect("reads");
@@ -293,7 +293,7 @@ fn commands() -> impl Strategy<Value = Command> {
 
 proptest! {
     #[test]
-    fn every_node_comes_to_the_same_sound_state(commands in prop::collection::vec(commands(), 0..40)) {
+    fn all_nodes_reach_the_same_valid_state(commands in prop::collection::vec(commands(), 0..40)) {
         let (mut here, mut there) = (Metadata::empty(), Metadata::empty());
         for command in &commands {
             let before = here.clone();
@@ -329,7 +329,7 @@ fn set_library(name: &str, functions: &[&str]) -> Command {
 }
 
 #[test]
-fn libraries_are_agreed_on_by_name_and_no_function_is_in_two() {
+fn library_and_function_names_are_unique() {
     let mut metadata = formed();
     metadata.apply(&set_library("a", &["f", "g"]), 0).expect("the first one");
     let topology = metadata.topology;
@@ -358,7 +358,7 @@ fn libraries_are_agreed_on_by_name_and_no_function_is_in_two() {
 }
 
 #[test]
-fn restoring_libraries_is_one_change() {
+fn restoring_libraries_is_atomic() {
     let mut metadata = formed();
     metadata.apply(&set_library("a", &["f"]), 0).expect("the first one");
     let of = |policy, all: &[(&str, &str)]| {
@@ -379,7 +379,7 @@ fn restoring_libraries_is_one_change() {
 }
 
 #[test]
-fn libraries_are_bounded_and_come_with_the_level() {
+fn libraries_have_limits_and_require_protocol_level() {
     let mut metadata = formed();
     for number in 0..LIBRARIES_MAX {
         metadata.apply(&set_library(&format!("l{number}"), &[&format!("f{number}")]), 0).expect("it fits");
@@ -407,7 +407,7 @@ fn libraries_are_bounded_and_come_with_the_level() {
 }
 
 #[test]
-fn users_are_kept_with_hashes_and_come_with_the_level() {
+fn users_store_hashes_and_require_protocol_level() {
     let mut metadata = formed();
     let set = |name: &str, rules: &[&str]| {
         let rules = rules.iter().map(|rule| rule.to_string()).collect();
@@ -454,7 +454,7 @@ fn users_are_kept_with_hashes_and_come_with_the_level() {
 }
 
 #[test]
-fn a_namespace_has_a_grace_or_keys_on_disk_once_all_nodes_know_of_it() {
+fn stale_window_and_persistence_require_protocol_level() {
     let default = NamespaceSpec::default_namespace();
     let graced = NamespaceSpec { grace_ms: Some(60_000), ..default.clone() };
     for spec in [graced, NamespaceSpec { persist: Some(Persist::Every(60_000)), ..default }] {

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_add_up_and_a_user_made_anew_is_another_one() {
+    fn changes_accumulate_and_recreated_user_gets_new_number() {
         let first = changed(&Users::new(), &rules("ana", &["on", "+get"]), Epoch(7)).expect("a user");
         let second = changed(&first, &rules("ana", &["~a:*"]), Epoch(8)).expect("a change");
         assert_eq!(second["ana"].rules.shown(), "on sanitize-payload ~a:* resetchannels -@all +get");
@@ -206,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn default_is_there_before_it_is_changed() {
+    fn default_user_always_exists() {
         let users = changed(&Users::new(), &rules(DEFAULT_USER, &["resetpass", ">x"]), Epoch(2)).expect("a change");
         assert!(users[DEFAULT_USER].rules.accepts(b"x") && !users[DEFAULT_USER].rules.accepts(b"y"));
         assert_eq!(users[DEFAULT_USER].number, DEFAULT_NUMBER);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_let_in_until_they_end_or_passwords_do() {
+    fn tokens_work_until_expiry_or_password_reset() {
         let text = dcache_protocol::token::text_of(&[7; dcache_protocol::token::RANDOM_BYTES]);
         let token = |ends_unix_ms, id: &str| Token {
             id: id.into(),

@@ -643,7 +643,7 @@ mod tests {
     }
 
     #[test]
-    fn a_primary_that_is_none_of_the_nodes_is_no_reason_to_fail() {
+    fn primary_outside_the_candidates_is_tolerated() {
         let nodes: Vec<Candidate> =
             (1..=3).map(|id| Candidate { id: NodeId(id), weight: 100, zone: String::new() }).collect();
         let gone = Assignment { primary: Some(NodeId(9)), backups: Vec::new() };
@@ -652,7 +652,7 @@ mod tests {
     }
 
     #[test]
-    fn copies_are_in_other_zones_and_each_node_has_its_share() {
+    fn replicas_are_balanced_across_zones_and_nodes() {
         for (count, zones, replicas) in
             [(3, &["a"][..], 2), (6, &["a", "b", "c"], 3), (10, &["a", "b", "c", "d", "e"], 3), (9, &["a", "b"], 2)]
         {
@@ -668,7 +668,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_moves_the_newcomers_share_and_a_leave_what_the_leaver_held() {
+    fn join_or_leave_moves_about_one_share() {
         for (count, zones, replicas) in
             [(3, &["a"][..], 2), (10, &["a"], 3), (9, &["a", "b", "c"], 3), (10, &["a", "b", "c", "d", "e"], 3)]
         {
@@ -693,7 +693,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_dead_node_served_is_spread_over_the_others() {
+    fn failover_load_is_spread_across_nodes() {
         let nodes = zoned(10, &["a"]);
         let table = placed(1024, &nodes, 2, &[]);
         let mut next: BTreeMap<NodeId, usize> = BTreeMap::new();
@@ -703,7 +703,7 @@ mod tests {
     }
 
     #[test]
-    fn with_fewer_nodes_than_copies_each_has_one() {
+    fn replica_count_is_limited_by_node_count() {
         let nodes = zoned(2, &["a", "b"]);
         let table = placed(64, &nodes, 3, &[]);
         assert!(table.iter().all(|assignment| assignment.backups.len() == 1));
@@ -712,7 +712,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_cluster_gets_distinct_copies_and_keeps_them(
+        fn replicas_are_distinct_and_stable_in_any_cluster(
             first in prop::collection::btree_map(1u64..50, (1u32..=4, 0usize..4), 1..9),
             second in prop::collection::btree_map(1u64..50, (1u32..=4, 0usize..4), 1..9),
             replicas in 1usize..4,

@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn at_any_time_each_node_has_its_part_of_the_work() {
+    fn moves_are_interleaved_across_source_nodes() {
         // Nodes 1, 2 and 3 each send a run of 60 partitions to node 4.
         let before: Vec<Vec<NodeId>> = (0..180).map(|partition| holders(&[1 + partition / 60])).collect();
         let after = vec![holders(&[4]); 180];
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn hot_partitions_come_last_and_are_told_of() {
+    fn hot_partitions_move_last_with_a_warning() {
         let before: Vec<Vec<NodeId>> = (0..30).map(|partition| holders(&[1 + partition / 10])).collect();
         let after = vec![holders(&[4]); 30];
         let mut load =

@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_that_would_be_too_full_is_told_of_and_one_that_is_already_is_not() {
+    fn memory_warning_requires_growth_above_the_threshold() {
         let share = |before: u64, after: u64| PlannedShare {
             node: "cache-d1".into(),
             zone: String::new(),

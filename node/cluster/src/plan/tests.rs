@@ -246,7 +246,7 @@ fn followed(replicas: u8, zones: &[&str]) -> Vec<Step> {
 }
 
 #[test]
-fn no_plan_copies_more_than_it_must() {
+fn plans_use_the_minimum_number_of_transfers() {
     for replicas in 0..3 {
         for zones in [&["a"][..], &["a", "b"], &["a", "b", "c"], &["a", "b", "c", "d", "e"]] {
             for step in followed(replicas, zones) {
@@ -274,7 +274,7 @@ fn fail(metadata: &mut Metadata, id: u64) {
 }
 
 #[test]
-fn a_node_that_is_back_becomes_primary_of_what_it_has_copies_of() {
+fn returning_node_becomes_primary_without_transfers() {
     for (nodes, zones) in [(4, &["a"][..]), (10, &["a"]), (6, &["a", "b", "c"])] {
         let mut metadata = equal(nodes, 1, zones);
         fail(&mut metadata, 2);
@@ -289,7 +289,7 @@ fn a_node_that_is_back_becomes_primary_of_what_it_has_copies_of() {
 }
 
 #[test]
-fn what_cannot_be_planned_is_refused_with_what_to_do() {
+fn invalid_requests_are_rejected_with_a_reason() {
     let mut metadata = equal(3, 1, &["a"]);
     for (id, name) in [(1, "cache-a1"), (2, "cache-b1"), (3, "other")] {
         metadata.nodes.entry(NodeId(id)).and_modify(|node| node.name = name.into());
@@ -319,7 +319,7 @@ fn what_cannot_be_planned_is_refused_with_what_to_do() {
 }
 
 #[test]
-fn a_drained_node_that_holds_nothing_is_a_plan_without_moves() {
+fn draining_an_empty_node_needs_no_moves() {
     let mut metadata = equal(3, 1, &["a"]);
     let record = NodeRecord { share: Share::Joined, ..node(4, "a") };
     metadata.nodes.insert(record.id, record);
@@ -329,7 +329,7 @@ fn a_drained_node_that_holds_nothing_is_a_plan_without_moves() {
 }
 
 #[test]
-fn nodes_that_are_down_keep_what_they_have_and_what_waits_stays() {
+fn down_nodes_and_unavailable_partitions_stay_in_place() {
     let mut metadata = equal(5, 1, &["a"]);
     fail(&mut metadata, 3);
     let kept = metadata.backups_of(NodeId(3)).count();
@@ -362,7 +362,7 @@ fn nodes_that_are_down_keep_what_they_have_and_what_waits_stays() {
 }
 
 #[test]
-fn partitions_that_lack_copies_get_them() {
+fn under_replicated_partitions_get_replicas() {
     let mut metadata = equal(4, 2, &["a"]);
     let registry = metadata.registry();
     for number in 100..150 {
@@ -391,7 +391,7 @@ fn pinned_partitions_stay_and_count_towards_the_share() {
 }
 
 #[test]
-fn bytes_are_those_sent_and_namespaces_without_copies_go_with_the_primary() {
+fn unreplicated_bytes_move_only_with_the_primary() {
     let load = PartitionLoad { bytes: 100, uncopied_bytes: 30, ops: 0 };
     let holders = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect::<Vec<_>>();
     assert_eq!(copied(&holders(&[1, 2]), &holders(&[2, 1]), load), 30);
@@ -401,7 +401,7 @@ fn bytes_are_those_sent_and_namespaces_without_copies_go_with_the_primary() {
 }
 
 #[test]
-fn nodes_that_did_not_answer_are_told_of() {
+fn unresponsive_nodes_produce_a_warning() {
     let metadata = equal(3, 0, &["a"]);
     let mut load = known(&metadata, 10);
     load.nodes.remove(&NodeId(2));
@@ -414,7 +414,7 @@ fn nodes_that_did_not_answer_are_told_of() {
 }
 
 #[test]
-fn equal_plans_have_equal_ids_and_others_have_others() {
+fn plan_id_depends_on_the_plan() {
     let metadata = equal(3, 1, &["a"]);
     let drain = |name| planned(&metadata, &request(OperationKind::Drain, &[name]));
     let id = drain("n1").id;
@@ -424,7 +424,7 @@ fn equal_plans_have_equal_ids_and_others_have_others() {
 }
 
 #[test]
-fn a_plan_is_checked_by_what_it_says() {
+fn edited_plans_are_validated_by_content() {
     let metadata = equal(4, 1, &["a"]);
     let plan = planned(&metadata, &request(OperationKind::Drain, &["n4"]));
     let with = |change: &dyn Fn(&mut Plan)| {
@@ -474,7 +474,7 @@ fn by(by: Balance, kind: OperationKind, nodes: &[&str]) -> PlanRequest {
 }
 
 #[test]
-fn bytes_and_requests_are_balanced_within_bounds_and_with_few_moves() {
+fn weighted_balancing_meets_tolerance_with_few_moves() {
     for what in [Balance::Memory, Balance::Load] {
         for (replicas, zones) in [(0, &["a"][..]), (1, &["a"]), (1, &["a", "b", "c"]), (2, &["a", "b", "c"])] {
             let metadata = equal(9, replicas, zones);
@@ -504,7 +504,7 @@ fn bytes_and_requests_are_balanced_within_bounds_and_with_few_moves() {
 }
 
 #[test]
-fn joins_and_leaves_are_balanced_by_bytes_and_requests_too() {
+fn add_and_drain_support_weighted_balancing() {
     for what in [Balance::Memory, Balance::Load] {
         let mut metadata = equal(5, 1, &["a"]);
         let record = NodeRecord { share: Share::Joined, ..node(6, "a") };
@@ -523,7 +523,7 @@ fn joins_and_leaves_are_balanced_by_bytes_and_requests_too() {
 }
 
 #[test]
-fn a_partition_larger_than_a_share_stays_and_the_others_share_the_rest() {
+fn partition_larger_than_a_share_stays_in_place() {
     let metadata = equal(4, 0, &["a"]);
     let mut load = known(&metadata, 100);
     let giant = metadata.partitions_of(NodeId(2)).nth(7).expect("it holds some");
@@ -540,7 +540,7 @@ fn a_partition_larger_than_a_share_stays_and_the_others_share_the_rest() {
 }
 
 #[test]
-fn without_figures_it_is_balanced_by_count() {
+fn missing_metrics_fall_back_to_count() {
     let metadata = equal(3, 0, &["a"]);
     let plan =
         plan(&metadata, &Load::default(), &by(Balance::Memory, OperationKind::Drain, &["n1"])).expect("is planned");
@@ -566,7 +566,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(192))]
 
     #[test]
-    fn any_plan_is_whole_and_the_same_everywhere_and_leaves_nothing_to_plan(
+    fn any_plan_is_complete_deterministic_and_final(
         nodes in drawn(), replicas in 0u8..4, what in 0usize..3, pins in prop::collection::vec(0u16..64, 0..6),
         bytes in prop::collection::vec(0u64..1000, 64),
     ) {

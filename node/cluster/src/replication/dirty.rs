@@ -72,7 +72,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     #[test]
-    fn it_knows_every_write_that_is_not_committed_and_is_no_bigger_than_these_need() {
+    fn tracks_uncommitted_writes_in_bounded_space() {
         let (mut dirty, mut known) = (Dirty::default(), BTreeMap::new());
         assert_eq!(dirty.seq(3), 0);
         for seq in 1..=20_000u64 {

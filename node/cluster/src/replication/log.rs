@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn its_bytes_are_those_of_the_entries_it_has() {
+    fn byte_count_follows_the_retained_entries() {
         let mut log = Log::default();
         (1..=10).for_each(|seq| log.push(entry(seq, 100)));
         let each = 100 + ENTRY_BYTES;

@@ -114,7 +114,7 @@ impl Pair {
 }
 
 #[test]
-fn a_write_is_committed_when_every_copy_in_sync_has_it() {
+fn write_commits_once_all_in_sync_replicas_acknowledge() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
     let seq = pair.write(1, 7);
@@ -132,7 +132,7 @@ fn a_write_is_committed_when_every_copy_in_sync_has_it() {
 }
 
 #[test]
-fn a_learner_gets_the_store_in_pieces_and_counts_before_it_is_agreed_to_be_in_sync() {
+fn learner_syncs_in_chunks_and_counts_while_pending() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1]), &[]);
     for byte in 1..=20 {
@@ -157,7 +157,7 @@ fn a_learner_gets_the_store_in_pieces_and_counts_before_it_is_agreed_to_be_in_sy
 }
 
 #[test]
-fn without_a_lease_or_while_it_is_handed_over_nothing_is_begun() {
+fn requests_are_refused_without_lease_or_during_switchover() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
     assert_eq!(pair.of(2).read(ms(0), 7), Err(Refusal::NotPrimary));
@@ -175,7 +175,7 @@ fn without_a_lease_or_while_it_is_handed_over_nothing_is_begun() {
 }
 
 #[test]
-fn what_a_new_primary_does_not_know_to_be_committed_is_told_nobody_yet() {
+fn new_primary_holds_reads_until_its_log_commits() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2, 3]), &[]);
     let seq = pair.write(1, 7);
@@ -187,7 +187,7 @@ fn what_a_new_primary_does_not_know_to_be_committed_is_told_nobody_yet() {
 }
 
 #[test]
-fn a_learner_of_a_new_primary_needs_all_that_may_have_been_acknowledged() {
+fn learner_needs_all_possibly_acknowledged_entries() {
     let mut pair = Pair::new(&[1, 2, 3]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2, 3]), &[]);
     pair.write(1, 1);
@@ -216,7 +216,7 @@ fn a_learner_of_a_new_primary_needs_all_that_may_have_been_acknowledged() {
 }
 
 #[test]
-fn a_learner_that_is_gone_before_it_is_in_sync_is_given_up() {
+fn pending_learner_is_dropped_when_it_disappears() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1]), &[2]);
     pair.tick(1, ms(100));
@@ -227,7 +227,7 @@ fn a_learner_that_is_gone_before_it_is_in_sync_is_given_up() {
 }
 
 #[test]
-fn the_last_copy_in_sync_keeps_what_it_has_while_nobody_is_primary() {
+fn last_in_sync_member_keeps_data_without_primary() {
     let mut pair = Pair::new(&[1]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
     pair.write(1, 7);
@@ -244,7 +244,7 @@ fn the_last_copy_in_sync_keeps_what_it_has_while_nobody_is_primary() {
 }
 
 #[test]
-fn who_a_generation_began_with_serves_even_if_it_hears_of_it_late() {
+fn initial_member_serves_after_late_config() {
     let mut pair = Pair::new(&[1]);
     pair.configure(&configuration(2, 7, 16, None, &[1]), &[]);
     assert!(!pair.of(1).serves(ms(0)));
@@ -253,7 +253,7 @@ fn who_a_generation_began_with_serves_even_if_it_hears_of_it_late() {
 }
 
 #[test]
-fn messages_of_an_older_term_are_refused_and_of_a_newer_one_make_it_ask() {
+fn older_term_is_rejected_and_newer_triggers_fetch() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 2, 2, Some(1), &[1, 2]), &[]);
     let append = Body::Append { previous: Position::default(), entries: Vec::new(), commit: 0, term_start: 0 };
@@ -353,7 +353,7 @@ fn ack(seq: u64, attempt: u64, has_data: bool) -> Body {
 const MANY: u64 = 1 << 30;
 
 #[test]
-fn so_many_chunks_are_on_their_way_and_a_slow_host_does_not_end_a_sync() {
+fn chunk_window_is_bounded_and_tolerates_slow_reads() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.write(1);
     assert_eq!(reads(&primary.receive(0, 2, behind(3))), [None]);
@@ -377,7 +377,7 @@ fn so_many_chunks_are_on_their_way_and_a_slow_host_does_not_end_a_sync() {
 }
 
 #[test]
-fn a_learner_that_takes_long_for_each_piece_has_them_all_in_the_end() {
+fn slow_learner_eventually_completes_its_sync() {
     const TAKES: u64 = 2000;
     let mut primary = Primary::new(&[1], &[2]);
     primary.write(1);
@@ -401,7 +401,7 @@ fn a_learner_that_takes_long_for_each_piece_has_them_all_in_the_end() {
 }
 
 #[test]
-fn what_is_written_while_a_piece_is_read_comes_after_it() {
+fn writes_during_chunk_read_are_sent_after_it() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.write(1);
     primary.receive(0, 2, behind(3));
@@ -422,7 +422,7 @@ fn what_is_written_while_a_piece_is_read_comes_after_it() {
 }
 
 #[test]
-fn what_a_copy_said_before_its_sync_does_not_count() {
+fn acks_from_before_a_sync_are_ignored() {
     let mut primary = Primary::new(&[1], &[2]);
     let last = primary.write(1);
     primary.tick(0);
@@ -440,7 +440,7 @@ fn what_a_copy_said_before_its_sync_does_not_count() {
 }
 
 #[test]
-fn a_member_in_sync_is_sent_the_log_and_never_a_store() {
+fn in_sync_member_never_gets_a_full_sync() {
     let mut primary = Primary::new(&[1, 2], &[]);
     for _ in 0..10 {
         primary.write(1);
@@ -461,7 +461,7 @@ fn a_member_in_sync_is_sent_the_log_and_never_a_store() {
 }
 
 #[test]
-fn the_log_is_kept_for_a_sync_up_to_a_limit() {
+fn log_is_retained_for_sync_up_to_limit() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.write(100);
     primary.receive(0, 2, behind(1));
@@ -480,7 +480,7 @@ fn the_log_is_kept_for_a_sync_up_to_a_limit() {
 }
 
 #[test]
-fn a_member_in_sync_that_holds_up_too_long_a_log_is_proposed_to_leave() {
+fn slow_member_is_removed_when_log_exceeds_limit() {
     let mut primary = Primary::new(&[1, 2, 3], &[]);
     for _ in 0..20 {
         primary.write(100);
@@ -500,7 +500,7 @@ fn a_member_in_sync_that_holds_up_too_long_a_log_is_proposed_to_leave() {
 }
 
 #[test]
-fn a_slow_peer_gets_no_more_than_fits_on_the_way() {
+fn in_flight_bytes_are_limited_per_peer() {
     let mut primary = Primary::new(&[1, 2], &[]);
     primary.replica.limit_in_flight(1000);
     for _ in 0..5 {
@@ -519,7 +519,7 @@ fn a_slow_peer_gets_no_more_than_fits_on_the_way() {
 }
 
 #[test]
-fn a_peer_far_behind_gets_several_messages() {
+fn large_backlog_is_split_into_batches() {
     let mut primary = Primary::new(&[1, 2], &[]);
     for _ in 0..1200 {
         primary.write(1);
@@ -529,7 +529,7 @@ fn a_peer_far_behind_gets_several_messages() {
 }
 
 #[test]
-fn it_is_idle_when_everyone_has_everything() {
+fn primary_is_idle_once_peers_are_caught_up() {
     let mut primary = Primary::new(&[1, 2], &[]);
     assert!(!primary.replica.is_idle(), "nothing was heard yet");
     primary.receive(0, 2, ack(0, 1, true));
@@ -586,7 +586,7 @@ impl Learner {
 }
 
 #[test]
-fn all_data_is_there_when_everything_up_to_the_last_chunk_is_applied() {
+fn sync_completes_when_log_reaches_last_chunk() {
     let mut learner = Learner::new();
     let attempt = learner.attempt;
     let out = learner.chunk(0, 10, None);
@@ -609,7 +609,7 @@ fn all_data_is_there_when_everything_up_to_the_last_chunk_is_applied() {
 }
 
 #[test]
-fn a_chunk_older_than_what_is_applied_or_after_a_gap_ends_the_attempt() {
+fn stale_or_missing_chunk_restarts_the_sync() {
     for (index, as_of) in [(1, 11), (2, 12)] {
         let mut learner = Learner::new();
         learner.chunk(0, 10, None);
@@ -624,7 +624,7 @@ fn a_chunk_older_than_what_is_applied_or_after_a_gap_ends_the_attempt() {
 }
 
 #[test]
-fn a_new_term_or_word_of_the_primary_ends_a_sync() {
+fn new_term_or_primary_abort_ends_a_sync() {
     let mut learner = Learner::new();
     learner.chunk(0, 10, None);
     let out = learner.receive(Body::GivenUp { attempt: learner.attempt });
@@ -642,7 +642,7 @@ fn a_new_term_or_word_of_the_primary_ends_a_sync() {
 // Lossy replicas.
 
 #[test]
-fn a_lossy_copy_serves_when_no_other_can_bring_back_what_it_lost() {
+fn lossy_primary_serves_only_once_alone_in_sync() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2, 3]), &[]);
     pair.write(1, 7);
@@ -664,7 +664,7 @@ fn a_lossy_copy_serves_when_no_other_can_bring_back_what_it_lost() {
 }
 
 #[test]
-fn an_emptied_store_has_lost_nothing() {
+fn clearing_the_store_resets_the_lossy_flag() {
     let mut learner = Learner::new();
     learner.replica.note_lossy();
     learner.chunk(0, 10, None);
@@ -675,7 +675,7 @@ fn an_emptied_store_has_lost_nothing() {
 }
 
 #[test]
-fn a_read_is_confirmed_by_an_entry_that_nobody_had_been_sent_before_it() {
+fn read_is_confirmed_by_a_previously_unsent_entry() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
     pair.write(1, 7);
@@ -719,7 +719,7 @@ fn on_its_way(version: u64, primary: u64, in_sync: &[u64]) -> Configuration {
 }
 
 #[test]
-fn a_partition_that_moves_takes_along_what_is_in_no_other_copy_before_it_is_handed_over() {
+fn move_transfers_unreplicated_keys_before_switchover() {
     let mut pair = Pair::new(&[2]);
     let alone = Configuration { replicas: vec![NodeId(1)], ..configuration(1, 1, 1, Some(1), &[1]) };
     let mut primary = Replica::alone(member(1), &alone);
@@ -754,7 +754,7 @@ fn a_partition_that_moves_takes_along_what_is_in_no_other_copy_before_it_is_hand
 }
 
 #[test]
-fn what_was_carried_to_a_successor_that_fell_behind_is_carried_again() {
+fn unreplicated_transfer_restarts_if_successor_falls_behind() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&on_its_way(2, 1, &[1, 2]), &[]);
     pair.tick(1, ms(100));
@@ -773,7 +773,7 @@ fn ack_with_version(version: u64) -> Body {
 }
 
 #[test]
-fn a_learner_is_taken_in_once_it_acts_on_what_is_agreed() {
+fn learner_is_admitted_only_with_current_config() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.commit(&configuration(1, 1, 5, Some(1), &[1]), &[2]);
     assert_eq!(proposals(&primary.receive(0, 2, ack_with_version(3))), []);
@@ -782,7 +782,7 @@ fn a_learner_is_taken_in_once_it_acts_on_what_is_agreed() {
 }
 
 #[test]
-fn what_an_earlier_copy_of_a_node_said_last_says_nothing_of_its_next_one() {
+fn late_ack_from_dropped_replica_is_ignored() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.commit(&configuration(1, 1, 5, Some(1), &[1]), &[2]);
     assert_eq!(reads(&primary.receive(0, 2, behind(0))), [None]);
@@ -793,7 +793,7 @@ fn what_an_earlier_copy_of_a_node_said_last_says_nothing_of_its_next_one() {
 }
 
 #[test]
-fn nothing_is_carried_to_a_successor_that_has_an_earlier_move_to_end() {
+fn unreplicated_transfer_waits_for_successor_config() {
     let mut primary = Primary::new(&[1, 2], &[]);
     primary.commit(&on_its_way(5, 1, &[1, 2]), &[]);
     let unreplicated = |out: Vec<ReplicaOutput>| {

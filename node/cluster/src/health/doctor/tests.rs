@@ -76,7 +76,7 @@ fn found(change: impl FnOnce(&mut Vec<NodeReport>, &mut PartitionTable, &mut Usa
 }
 
 #[test]
-fn each_check_finds_what_it_is_for() {
+fn each_check_detects_its_condition() {
     assert!(found(|_, _, _, _| {}).is_empty());
     assert_eq!(found(|reports, _, _, _| reports[0].replication.links[0].lag_ms = 1500), ["COPY-03"]);
     assert_eq!(found(|reports, _, _, _| reports[1].resident_bytes = 190 << 20), ["MEM-04"]);
@@ -103,7 +103,7 @@ fn each_check_finds_what_it_is_for() {
 }
 
 #[test]
-fn keys_that_are_evicted_too_soon_are_found() {
+fn premature_evictions_are_reported() {
     let of = |share, error| Some(Fraction { share, error });
     let well = NamespaceMisses {
         misses_a_second: 50.0,
@@ -129,7 +129,7 @@ fn quiet_clusters_have_no_hot_keys() {
 }
 
 #[test]
-fn ids_are_said_once() {
+fn check_ids_are_unique() {
     let mut ids: Vec<&str> = CHECKS.iter().map(|check| check.id).collect();
     ids.sort_unstable();
     ids.dedup();
@@ -137,7 +137,7 @@ fn ids_are_said_once() {
 }
 
 #[test]
-fn a_node_that_others_work_for_is_told_once_it_does_not_take_that_back_by_itself() {
+fn idle_node_is_reported_after_failback_period() {
     let found = |served: [u16; 3], uptime_ms| {
         let mut status = status(["n1", "n2", "n3"].map(|name| NodeReport { uptime_ms, ..report(name) }).to_vec());
         for (node, partitions) in status.nodes.iter_mut().zip(served) {
