@@ -119,7 +119,7 @@ mod tests {
         let mut after = (*before).clone();
         let member = node(2, 1);
         let expire = Command::Expire { node: member.id, incarnation: member.incarnation };
-        after.apply(&expire, 0).expect("up before");
+        after.apply(&expire, 0).expect("the node was up");
         let after = Arc::new(after);
         let out = step(&mut control, ControlInput::Committed(after.clone()));
         assert_eq!(out, [ControlOutput::Publish { metadata: after.clone(), leader: None }]);

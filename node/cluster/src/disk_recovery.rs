@@ -191,17 +191,17 @@ mod tests {
         let mut metadata = cluster(3);
         let mut spec = metadata.namespaces[DEFAULT].clone();
         spec.persist = Some(Persist::Stop);
-        metadata.apply(&Command::SetNamespace { spec: Box::new(spec) }, 0).expect("it is new");
+        metadata.apply(&Command::SetNamespace { spec: Box::new(spec) }, 0).expect("the spec changed");
         let members: Vec<Member> =
             metadata.nodes.values().map(|node| Member { node: node.id, incarnation: node.incarnation }).collect();
         let partition = &mut metadata.table[0];
         partition.replicas = members.iter().map(|member| member.node).collect();
         (partition.primary, partition.in_sync) = (Some(members[0]), members[..2].to_vec());
-        metadata.apply(&Command::ExpireAll { members }, 0).expect("they were up");
+        metadata.apply(&Command::ExpireAll { members }, 0).expect("the nodes were up");
         for id in back {
             let mut record = node(*id, 0);
             record.incarnation = Incarnation(metadata.nodes[&NodeId(*id)].incarnation.0 + 10);
-            metadata.apply(&Command::Register { node: record }, 0).expect("it is back");
+            metadata.apply(&Command::Register { node: record }, 0).expect("the node restarted");
         }
         metadata
     }
@@ -248,7 +248,7 @@ mod tests {
         assert_eq!(decided(&all, 1, &of), Some(Some((NodeId(2), false))));
         assert_eq!(decided(&all, 1, &[of[0], of[1], (3, Some((false, 10)))]), Some(Some((NodeId(3), false))));
         let missing = [(1, Some((false, 7))), (3, None)];
-        assert_eq!(decided(&some, 59, &missing), None, "node 2 may have a newer one");
+        assert_eq!(decided(&some, 59, &missing), None, "node 2 may have a newer file");
         assert_eq!(decided(&some, 60, &missing), Some(Some((NodeId(1), false))));
     }
 
@@ -260,14 +260,18 @@ mod tests {
         };
         let mut metadata = killed(&[1, 2]);
         metadata.table = std::iter::once(metadata.table[0].clone()).collect();
-        assert_eq!([1, 2, 3].map(|id| unserved(&metadata, id)), [(0, 1), (0, 0), (0, 0)], "nobody knows yet who reads");
+        assert_eq!(
+            [1, 2, 3].map(|id| unserved(&metadata, id)),
+            [(0, 1), (0, 0), (0, 0)],
+            "no reader has been chosen yet"
+        );
         let files = files(&metadata, &[(1, Some((false, 7))), (2, Some((false, 9)))]);
-        let command = LostSince::default().step(Duration::ZERO, &metadata, &files).expect("all are back");
-        metadata.apply(&command, 0).expect("it is lost");
+        let command = LostSince::default().step(Duration::ZERO, &metadata, &files).expect("all in-sync nodes are back");
+        metadata.apply(&command, 0).expect("the partition is lost");
         assert_eq!([1, 2, 3].map(|id| unserved(&metadata, id)), [(0, 1), (1, 0), (0, 0)], "node 2 reads");
         let (reader, version) = (process(&metadata, 2), metadata.table[0].version);
         let changes = vec![(PartitionId(0), version, crate::failover::Change::RecoverFromDisk)];
-        metadata.apply(&Command::Change { from: reader, changes }, 0).expect("it has read");
+        metadata.apply(&Command::Change { from: reader, changes }, 0).expect("the file was loaded");
         assert_eq!([1, 2, 3].map(|id| unserved(&metadata, id)), [(0, 0); 3]);
     }
 
@@ -292,7 +296,7 @@ mod tests {
     fn empty_marker_counts_only_if_complete() {
         let metadata = killed(&[1, 2]);
         let mut stored = files(&metadata, &[(1, Some((true, 7))), (2, Some((false, 5)))]);
-        let empty = stored.get_mut(&process(&metadata, 1)).expect("it answered");
+        let empty = stored.get_mut(&process(&metadata, 1)).expect("the node responded");
         empty[0].is_empty = true;
         let decided = |stored: &BTreeMap<Member, Vec<StoredPartition>>| {
             let command = LostSince::default().step(Duration::ZERO, &metadata, stored);
@@ -300,8 +304,8 @@ mod tests {
             recoveries[0].from.map(|(disk_recovery, _)| (disk_recovery.member.node, disk_recovery.is_complete))
         };
         assert_eq!(decided(&stored), Some((NodeId(1), true)));
-        stored.get_mut(&process(&metadata, 1)).expect("it answered")[0].written_by = Incarnation(99);
-        assert_eq!(decided(&stored), Some((NodeId(2), false)), "it had more since");
+        stored.get_mut(&process(&metadata, 1)).expect("the node responded")[0].written_by = Incarnation(99);
+        assert_eq!(decided(&stored), Some((NodeId(2), false)), "the partition received writes later");
     }
 
     #[test]
@@ -309,13 +313,13 @@ mod tests {
         let mut metadata = killed(&[3]);
         let (mut waiting, files) = (LostSince::default(), files(&metadata, &[(3, Some((false, 5)))]));
         waiting.step(Duration::ZERO, &metadata, &BTreeMap::new());
-        let command = waiting.step(RECOVERY_DELAY, &metadata, &files).expect("nobody else returned");
-        metadata.apply(&command, 0).expect("it is lost");
+        let command = waiting.step(RECOVERY_DELAY, &metadata, &files).expect("no other node returned");
+        metadata.apply(&command, 0).expect("the partition is lost");
         let (reader, cut_off) = (process(&metadata, 3), process(&metadata, 1));
         assert_eq!(metadata.table[0].disk_recovery, Some(DiskRecovery { member: reader, is_complete: false }));
         let mut record = node(1, 0);
         record.incarnation = cut_off.incarnation;
-        metadata.apply(&Command::Register { node: record }, 0).expect("it was down");
+        metadata.apply(&Command::Register { node: record }, 0).expect("the node was down");
         let config = &metadata.table[0];
         assert_eq!((config.primary, config.disk_recovery), (Some(cut_off), None));
         let change = crate::failover::Change::RecoverFromDisk;
@@ -328,24 +332,24 @@ mod tests {
         let mut metadata = killed(&[1, 2]);
         let of = [(1, Some((false, 7))), (2, Some((false, 9)))];
         let command = LostSince::default().step(Duration::ZERO, &metadata, &files(&metadata, &of)).expect("decided");
-        metadata.apply(&command, 0).expect("it is lost");
+        metadata.apply(&command, 0).expect("the partition is lost");
         assert_eq!(decided(&metadata, 1, &of), None, "node 2 reads");
         assert_eq!(decided(&metadata, 1, &[of[0], (2, None)]), Some(Some((NodeId(1), false))));
         let (reader, version) = (process(&metadata, 2), metadata.table[0].version);
         let generation = metadata.table[0].generation;
         let change = crate::failover::Change::RecoverFromDisk;
         let ended = |from| Command::Change { from, changes: vec![(PartitionId(0), version, change)] };
-        assert!(metadata.apply(&ended(process(&metadata, 1)), 0).is_err(), "another was to read");
-        metadata.apply(&ended(reader), 0).expect("it has read");
+        assert!(metadata.apply(&ended(process(&metadata, 1)), 0).is_err(), "another node was chosen as the reader");
+        metadata.apply(&ended(reader), 0).expect("the file was loaded");
         let config = &metadata.table[0];
         assert_eq!((config.primary, config.generation, config.disk_recovery), (Some(reader), generation + 1, None));
         assert_eq!(config.in_sync, [reader]);
         // The node is killed again before it writes a new file, so the file that it loaded is still usable.
-        let older = files(&metadata, &[(2, Some((false, 9)))]).into_values().next().expect("it answered");
-        metadata.apply(&Command::ExpireAll { members: vec![reader] }, 0).expect("it was up");
+        let older = files(&metadata, &[(2, Some((false, 9)))]).into_values().next().expect("the node responded");
+        metadata.apply(&Command::ExpireAll { members: vec![reader] }, 0).expect("the node was up");
         let mut again = node(2, 0);
         again.incarnation = Incarnation(reader.incarnation.0 + 10);
-        metadata.apply(&Command::Register { node: again }, 0).expect("it is back");
+        metadata.apply(&Command::Register { node: again }, 0).expect("the node restarted");
         let stored = [(process(&metadata, 2), vec![StoredPartition { generation, ..older[0].clone() }])].into();
         let command = LostSince::default().step(Duration::ZERO, &metadata, &stored);
         let Some(Command::RecoverFromDisk { recoveries }) = command else { panic!("{command:?}") };

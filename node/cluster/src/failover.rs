@@ -148,7 +148,7 @@ pub enum Change {
 
 /// The error for a change that was rejected because the configuration no longer matches the proposer's view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
-#[error("the partition's copies have changed meanwhile")]
+#[error("the partition's replica set changed concurrently")]
 pub struct StaleProposal;
 
 impl Configuration {
@@ -435,19 +435,19 @@ impl Configuration {
         nodes.cold_sort();
         nodes.dedup();
         if nodes.len() != self.in_sync.len() {
-            return Err(format!("one node twice in {:?}", self.in_sync));
+            return Err(format!("a duplicate node in the in-sync set {:?}", self.in_sync));
         }
         if let Some(primary) = self.primary
             && !self.in_sync.contains(&primary)
         {
-            return Err(format!("the primary {primary:?} is not among {:?}", self.in_sync));
+            return Err(format!("primary {primary:?} missing from the in-sync set {:?}", self.in_sync));
         }
         let of_move = self.moving.iter().flat_map(|moving| moving.from.iter().chain(&moving.to));
         if let Some(node) = of_move.into_iter().find(|node| !self.replicas.contains(node)) {
-            return Err(format!("{node:?} is part of the move and no copy"));
+            return Err(format!("move participant {node:?} missing from the replica set"));
         }
         match nodes.iter().find(|node| !self.replicas.contains(node)) {
-            Some(node) => Err(format!("{node:?} is in sync and no copy")),
+            Some(node) => Err(format!("in-sync node {node:?} missing from the replica set")),
             None => Ok(()),
         }
     }
@@ -493,7 +493,7 @@ mod tests {
         assert_eq!((configuration.primary, configuration.in_sync.clone()), (Some(member(1, 10)), vec![member(1, 10)]));
         registry.register(member(2, 20));
         expire(&mut configuration, &mut registry, member(1, 10));
-        assert_eq!(configuration.primary, None, "it lacks what was acknowledged without it");
+        assert_eq!(configuration.primary, None, "node 2 lacks the writes acknowledged in its absence");
         assert_eq!(configuration.in_sync, [member(1, 10)]);
     }
 
@@ -503,7 +503,7 @@ mod tests {
         expire(&mut configuration, &mut registry, member(1, 10));
         expire(&mut configuration, &mut registry, member(2, 20));
         assert_eq!((configuration.primary, configuration.in_sync.clone()), (None, vec![member(2, 20)]));
-        assert!(!configuration.recover(&registry), "node 3 has not what was acknowledged");
+        assert!(!configuration.recover(&registry), "node 3 lacks acknowledged writes");
         registry.register(member(2, 20));
         assert!(configuration.recover(&registry));
         assert_eq!((configuration.primary, configuration.generation), (Some(member(2, 20)), 1));
@@ -518,12 +518,12 @@ mod tests {
             configuration.expire(&both, &registry);
             assert_eq!((configuration.primary, configuration.in_sync.len()), (None, 2));
             registry.register(member(gone, 99));
-            assert!(!configuration.recover(&registry), "it is empty, and the other one may be there");
+            assert!(!configuration.recover(&registry), "the restarted node is empty, and the other may still return");
             let back = member(back, back * 10);
             registry.register(back);
             assert!(configuration.recover(&registry));
             assert_eq!((configuration.primary, configuration.in_sync.clone()), (Some(back), vec![back]));
-            assert_eq!(configuration.generation, 1, "nothing is given up");
+            assert_eq!(configuration.generation, 1, "no data is discarded");
         }
     }
 
@@ -580,11 +580,15 @@ mod tests {
         let (one, four) = (member(1, 10), member(4, 40));
         assert_eq!((&moved.replicas, moved.in_sync.len()), (&ids(&[1, 2, 4]), 2));
         assert_eq!(moved.begin_move(moved.version, &ids(&[3])), Err(StaleProposal), "one at a time");
-        assert_eq!(moved.place(moved.version, &ids(&[1, 2, 4])), Err(StaleProposal), "repair waits");
+        assert_eq!(moved.place(moved.version, &ids(&[1, 2, 4])), Err(StaleProposal), "repair must wait for the move");
         assert_eq!(change(&mut moved, &registry, one, Change::Transfer(four)), Err(StaleProposal));
         assert_eq!(change(&mut moved, &registry, one, Change::Settle), Err(StaleProposal));
-        change(&mut moved, &registry, one, Change::Expand(four)).expect("a copy");
-        assert_eq!(change(&mut moved, &registry, one, Change::Settle), Err(StaleProposal), "another is to be primary");
+        change(&mut moved, &registry, one, Change::Expand(four)).expect("in the replica set");
+        assert_eq!(
+            change(&mut moved, &registry, one, Change::Settle),
+            Err(StaleProposal),
+            "the target primary is another node"
+        );
         change(&mut moved, &registry, one, Change::Transfer(four)).expect("in sync");
         change(&mut moved, &registry, four, Change::Settle).expect("all are in sync");
         assert_eq!((moved.replicas, moved.moving), (ids(&[4, 2]), None));
@@ -596,17 +600,17 @@ mod tests {
         let (mut moved, mut registry) = moving();
         let (one, two, four) = (member(1, 10), member(2, 20), member(4, 40));
         let mut back = moved.clone();
-        change(&mut back, &registry, one, Change::Expand(four)).expect("a copy");
-        back.end_move(back.version, &registry).expect("on its way");
+        change(&mut back, &registry, one, Change::Expand(four)).expect("in the replica set");
+        back.end_move(back.version, &registry).expect("a move is in progress");
         back.check().expect("sound");
         assert_eq!((back.replicas, back.in_sync, back.moving), (ids(&[1, 2]), vec![one, two], None));
         // The new primary is serving, and the other target node fails.
-        change(&mut moved, &registry, one, Change::Expand(four)).expect("a copy");
+        change(&mut moved, &registry, one, Change::Expand(four)).expect("in the replica set");
         change(&mut moved, &registry, one, Change::Transfer(four)).expect("in sync");
         expire(&mut moved, &mut registry, two);
-        moved.end_move(moved.version, &registry).expect("on its way");
+        moved.end_move(moved.version, &registry).expect("a move is in progress");
         moved.check().expect("sound");
-        assert_eq!((moved.replicas, moved.in_sync), (ids(&[4, 1]), vec![four, one]), "node 1 has it still");
+        assert_eq!((moved.replicas, moved.in_sync), (ids(&[4, 1]), vec![four, one]), "node 1 still has the data");
     }
 
     #[test]
@@ -615,7 +619,7 @@ mod tests {
         let (one, two, four) = (member(1, 10), member(2, 20), member(4, 40));
         expire(&mut moved, &mut registry, one);
         assert_eq!(moved.primary, Some(two));
-        change(&mut moved, &registry, two, Change::Expand(four)).expect("a copy");
+        change(&mut moved, &registry, two, Change::Expand(four)).expect("in the replica set");
         change(&mut moved, &registry, two, Change::Transfer(four)).expect("in sync");
         change(&mut moved, &registry, four, Change::Settle).expect("all are in sync");
         assert_eq!(moved.replicas, ids(&[4, 2]));

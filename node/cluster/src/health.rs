@@ -70,19 +70,18 @@ impl ReplicaHealth {
     fn findings(self, all_up: bool) -> impl Iterator<Item = Finding> {
         let finding = |check, message, hint: &str| finding(check, None, message, Some(hint.into()));
         let waiting = (self.waiting > 0).then(|| {
-            let message =
-                format!("{} partitions wait for a copy in sync to come back: nobody serves them", self.waiting);
-            finding("COPY-01", message, "start the nodes that are down again, with their data directories")
+            let message = format!("{} partitions are unavailable until an in-sync node returns", self.waiting);
+            finding("COPY-01", message, "restart the nodes that are down, using their existing data directories")
         });
         let behind = self.behind();
         let behind = (behind > self.waiting).then(|| {
-            let message =
-                format!("{behind} of {} partitions have fewer copies in sync than they should", self.partitions);
+            let message = format!("{behind} of {} partitions have too few in-sync replicas", self.partitions);
             let hint = match all_up {
                 true => {
-                    "they are being brought into sync: dcache stats replication; until then a lost node may lose keys"
+                    "another node failure could lose data until the replicas catch up; check progress: \
+                         dcache stats replication"
                 }
-                false => "one more lost node may lose keys; bring back the nodes that are down",
+                false => "another node failure could lose data; restart the nodes that are down",
             };
             finding("COPY-02", message, hint)
         });
@@ -127,13 +126,13 @@ fn unfinished(operation: &OperationBrief) -> Finding {
     let OperationBrief { id, kind, nodes, state, held, upgrade, .. } = operation;
     let of = if nodes.is_empty() { String::new() } else { format!(" of {}", nodes.join(", ")) };
     let (check, what) = match (held, state) {
-        (Some(why), _) => ("OPER-02", format!("waits: {why}")),
+        (Some(why), _) => ("OPER-02", format!("is waiting: {why}")),
         (None, OperationState::Paused) => ("OPER-02", "is paused".into()),
-        (None, _) => ("OPER-01", "is not finished".into()),
+        (None, _) => ("OPER-01", "is in progress".into()),
     };
-    let made = if upgrade.is_some() { "done" } else { "made" };
+    let made = if upgrade.is_some() { "done" } else { "complete" };
     let hint = match state {
-        OperationState::Paused => format!("go on: dcache op resume {id}"),
+        OperationState::Paused => format!("resume it: dcache op resume {id}"),
         _ => format!("watch it: dcache op watch {id}"),
     };
     finding(check, None, format!("{kind} {id}{of} {what}; {} are {made}", operation.how_far()), Some(hint))
@@ -141,7 +140,7 @@ fn unfinished(operation: &OperationBrief) -> Finding {
 
 fn stopped(node: &NodeStatus) -> Option<Finding> {
     let why = node.report.as_ref()?.log_stopped.as_ref()?;
-    let hint = "it serves on, and votes again once its data directory can be written".into();
+    let hint = "the node is still serving, and will vote again once its data directory is writable".into();
     Some(finding("META-03", Some(&node.name), format!("the metadata log of {} stopped: {why}", node.name), Some(hint)))
 }
 
@@ -149,10 +148,11 @@ fn lost(node: &NodeStatus) -> Finding {
     let what = node.absence();
     let (check, slots) = match node.slots {
         0 => ("NODE-02", String::new()),
-        count => ("NODE-01", format!("; {count} slots ({}) have no owner that serves them", list(&node.slot_ranges))),
+        count => ("NODE-01", format!("; {count} slots ({}) are unavailable", list(&node.slot_ranges))),
     };
-    let hint = (!node.restarted)
-        .then(|| format!("start it again with its data directory; it was at {}", node.addresses.cluster));
+    let hint = (!node.restarted).then(|| {
+        format!("restart it with its existing data directory; its last address was {}", node.addresses.cluster)
+    });
     finding(check, Some(&node.name), format!("{} {what}{slots}", node.name), hint)
 }
 
@@ -162,19 +162,20 @@ fn metadata(snapshot: ClusterSnapshot<'_>) -> Option<Finding> {
     let up = voters.iter().filter(|node| node.reachable && has_log(node)).count();
     let all = voters.len() + snapshot.voters_gone;
     if !snapshot.quorum {
-        let message = format!("no quorum ({up} of {all} voters answer): metadata cannot change");
-        let hint = "bring back enough voters; if most are gone for good: dcache cluster recover".into();
+        let message = format!("no quorum ({up} of {all} voters are reachable): metadata cannot change");
+        let hint =
+            "restart enough voters to form a quorum; if a majority is permanently lost: dcache cluster recover".into();
         return Some(finding("META-01", None, message, Some(hint)));
     }
     if snapshot.voters_gone > 0 {
         let gone = snapshot.voters_gone;
-        let message = format!("{gone} of {all} voters are gone for good and no other node votes in their place yet");
-        let hint = "wait for that, some seconds, before you stop another node".into();
+        let message = format!("{gone} of {all} voters have left the cluster and have not been replaced yet");
+        let hint = "wait a few seconds for their replacement before stopping another node".into();
         return Some(finding("META-04", None, message, Some(hint)));
     }
     let majority = voters.len() / 2 + 1;
     (voters.len() > 1 && up < voters.len() && up <= majority).then(|| {
-        let message = format!("{up} of {} voters are up; one more lost and metadata cannot change", voters.len());
+        let message = format!("{up} of {} voters are up; one more failure would lose the quorum", voters.len());
         finding("META-02", None, message, None)
     })
 }
@@ -188,7 +189,7 @@ fn off(node: &NodeStatus) -> Option<Finding> {
     let side = if ahead_ms > 0 { "ahead of" } else { "behind" };
     (ahead_ms.unsigned_abs() >= CLOCK_OFF_MS).then(|| {
         let message = format!("the clock of {} is {off} {side} the cluster's time", node.name);
-        let hint = "keys live as long as they should; set the clock, and keep it set (chrony, systemd-timesyncd)";
+        let hint = "TTLs are not affected; synchronise the clock with chrony or systemd-timesyncd";
         finding("CLOCK-01", Some(&node.name), message, Some(hint.into()))
     })
 }
@@ -211,8 +212,9 @@ fn refusing(node: &NodeStatus) -> Option<Finding> {
         .map(|n| n.name.as_str())
         .collect();
     (!full.is_empty()).then(|| {
-        let message = format!("{} is full and refuses writes in namespace {}", node.name, full.join(", "));
-        let hint = "raise its maximum, or let it evict: dcache namespace set NAME --eviction lru".into();
+        let message = format!("{} is full and is rejecting writes in namespace {}", node.name, full.join(", "));
+        let hint =
+            "raise the namespace's memory limit, or enable eviction: dcache namespace set NAME --eviction lru".into();
         finding("MEM-01", Some(&node.name), message, Some(hint))
     })
 }
@@ -322,8 +324,8 @@ pub(crate) mod tests {
             let node = NodeStatus { report: Some(report), ..node("n1", NodeState::Up, true, 100) };
             refusing(&node).is_some()
         };
-        assert!(found(150, 150, Some(160), 1), "of the namespace's own maximum fifteen sixteenths are for writes");
-        assert!(found(1500, 100, None, 1), "others have the room");
+        assert!(found(150, 150, Some(160), 1), "writes may use 15/16 of the namespace's limit");
+        assert!(found(1500, 100, None, 1), "other namespaces use the memory");
         assert!(!found(150, 150, Some(160), 0) && !found(150, 100, Some(160), 1) && !found(1000, 1000, None, 1));
     }
 
@@ -367,7 +369,7 @@ pub(crate) mod tests {
         nodes[1].restarted = true;
         let (health, findings) = assess(ClusterSnapshot { nodes: &nodes, ..snapshot() });
         let checks: Vec<&str> = findings.iter().map(|finding| finding.check.as_str()).collect();
-        assert_eq!((health, checks), (Health::Critical, vec!["NODE-01"]), "it votes all the same");
+        assert_eq!((health, checks), (Health::Critical, vec!["NODE-01"]), "the node still votes");
         assert!(findings[0].message.starts_with("n2 started again"), "{}", findings[0].message);
     }
 

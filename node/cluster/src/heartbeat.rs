@@ -458,16 +458,12 @@ mod tests {
         assert_eq!(step(&mut heartbeats, 0, TICKED), everyone);
         assert_eq!(step(&mut heartbeats, 100, TICKED), []);
         step(&mut heartbeats, 150, Input::Leadership { leader: Some(NodeId(3)), lead: None });
-        assert_eq!(step(&mut heartbeats, 160, TICKED), leads, "at once");
-        assert_eq!(step(&mut heartbeats, 1000, TICKED), everyone, "a leader that does not answer may have moved");
+        assert_eq!(step(&mut heartbeats, 160, TICKED), leads, "sent immediately");
+        assert_eq!(step(&mut heartbeats, 1000, TICKED), everyone, "an unresponsive leader may have been replaced");
         let completed = Input::Response { sent: at(1000), leads: true, lease: Some(Epoch(1)) };
         assert_eq!(step(&mut heartbeats, 1050, completed), [HeartbeatOutput::Lease { until: at(2500) }]);
         assert_eq!(step(&mut heartbeats, 1160, TICKED), []);
-        assert_eq!(
-            step(&mut heartbeats, 1220, TICKED),
-            leads,
-            "a little sooner after the answer than the leader's next one"
-        );
+        assert_eq!(step(&mut heartbeats, 1220, TICKED), leads, "sent slightly before the leader's next heartbeat");
     }
 
     #[test]
@@ -493,14 +489,14 @@ mod tests {
     fn lease_requires_confirmation_started_after_the_heartbeat() {
         let mut heartbeats = leader();
         assert_eq!(step(&mut heartbeats, 10, heartbeat_from(1, 2)), [HeartbeatOutput::Confirm { round: 1 }]);
-        assert_eq!(step(&mut heartbeats, 11, heartbeat_from(2, 3)), [], "it came after the question");
+        assert_eq!(step(&mut heartbeats, 11, heartbeat_from(2, 3)), [], "arrived after the confirmation started");
         let granted = |request_id| HeartbeatOutput::Respond { request_id, lease: Some(Epoch(1)) };
         let out = step(&mut heartbeats, 12, Input::Confirmed { round: 1, upon: Some(cluster()) });
         assert_eq!(out, [granted(1), HeartbeatOutput::Confirm { round: 2 }]);
         assert_eq!(
             step(&mut heartbeats, 13, Input::Confirmed { round: 1, upon: Some(cluster()) }),
             [],
-            "an answer to another one"
+            "a result for an earlier round"
         );
         assert_eq!(step(&mut heartbeats, 14, Input::Confirmed { round: 2, upon: Some(cluster()) }), [granted(2)]);
     }
@@ -527,7 +523,7 @@ mod tests {
         step(&mut heartbeats, 4990, heartbeat_from(3, 3));
         step(&mut heartbeats, 4991, Input::Confirmed { round: 1, upon: Some(cluster()) });
         step(&mut heartbeats, 5000, TICKED);
-        assert_eq!(heartbeats.next_tick(), at(5182), "some wait to be confirmed");
+        assert_eq!(heartbeats.next_tick(), at(5182), "heartbeats are waiting for confirmation");
         step(&mut heartbeats, 5182, TICKED);
         step(&mut heartbeats, 5183, Input::Confirmed { round: 2, upon: Some(cluster()) });
         assert_eq!(heartbeats.next_tick(), at(5202), "its own heartbeat");
@@ -546,7 +542,7 @@ mod tests {
         assert_eq!(step(&mut heartbeats, 10, TICKED), [HeartbeatOutput::Confirm { round: 1 }], "its own heartbeat");
         assert_eq!(step(&mut heartbeats, 20, heartbeat_from(1, 2)), []);
         let out = step(&mut heartbeats, 1500, TICKED);
-        assert_eq!(out, [HeartbeatOutput::Confirm { round: 2 }], "no answer is a no");
+        assert_eq!(out, [HeartbeatOutput::Confirm { round: 2 }], "a timeout counts as a failed confirmation");
         let refused = [HeartbeatOutput::Respond { request_id: 1, lease: None }];
         assert_eq!(step(&mut heartbeats, 1510, Input::Confirmed { round: 2, upon: None })[..1], refused);
         step(&mut heartbeats, 1520, Input::Leadership { leader: None, lead: None });
@@ -561,7 +557,11 @@ mod tests {
         let mut heartbeats = Heartbeats::new(node(2), cluster());
         let newer = |epoch| Arc::new(Metadata { epoch: Epoch(epoch), ..(*cluster()).clone() });
         let completed = |ms, epoch| Input::Response { sent: at(ms), leads: true, lease: Some(Epoch(epoch)) };
-        assert_eq!(step(&mut heartbeats, 5000, completed(4990, 7)), [], "it was replaced, perhaps, in between");
+        assert_eq!(
+            step(&mut heartbeats, 5000, completed(4990, 7)),
+            [],
+            "the node may have been failed over in the meantime"
+        );
         assert_eq!(step(&mut heartbeats, 5001, completed(5000, 8)), []);
         assert_eq!(step(&mut heartbeats, 5002, Input::Committed(newer(6))), []);
         let lease = |sent| HeartbeatOutput::Lease { until: lease_end(at(sent), FailureTimeout::DEFAULT) };
@@ -610,7 +610,7 @@ mod tests {
             step(&mut heartbeats, ms, Input::Confirmed { round, upon: Some(cluster()) });
             proposals(step(&mut heartbeats, ms, TICKED)).eq([expire.clone()])
         });
-        assert!(is_expired, "node 3 alone stayed silent");
+        assert!(is_expired, "only node 3 stayed silent");
     }
 
     #[test]

@@ -88,10 +88,10 @@ mod tests {
             let mut leases = Leases::lead(clock(1000, leader));
             leases.renew(NODE, clock(10_000, leader));
             let holds = |true_ms: &u64| clock(*true_ms, holder) < lease_end(clock(10_000, holder), timeout);
-            let last = (10_000..80_000).rfind(holds).expect("it held once");
+            let last = (10_000..80_000).rfind(holds).expect("the lease was valid at first");
             let over = (10_000..80_000)
                 .find(|true_ms| leases.is_over(NODE, clock(*true_ms, leader), timeout))
-                .expect("it ends");
+                .expect("the lease expires");
             let margin = timeout.scale(Duration::from_millis(200)).as_millis() as u64;
             assert!(over > last && over < last + margin, "{holder} {leader}: held until {last}, over at {over}");
         }
@@ -106,6 +106,6 @@ mod tests {
         leases.renew(NODE, now + LEASE);
         assert!(!leases.is_over(NODE, now + LEASE * 2, TIMEOUT));
         leases.renew(NODE, now);
-        assert!(!leases.is_over(NODE, now + LEASE * 2, TIMEOUT), "an older heartbeat takes nothing back");
+        assert!(!leases.is_over(NODE, now + LEASE * 2, TIMEOUT), "an older heartbeat does not shorten the lease");
     }
 }

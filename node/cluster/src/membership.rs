@@ -171,14 +171,14 @@ mod tests {
     fn silent_node_expires_only_after_its_lease() {
         let metadata = two_nodes();
         let mut membership = Membership::default();
-        assert!(membership.expired(at(9000), &metadata).is_none(), "a follower judges nobody");
+        assert!(membership.expired(at(9000), &metadata).is_none(), "a follower expires no nodes");
         membership.lead(at(1000), at(1000));
         assert!(membership.expired(at(2500), &metadata).is_none());
         assert_eq!(membership.heartbeat(at(2400), &node(1, 10), &metadata), None);
-        assert!(membership.expired(at(2550), &metadata).is_none(), "clocks may differ");
+        assert!(membership.expired(at(2550), &metadata).is_none(), "clocks may drift");
         assert_eq!(membership.expired(at(2600), &metadata), Some(expire(2, 20)));
-        assert!(membership.expired(at(2700), &metadata).is_none(), "proposed just now");
-        assert!(membership.expired(at(3101), &metadata).is_some(), "and again when the log did not answer");
+        assert!(membership.expired(at(2700), &metadata).is_none(), "the expiry was just proposed");
+        assert!(membership.expired(at(3101), &metadata).is_some(), "proposed again if it was not committed");
     }
 
     #[test]
@@ -224,7 +224,7 @@ mod tests {
         assert_eq!(membership.expired(at(5000), &metadata), None);
         membership.heartbeat(at(6400), &node(1, 10), &metadata);
         membership.heartbeat(at(6400), &node(2, 20), &metadata);
-        assert_eq!(membership.expired(at(6600), &metadata), Some(expire(3, 30)), "but by its silence after");
+        assert_eq!(membership.expired(at(6600), &metadata), Some(expire(3, 30)), "silence after joining counts");
     }
 
     #[test]
@@ -237,8 +237,8 @@ mod tests {
         membership.heartbeat(at(1500), &node(1, 10), &metadata);
         assert_eq!(membership.expired(at(1600), &metadata), Some(expire(2, 20)));
         membership.heartbeat(at(1601), &node(2, 20), &metadata);
-        assert!(!membership.may_grant(NodeId(2), Incarnation(20), &metadata), "it may be agreed any moment");
-        assert_eq!(membership.expired(at(2200), &metadata), Some(expire(2, 20)), "it is gone through with");
+        assert!(!membership.may_grant(NodeId(2), Incarnation(20), &metadata), "the expiry may commit at any time");
+        assert_eq!(membership.expired(at(2200), &metadata), Some(expire(2, 20)), "the expiry is proposed again");
         metadata.apply(&expire(2, 20), 0).expect("was up");
         assert!(!membership.may_grant(NodeId(2), Incarnation(20), &metadata));
         let back = membership.heartbeat(at(2800), &node(2, 20), &metadata).expect("it registers");
@@ -258,12 +258,16 @@ mod tests {
             membership.heartbeat(at(10), &restarted, &metadata),
             Some(Command::Register { node: restarted.clone() })
         );
-        assert_eq!(membership.heartbeat(at(20), &restarted, &metadata), None, "not twice at once");
+        assert_eq!(membership.heartbeat(at(20), &restarted, &metadata), None, "not proposed twice in quick succession");
         metadata.apply(&Command::Register { node: restarted.clone() }, 0).expect("registers");
         assert_eq!(membership.heartbeat(at(600), &restarted, &metadata), None);
         metadata.apply(&expire(2, 21), 0).expect("expires");
         assert!(membership.heartbeat(at(1200), &restarted, &metadata).is_some());
-        assert_eq!(membership.heartbeat(at(1200), &node(3, 1), &metadata), None, "strangers join, they do not beat in");
+        assert_eq!(
+            membership.heartbeat(at(1200), &node(3, 1), &metadata),
+            None,
+            "an unknown node cannot join by heartbeat"
+        );
     }
 
     #[test]
@@ -271,7 +275,7 @@ mod tests {
         let metadata = two_nodes();
         let mut membership = Membership::default();
         membership.lead(at(0), at(0));
-        assert!(membership.heartbeat(at(900), &node(2, 19), &metadata).is_some(), "it is to register");
+        assert!(membership.heartbeat(at(900), &node(2, 19), &metadata).is_some(), "its registration is proposed");
         membership.heartbeat(at(1400), &node(1, 10), &metadata);
         assert_eq!(membership.expired(at(1600), &metadata), Some(expire(2, 20)));
     }

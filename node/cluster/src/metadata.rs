@@ -314,7 +314,7 @@ pub enum ChangeRefused {
     #[error("the cluster is already formed")]
     AlreadyFormed,
     /// Another node that is up has this name.
-    #[error("node name {0:?} is used by another node")]
+    #[error("node name {0:?} is already used by another node")]
     NameInUse(String),
     /// No namespace has this name.
     #[error("no namespace named {0:?}")]
@@ -326,7 +326,7 @@ pub enum ChangeRefused {
     #[error("{0}")]
     TooEarly(String),
     /// The command conflicts with an operation in progress.
-    #[error("{kind} {id} is under way")]
+    #[error("{kind} {id} is in progress")]
     OperationRuns {
         /// The ID of the operation in progress.
         id: OperationId,
@@ -334,7 +334,7 @@ pub enum ChangeRefused {
         kind: OperationKind,
     },
     /// The topology has changed since the plan was made.
-    #[error("the plan was made for epoch {}, the cluster is at {}", planned.0, now.0)]
+    #[error("the plan was made for epoch {}, but the cluster is at epoch {}", planned.0, now.0)]
     Stale {
         /// The topology epoch that the plan was made for.
         planned: Epoch,
@@ -342,7 +342,7 @@ pub enum ChangeRefused {
         now: Epoch,
     },
     /// The settings have changed since the request was prepared.
-    #[error("others changed settings meanwhile: they are at revision {now}, and this was made for {planned}")]
+    #[error("the settings were changed concurrently: expected revision {planned}, found {now}")]
     StaleSettings {
         /// The expected revision.
         planned: u64,
@@ -350,7 +350,7 @@ pub enum ChangeRefused {
         now: u64,
     },
     /// No operation has this ID.
-    #[error("there is no operation {0}")]
+    #[error("operation {0} does not exist")]
     NoSuchOperation(OperationId),
     /// The operation has ended or is being cancelled, so the step does not apply.
     #[error("operation {id} is {state}")]
@@ -361,10 +361,10 @@ pub enum ChangeRefused {
         state: OperationState,
     },
     /// No node has this ID, or the node now runs a different process.
-    #[error("there is no node {0}")]
+    #[error("node {0} does not exist")]
     NoSuchNode(NodeId),
     /// Removing the node would lose data.
-    #[error("{name} has the only copy of {partitions} partitions")]
+    #[error("{name} is the last in-sync holder of {partitions} partitions")]
     #[serde(rename = "LastCopies")]
     LastReplicas {
         /// The node's name.
@@ -373,7 +373,7 @@ pub enum ChangeRefused {
         partitions: u64,
     },
     /// The metadata is already in the requested state.
-    #[error("already so")]
+    #[error("nothing to change")]
     NoChange,
 }
 
@@ -445,18 +445,26 @@ impl Metadata {
     pub fn check(&self) -> Result<(), String> {
         if self.format != FORMAT {
             return Err(format!(
-                "metadata of format {} was written by another version; this one reads format {FORMAT}",
+                "metadata format {} was written by another version; this version reads format {FORMAT}",
                 self.format
             ));
         }
         if self.level > LEVEL {
-            return Err(format!("metadata of level {}, of a newer release; this one reads up to {LEVEL}", self.level));
+            return Err(format!(
+                "the metadata is at protocol level {}, from a newer release; this release supports up to level \
+                 {LEVEL}",
+                self.level
+            ));
         }
         if !is_partition_count(self.partitions) || self.table.len() != usize::from(self.partitions) {
-            return Err(format!("a table of {} for {} partitions", self.table.len(), self.partitions));
+            return Err(format!(
+                "invalid partition table: {} entries for {} partitions",
+                self.table.len(),
+                self.partitions
+            ));
         }
         if !self.namespaces.contains_key(namespace::DEFAULT) {
-            return Err("there is no namespace `default`".into());
+            return Err("namespace `default` is missing".into());
         }
         Ok(())
     }
@@ -504,7 +512,8 @@ impl Metadata {
         let old: Vec<String> =
             nodes.into_iter().filter(old).map(|node| format!("{} runs {}", node.name, node.version)).collect();
         Err(ChangeRefused::TooEarly(format!(
-            "this is of level {}, which comes when all nodes run a newer release; the cluster is at level {}: {}",
+            "this change requires protocol level {}, but the cluster is at level {} until all nodes are \
+                 upgraded: {}",
             command.level(),
             level,
             old.join(", ")
@@ -587,13 +596,13 @@ impl Metadata {
         let placed = table.iter().all(|a| a.primary.is_some_and(|p| formed.nodes.contains_key(&p)));
         if !is_partition_count(spec.partitions) || table.len() != usize::from(spec.partitions) || !placed {
             return Err(ChangeRefused::Invalid(
-                "the table does not place every partition on a node of the list".into(),
+                "the partition table does not assign every partition to a listed node".into(),
             ));
         }
         let registry = formed.registry();
         formed.table = table.iter().map(|assignment| first_of(assignment, &registry)).collect();
         if let Some(wrong) = formed.table.iter().find_map(|partition| partition.check().err()) {
-            return Err(ChangeRefused::Invalid(format!("the table has a partition with {wrong}")));
+            return Err(ChangeRefused::Invalid(format!("the partition table has an entry with {wrong}")));
         }
         for namespace in namespaces {
             changed_or_so(formed.set_namespace(namespace))?;
@@ -605,7 +614,8 @@ impl Metadata {
     fn register(&mut self, node: &NodeRecord) -> Result<(), ChangeRefused> {
         if node.level < self.level {
             let why = format!(
-                "node {} runs {}, which speaks level {}; the cluster is at {}: start a newer build",
+                "node {} runs {} with protocol level {}, but the cluster is at level {}; start it with a \
+                     newer release",
                 node.name, node.version, node.level, self.level
             );
             return Err(ChangeRefused::Invalid(why));
@@ -708,7 +718,7 @@ impl Metadata {
         }
         if self.namespaces.len() >= namespace::NAMESPACES_MAX && !self.namespaces.contains_key(&spec.name) {
             return Err(ChangeRefused::Invalid(format!(
-                "a cluster has at most {} namespaces",
+                "a cluster can have at most {} namespaces",
                 namespace::NAMESPACES_MAX
             )));
         }
@@ -719,7 +729,7 @@ impl Metadata {
     fn delete_namespace(&mut self, name: &str) -> Result<(), ChangeRefused> {
         if name == namespace::DEFAULT {
             return Err(ChangeRefused::Invalid(
-                "namespace `default` cannot be deleted; it takes what nothing else matches".into(),
+                "namespace `default` cannot be deleted: it holds the keys that match no other namespace".into(),
             ));
         }
         self.namespaces.remove(name).map(|_| ()).ok_or_else(|| ChangeRefused::NoSuchNamespace(name.into()))

@@ -165,7 +165,7 @@ impl Operations {
             let Some((long, node)) = longest_away(each) else { continue };
             let is_gone = !metadata.nodes.contains_key(&node);
             if long >= AWAY_MAX || is_gone || partition.moving.is_none() {
-                let why = format!("{} is {}", name(node), if is_gone { "gone" } else { "down" });
+                let why = format!("{} is {}", name(node), if is_gone { "no longer in the cluster" } else { "down" });
                 push_cancel_move(&mut steps, (each.partition, partition.version), !is_gone, why);
             }
         }
@@ -174,8 +174,8 @@ impl Operations {
             let gone = each.to.iter().find(|node| !metadata.nodes.contains_key(node));
             let lost = longest_away(each).filter(|(long, _)| *long >= GIVE_UP_AFTER).map(|(_, node)| node);
             let why = match (gone.copied(), lost) {
-                (Some(node), _) => format!("{} is gone", name(node)),
-                (None, Some(node)) => format!("{} stays down", name(node)),
+                (Some(node), _) => format!("{} is no longer in the cluster", name(node)),
+                (None, Some(node)) => format!("{} has been down too long", name(node)),
                 (None, None) => continue,
             };
             push_give_up(&mut steps, each.partition, why);
@@ -223,13 +223,16 @@ impl Operations {
                 continue;
             }
             if partition.primary.is_none() {
-                held.get_or_insert(format!("partition {} waits for its last copy", each.partition));
+                held.get_or_insert(format!(
+                    "partition {} is unavailable until an in-sync node returns",
+                    each.partition
+                ));
                 continue;
             }
             if concurrency == 0 {
                 let rise = self.p99_rise_us(pressure) as f64 / 1000.0;
                 let allowed = operation.pace.guard_p99_us as f64 / 1000.0;
-                held.get_or_insert(format!("p99 of clients rose by {rise:.1} ms, {allowed:.1} ms are allowed"));
+                held.get_or_insert(format!("client p99 latency rose by {rise:.1} ms; the limit is {allowed:.1} ms"));
                 continue;
             }
             let parts = parts_of(each, partition);
@@ -261,8 +264,8 @@ impl Operations {
         }
         if !is_any {
             let done = operation.count(MoveState::Done);
-            let what = if operation.snapshot.is_some() { "partitions had been written" } else { "moves had been made" };
-            let why = Some(format!("by a person; {done} of {} {what}", operation.moves.len()));
+            let what = if operation.snapshot.is_some() { "partitions had been written" } else { "moves had completed" };
+            let why = Some(format!("by an operator; {done} of {} {what}", operation.moves.len()));
             steps.push(NextAction::Step(OperationStep::End { state: OperationState::Cancelled, why }));
         }
         steps
@@ -327,9 +330,9 @@ fn end(operation: &Operation, metadata: &Metadata) -> Vec<NextAction> {
     let left: usize = operation.nodes.iter().filter(|_| is_emptied).map(lacks).sum();
     let why = match (failed, left) {
         (0, 0) => None,
-        (_, 0) => Some(format!("{failed} of {} moves could not be made", operation.moves.len())),
+        (_, 0) => Some(format!("{failed} of {} moves failed", operation.moves.len())),
         // A concurrent failover or repair assigned partitions to the node that the plan did not include.
-        (_, left) => Some(format!("{left} partitions have copies there still")),
+        (_, left) => Some(format!("{left} partitions remain on the drained nodes")),
     };
     let state = if why.is_some() { OperationState::Failed } else { OperationState::Done };
     let mut steps = Vec::new();
@@ -355,10 +358,10 @@ mod tests {
     /// Returns a cluster of three nodes with an operation in progress that adds a fourth.
     fn growing(pace: Pace) -> Metadata {
         let mut metadata = cluster(3);
-        metadata.apply(&Command::Register { node: node(4, 1) }, 0).expect("is new");
+        metadata.apply(&Command::Register { node: node(4, 1) }, 0).expect("a new node");
         let request = PlanRequest { nodes: vec!["n4".into()], ..PlanRequest::of(OperationKind::Add) };
         let plan = plan::plan(&metadata, &plan::Load::default(), &request).expect("a plan");
-        let moves = plan::check(&plan, &metadata).expect("of now");
+        let moves = plan::check(&plan, &metadata).expect("the plan is current");
         let start = Start {
             kind: plan.kind,
             nodes: vec![NodeId(4)],
@@ -368,7 +371,7 @@ mod tests {
             moves,
             to: None,
         };
-        metadata.apply(&Command::StartOperation { start }, 0).expect("nothing is under way");
+        metadata.apply(&Command::StartOperation { start }, 0).expect("no operation is in progress");
         metadata
     }
 
@@ -378,12 +381,12 @@ mod tests {
         let (mut operations, mut begun) = (Operations::default(), Vec::new());
         for ms in ms {
             for command in operations.step(Duration::from_millis(ms), metadata, Pressure::default()) {
-                metadata.apply(&command, 0).expect("what is proposed is possible");
+                metadata.apply(&command, 0).expect("the proposal is valid");
                 let Command::StepOperation { operation, step: OperationStep::Begin(moves) } = command else { continue };
                 begun.push((ms, moves.len()));
                 let moves = moves.iter().map(|(number, _)| (*number, metadata.table[number.index()].version)).collect();
                 let step = OperationStep::CancelMoves { moves, waits: true, why: String::new() };
-                metadata.apply(&Command::StepOperation { operation, step }, 0).expect("they are under way");
+                metadata.apply(&Command::StepOperation { operation, step }, 0).expect("the moves are in progress");
             }
         }
         begun
@@ -397,6 +400,10 @@ mod tests {
         let in_turns = [(1000, 3), (1750, 3), (2500, 3)];
         assert_eq!(begun(&mut growing(pace), 1000..3000), in_turns);
         let concurrency: Vec<_> = (1000..1010).map(|ms| (ms, 3)).collect();
-        assert_eq!(begun(&mut growing(Pace { rate_bytes: 0, ..pace }), 1000..1010), concurrency, "no limit, no turns");
+        assert_eq!(
+            begun(&mut growing(Pace { rate_bytes: 0, ..pace }), 1000..1010),
+            concurrency,
+            "without a rate limit, there are no rounds"
+        );
     }
 }

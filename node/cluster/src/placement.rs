@@ -80,7 +80,7 @@ pub mod runs {
         let mut table = Vec::new();
         for run in Vec::<Run<T>>::deserialize(deserializer)? {
             if table.len() + usize::from(run.count) > usize::from(SLOTS) {
-                return Err(D::Error::custom(format!("a table of more than {SLOTS} partitions")));
+                return Err(D::Error::custom(format!("the table has more than {SLOTS} partitions")));
             }
             table.extend(std::iter::repeat_n(run.entry, usize::from(run.count)));
         }

@@ -97,10 +97,10 @@ impl Load {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlanError {
     /// This kind of operation has no moves.
-    #[error("operations of kind {0} have no moves to plan")]
+    #[error("{0} operations have no moves to plan")]
     NotPlanned(OperationKind),
     /// No node has the given name.
-    #[error("there is no node {name:?}{}", did_you_mean(near))]
+    #[error("node {name:?} does not exist{}", did_you_mean(near))]
     NoSuchNode {
         /// The requested name.
         name: String,
@@ -108,19 +108,19 @@ pub enum PlanError {
         near: Vec<String>,
     },
     /// The partition number is out of range. The second field is the highest valid number.
-    #[error("there is no partition {}: they are numbered 0 to {}", .0.0, .1)]
+    #[error("partition {} does not exist: valid numbers are 0 to {}", .0.0, .1)]
     NoSuchPartition(PartitionId, u16),
     /// The request names nodes where none are allowed, or names none where some are required.
     #[error("{0}")]
     Nodes(String),
     /// The node to add is down.
-    #[error("node {0} is down: it can be given nothing before it is back")]
+    #[error("node {0} is down and cannot receive partitions until it is back")]
     Down(String),
     /// No eligible node remains for the partitions of the named nodes.
-    #[error("nothing is left to hold what {0} holds: no other node is up that is to hold partitions")]
+    #[error("cannot place the partitions of {0}: no other eligible node is up")]
     NoNodeLeft(String),
     /// A pinned partition is on a node that is being drained or removed.
-    #[error("partition {} is pinned, and {node} is to give up its copy of it: leave out the pin", partition.0)]
+    #[error("partition {} is pinned but must move off {node}: remove the pin", partition.0)]
     Pinned {
         /// The pinned partition.
         partition: PartitionId,
@@ -138,7 +138,7 @@ pub enum PlanError {
         partition: Option<PartitionId>,
     },
     /// The plan is invalid, typically because it was edited manually.
-    #[error("the plan cannot be carried out: {0}")]
+    #[error("the plan cannot be executed: {0}")]
     Invalid(String),
 }
 
@@ -148,10 +148,10 @@ fn did_you_mean(near: &[String]) -> String {
 
 fn stale(planned: Epoch, now: Epoch, partition: Option<PartitionId>) -> String {
     let what = match partition {
-        Some(partition) => format!("partition {} is not where the plan says it is", partition.0),
-        None => format!("the plan was made for topology {}, and it is {} now", planned.0, now.0),
+        Some(partition) => format!("partition {} is not on the nodes that the plan expects", partition.0),
+        None => format!("the plan was made for topology epoch {}, but the cluster is at {}", planned.0, now.0),
     };
-    format!("{what}: make the plan anew")
+    format!("{what}: create a new plan")
 }
 
 /// Returns the epoch of the last change to the nodes, their shares or the partition assignments.
@@ -173,7 +173,8 @@ pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<P
                 weighted.after
             }
             None => {
-                warnings.push(format!("nothing is known to balance by {} with: balanced by count", request.by));
+                warnings
+                    .push(format!("no metrics are available to balance by {}; balancing by count instead", request.by));
                 count::place(&situation)
             }
         },

@@ -226,12 +226,12 @@ mod tests {
         assert_eq!(elected(&repair.step(secs(11), &metadata, &log)), None);
         assert_eq!(elected(&repair.step(secs(12), &metadata, &log)), Some(vec![1, 3, 4]));
         let lagging = Members { current: members(&[], &[1, 2, 3]).all, ..log.clone() };
-        assert_eq!(elected(&repair.step(secs(12), &metadata, &lagging)), None, "the other knows too little");
+        assert_eq!(elected(&repair.step(secs(12), &metadata, &lagging)), None, "the replacement is too far behind");
         let back = Command::Register { node: node(2, 2) };
         metadata.apply(&back, 0).expect("it was down");
         assert_eq!(elected(&repair.step(secs(13), &metadata, &log)), None);
         expire(&mut metadata, 2);
-        assert_eq!(elected(&repair.step(secs(14), &metadata, &log)), None, "it counts anew");
+        assert_eq!(elected(&repair.step(secs(14), &metadata, &log)), None, "the timer restarts");
     }
 
     #[test]
@@ -242,14 +242,14 @@ mod tests {
         assert_eq!(repair.step(secs(1), &metadata, &silent), []);
         assert_eq!(repair.step(secs(10), &metadata, &silent), []);
         let both = Members { silent: [NodeId(2), NodeId(4)].into(), ..silent.clone() };
-        assert_eq!(repair.step(secs(11), &metadata, &both), [], "the other does not take part either");
+        assert_eq!(repair.step(secs(11), &metadata, &both), [], "the replacement is silent too");
         let elected = Task::Elect([1, 3, 4].map(NodeId).into());
-        assert_eq!(repair.step(secs(11), &metadata, &silent), [elected], "its copies stay where they are");
+        assert_eq!(repair.step(secs(11), &metadata, &silent), [elected], "its replicas are not rebuilt");
         let responses = members(&[1, 2, 3], &[1, 2, 3, 4]);
         assert_eq!(repair.step(secs(12), &metadata, &responses), []);
-        assert_eq!(repair.step(secs(13), &metadata, &silent), [], "it counts anew");
+        assert_eq!(repair.step(secs(13), &metadata, &silent), [], "the timer restarts");
         repair.follow();
-        assert_eq!(repair.step(secs(30), &metadata, &silent), [], "another node led");
+        assert_eq!(repair.step(secs(30), &metadata, &silent), [], "another node was the leader in between");
     }
 
     #[test]
@@ -268,11 +268,11 @@ mod tests {
         assert_eq!(tasks[0], Task::Enrol(NodeId(3)));
         assert_eq!(elected(&tasks), Some(vec![1, 2, 4]));
         let demoted = members(&[1, 2, 4], &[1, 2, 3, 4, 9]);
-        assert_eq!(repair.step(secs(2), &metadata, &demoted), [], "it is to hear that it was removed");
+        assert_eq!(repair.step(secs(2), &metadata, &demoted), [], "the node must first learn of its removal");
         assert_eq!(repair.step(secs(4), &metadata, &demoted), [Task::Dismiss(NodeId(9))]);
         let late = Members { current: members(&[], &[1, 2, 3, 4]).all, ..demoted.clone() };
-        assert_eq!(repair.step(secs(5), &metadata, &late), [], "it has not received that yet");
-        assert_eq!(repair.step(secs(31), &metadata, &late), [Task::Dismiss(NodeId(9))], "it never will");
+        assert_eq!(repair.step(secs(5), &metadata, &late), [], "the node has not received its removal yet");
+        assert_eq!(repair.step(secs(31), &metadata, &late), [Task::Dismiss(NodeId(9))], "the wait has timed out");
         let gone = Members { silent: [NodeId(9)].into(), ..late };
         assert_eq!(repair.step(secs(5), &metadata, &gone), [Task::Dismiss(NodeId(9))]);
     }
@@ -304,16 +304,16 @@ mod tests {
             moves: Vec::new(),
             to: Some("0.2.0".into()),
         };
-        metadata.apply(&Command::StartOperation { start }, 0).expect("nothing is under way");
-        let operation = metadata.operation().expect("under way").id;
+        metadata.apply(&Command::StartOperation { start }, 0).expect("no operation is in progress");
+        let operation = metadata.operation().expect("in progress").id;
         let turn = Command::StepOperation { operation, step: OperationStep::BeginNodeUpgrade(NodeId(4)) };
-        metadata.apply(&turn, 0).expect("under way");
+        metadata.apply(&turn, 0).expect("in progress");
         expire(&mut metadata, 4);
         repair.step(secs(1), &metadata, &log);
         assert_eq!(repair.step(secs(1000), &metadata, &log).iter().find(is_placing), None);
-        metadata.apply(&Command::StepOperation { operation, step: OperationStep::Cancel }, 0).expect("under way");
+        metadata.apply(&Command::StepOperation { operation, step: OperationStep::Cancel }, 0).expect("in progress");
         let end = OperationStep::End { state: OperationState::Cancelled, why: None };
-        metadata.apply(&Command::StepOperation { operation, step: end }, 0).expect("under way");
+        metadata.apply(&Command::StepOperation { operation, step: end }, 0).expect("in progress");
         assert!(repair.step(secs(1001), &metadata, &log).iter().any(|task| is_placing(&task)));
     }
 
@@ -330,9 +330,9 @@ mod tests {
         while let Some(Task::Propose(command)) =
             repair.step(secs(1) + grace, &metadata, &log).into_iter().find(|task| is_placing(&task))
         {
-            let Command::Place { replicas } = &command else { unreachable!("found as such") };
+            let Command::Place { replicas } = &command else { unreachable!("matched by is_placing") };
             assert!(replicas.len() <= MAX_CONCURRENT_REBUILDS);
-            metadata.apply(&command, 0).expect("nothing changed meanwhile");
+            metadata.apply(&command, 0).expect("the proposal is current");
             // No further rebuild starts until some of these finish.
             if replicas.len() == MAX_CONCURRENT_REBUILDS {
                 assert_eq!(repair.step(secs(1) + grace, &metadata, &log).iter().find(is_placing), None);
@@ -363,7 +363,7 @@ mod tests {
                 let version = metadata.table[usize::from(number)].version;
                 let change = crate::failover::Change::Expand(learner);
                 let command = Command::Change { from: primary, changes: vec![(PartitionId(number), version, change)] };
-                metadata.apply(&command, 0).expect("agreed");
+                metadata.apply(&command, 0).expect("committed");
             }
         }
     }

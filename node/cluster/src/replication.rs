@@ -229,19 +229,19 @@ pub enum ReplicaOutput {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// This node is not the primary, or lacks the partition's data.
-    #[error("another node is primary")]
+    #[error("this node is not the primary")]
     NotPrimary,
     /// The primary's lease has expired.
-    #[error("the lease has run out: this node may have been replaced")]
+    #[error("the lease has expired, so this node may have been replaced")]
     NoLease,
     /// The primary is paused for a switchover.
-    #[error("the partition is being handed over")]
+    #[error("a switchover of the partition is in progress")]
     Parked,
     /// The primary is lossy, and other members are still in sync.
-    #[error("this copy lost entries and does not serve before it is alone in sync")]
+    #[error("this primary has lost entries and cannot serve until it is the only in-sync node")]
     AloneFirst,
     /// Fewer members are in sync than writes require.
-    #[error("fewer copies are in sync than the namespace asks for")]
+    #[error("fewer nodes are in sync than the namespace requires")]
     TooFewInSync,
 }
 

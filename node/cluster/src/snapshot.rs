@@ -96,7 +96,7 @@ impl SnapshotWatch {
             let is_own = operation.held.as_ref().is_none_or(|held| held.starts_with(LOST));
             return (is_own && operation.held != lost).then_some(OperationStep::Held(lost));
         }
-        let why = operation.held.clone().or(lost).unwrap_or_else(|| "a node does not go on".into());
+        let why = operation.held.clone().or(lost).unwrap_or_else(|| "a node is not making progress".into());
         Some(OperationStep::End { state: OperationState::Failed, why: Some(why) })
     }
 }
@@ -109,7 +109,9 @@ mod tests {
     use dcache_protocol::operation::{Move, MoveState, OperationId, OperationKind, Pace};
 
     fn step(metadata: &mut Metadata, step: OperationStep) {
-        metadata.apply(&Command::StepOperation { operation: OperationId(1), step }, 5).expect("it is under way");
+        metadata
+            .apply(&Command::StepOperation { operation: OperationId(1), step }, 5)
+            .expect("the snapshot is in progress");
     }
 
     fn begun() -> Metadata {
@@ -130,7 +132,7 @@ mod tests {
             moves: (0..metadata.partitions).map(part).collect(),
             to: Some("/b/2026".into()),
         };
-        metadata.apply(&Command::StartOperation { start }, 0).expect("nothing is under way");
+        metadata.apply(&Command::StartOperation { start }, 0).expect("no operation is in progress");
         metadata
     }
 
@@ -182,7 +184,7 @@ mod tests {
             metadata.apply(&Command::Register { node: node(2, 9) }, 0).expect("another process");
         }
         assert_eq!(write(&mut metadata), had);
-        assert!(writes_manifest(&metadata, 1), "what it wrote before names files that are gone");
+        assert!(writes_manifest(&metadata, 1), "its earlier manifest lists files that are gone");
         let operation = metadata.operation().expect("one");
         let reported = manifest(&metadata, operation, operation.snapshot.as_ref().expect("one"), NodeId(0));
         assert_eq!((reported.files.len(), reported.bytes), (partitions, 7 * partitions as u64));
@@ -192,7 +194,9 @@ mod tests {
                 step(&mut metadata, OperationStep::ManifestWritten(NodeId(number)));
             }
         }
-        let end = progress.step(Duration::ZERO, &metadata, metadata.operation().expect("one")).expect("all is there");
+        let end = progress
+            .step(Duration::ZERO, &metadata, metadata.operation().expect("one"))
+            .expect("the snapshot is complete");
         step(&mut metadata, end);
         let over = &metadata.operations[&OperationId(1)];
         assert_eq!((over.state, over.totals.done), (OperationState::Done, partitions as u64));

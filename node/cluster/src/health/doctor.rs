@@ -64,8 +64,8 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
     let nodes = &evidence.status.nodes;
     let mut findings = evidence.status.findings.clone();
     findings.extend(evidence.status.idle_nodes().into_iter().map(|(node, share)| {
-        let message = format!("{} serves {} partitions, and its share is {share}", node.name, node.partitions);
-        finding("LOAD-01", Some(&node.name), message, "give it back: dcache rebalance")
+        let message = format!("{} serves {} partitions but should serve {share}", node.name, node.partitions);
+        finding("LOAD-01", Some(&node.name), message, "rebalance the cluster: dcache rebalance")
     }));
     findings.extend(
         nodes
@@ -94,7 +94,7 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
         evidence
             .status
             .open_nodes()
-            .map(|nodes| finding("SEC-01", None, nodes, "have clients log in: dcache help users")),
+            .map(|nodes| finding("SEC-01", None, nodes, "require clients to authenticate: dcache help users")),
     );
     findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
     findings
@@ -104,8 +104,8 @@ fn behind(report: &NodeReport) -> Option<Finding> {
     let worst = report.replication.links.iter().max_by_key(|link| link.lag_ms)?;
     (worst.lag_ms >= BEHIND_MS).then(|| {
         let message =
-            format!("copies on {} are {} behind {}", worst.node, format_duration_ms(worst.lag_ms), report.name);
-        finding("COPY-03", Some(&worst.node), message, "look at that node's load and network: dcache stats replication")
+            format!("replicas on {} are {} behind {}", worst.node, format_duration_ms(worst.lag_ms), report.name);
+        finding("COPY-03", Some(&worst.node), message, "check that node's load and network: dcache stats replication")
     })
 }
 
@@ -113,13 +113,13 @@ fn bloated(report: &NodeReport) -> Option<Finding> {
     let expected = report.memory_limit_bytes + report.buffer_bytes;
     (report.memory_limit_bytes > 0 && report.resident_bytes > expected + expected / 5 + PROGRAM_BYTES).then(|| {
         let message = format!(
-            "{} has {} of memory, of which {} are its limit and {} buffers",
+            "{} uses {} of memory; its limit is {}, plus {} of buffers",
             report.name,
             format_size(report.resident_bytes),
             format_size(report.memory_limit_bytes),
             format_size(report.buffer_bytes)
         );
-        finding("MEM-04", Some(&report.name), message, "leave room for it on the host, or lower --memory")
+        finding("MEM-04", Some(&report.name), message, "reserve enough memory on the host, or lower --memory")
     })
 }
 
@@ -128,13 +128,13 @@ fn unwritten(report: &NodeReport) -> Option<Finding> {
     let what = match (&disk.locked, disk.errors) {
         (Some(why), _) => why.clone(),
         (None, 0) => return None,
-        (None, errors) => format!("{errors} files of keys could not be written or read"),
+        (None, errors) => format!("{errors} partition files could not be written or read"),
     };
     Some(finding(
         "DISK-02",
         Some(&report.name),
         format!("{}: {what}", report.name),
-        "dcache help disk; the node's log has each",
+        "see the node's log for each error, and dcache help persistence",
     ))
 }
 
@@ -147,9 +147,18 @@ fn slow(nodes: &[NodeStatus], node: &NodeStatus, report: &NodeReport) -> Option<
     let median = *others.get(others.len() / 2).filter(|_| others.len() >= 2)?;
     let own = p99(report)?;
     (own >= QUICK_US && own >= median * SLOWER).then(|| {
-        let message =
-            format!("the p99 of {} is {:.1} ms, and {:.1} ms elsewhere", node.name, own / 1000.0, median / 1000.0);
-        finding("LAT-01", Some(&node.name), message, "look at its host: dcache top, screen 2, and SLOWLOG GET there")
+        let message = format!(
+            "the p99 latency of {} is {:.1} ms, compared with {:.1} ms on other nodes",
+            node.name,
+            own / 1000.0,
+            median / 1000.0
+        );
+        finding(
+            "LAT-01",
+            Some(&node.name),
+            message,
+            "check its host on screen 2 of dcache top, and run SLOWLOG GET on the node",
+        )
     })
 }
 
@@ -159,15 +168,15 @@ fn failing(report: &NodeReport) -> Option<Finding> {
         window.errors_per_second >= ERRORS_FROM && window.errors_per_second > window.ops_per_second * FAILING;
     is_failing.then(|| {
         let (errors, all) = (format_count(window.errors_per_second), format_count(window.ops_per_second));
-        let message = format!("{} answers {errors} of {all} requests a second with an error", report.name);
-        finding("ERR-01", Some(&report.name), message, "see which commands and clients: dcache stats errors")
+        let message = format!("{} returns errors for {errors} of {all} requests per second", report.name);
+        finding("ERR-01", Some(&report.name), message, "list the failing commands and clients: dcache stats errors")
     })
 }
 
 fn refused(report: &NodeReport) -> Option<Finding> {
     (report.connections_rejected > 0).then(|| {
         let message = format!(
-            "{} refused {} clients since its start",
+            "{} has rejected {} client connections since it started",
             report.name,
             format_count(report.connections_rejected as f64)
         );
@@ -175,7 +184,8 @@ fn refused(report: &NodeReport) -> Option<Finding> {
             "CLNT-01",
             Some(&report.name),
             message,
-            "find who opens so many (CLIENT LIST), or let the node open more files (ulimit -n, LimitNOFILE)",
+            "find the source of the connections (CLIENT LIST), or raise the open file limit (ulimit -n, \
+                 LimitNOFILE)",
         )
     })
 }
@@ -183,32 +193,36 @@ fn refused(report: &NodeReport) -> Option<Finding> {
 fn cut_off(report: &NodeReport) -> Option<Finding> {
     (report.connections_cut > 0).then(|| {
         let count = format_count(report.connections_cut as f64);
-        let message =
-            format!("{} closed {count} clients that did not read or stood still, since its start", report.name);
-        finding("CLNT-02", Some(&report.name), message, "see which: dcache node logs --level warn")
+        let message = format!("{} has disconnected {count} slow or stalled clients since it started", report.name);
+        finding("CLNT-02", Some(&report.name), message, "list the clients: dcache node logs --level warn")
     })
 }
 
 fn swapped(report: &NodeReport) -> Option<Finding> {
     let swapped = report.host.swapped_bytes?;
     (swapped as f64 > (swapped + report.resident_bytes) as f64 * SWAPPED).then(|| {
-        let message = format!("{} of the memory of {} are in swap", format_size(swapped), report.name);
-        finding("OS-01", Some(&report.name), message, "lower --memory, or take other programs off its host")
+        let message = format!("{} of the memory of {} is swapped out", format_size(swapped), report.name);
+        finding("OS-01", Some(&report.name), message, "lower --memory, or move other programs off the host")
     })
 }
 
 fn stolen(report: &NodeReport) -> Option<Finding> {
     let share = report.host.stolen_share.filter(|share| *share > STOLEN)?;
     let message =
-        format!("{:.0}% of the processors' time on the host of {} went to other guests", share * 100.0, report.name);
-    Some(finding("OS-02", Some(&report.name), message, "move the node to a machine with cores of its own"))
+        format!("{:.0}% of the CPU time on the host of {} was stolen by other guests", share * 100.0, report.name);
+    Some(finding("OS-02", Some(&report.name), message, "move the node to a machine with dedicated cores"))
 }
 
 fn short_of_disk(report: &NodeReport) -> Option<Finding> {
     let (free, reserve) = report.host.disk_free_bytes.zip(report.host.disk_reserve_bytes)?;
     (free < reserve).then(|| {
-        let message = format!("the data directory of {} has {} free", report.name, format_size(free));
-        finding("DISK-01", Some(&report.name), message, &format!("make room for {} at least", format_size(reserve)))
+        let message = format!("the data directory of {} has only {} free", report.name, format_size(free));
+        finding(
+            "DISK-01",
+            Some(&report.name),
+            message,
+            &format!("ensure that at least {} is free", format_size(reserve)),
+        )
     })
 }
 
@@ -220,8 +234,8 @@ fn hot_partition(table: &PartitionTable) -> Option<Finding> {
     let is_hot = all as f64 >= BUSY_FROM && share >= HOT_SHARE && table.ops_a_second.len() as f64 > 2.0 / HOT_SHARE;
     is_hot.then(|| {
         let node = table.primary.get(number).copied().flatten().and_then(|index| table.nodes.get(usize::from(index)));
-        let message = format!("partition {number} has {:.0}% of all requests", share * 100.0);
-        finding("HOT-01", node.map(String::as_str), message, "see which keys: dcache keys hot")
+        let message = format!("partition {number} receives {:.0}% of all requests", share * 100.0);
+        finding("HOT-01", node.map(String::as_str), message, "list the hot keys: dcache keys hot")
     })
 }
 
@@ -230,12 +244,12 @@ fn hot_keys(hot: &Usage, largest: &LargestKeys) -> Vec<Finding> {
     let all = hot.requests as f64 * 1000.0 / hot.window_ms.max(1000) as f64;
     let first = hot.items.first().filter(|first| all >= BUSY_FROM && first.share - first.share_error >= HOT_SHARE);
     findings.extend(first.map(|first| {
-        let message = format!("one key has {:.0}% of all requests", first.share * 100.0);
+        let message = format!("one key receives {:.0}% of all requests", first.share * 100.0);
         finding(
             "HOT-02",
             first.node.as_deref(),
             message,
-            "see which: dcache keys hot; have clients keep it (CLIENT TRACKING), or split it",
+            "find it: dcache keys hot; then cache it in clients (CLIENT TRACKING) or split it",
         )
     }));
     let is_selected = |key: &&dcache_protocol::usage::StoredKey| {
@@ -243,8 +257,13 @@ fn hot_keys(hot: &Usage, largest: &LargestKeys) -> Vec<Finding> {
     };
     let big = largest.items.iter().filter(|key| key.bytes > BIG_BYTES).find(is_selected);
     findings.extend(big.map(|key| {
-        let message = format!("a value of {} is asked for every second", format_size(key.bytes));
-        finding("BIG-01", key.node.as_deref(), message, "see which: dcache keys big; split it, or ask for parts of it")
+        let message = format!("a value of {} is requested at least once per second", format_size(key.bytes));
+        finding(
+            "BIG-01",
+            key.node.as_deref(),
+            message,
+            "find it: dcache keys big; then split it or read only parts of it",
+        )
     }));
     findings
 }
@@ -254,11 +273,11 @@ fn evicted_too_soon(misses: &NamespaceMisses) -> Option<Finding> {
     let is_sure = misses.misses_a_second * misses.evicted.share >= 1.0 && misses.sampled >= SAMPLED_MIN;
     (is_sure && soon.share - soon.error > TOO_SOON).then(|| {
         let message = format!(
-            "{:.0}% of the keys evicted from {} are asked for again within a minute",
+            "{:.0}% of the keys evicted from {} are requested again within a minute",
             soon.share * 100.0,
             misses.namespace
         );
-        finding("MEM-03", None, message, "see what more memory would bring: dcache advise")
+        finding("MEM-03", None, message, "estimate the benefit of more memory: dcache advise")
     })
 }
 

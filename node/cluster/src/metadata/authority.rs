@@ -117,7 +117,7 @@ impl Metadata {
                 authority.renewal.get_or_insert(Renewal::Wanted);
                 Ok(())
             }
-            _ if to.is_some() => Err(ChangeRefused::Invalid("links between nodes are not encrypted yet".into())),
+            _ if to.is_some() => Err(ChangeRefused::Invalid("peer connections are not encrypted yet".into())),
             _ => Ok(()),
         }
     }
@@ -129,10 +129,10 @@ impl Metadata {
         match (authority.links, &authority.renewal) {
             (TlsMode::Required, Some(Renewal::Wanted | Renewal::Next { .. })) => authority.renewal = None,
             (TlsMode::Required, Some(Renewal::Before { .. })) => {
-                return Err(ChangeRefused::Invalid("nodes use certificates of the new authority already".into()));
+                return Err(ChangeRefused::Invalid("nodes already use certificates from the new CA".into()));
             }
             (TlsMode::Required, None) => {
-                return Err(ChangeRefused::Invalid("every link is encrypted already".into()));
+                return Err(ChangeRefused::Invalid("all peer connections are already encrypted".into()));
             }
             (TlsMode::Off | TlsMode::Optional, _) => authority.links = TlsMode::Off,
         }
@@ -143,7 +143,7 @@ impl Metadata {
         let runs = self.operation().is_some_and(|operation| operation.kind == OperationKind::Secure);
         if !runs {
             return Err(ChangeRefused::Invalid(
-                "links are switched over by an operation: dcache cluster secure".into(),
+                "the CA and peer encryption can only be changed by an operation: dcache cluster secure".into(),
             ));
         }
         if let AuthorityChange::Links { nodes, .. }
@@ -156,7 +156,9 @@ impl Metadata {
         match change {
             AuthorityChange::Make { root, sealed_key } => {
                 if root.len().max(sealed_key.len()) > TEXT_BYTES_MAX {
-                    return Err(ChangeRefused::Invalid(format!("a root has at most {TEXT_BYTES_MAX} bytes")));
+                    return Err(ChangeRefused::Invalid(format!(
+                        "a root certificate or key can be at most {TEXT_BYTES_MAX} bytes"
+                    )));
                 }
                 let (root, sealed_key) = (root.clone(), sealed_key.clone());
                 match &mut self.authority {
@@ -164,7 +166,7 @@ impl Metadata {
                         *renewal = Some(Renewal::Next { root, sealed_key });
                     }
                     Some(authority) if authority.links != TlsMode::Off => {
-                        return Err(ChangeRefused::Invalid("links rely on the root that there is".into()));
+                        return Err(ChangeRefused::Invalid("the current CA is in use by peer connections".into()));
                     }
                     authority => *authority = Some(Authority { root, sealed_key, links: TlsMode::Off, renewal: None }),
                 }
@@ -192,7 +194,7 @@ impl Metadata {
             }
             AuthorityChange::Links { mode, .. } => {
                 let Some(authority) = &mut self.authority else {
-                    return Err(ChangeRefused::Invalid("there is no root yet".into()));
+                    return Err(ChangeRefused::Invalid("the cluster has no CA yet".into()));
                 };
                 match (authority.links, *mode) {
                     (now, mode) if now == mode => return Err(ChangeRefused::NoChange),
@@ -201,7 +203,11 @@ impl Metadata {
                     (TlsMode::Off, TlsMode::Optional) | (TlsMode::Optional, TlsMode::Required) => {
                         authority.links = *mode
                     }
-                    _ => return Err(ChangeRefused::Invalid("links go from off by optional to required".into())),
+                    _ => {
+                        return Err(ChangeRefused::Invalid(
+                            "the peer TLS mode must advance from off to optional to required".into(),
+                        ));
+                    }
                 }
                 Ok(())
             }
@@ -244,52 +250,52 @@ mod tests {
     #[test]
     fn peer_tls_rollout_is_staged_and_reversible() {
         let mut metadata = cluster(3);
-        assert!(change(&mut metadata, make()).is_err(), "there is no operation");
-        assert!(start(&mut metadata, Some(NEW_ROOT)).is_err(), "there is nothing to renew");
-        start(&mut metadata, None).expect("nothing is under way");
+        assert!(change(&mut metadata, make()).is_err(), "no operation is in progress");
+        assert!(start(&mut metadata, Some(NEW_ROOT)).is_err(), "there is no CA to rotate");
+        start(&mut metadata, None).expect("no operation is in progress");
         assert!(change(&mut metadata, links(TlsMode::Optional, &[1, 2, 3])).is_err(), "there is no root");
         change(&mut metadata, make()).expect("a root");
-        assert!(change(&mut metadata, links(TlsMode::Optional, &[1, 2])).is_err(), "one has no certificate");
-        assert!(change(&mut metadata, links(TlsMode::Required, &[1, 2, 3])).is_err(), "one step is left out");
+        assert!(change(&mut metadata, links(TlsMode::Optional, &[1, 2])).is_err(), "one node has no certificate");
+        assert!(change(&mut metadata, links(TlsMode::Required, &[1, 2, 3])).is_err(), "a stage is skipped");
         change(&mut metadata, links(TlsMode::Optional, &[1, 2, 3])).expect("all have certificates");
-        assert!(change(&mut metadata, make()).is_err(), "links rely on the root");
+        assert!(change(&mut metadata, make()).is_err(), "the root is in use");
         let cancel = |metadata: &mut Metadata| {
-            let operation = metadata.operation().expect("under way").id;
+            let operation = metadata.operation().expect("in progress").id;
             metadata.apply(&Command::StepOperation { operation, step: OperationStep::Cancel }, 0).map(drop)
         };
-        cancel(&mut metadata).expect("it can be taken back");
+        cancel(&mut metadata).expect("the operation can be rolled back");
         assert_eq!(metadata.links(), TlsMode::Off);
         let end = |metadata: &mut Metadata| {
-            let operation = metadata.operation().expect("under way").id;
+            let operation = metadata.operation().expect("in progress").id;
             let step = OperationStep::End { state: dcache_protocol::operation::OperationState::Cancelled, why: None };
             metadata.apply(&Command::StepOperation { operation, step }, 0).expect("over");
         };
         end(&mut metadata);
 
-        start(&mut metadata, None).expect("nothing is under way");
+        start(&mut metadata, None).expect("no operation is in progress");
         for mode in [TlsMode::Optional, TlsMode::Required] {
             change(&mut metadata, links(mode, &[1, 2, 3])).expect("next");
         }
-        assert!(cancel(&mut metadata).is_err(), "nodes refuse plain links by now");
+        assert!(cancel(&mut metadata).is_err(), "nodes already reject unencrypted connections");
         assert_eq!(metadata.links(), TlsMode::Required);
         end(&mut metadata);
 
-        start(&mut metadata, Some(NEW_ROOT)).expect("nothing is under way");
+        start(&mut metadata, Some(NEW_ROOT)).expect("no operation is in progress");
         let all: Vec<NodeId> = metadata.nodes.keys().copied().collect();
         let (root, sealed_key) = ("new root".to_string(), "new key".to_string());
         change(&mut metadata, AuthorityChange::Make { root, sealed_key }).expect("another root");
         let roots = |metadata: &Metadata| {
-            let authority = metadata.authority.as_ref().expect("there is one");
+            let authority = metadata.authority.as_ref().expect("a CA exists");
             authority.roots().map(Into::into).collect::<Vec<String>>()
         };
         assert_eq!(roots(&metadata), ["root", "new root"]);
         assert!(
             change(&mut metadata, AuthorityChange::UseNext { nodes: vec![NodeId(1)] }).is_err(),
-            "two lack its key"
+            "two nodes lack the new key"
         );
-        change(&mut metadata, AuthorityChange::UseNext { nodes: all.clone() }).expect("all have its key");
+        change(&mut metadata, AuthorityChange::UseNext { nodes: all.clone() }).expect("all nodes have the new key");
         assert_eq!(roots(&metadata), ["new root", "root"]);
-        assert!(cancel(&mut metadata).is_err(), "it is in use");
+        assert!(cancel(&mut metadata).is_err(), "the new root is in use");
         change(&mut metadata, AuthorityChange::DropBefore { nodes: all.clone() }).expect("all have certificates");
         assert_eq!(roots(&metadata), ["new root"]);
         let again = change(&mut metadata, AuthorityChange::DropBefore { nodes: all });
@@ -303,20 +309,20 @@ mod tests {
             |metadata: &mut Metadata, now, change| metadata.apply(&Command::ChangeTokens { change }, now).map(drop);
         let create = |digit: &str| JoinTokenChange::Create { hash: digit.repeat(64), expires_unix_ms: 100, uses: 1 };
         let using = |digit: &str, node| JoinTokenChange::Use { hash: digit.repeat(64), node: NodeId(node) };
-        assert!(at(&mut metadata, 0, create("a")).is_err(), "links are plain");
+        assert!(at(&mut metadata, 0, create("a")).is_err(), "peer connections are unencrypted");
         let (root, sealed_key) = ("r".into(), "k".into());
         metadata.authority = Some(Authority { root, sealed_key, links: TlsMode::Required, renewal: None });
         for digit in ["a", "b"] {
             at(&mut metadata, 0, create(digit)).expect("a token");
         }
         assert!(!metadata.admits(NodeId(7)));
-        at(&mut metadata, 50, using("a", 7)).expect("in time");
+        at(&mut metadata, 50, using("a", 7)).expect("not expired");
         assert!(metadata.admits(NodeId(7)));
-        assert_eq!(at(&mut metadata, 500, using("a", 7)), Err(ChangeRefused::NoChange), "the same node asks again");
+        assert_eq!(at(&mut metadata, 500, using("a", 7)), Err(ChangeRefused::NoChange), "the same node retries");
         let describe = |refused: Result<(), ChangeRefused>| refused.expect_err("refused").to_string();
-        assert_eq!(describe(at(&mut metadata, 50, using("a", 8))), "the token is used up");
-        assert_eq!(describe(at(&mut metadata, 100, using("b", 8))), "the token has run out");
-        assert_eq!(describe(at(&mut metadata, 50, using("c", 8))), "the cluster knows no such token");
+        assert_eq!(describe(at(&mut metadata, 50, using("a", 8))), "the join token has no uses left");
+        assert_eq!(describe(at(&mut metadata, 100, using("b", 8))), "the join token has expired");
+        assert_eq!(describe(at(&mut metadata, 50, using("c", 8))), "unknown join token");
         // A removed member is not readmitted by the token that it joined with.
         metadata.apply(&Command::Register { node: super::super::tests::node(7, 1) }, 0).expect("it joins");
         assert!(metadata.tokens.iter().all(|token| token.awaited.is_empty()) && metadata.admits(NodeId(7)));

@@ -56,11 +56,11 @@ pub(super) fn recovery_events(
     let has_strong = metadata.namespaces.values().any(|spec| spec.consistency == Consistency::Strong);
     let describe = |((node, is_complete), (count, oldest_ms)): ((NodeId, bool), (u64, u64))| {
         let (level, detail) = match is_complete {
-            true => (Severity::Info, "with all that was acknowledged".to_string()),
+            true => (Severity::Info, "with all acknowledged writes".to_string()),
             false => {
-                let strong = if has_strong { "; strong namespaces begin empty" } else { "" };
+                let strong = if has_strong { "; strong namespaces start empty" } else { "" };
                 let age = format_duration_ms(oldest_ms);
-                (Severity::Warning, format!("as they were up to {age} before{strong}"))
+                (Severity::Warning, format!("with data up to {age} old{strong}"))
             }
         };
         NewEvent { level, count, detail, ..NewEvent::of_node(EventKind::RecoveredFromDisk, &name(&node)) }

@@ -88,8 +88,12 @@ impl Before {
         let name = |node: &NodeId| metadata.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
         match command {
             Command::Form { spec, nodes, .. } => {
-                let detail =
-                    format!("{} nodes, {} partitions, {} further copies", nodes.len(), spec.partitions, spec.replicas);
+                let detail = format!(
+                    "{} nodes, {} partitions, {} replicas per partition",
+                    nodes.len(),
+                    spec.partitions,
+                    spec.replicas
+                );
                 vec![NewEvent { node: None, detail, ..NewEvent::of_node(EventKind::ClusterFormed, "") }]
             }
             Command::Register { node } => vec![self.registered(node, metadata.persists())],
@@ -138,7 +142,7 @@ impl Before {
                 let changes =
                     metadata.settings.revisions().last().map(|revision| &revision.changes[..]).unwrap_or_default();
                 let texts = changes.iter().map(|change| {
-                    format!("{} {}", change.name, change.after.as_deref().unwrap_or("as it was at first"))
+                    format!("{} {}", change.name, change.after.as_deref().unwrap_or("reset to its default"))
                 });
                 let detail = texts.collect::<Vec<_>>().join(", ");
                 vec![NewEvent { node: None, detail, ..NewEvent::of_node(EventKind::SettingsChanged, "") }]
@@ -187,7 +191,7 @@ impl Before {
                 NewEvent { level: Severity::Warning, ..of_kind(EventKind::NodeReplaced) }
             }
             Some(before) if before.incarnation != node.incarnation => {
-                let detail = if persists { "its disk may have keys" } else { "" };
+                let detail = if persists { "it may have keys on disk" } else { "" };
                 NewEvent { detail: detail.into(), ..of_kind(EventKind::NodeRestarted) }
             }
             Some(before) if before.state == NodeState::Down => of_kind(EventKind::NodeUp),
@@ -238,12 +242,12 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option
         OperationStep::Pause => (Severity::Info, "paused".to_string()),
         OperationStep::Resume => (Severity::Info, "resumed".to_string()),
         OperationStep::Cancel => (Severity::Info, "is being cancelled".to_string()),
-        OperationStep::Held(Some(why)) => (Severity::Warning, format!("waits: {why}")),
-        OperationStep::Held(None) => (Severity::Info, "goes on".to_string()),
+        OperationStep::Held(Some(why)) => (Severity::Warning, format!("is waiting: {why}")),
+        OperationStep::Held(None) => (Severity::Info, "is no longer waiting".to_string()),
         OperationStep::CancelMoves { moves, why, .. } => {
-            (Severity::Warning, format!("{} moves taken back: {why}", moves.len()))
+            (Severity::Warning, format!("{} moves rolled back: {why}", moves.len()))
         }
-        OperationStep::GiveUp { moves, why } => (Severity::Warning, format!("{} moves given up: {why}", moves.len())),
+        OperationStep::GiveUp { moves, why } => (Severity::Warning, format!("{} moves abandoned: {why}", moves.len())),
         OperationStep::End { state, why } => {
             let level = if *state == OperationState::Failed { Severity::Warning } else { Severity::Info };
             let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
@@ -251,13 +255,13 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option
             let how_far = match &operation.upgrade {
                 Some(upgrade) => format!("{} of {nodes} nodes run {}", upgrade.done.len(), upgrade.to),
                 None if operation.snapshot.is_some() => format!("{done} of {moves} partitions written"),
-                None => format!("{done} of {moves} moves made"),
+                None => format!("{done} of {moves} moves completed"),
             };
             (level, format!("{state}, {how_far}{why}"))
         }
         OperationStep::BeginNodeUpgrade(node) | OperationStep::EndNodeUpgrade(node) => {
             let name = metadata.nodes.get(node).map(|node| node.name.as_str()).unwrap_or_default();
-            let what = if matches!(step, OperationStep::BeginNodeUpgrade(_)) { "its turn" } else { "done" };
+            let what = if matches!(step, OperationStep::BeginNodeUpgrade(_)) { "in progress" } else { "done" };
             (Severity::Info, format!("{name}: {what}"))
         }
         OperationStep::Begin(_)

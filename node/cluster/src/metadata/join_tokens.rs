@@ -72,15 +72,17 @@ impl Metadata {
         let invalid = |why: &str| Err(ChangeRefused::Invalid(why.into()));
         match change {
             JoinTokenChange::Create { .. } if self.links() != TlsMode::Required => {
-                invalid("not all links between nodes are encrypted, so nodes join without a token")
+                invalid("peer encryption is not required yet, so nodes join without a token")
             }
             JoinTokenChange::Create { hash, expires_unix_ms, uses } => {
                 if hash.len() != HASH_DIGITS || !(1..=USES_MAX).contains(uses) {
-                    return Err(ChangeRefused::Invalid(format!("a token is for 1 to {USES_MAX} nodes")));
+                    return Err(ChangeRefused::Invalid(format!(
+                        "a join token must allow between 1 and {USES_MAX} nodes"
+                    )));
                 }
                 if self.tokens.len() >= TOKENS_MAX {
                     let over = self.tokens.iter().position(|token| token.is_over(now_unix_ms));
-                    let Some(over) = over else { return invalid("there are too many tokens that are still good") };
+                    let Some(over) = over else { return invalid("too many join tokens are still valid") };
                     self.tokens.remove(over);
                 }
                 let (hash, expires_unix_ms) = (hash.clone(), *expires_unix_ms);
@@ -90,16 +92,16 @@ impl Metadata {
             JoinTokenChange::Use { hash, node } => {
                 let is_member = self.nodes.contains_key(node);
                 let Some(token) = self.tokens.iter_mut().find(|token| token.hash == *hash) else {
-                    return invalid("the cluster knows no such token");
+                    return invalid("unknown join token");
                 };
                 if is_member || token.awaited.contains(node) {
                     return Err(ChangeRefused::NoChange);
                 }
                 if token.used >= token.uses {
-                    return invalid("the token is used up");
+                    return invalid("the join token has no uses left");
                 }
                 if token.expires_unix_ms <= now_unix_ms {
-                    return invalid("the token has run out");
+                    return invalid("the join token has expired");
                 }
                 token.used += 1;
                 token.awaited.push(*node);

@@ -124,7 +124,7 @@ pub fn is_name(name: &str) -> bool {
 /// Validates the names and limits of a cluster's complete set of libraries.
 pub fn check(libraries: &Libraries) -> Result<(), String> {
     if libraries.len() > LIBRARIES_MAX {
-        return Err(format!("a cluster has at most {LIBRARIES_MAX} libraries"));
+        return Err(format!("a cluster can have at most {LIBRARIES_MAX} libraries"));
     }
     let mut seen = BTreeSet::new();
     for (name, library) in libraries {
@@ -147,7 +147,7 @@ pub fn check(libraries: &Libraries) -> Result<(), String> {
         }
     }
     if libraries.values().map(|library| library.bytes()).sum::<usize>() > LIBRARIES_BYTES_MAX {
-        return Err(format!("all libraries together are longer than {LIBRARIES_BYTES_MAX} bytes"));
+        return Err(format!("the total size of all libraries exceeds {LIBRARIES_BYTES_MAX} bytes"));
     }
     Ok(())
 }

@@ -110,7 +110,7 @@ impl Metadata {
         }
         let nodes = start.nodes.iter().chain(start.moves.iter().flat_map(|each| each.from.iter().chain(&each.to)));
         if let Some(node) = nodes.into_iter().find(|node| !self.nodes.contains_key(node)) {
-            return Err(ChangeRefused::Invalid(format!("there is no node {node}")));
+            return Err(ChangeRefused::Invalid(format!("node {node} does not exist")));
         }
         if start.kind == OperationKind::Secure {
             self.want_root(start.to.as_deref())?;
@@ -209,7 +209,7 @@ impl Metadata {
                     failed.push(*partition);
                     changed += 1;
                 }
-                if let Some(text) = describe_partitions(&failed, "taken back", why) {
+                if let Some(text) = describe_partitions(&failed, "rolled back", why) {
                     note(operation, at_unix_ms, text);
                 }
             }
@@ -221,13 +221,13 @@ impl Metadata {
                     failed.push(*partition);
                     changed += 1;
                 }
-                if let Some(text) = describe_partitions(&failed, "not made", why) {
+                if let Some(text) = describe_partitions(&failed, "abandoned", why) {
                     note(operation, at_unix_ms, text);
                 }
             }
             OperationStep::BeginNodeUpgrade(node) | OperationStep::EndNodeUpgrade(node) => {
                 let Some(upgrade) = &mut operation.upgrade else {
-                    return Err(ChangeRefused::Invalid("it is no upgrade".into()));
+                    return Err(ChangeRefused::Invalid("the operation is not an upgrade".into()));
                 };
                 let name = self.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
                 // A node that reverted to another build is upgraded again.
@@ -235,7 +235,7 @@ impl Metadata {
                 let text = match step {
                     OperationStep::BeginNodeUpgrade(node) => {
                         upgrade.current = Some(*node);
-                        format!("{name}: its turn")
+                        format!("{name}: in progress")
                     }
                     _ => {
                         upgrade.current = None;
@@ -263,7 +263,7 @@ impl Metadata {
             OperationStep::Held(held) => {
                 changed += usize::from(operation.held != *held);
                 if changed > 0 {
-                    note(operation, at_unix_ms, held.clone().unwrap_or_else(|| "goes on".into()));
+                    note(operation, at_unix_ms, held.clone().unwrap_or_else(|| "no longer waiting".into()));
                 }
                 operation.held.clone_from(held);
             }
@@ -273,11 +273,13 @@ impl Metadata {
                     (OperationStep::Resume, OperationState::Paused) => (OperationState::Running, "resumed"),
                     (OperationStep::Cancel, OperationState::Running | OperationState::Paused) => {
                         let text = match operation.kind {
-                            OperationKind::Upgrade => "cancelled: every node goes on with the build it has",
-                            OperationKind::Secure => "cancelled: links are protected as before",
-                            OperationKind::Restart => "cancelled: no other node starts again",
-                            OperationKind::Snapshot => "cancelled: what was written is removed",
-                            _ => "cancelled: what had not taken over is taken back",
+                            OperationKind::Upgrade => "cancelled: every node keeps its current build",
+                            OperationKind::Secure => {
+                                "cancelled: peer connections keep their previous security settings"
+                            }
+                            OperationKind::Restart => "cancelled: no more nodes will be restarted",
+                            OperationKind::Snapshot => "cancelled: files already written are deleted",
+                            _ => "cancelled: moves that have not switched over are rolled back",
                         };
                         (OperationState::Cancelling, text)
                     }
@@ -295,7 +297,10 @@ impl Metadata {
             }
             OperationStep::Pace(pace) => {
                 if !(1..=Pace::MAX_CONCURRENT_MOVES).contains(&pace.moves_at_once) {
-                    let why = format!("moves at once: 1 to {}", Pace::MAX_CONCURRENT_MOVES);
+                    let why = format!(
+                        "the maximum number of concurrent moves must be between 1 and {}",
+                        Pace::MAX_CONCURRENT_MOVES
+                    );
                     return Err(ChangeRefused::Invalid(why));
                 }
                 changed += usize::from(operation.pace != *pace);
@@ -303,7 +308,7 @@ impl Metadata {
             }
             OperationStep::End { state, why } => {
                 if !state.is_over() || operation.count(MoveState::Moving) > 0 {
-                    return Err(ChangeRefused::Invalid("moves of it are under way".into()));
+                    return Err(ChangeRefused::Invalid("the operation still has moves in progress".into()));
                 }
                 operation.totals = Totals::of(&operation.moves);
                 operation.moves = Vec::new();
@@ -399,7 +404,7 @@ impl Metadata {
         }
         let held: Vec<usize> = (0..self.table.len()).filter(|p| self.table[*p].replicas.contains(&node)).collect();
         if is_up && !held.is_empty() {
-            return Err(ChangeRefused::Invalid(format!("{name} holds copies of {} partitions", held.len())));
+            return Err(ChangeRefused::Invalid(format!("{name} still holds {} partitions", held.len())));
         }
         let is_last = |p: &&usize| self.table[**p].in_sync.iter().all(|member| member.node == node);
         let last = held.iter().filter(is_last).count();

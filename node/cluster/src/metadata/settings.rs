@@ -86,7 +86,7 @@ impl Metadata {
         let bytes_of = |change: &SettingChange| change.name.len() + change.after.as_ref().map_or(0, String::len);
         let added = changes.iter().filter(|change| change.before.is_none()).count();
         if settings.values.len() + added > SETTINGS_MAX || changes.iter().any(|change| bytes_of(change) > BYTES_MAX) {
-            let why = format!("there are at most {SETTINGS_MAX} settings, of {BYTES_MAX} bytes each");
+            let why = format!("a cluster can have at most {SETTINGS_MAX} settings, each of at most {BYTES_MAX} bytes");
             return Err(ChangeRefused::Invalid(why));
         }
         for SettingChange { name, after, .. } in &changes {

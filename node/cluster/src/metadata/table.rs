@@ -97,7 +97,7 @@ mod tests {
         let before: Configurations = (0..4).map(held_by).collect();
         let mut after = before.clone();
         after[2] = held_by(9);
-        *after.get_mut(3).expect("there are four") = held_by(3);
+        *after.get_mut(3).expect("the table has four entries") = held_by(3);
         assert_eq!((&before[2], &after[2]), (&held_by(2), &held_by(9)));
         assert!(before.get(4).is_none() && after.get_mut(4).is_none());
         let same: Vec<bool> = (0..5).map(|index| before.is_same(&after, index)).collect();

@@ -115,7 +115,7 @@ fn node_registers_expires_and_returns() {
     let mut metadata = formed();
     assert_eq!(refused(&metadata, Command::Register { node: node(2, 1) }), ChangeRefused::NoChange);
     let stale = Command::Expire { node: NodeId(2), incarnation: Incarnation(7) };
-    assert_eq!(refused(&metadata, stale), ChangeRefused::NoChange, "an expiry is about one process");
+    assert_eq!(refused(&metadata, stale), ChangeRefused::NoChange, "an expiry applies to one process");
 
     let expire = Command::Expire { node: NodeId(2), incarnation: Incarnation(1) };
     assert_eq!(metadata.apply(&expire, 0), Ok(Epoch(2)));
@@ -125,12 +125,12 @@ fn node_registers_expires_and_returns() {
 
     let returned = NodeRecord { weight: 500, zone: "b".into(), state: NodeState::Down, ..node(2, 8) };
     assert_eq!(metadata.apply(&Command::Register { node: returned }, 0), Ok(Epoch(3)));
-    assert_eq!(metadata.nodes[&NodeId(2)], node(2, 8), "up, and with the weight and zone the table was made for");
+    assert_eq!(metadata.nodes[&NodeId(2)], node(2, 8), "the node is up and keeps its original weight and zone");
 
     let thief = NodeRecord { name: "n1".into(), ..node(4, 1) };
     assert_eq!(refused(&metadata, Command::Register { node: thief }), ChangeRefused::NameInUse("n1".into()));
     assert_eq!(metadata.apply(&Command::Register { node: node(4, 1) }, 0), Ok(Epoch(4)));
-    assert_eq!(metadata.partitions_of(NodeId(4)).count(), 0, "joining moves nothing by itself");
+    assert_eq!(metadata.partitions_of(NodeId(4)).count(), 0, "joining alone moves no partitions");
 }
 
 #[test]
@@ -149,15 +149,15 @@ fn level_follows_lowest_node_and_excludes_older_builds() {
     let pinned = Command::SetNamespace { spec: Box::new(pinned) };
     refused(&metadata, pinned.clone());
     for (id, level) in [(1, 1), (2, 1), (3, 2)] {
-        metadata.apply(&at(id, 2, 2), 0).expect("it is another process");
+        metadata.apply(&at(id, 2, 2), 0).expect("a new process");
         assert_eq!(metadata.level, level, "after {id}");
         if id == 2 {
-            metadata.apply(&at(1, 3, 1), 0).expect("it may go back");
-            metadata.apply(&at(1, 4, 2), 0).expect("and come again");
+            metadata.apply(&at(1, 3, 1), 0).expect("a downgrade is still allowed");
+            metadata.apply(&at(1, 4, 2), 0).expect("the node is upgraded again");
         }
     }
     let late = refused(&metadata, at(1, 5, 1));
-    assert!(late.to_string().contains("speaks level 1; the cluster is at 2"), "{late}");
+    assert!(late.to_string().contains("protocol level 1, but the cluster is at level 2"), "{late}");
     // An old build cannot even replace a node of the same name that is down.
     let gone = Command::Expire { node: NodeId(2), incarnation: Incarnation(2) };
     metadata.apply(&gone, 0).expect("it was up");
@@ -165,7 +165,7 @@ fn level_follows_lowest_node_and_excludes_older_builds() {
     heir.name = "n2".into();
     refused(&metadata, Command::Register { node: heir });
     assert_eq!(metadata.level, 2);
-    metadata.apply(&pinned, 0).expect("all nodes know what that is");
+    metadata.apply(&pinned, 0).expect("all nodes support pinned namespaces");
 }
 
 #[test]
@@ -180,28 +180,28 @@ fn upgrade_tracks_replaced_and_joined_nodes() {
         moves: Vec::new(),
         to: Some("0.2.0".into()),
     };
-    metadata.apply(&Command::StartOperation { start }, 0).expect("nothing is under way");
+    metadata.apply(&Command::StartOperation { start }, 0).expect("no operation is in progress");
     let step = |metadata: &mut Metadata, step| {
-        let operation = metadata.operation().expect("under way").id;
+        let operation = metadata.operation().expect("in progress").id;
         metadata.apply(&Command::StepOperation { operation, step }, 0).map(drop)
     };
-    let upgrade = |metadata: &Metadata| metadata.operation().expect("under way").upgrade.clone().expect("is one");
-    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(1))).expect("its turn");
+    let upgrade = |metadata: &Metadata| metadata.operation().expect("in progress").upgrade.clone().expect("an upgrade");
+    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(1))).expect("upgrade starts");
     step(&mut metadata, OperationStep::EndNodeUpgrade(NodeId(1))).expect("done");
-    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(2))).expect("its turn");
+    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(2))).expect("upgrade starts");
     // The node lost its data directory and returns with a new ID.
     let gone = Command::Expire { node: NodeId(2), incarnation: Incarnation(1) };
     metadata.apply(&gone, 0).expect("it was up");
     let heir = NodeRecord { name: "n2".into(), ..node(9, 1) };
-    metadata.apply(&Command::Register { node: heir }, 0).expect("in its place");
+    metadata.apply(&Command::Register { node: heir }, 0).expect("replaces the old node");
     assert_eq!((upgrade(&metadata).current, upgrade(&metadata).done), (Some(NodeId(9)), vec![NodeId(1)]));
     step(&mut metadata, OperationStep::EndNodeUpgrade(NodeId(9))).expect("done");
     // One node reverts to its old build, and a new node joins.
-    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(1))).expect("its turn again");
+    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(1))).expect("upgrade starts again");
     assert_eq!(upgrade(&metadata).done, [NodeId(9)]);
     metadata.apply(&Command::Register { node: node(4, 1) }, 0).expect("it joins");
-    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(4))).expect("its turn");
-    let operation = metadata.operation().expect("under way");
+    step(&mut metadata, OperationStep::BeginNodeUpgrade(NodeId(4))).expect("upgrade starts");
+    let operation = metadata.operation().expect("in progress");
     assert_eq!(operation.nodes, [1, 9, 3, 4].map(NodeId));
     assert_eq!(operation.names, ["n1", "n2", "n3", "n4"]);
 }
@@ -232,9 +232,11 @@ fn namespace_count_is_limited() {
         metadata.apply(&Command::SetNamespace { spec: Box::new(spec) }, 0).expect("fits");
     }
     let refusal = refused(&metadata, Command::SetNamespace { spec: Box::new(namespace("more", "more:")) });
-    assert_eq!(refusal.to_string(), "a cluster has at most 256 namespaces");
+    assert_eq!(refusal.to_string(), "a cluster can have at most 256 namespaces");
     let known = NamespaceSpec { eviction: Eviction::Fifo, ..namespace("sessions", "session:") };
-    metadata.apply(&Command::SetNamespace { spec: Box::new(known) }, 0).expect("a known one still changes");
+    metadata
+        .apply(&Command::SetNamespace { spec: Box::new(known) }, 0)
+        .expect("an existing namespace can still be changed");
 }
 
 #[test]
@@ -343,18 +345,21 @@ fn library_and_function_names_are_unique() {
     let replaced = Command::SetLibrary { name: "a".into(), library: library("new", &["f"]), replaces: true };
     metadata.apply(&replaced, 0).expect("it may be replaced");
     assert_eq!(refused(&metadata, replaced), ChangeRefused::NoChange);
-    metadata.apply(&set_library("b", &["g"]), 0).expect("nobody has g any more");
+    metadata.apply(&set_library("b", &["g"]), 0).expect("g is no longer registered");
     assert_eq!(find(&metadata.libraries, "G").map(|found| (found.0, found.2)), Some(("b", "g")));
     metadata.apply(&Command::DeleteLibrary { name: "a".into() }, 0).expect("it is there");
     let gone = ChangeRefused::Invalid("Library not found".into());
     assert_eq!(refused(&metadata, Command::DeleteLibrary { name: "a".into() }), gone);
-    assert_eq!(metadata.topology, topology, "no plan is made from them");
+    assert_eq!(metadata.topology, topology, "libraries do not affect the topology");
 
     let text = serde_json::to_string(&metadata).expect("it can be written");
     assert_eq!(serde_json::from_str::<Metadata>(&text).expect("and read"), metadata);
     let without = serde_json::to_string(&formed()).expect("it can be written");
-    assert!(!without.contains("libraries"), "older builds need not know of them");
-    assert_eq!(serde_json::from_str::<Metadata>(&without).expect("as they write it").libraries, Libraries::new());
+    assert!(!without.contains("libraries"), "the field is omitted for older builds");
+    assert_eq!(
+        serde_json::from_str::<Metadata>(&without).expect("the older form is readable").libraries,
+        Libraries::new()
+    );
 }
 
 #[test]
@@ -369,12 +374,12 @@ fn restoring_libraries_is_atomic() {
     assert_eq!(refused(&metadata, of(Restore::Append, &[("b", "g"), ("a", "f")])), exists);
     let clash = ChangeRefused::Invalid("Function f already exists".into());
     assert_eq!(refused(&metadata, of(Restore::Replace, &[("b", "f")])), clash);
-    metadata.apply(&of(Restore::Replace, &[("a", "h"), ("b", "f")]), 0).expect("a has no f any more");
+    metadata.apply(&of(Restore::Replace, &[("a", "h"), ("b", "f")]), 0).expect("a no longer registers f");
     metadata.apply(&of(Restore::Append, &[("c", "g")]), 0).expect("it is new");
     assert_eq!(metadata.libraries.len(), 3);
-    metadata.apply(&of(Restore::Flush, &[("d", "f")]), 0).expect("the others go");
+    metadata.apply(&of(Restore::Flush, &[("d", "f")]), 0).expect("the other libraries are deleted");
     assert_eq!(metadata.libraries.keys().collect::<Vec<_>>(), ["d"]);
-    metadata.apply(&of(Restore::Flush, &[]), 0).expect("all go");
+    metadata.apply(&of(Restore::Flush, &[]), 0).expect("all libraries are deleted");
     assert_eq!(refused(&metadata, of(Restore::Flush, &[])), ChangeRefused::NoChange);
 }
 
@@ -399,7 +404,7 @@ fn libraries_have_limits_and_require_protocol_level() {
         metadata.apply(&large(&format!("l{number}"), LIBRARY_BYTES_MAX - 2), 0).expect("it fits");
     }
     let refusal = refused(&metadata, large("more", LIBRARY_BYTES_MAX / 2));
-    assert!(refusal.to_string().contains("all libraries together"), "{refusal}");
+    assert!(refusal.to_string().contains("total size of all libraries"), "{refusal}");
 
     let mut metadata = Metadata { level: 1, ..formed() };
     metadata.nodes.values_mut().for_each(|node| node.level = 1);
@@ -422,7 +427,7 @@ fn users_store_hashes_and_require_protocol_level() {
     assert_eq!(serde_json::from_str::<Metadata>(&text).expect("and read"), metadata);
     assert!(
         !serde_json::to_string(&formed()).expect("written").contains("users"),
-        "older builds need not know of them"
+        "the field is omitted for older builds"
     );
 
     // A new cluster inherits the users of the node that formed it.
@@ -462,8 +467,8 @@ fn stale_window_and_persistence_require_protocol_level() {
         let mut metadata = Metadata { level: 2, ..formed() };
         metadata.nodes.values_mut().for_each(|node| node.level = 2);
         let refusal = refused(&metadata, set.clone());
-        assert!(refusal.to_string().contains("comes when all nodes run a newer release"), "{refusal}");
-        formed().apply(&set, 0).expect("all are of this release");
+        assert!(refusal.to_string().contains("until all nodes are upgraded"), "{refusal}");
+        formed().apply(&set, 0).expect("all nodes run this release");
     }
 }
 

@@ -118,10 +118,10 @@ pub fn changed(users: &Users, changes: &UserRules, epoch: Epoch) -> Result<Users
         after.insert(name.clone(), Arc::new(account));
     }
     if after.len() > USERS_MAX {
-        return Err(format!("a cluster has at most {USERS_MAX} users"));
+        return Err(format!("a cluster can have at most {USERS_MAX} users"));
     }
     if after.values().map(|account| account.rules.to_string().len()).sum::<usize>() > USERS_BYTES_MAX {
-        return Err(format!("the rules of all users together are longer than {USERS_BYTES_MAX} bytes"));
+        return Err(format!("the total size of all users' rules exceeds {USERS_BYTES_MAX} bytes"));
     }
     Ok(after)
 }
@@ -156,14 +156,14 @@ impl Metadata {
         }
         let all = || users.values().flat_map(|account| &account.tokens);
         if all().any(|known| known.id == token.id) {
-            return invalid(format!("there is a token {} already", token.id));
+            return invalid(format!("token {} already exists", token.id));
         }
         if all().count() >= TOKENS_MAX {
-            return invalid(format!("a cluster has at most {TOKENS_MAX} tokens"));
+            return invalid(format!("a cluster can have at most {TOKENS_MAX} tokens"));
         }
         let Some(account) = users.get_mut(user) else { return invalid(format!("no user named {user:?}")) };
         if account.tokens.len() >= TOKENS_OF_USER_MAX {
-            return invalid(format!("user {user} has {TOKENS_OF_USER_MAX} tokens, which is the most"));
+            return invalid(format!("user {user} already has the maximum of {TOKENS_OF_USER_MAX} tokens"));
         }
         Arc::make_mut(account).tokens.push(token.clone());
         self.users = users;
@@ -226,7 +226,7 @@ mod tests {
         };
         let mut metadata = Metadata::empty();
         let first = token(100, "07070707");
-        assert!(metadata.add_token("ana", &first, 0).is_err(), "nobody of that name");
+        assert!(metadata.add_token("ana", &first, 0).is_err(), "the user does not exist");
         metadata.set_users(&rules("ana", &["on", ">x"]), &UserRoles::new()).expect("a user");
         metadata.add_token("ana", &first, 0).expect("a token");
         assert!(metadata.add_token("ana", &first, 0).is_err(), "the same id");
@@ -237,7 +237,7 @@ mod tests {
         change(&mut metadata, "off").expect("a change");
         assert!(!accepts(&metadata, 0));
         change(&mut metadata, "on").expect("a change");
-        change(&mut metadata, ">y").expect("a further password");
+        change(&mut metadata, ">y").expect("an additional password");
         assert!(accepts(&metadata, 0));
         change(&mut metadata, "resetpass").expect("a change");
         assert!(!accepts(&metadata, 0) && metadata.users["ana"].tokens.is_empty());
@@ -245,7 +245,7 @@ mod tests {
             metadata.add_token("ana", &token(100, &format!("{number:08}")), 0).expect("a token");
         }
         assert!(metadata.add_token("ana", &first, 99).is_err(), "too many");
-        metadata.add_token("ana", &token(200, "07070707"), 100).expect("the others are over");
+        metadata.add_token("ana", &token(200, "07070707"), 100).expect("the other tokens have expired");
         assert_eq!(metadata.users["ana"].tokens.len(), 1);
         metadata.delete_token("07070707").expect("it is there");
         assert_eq!(metadata.delete_token("07070707"), Err(ChangeRefused::NoChange));

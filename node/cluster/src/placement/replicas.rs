@@ -699,7 +699,7 @@ mod tests {
         let mut next: BTreeMap<NodeId, usize> = BTreeMap::new();
         let of_first = table.iter().filter(|assignment| assignment.primary == Some(NodeId(1)));
         of_first.for_each(|assignment| *next.entry(assignment.backups[0]).or_default() += 1);
-        assert!(next.values().all(|count| *count <= 30), "of 102 on 9 nodes: {next:?}");
+        assert!(next.values().all(|count| *count <= 30), "102 partitions across 9 nodes: {next:?}");
     }
 
     #[test]

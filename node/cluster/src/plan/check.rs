@@ -12,7 +12,10 @@ use std::collections::BTreeSet;
 /// Validates `plan` and returns its moves, with node names resolved to IDs.
 pub fn check(plan: &Plan, metadata: &Metadata) -> Result<Vec<Move>, PlanError> {
     if plan.cluster != metadata.name {
-        return Err(PlanError::Invalid(format!("it is for cluster {:?}, this is {:?}", plan.cluster, metadata.name)));
+        return Err(PlanError::Invalid(format!(
+            "it was made for cluster {:?}, but this is {:?}",
+            plan.cluster, metadata.name
+        )));
     }
     if plan.kind == OperationKind::Snapshot {
         return Err(PlanError::NotPlanned(plan.kind));
@@ -51,23 +54,23 @@ fn checked(planned: &PlannedMove, metadata: &Metadata) -> Result<Move, PlanError
     }
     let invalid = |what: String| Err(PlanError::Invalid(format!("partition {} {what}", partition.0)));
     if held.primary.is_none() {
-        return invalid("has no primary to be read from".into());
+        return invalid("has no primary to read from".into());
     }
     if to.is_empty() {
-        return invalid("would be held by nobody".into());
+        return invalid("would have no holders".into());
     }
     if as_set(&to).len() != to.len() {
-        return invalid(format!("would have two copies on one node: {}", planned.to.join(", ")));
+        return invalid(format!("would have a duplicate holder: {}", planned.to.join(", ")));
     }
     // A partition may exceed the configured replica set size only if it already does.
     let most = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.replicas) + 1).max(from.len());
     if to.len() > most {
-        return invalid(format!("would have {} copies, more than {most}", to.len()));
+        return invalid(format!("would have {} holders, but at most {most} are allowed", to.len()));
     }
     let is_down = |node: &NodeId| metadata.nodes[node].state == NodeState::Down;
     let new = to.iter().position(|node| is_down(node) && !from.contains(node));
     if let Some(down) = new.or_else(|| is_down(&to[0]).then_some(0)) {
-        return invalid(format!("would go to {}, which is down", planned.to[down]));
+        return invalid(format!("would move to {}, which is down", planned.to[down]));
     }
     Ok(Move { partition, from, to, bytes: planned.bytes, state: MoveState::Waiting })
 }

@@ -32,7 +32,10 @@ impl Hot {
     pub fn warning(&self, name: impl Fn(&NodeId) -> String) -> String {
         let Hot { partition, node, percent } = self;
         let node = name(node);
-        format!("partition {partition} is hot ({percent} % of {node}): it moves last, or pin it with --pin {partition}")
+        format!(
+            "partition {partition} is hot ({percent} % of the requests on {node}) and moves last; use --pin \
+             {partition} to keep it in place"
+        )
     }
 }
 
@@ -126,7 +129,10 @@ mod tests {
         let ordered = of(&(10..20).collect::<Vec<_>>(), &before, &after, &load);
         assert_eq!(ordered.partitions, [10, 11, 12, 14, 15, 16, 17, 18, 19, 13]);
         let warnings: Vec<String> = ordered.hot.iter().map(|hot| hot.warning(|node| format!("n{}", node.0))).collect();
-        assert_eq!(warnings, ["partition 13 is hot (55 % of n2): it moves last, or pin it with --pin 13"]);
+        assert_eq!(
+            warnings,
+            ["partition 13 is hot (55 % of the requests on n2) and moves last; use --pin 13 to keep it in place"]
+        );
         // Each partition has 10% of its node's requests, but none is above the mean.
         load.partitions[13].ops = 100;
         assert!(of(&[1, 13], &before, &after, &load).hot.is_empty());

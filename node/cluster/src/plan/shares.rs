@@ -49,7 +49,8 @@ pub(super) fn memory_warning(share: &PlannedShare) -> Option<String> {
     let evicted = (after - limit) as f64 / f64::from(1 << 30);
     let node = &share.node;
     Some(format!(
-        "{node} would reach {percent} % of its memory, over the {MEMORY_PERCENT} % limit: about {evicted:.1} GiB evicted"
+        "{node} would reach {percent} % of its memory, above the {MEMORY_PERCENT} % threshold, and evict \
+             about {evicted:.1} GiB"
     ))
 }
 
@@ -66,7 +67,11 @@ pub(super) fn unreported_nodes(metadata: &Metadata, load: &Load, situation: &Sit
         .collect();
     silent.cold_sort_by_key(|node| &node.name);
     let warning = |node: &NodeRecord| {
-        format!("{} did not answer: what it serves counts as no bytes and no requests, its memory as unused", node.name)
+        format!(
+            "{} did not respond: the plan assumes that its partitions are empty and idle, and its memory is \
+             unused",
+            node.name
+        )
     };
     silent.into_iter().map(warning).collect()
 }
@@ -118,8 +123,11 @@ mod tests {
             used_bytes_after: after << 20,
         };
         let warning = memory_warning(&share(1024, 9540)).expect("over 90 %");
-        assert_eq!(warning, "cache-d1 would reach 93 % of its memory, over the 90 % limit: about 0.3 GiB evicted");
+        assert_eq!(
+            warning,
+            "cache-d1 would reach 93 % of its memory, above the 90 % threshold, and evict about 0.3 GiB"
+        );
         assert_eq!(memory_warning(&share(1024, 9200)), None);
-        assert_eq!(memory_warning(&share(9700, 9600)), None, "it gets emptier");
+        assert_eq!(memory_warning(&share(9700, 9600)), None, "usage decreases");
     }
 }

@@ -104,21 +104,24 @@ impl Situation {
             let keeps = self.down.values().filter(|nodes| nodes.contains(&node.id)).count();
             if keeps > 0 {
                 let name = &node.name;
-                warnings.push(format!("{name} is down: it gets nothing, and keeps its copies of {}", count(keeps)));
+                warnings
+                    .push(format!("{name} is down: it receives nothing, and keeps its replicas of {}", count(keeps)));
             }
         }
         if !self.waiting.is_empty() {
             let first = self.waiting.iter().take(3).map(|number| number.to_string()).collect::<Vec<_>>().join(", ");
             let more = if self.waiting.len() > 3 { ", …" } else { "" };
             warnings.push(format!(
-                "{} without a primary stay where they are, as nobody can read them: {first}{more}",
+                "cannot move {} without a primary to read from: {first}{more}",
                 count(self.waiting.len())
             ));
         }
         if self.nodes.len() < self.replicas {
             let (have, want) = (self.nodes.len(), self.replicas);
             let nodes = if have == 1 { "1 node".to_string() } else { format!("{have} nodes") };
-            warnings.push(format!("{nodes} can hold copies: partitions have {have} instead of {want}"));
+            warnings.push(format!(
+                "only {nodes} can hold partitions, so replica sets will have size {have} instead of {want}"
+            ));
         }
         warnings
     }
@@ -140,17 +143,17 @@ fn named(metadata: &Metadata, request: &PlanRequest) -> Result<Vec<NodeId>, Plan
             Err(PlanError::NotPlanned(request.kind))
         }
         OperationKind::Rebalance if !named.is_empty() => {
-            Err(PlanError::Nodes("a rebalance is about all nodes: name none".into()))
+            Err(PlanError::Nodes("a rebalance applies to all nodes and takes no node names".into()))
         }
         OperationKind::Drain | OperationKind::Remove if named.is_empty() => {
-            Err(PlanError::Nodes(format!("a {} needs a node's name", request.kind)))
+            Err(PlanError::Nodes(format!("a {} requires at least one node name", request.kind)))
         }
         OperationKind::Add if named.is_empty() => {
             let is_new = |node: &&NodeRecord| node.share == Share::Joined && node.state == NodeState::Up;
             let mut new: Vec<&NodeRecord> = metadata.nodes.values().filter(is_new).collect();
             new.cold_sort_by_key(|node| &node.name);
             match new.is_empty() {
-                true => Err(PlanError::Nodes("no node that is up has joined and waits to be added".into())),
+                true => Err(PlanError::Nodes("no live node is waiting to be added".into())),
                 false => Ok(new.into_iter().map(|node| node.id).collect()),
             }
         }

@@ -60,12 +60,12 @@ fn known(metadata: &Metadata, bytes: u64) -> Load {
 }
 
 fn planned(metadata: &Metadata, request: &PlanRequest) -> Plan {
-    plan(metadata, &known(metadata, 100), request).expect("is planned")
+    plan(metadata, &known(metadata, 100), request).expect("planning succeeds")
 }
 
 /// Returns the metadata after executing `plan`, including the changes to the nodes' shares.
 fn carried_out(metadata: &Metadata, plan: &Plan) -> Metadata {
-    let moves = check(plan, metadata).expect("is as it was");
+    let moves = check(plan, metadata).expect("the plan is current");
     let mut after = metadata.clone();
     for record in after.nodes.values_mut().filter(|record| plan.nodes.contains(&record.name)) {
         record.share = match plan.kind {
@@ -124,7 +124,7 @@ fn least(
     let size = |zone: &String| nodes.values().filter(|of| *of == zone).count();
     let cap = (replicas.div_ceil(zones.len())..=replicas)
         .find(|cap| zones.iter().map(|zone| size(zone).min(*cap)).sum::<usize>() >= replicas)
-        .expect("nodes for all copies");
+        .expect("enough nodes for a full replica set");
     let limit = |zone: &String| cap.min(size(zone)) * partitions;
     let mut full: BTreeSet<&String> = BTreeSet::new();
     let (left, members) = loop {
@@ -200,10 +200,14 @@ fn followed(replicas: u8, zones: &[&str]) -> Vec<Step> {
         let held = counts(&table, false);
         for id in nodes.keys() {
             let exact = 1024.0 / nodes.len() as f64;
-            assert!((primaries[id] as f64 - exact).abs() < 1.0, "{id:?} is primary of {} for {exact}", primaries[id]);
+            assert!(
+                (primaries[id] as f64 - exact).abs() < 1.0,
+                "{id:?} is primary of {}, expected {exact}",
+                primaries[id]
+            );
             let exact = exact * wanted as f64;
             let is_capped = zones.len() > 1;
-            assert!(is_capped || (held[id] as f64 - exact).abs() < 1.0, "{id:?} holds {} for {exact}", held[id]);
+            assert!(is_capped || (held[id] as f64 - exact).abs() < 1.0, "{id:?} holds {}, expected {exact}", held[id]);
         }
         let again = planned(&after, &self::request(OperationKind::Rebalance, &[]));
         assert_eq!(again.moves, [], "nothing is left to move");
@@ -226,7 +230,7 @@ fn followed(replicas: u8, zones: &[&str]) -> Vec<Step> {
         let around = crate::placement::Around::default();
         let quotas = counts(&table, true).into_iter().map(|(node, count)| (node, count as u16)).collect();
         let shares = crate::placement::replica_shares(&candidates, wanted, &today, &around, &quotas);
-        assert!(shares.iter().all(|(node, share)| held[node] as u64 == *share), "{held:?} for {shares:?}");
+        assert!(shares.iter().all(|(node, share)| held[node] as u64 == *share), "holds {held:?}, expected {shares:?}");
         let all = crate::placement::place_holders(&candidates, wanted, &today, &around, &shares);
         let new =
             |(before, after): (&Vec<NodeId>, &Vec<NodeId>)| after.iter().filter(|node| !before.contains(node)).count();
@@ -250,10 +254,10 @@ fn plans_use_the_minimum_number_of_transfers() {
     for replicas in 0..3 {
         for zones in [&["a"][..], &["a", "b"], &["a", "b", "c"], &["a", "b", "c", "d", "e"]] {
             for step in followed(replicas, zones) {
-                let name = format!("{replicas} further copies in {zones:?}, {}", step.name);
+                let name = format!("{replicas} replicas in {zones:?}, {}", step.name);
                 // With unequal zones, the minimum can exceed the sum of the nodes' deficits.
-                assert!(step.flow >= step.least, "{name}: {} is less than nodes lack", step.flow);
-                assert_eq!(step.made, step.flow, "{name}: of these, nodes lack {}", step.least);
+                assert!(step.flow >= step.least, "{name}: {} is below the total deficit", step.flow);
+                assert_eq!(step.made, step.flow, "{name}: the total deficit is {}", step.least);
                 assert!(step.roles <= step.changed && step.changed <= step.made + step.roles, "{name}");
                 assert!(step.ranges <= 192, "{name}: {} ranges", step.ranges);
             }
@@ -262,7 +266,7 @@ fn plans_use_the_minimum_number_of_transfers() {
 }
 
 fn failed(metadata: &Metadata, request: &PlanRequest) -> PlanError {
-    plan(metadata, &Load::default(), request).expect_err("is no plan")
+    plan(metadata, &Load::default(), request).expect_err("planning fails")
 }
 
 /// Marks a node as down. Its in-sync replicas are promoted, and it leaves the in-sync sets.
@@ -297,19 +301,22 @@ fn invalid_requests_are_rejected_with_a_reason() {
     let refusal = |kind, nodes: &[&str]| failed(&metadata, &request(kind, nodes)).to_string();
     assert_eq!(
         refusal(OperationKind::Drain, &["cache-b2"]),
-        "there is no node \"cache-b2\"; did you mean cache-b1, cache-a1, other?"
+        "node \"cache-b2\" does not exist; did you mean cache-b1, cache-a1, other?"
     );
-    assert_eq!(refusal(OperationKind::Upgrade, &[]), "operations of kind upgrade have no moves to plan");
-    assert_eq!(refusal(OperationKind::Drain, &[]), "a drain needs a node's name");
-    assert_eq!(refusal(OperationKind::Rebalance, &["other"]), "a rebalance is about all nodes: name none");
-    assert_eq!(refusal(OperationKind::Add, &[]), "no node that is up has joined and waits to be added");
+    assert_eq!(refusal(OperationKind::Upgrade, &[]), "upgrade operations have no moves to plan");
+    assert_eq!(refusal(OperationKind::Drain, &[]), "a drain requires at least one node name");
+    assert_eq!(
+        refusal(OperationKind::Rebalance, &["other"]),
+        "a rebalance applies to all nodes and takes no node names"
+    );
+    assert_eq!(refusal(OperationKind::Add, &[]), "no live node is waiting to be added");
     assert_eq!(
         refusal(OperationKind::Remove, &["cache-a1", "cache-b1", "other"]),
-        "nothing is left to hold what cache-a1, cache-b1, other holds: no other node is up that is to hold partitions"
+        "cannot place the partitions of cache-a1, cache-b1, other: no other eligible node is up"
     );
     let pins = vec![PartitionId(0), PartitionId(1024)];
     let all = PlanRequest { pins: pins.clone(), ..request(OperationKind::Rebalance, &[]) };
-    assert_eq!(failed(&metadata, &all).to_string(), "there is no partition 1024: they are numbered 0 to 1023");
+    assert_eq!(failed(&metadata, &all).to_string(), "partition 1024 does not exist: valid numbers are 0 to 1023");
     let holder = metadata.nodes[&metadata.table[0].replicas[0]].name.clone();
     let drain = PlanRequest { pins: pins[..1].to_vec(), ..request(OperationKind::Drain, &[&holder]) };
     assert_eq!(failed(&metadata, &drain), PlanError::Pinned { partition: PartitionId(0), node: holder });
@@ -347,16 +354,16 @@ fn down_nodes_and_unavailable_partitions_stay_in_place() {
             assert!(metadata.table[each.partition.index()].primary.is_some());
         }
         let warnings = plan.warnings.join("\n");
-        assert!(warnings.contains("n3 is down: it gets nothing, and keeps its copies of"), "{warnings}");
-        assert!(warnings.contains(&format!("{waiting} partitions without a primary stay")), "{warnings}");
+        assert!(warnings.contains("n3 is down: it receives nothing, and keeps its replicas of"), "{warnings}");
+        assert!(warnings.contains(&format!("cannot move {waiting} partitions without a primary")), "{warnings}");
         let after = carried_out(&metadata, &plan);
         assert!(after.backups_of(NodeId(3)).count() + after.partitions_of(NodeId(3)).count() >= kept);
-        check(&plan, &metadata).expect("can be carried out");
+        check(&plan, &metadata).expect("the plan is valid");
     }
     // Removing the node is the exception: its partitions move, except for those that have no primary.
     let plan = planned(&metadata, &request(OperationKind::Remove, &["n3"]));
     assert!(plan.moves.iter().all(|each| !each.to.contains(&"n3".to_string())));
-    let left = plan.shares.iter().find(|share| share.node == "n3").expect("held something").replicas_after;
+    let left = plan.shares.iter().find(|share| share.node == "n3").expect("the node held partitions").replicas_after;
     let alone = |all: &&Configuration| all.primary.is_none() && all.replicas.contains(&NodeId(3));
     assert_eq!(usize::from(left), metadata.table.iter().filter(alone).count());
 }
@@ -366,7 +373,7 @@ fn under_replicated_partitions_get_replicas() {
     let mut metadata = equal(4, 2, &["a"]);
     let registry = metadata.registry();
     for number in 100..150 {
-        let holder = metadata.table[number].holder().expect("is placed");
+        let holder = metadata.table[number].holder().expect("the partition has a holder");
         metadata.table[number] = in_sync(&registry, &[holder]);
     }
     let plan = planned(&metadata, &request(OperationKind::Rebalance, &[]));
@@ -374,7 +381,11 @@ fn under_replicated_partitions_get_replicas() {
     assert_eq!(plan.bytes, 100 * 100);
     assert!(carried_out(&metadata, &plan).table.iter().all(|partition| partition.replicas.len() == 3));
     let fewer = planned(&metadata, &request(OperationKind::Drain, &["n1", "n2"]));
-    assert!(fewer.warnings.contains(&"2 nodes can hold copies: partitions have 2 instead of 3".into()));
+    assert!(
+        fewer
+            .warnings
+            .contains(&"only 2 nodes can hold partitions, so replica sets will have size 2 instead of 3".into())
+    );
 }
 
 #[test]
@@ -386,7 +397,7 @@ fn pinned_partitions_stay_and_count_towards_the_share() {
     let plan = planned(&metadata, &PlanRequest { pins: pins.clone(), ..request(OperationKind::Add, &["n4"]) });
     assert!(plan.moves.iter().all(|each| !pins.contains(&each.partition)));
     let primaries: Vec<u16> = plan.shares.iter().map(|share| share.primaries_after).collect();
-    assert_eq!(primaries[0], 300, "it keeps these and gives all others");
+    assert_eq!(primaries[0], 300, "the node keeps only its pinned partitions");
     assert!(primaries[1..].iter().all(|count| [241, 242].contains(count)), "{primaries:?}");
 }
 
@@ -406,10 +417,11 @@ fn unresponsive_nodes_produce_a_warning() {
     let mut load = known(&metadata, 10);
     load.nodes.remove(&NodeId(2));
     load.partitions.truncate(5);
-    let plan = plan(&metadata, &load, &request(OperationKind::Rebalance, &[])).expect("is planned");
+    let plan = plan(&metadata, &load, &request(OperationKind::Rebalance, &[])).expect("planning succeeds");
     assert_eq!(
         plan.warnings,
-        ["n2 did not answer: what it serves counts as no bytes and no requests, its memory as unused"]
+        ["n2 did not respond: the plan assumes that its partitions are empty and idle, and its memory is \
+             unused"]
     );
 }
 
@@ -433,7 +445,7 @@ fn edited_plans_are_validated_by_content() {
         check(&changed, &metadata)
     };
     let invalid = |change: &dyn Fn(&mut Plan)| with(change).expect_err("is invalid").to_string();
-    let moves = with(&|plan| plan.moves.truncate(3)).expect("a part of it is a plan too");
+    let moves = with(&|plan| plan.moves.truncate(3)).expect("a subset of the moves is valid");
     assert_eq!(moves.len(), 3);
     assert_eq!(moves[0].from, tables(&metadata)[moves[0].partition.index()]);
     let (planned, now) = (Epoch(topology_of(&metadata).0 + 1), topology_of(&metadata));
@@ -446,11 +458,11 @@ fn edited_plans_are_validated_by_content() {
     let beyond = with(&|plan| plan.moves[0].partition = PartitionId(2000));
     assert_eq!(beyond, Err(PlanError::NoSuchPartition(PartitionId(2000), 1023)));
     assert!(invalid(&|plan| plan.moves[1] = plan.moves[0].clone()).ends_with("is moved twice"));
-    assert!(invalid(&|plan| plan.moves[0].to.clear()).ends_with("would be held by nobody"));
-    assert!(invalid(&|plan| plan.moves[0].to = vec!["n1".into(); 2]).contains("two copies on one node: n1, n1"));
+    assert!(invalid(&|plan| plan.moves[0].to.clear()).ends_with("would have no holders"));
+    assert!(invalid(&|plan| plan.moves[0].to = vec!["n1".into(); 2]).contains("a duplicate holder: n1, n1"));
     let three = invalid(&|plan| plan.moves[0].to = ["n1", "n2", "n3"].map(String::from).to_vec());
-    assert!(three.ends_with("would have 3 copies, more than 2"), "{three}");
-    assert!(invalid(&|plan| plan.cluster = "x".into()).contains("it is for cluster \"x\""));
+    assert!(three.ends_with("would have 3 holders, but at most 2 are allowed"), "{three}");
+    assert!(invalid(&|plan| plan.cluster = "x".into()).contains("it was made for cluster \"x\""));
     let mut down = metadata.clone();
     let free = &plan.moves[0].to.iter().find(|name| !plan.moves[0].from.contains(name)).expect("a new holder");
     let id: u64 = free[1..].parse().expect("a number");
@@ -479,12 +491,12 @@ fn weighted_balancing_meets_tolerance_with_few_moves() {
         for (replicas, zones) in [(0, &["a"][..]), (1, &["a"]), (1, &["a", "b", "c"]), (2, &["a", "b", "c"])] {
             let metadata = equal(9, replicas, zones);
             let load = skewed(&metadata);
-            let name = format!("{what}, {replicas} further copies in {zones:?}");
-            let plan = plan(&metadata, &load, &by(what, OperationKind::Rebalance, &[])).expect("is planned");
+            let name = format!("{what}, {replicas} replicas in {zones:?}");
+            let plan = plan(&metadata, &load, &by(what, OperationKind::Rebalance, &[])).expect("planning succeeds");
             assert!(plan.imbalance_after <= 5.0, "{name}: {} % to {} %", plan.imbalance_before, plan.imbalance_after);
             assert!(plan.moves.len() <= 30, "{name}: {} moves", plan.moves.len());
             let after = carried_out(&metadata, &plan);
-            let again = self::plan(&after, &load, &by(what, OperationKind::Rebalance, &[])).expect("is planned");
+            let again = self::plan(&after, &load, &by(what, OperationKind::Rebalance, &[])).expect("planning succeeds");
             assert_eq!(again.moves, [], "{name}: nothing is left to move");
             let zone = |node: &NodeId| metadata.nodes[node].zone.clone();
             for holders in tables(&after) {
@@ -511,7 +523,7 @@ fn add_and_drain_support_weighted_balancing() {
         metadata.nodes.insert(record.id, record);
         let load = skewed(&metadata);
         for request in [by(what, OperationKind::Add, &[]), by(what, OperationKind::Drain, &["n2"])] {
-            let plan = plan(&metadata, &load, &request).expect("is planned");
+            let plan = plan(&metadata, &load, &request).expect("planning succeeds");
             assert!(plan.imbalance_after <= 5.0, "{what}: {} %", plan.imbalance_after);
             let after = carried_out(&metadata, &plan);
             if request.kind == OperationKind::Drain {
@@ -526,25 +538,28 @@ fn add_and_drain_support_weighted_balancing() {
 fn partition_larger_than_a_share_stays_in_place() {
     let metadata = equal(4, 0, &["a"]);
     let mut load = known(&metadata, 100);
-    let giant = metadata.partitions_of(NodeId(2)).nth(7).expect("it holds some");
+    let giant = metadata.partitions_of(NodeId(2)).nth(7).expect("the node holds partitions");
     load.partitions[giant.index()].ops = 20 * 1024;
-    let plan = plan(&metadata, &load, &by(Balance::Load, OperationKind::Rebalance, &[])).expect("is planned");
+    let plan = plan(&metadata, &load, &by(Balance::Load, OperationKind::Rebalance, &[])).expect("planning succeeds");
     let giant_number = giant.0;
     let warning = format!(
-        "partition {giant_number} alone has 67 % of all requests, more than the share of n2: moving it does not help"
+        "partition {giant_number} alone has 67 % of all requests, more than the fair share of n2; moving \
+             it would not help"
     );
     assert_eq!(plan.warnings, [warning]);
     assert!(plan.moves.iter().all(|each| each.partition != giant && each.from == ["n2"]));
     let primaries: Vec<u16> = plan.shares.iter().map(|share| share.primaries_after).collect();
-    assert!(primaries[1] <= 2 + 1024 / 20, "the others take what it has beside: {primaries:?}");
+    assert!(primaries[1] <= 2 + 1024 / 20, "the node's other partitions move away: {primaries:?}");
 }
 
 #[test]
 fn missing_metrics_fall_back_to_count() {
     let metadata = equal(3, 0, &["a"]);
-    let plan =
-        plan(&metadata, &Load::default(), &by(Balance::Memory, OperationKind::Drain, &["n1"])).expect("is planned");
-    assert!(plan.warnings.contains(&"nothing is known to balance by memory with: balanced by count".into()));
+    let plan = plan(&metadata, &Load::default(), &by(Balance::Memory, OperationKind::Drain, &["n1"]))
+        .expect("planning succeeds");
+    assert!(
+        plan.warnings.contains(&"no metrics are available to balance by memory; balancing by count instead".into())
+    );
     assert_eq!(plan.shares.iter().map(|share| share.primaries_after).collect::<Vec<_>>(), [0, 512, 512]);
 }
 
@@ -604,7 +619,7 @@ proptest! {
                 return Ok(());
             }
         };
-        prop_assert_eq!(&plan, &self::plan(&metadata, &load, &request).expect("is planned"));
+        prop_assert_eq!(&plan, &self::plan(&metadata, &load, &request).expect("planning succeeds"));
         let moves = check(&plan, &metadata);
         prop_assert!(moves.is_ok(), "{:?}", moves);
         let after = carried_out(&metadata, &plan);
@@ -621,7 +636,7 @@ proptest! {
             prop_assert!(holders.iter().all(|node| candidates.contains(node) || is_kept(node)));
             prop_assert_eq!(holders.len(), (usize::from(replicas) + 1).min(candidates.len() + down));
         }
-        let again = self::plan(&after, &load, &request).expect("is planned");
+        let again = self::plan(&after, &load, &request).expect("planning succeeds");
         prop_assert_eq!(again.moves, vec![]);
         // The change in total memory usage is bounded by the size of the partitions.
         let sum = |used: fn(&dcache_protocol::operation::PlannedShare) -> u64| plan.shares.iter().map(used).sum::<u64>();

@@ -50,7 +50,8 @@ impl Giant {
         let what = if self.by == Balance::Memory { "bytes" } else { "requests" };
         let (node, Giant { partition, percent, .. }) = (name(&self.node), self);
         format!(
-            "partition {partition} alone has {percent} % of all {what}, more than the share of {node}: moving it does not help"
+            "partition {partition} alone has {percent} % of all {what}, more than the fair share of \
+                 {node}; moving it would not help"
         )
     }
 }

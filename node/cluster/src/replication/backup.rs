@@ -108,7 +108,7 @@ impl Replica {
     }
 
     /// Loads one chunk of the primary's store. Only one sync runs at a time, so chunks from other attempts are ignored.
-    #[expect(clippy::too_many_arguments, reason = "a message taken apart")]
+    #[expect(clippy::too_many_arguments, reason = "the fields of one message")]
     pub(super) fn load(
         &mut self,
         attempt: u64,

@@ -53,7 +53,7 @@ impl Pair {
     }
 
     fn of(&mut self, node: u64) -> &mut Replica {
-        &mut self.replicas.get_mut(&member(node)).expect("a copy").0
+        &mut self.replicas.get_mut(&member(node)).expect("a replica").0
     }
 
     fn store(&self, node: u64) -> &[u8] {
@@ -64,14 +64,14 @@ impl Pair {
         let learners: Vec<Member> = learners.iter().copied().map(member).collect();
         for node in self.replicas.keys().copied().collect::<Vec<Member>>() {
             let mut out = Vec::new();
-            let replica = self.replicas.get_mut(&node).expect("a copy");
+            let replica = self.replicas.get_mut(&node).expect("a replica");
             replica.0.configure(ms(0), configuration, learners.clone(), &mut out);
             self.carry_out(node, out);
         }
     }
 
     fn write(&mut self, node: u64, byte: u8) -> u64 {
-        let (replica, store) = self.replicas.get_mut(&member(node)).expect("a copy");
+        let (replica, store) = self.replicas.get_mut(&member(node)).expect("a replica");
         let seq = replica.write(ms(0), Some(u64::from(byte)), effect(byte)).expect("serves");
         store.push(byte);
         seq
@@ -88,7 +88,7 @@ impl Pair {
         for output in out {
             let mut follows = Vec::new();
             let mut whose = from;
-            let (replica, store) = self.replicas.get_mut(&from).expect("a copy");
+            let (replica, store) = self.replicas.get_mut(&from).expect("a replica");
             match output {
                 ReplicaOutput::Send(to, message) => {
                     whose = to;
@@ -119,7 +119,11 @@ fn write_commits_once_all_in_sync_replicas_acknowledge() {
     pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
     let seq = pair.write(1, 7);
     let primary = pair.of(1);
-    assert_eq!((primary.watermark(ms(0), 1), primary.read(ms(0), 7)), (Some(0), Ok(seq)), "nobody else has it");
+    assert_eq!(
+        (primary.watermark(ms(0), 1), primary.read(ms(0), 7)),
+        (Some(0), Ok(seq)),
+        "no replica has the entry yet"
+    );
     assert_eq!(primary.read(ms(0), 8), Ok(0), "other keys need not wait");
     pair.tick(1, ms(100));
     let primary = pair.of(1);
@@ -151,7 +155,7 @@ fn learner_syncs_in_chunks_and_counts_while_pending() {
     pair.replicas.retain(|replica, _| *replica == member(1));
     let seq = pair.write(1, 21);
     pair.tick(1, ms(200));
-    assert!(pair.of(1).commit() < seq, "the other counts already and does not answer");
+    assert!(pair.of(1).commit() < seq, "commits wait for the unresponsive pending member");
     pair.tick(1, ms(900));
     assert_eq!(pair.proposed.last(), Some(&Change::Shrink(member(2))));
 }
@@ -163,8 +167,8 @@ fn requests_are_refused_without_lease_or_during_switchover() {
     assert_eq!(pair.of(2).read(ms(0), 7), Err(Refusal::NotPrimary));
     let primary = pair.of(1);
     assert_eq!(primary.write(ms(1000), Some(7), effect(7)), Err(Refusal::NoLease));
-    assert_eq!(primary.watermark(ms(1000), 1), None, "who waits is told that nobody knows");
-    assert!(!primary.park(ms(0), member(3)), "not to one that lacks entries");
+    assert_eq!(primary.watermark(ms(1000), 1), None, "held replies have an unknown outcome");
+    assert!(!primary.park(ms(0), member(3)), "the successor must be in sync");
     assert!(primary.park(ms(0), member(2)));
     assert_eq!(primary.read(ms(0), 7), Err(Refusal::Parked));
     pair.tick(1, ms(100));
@@ -194,10 +198,10 @@ fn learner_needs_all_possibly_acknowledged_entries() {
     pair.tick(1, ms(100));
     pair.tick(1, ms(200));
     pair.configure(&configuration(1, 1, 2, Some(1), &[1, 2]), &[]);
-    let learner = pair.replicas.remove(&member(3)).expect("a copy");
+    let learner = pair.replicas.remove(&member(3)).expect("a replica");
     let seq = pair.write(1, 2);
     pair.tick(1, ms(300));
-    assert_eq!(pair.of(1).commit(), seq, "acknowledged, which node 2 has not heard");
+    assert_eq!(pair.of(1).commit(), seq, "the entry is committed, but node 2 does not know it");
     pair.replicas.insert(member(3), learner);
     pair.replicas.remove(&member(1));
     pair.configure(&configuration(1, 2, 3, Some(2), &[1, 2]), &[3]);
@@ -357,14 +361,17 @@ fn chunk_window_is_bounded_and_tolerates_slow_reads() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.write(1);
     assert_eq!(reads(&primary.receive(0, 2, behind(3))), [None]);
-    assert_eq!(reads(&primary.receive(0, 2, behind(3))), [], "asked for again");
-    assert!(primary.tick(5000).iter().all(|output| matches!(output, ReplicaOutput::Send(..))), "nobody has read yet");
+    assert_eq!(reads(&primary.receive(0, 2, behind(3))), [], "a duplicate request");
+    assert!(
+        primary.tick(5000).iter().all(|output| matches!(output, ReplicaOutput::Send(..))),
+        "no chunk has been read yet"
+    );
     assert!(primary.replica.wants_chunk(member(2), 3) && !primary.replica.wants_chunk(member(2), 2));
     for index in 0..3 {
         assert_eq!(reads(&primary.chunk(5000, 2, 3, Some(index + 10))), [Some(index + 10)]);
     }
-    assert_eq!(reads(&primary.chunk(5000, 2, 3, Some(13))), [], "four are on their way");
-    assert!(primary.chunk(5000, 2, 3, Some(14)).is_empty(), "nobody asked");
+    assert_eq!(reads(&primary.chunk(5000, 2, 3, Some(13))), [], "four chunks are in flight");
+    assert!(primary.chunk(5000, 2, 3, Some(14)).is_empty(), "the chunk was not requested");
     assert_eq!(reads(&primary.receive(5100, 2, Body::Loaded { attempt: 3, index: 1 })), [Some(13)]);
     let lag = primary.replica.lag(member(2)).expect("a learner");
     assert_eq!((lag.sync_state, lag.unacknowledged), (SyncState::Syncing { chunks: 2 }, 0));
@@ -385,7 +392,7 @@ fn slow_learner_eventually_completes_its_sync() {
     while loaded < 5 {
         if loaded == 0 {
             attempts += 1;
-            assert!(attempts < 9, "each begins anew as the one before");
+            assert!(attempts < 9, "the sync keeps restarting");
             assert_eq!(reads(&primary.receive(now, 2, behind(attempts))), [None]);
         }
         primary.chunk(now, 2, attempts, (loaded < 4).then_some(loaded + 1));
@@ -409,16 +416,16 @@ fn writes_during_chunk_read_are_sent_after_it() {
     primary.receive(1, 2, Body::Loaded { attempt: 3, index: 0 });
     assert!(primary.replica.begin_chunk(member(2), 3) && !primary.replica.begin_chunk(member(2), 2));
     primary.write(1);
-    assert_eq!(appended(&primary.tick(100)), Vec::<Vec<u64>>::new(), "the piece may not have it");
+    assert_eq!(appended(&primary.tick(100)), Vec::<Vec<u64>>::new(), "the chunk may lack this write");
     let out = primary.chunk(101, 2, 3, None);
-    let (chunk, rest) = out.split_first().expect("the piece");
+    let (chunk, rest) = out.split_first().expect("the chunk");
     let of_chunk = |output: &ReplicaOutput| match output {
         ReplicaOutput::Send(_, Message { body: Body::Chunk { as_of, end, .. }, .. }) => Some((*as_of, *end)),
         _ => None,
     };
-    assert_eq!(of_chunk(chunk), Some((1, Some(2))), "nor may it lack it");
+    assert_eq!(of_chunk(chunk), Some((1, Some(2))), "the chunk may also contain the write");
     assert_eq!(appended(rest), [[2]]);
-    assert!(!primary.replica.begin_chunk(member(2), 3), "nothing is to be read");
+    assert!(!primary.replica.begin_chunk(member(2), 3), "no chunks remain");
 }
 
 #[test]
@@ -428,7 +435,11 @@ fn acks_from_before_a_sync_are_ignored() {
     primary.tick(0);
     assert_eq!(reads(&primary.receive(0, 2, behind(3))), [None]);
     primary.chunk(0, 2, 3, None);
-    assert_eq!(proposals(&primary.receive(1, 2, ack(last, 3, true))), [], "it may have emptied its store since");
+    assert_eq!(
+        proposals(&primary.receive(1, 2, ack(last, 3, true))),
+        [],
+        "the learner may have cleared its store since"
+    );
     assert_eq!(proposals(&primary.receive(2, 2, Body::Loaded { attempt: 3, index: 0 })), []);
     assert_eq!(proposals(&primary.receive(3, 2, ack(last, 3, false))), []);
     // The old acknowledgement is also ignored after the learner was removed and added again.
@@ -452,9 +463,9 @@ fn in_sync_member_never_gets_a_full_sync() {
     primary.write(1);
     let known = Some(Position { term: 1, seq: 4 });
     let out = primary.receive(200, 2, Body::Behind { known, attempt: 1 });
-    assert_eq!((reads(&out), appended(&out)), (vec![], vec![vec![11]]), "all that is committed it has");
+    assert_eq!((reads(&out), appended(&out)), (vec![], vec![vec![11]]), "the member has all committed entries");
     let out = primary.receive(201, 2, Body::Behind { known, attempt: 1 });
-    assert!(out.is_empty(), "not again and again: {out:?}");
+    assert!(out.is_empty(), "not resent immediately: {out:?}");
     // A member that lacks committed entries is removed from the in-sync set.
     primary.receive(300, 2, Body::Behind { known: None, attempt: 1 });
     assert_eq!(proposals(&primary.tick(600)), [Change::Shrink(member(2))]);
@@ -471,7 +482,7 @@ fn log_is_retained_for_sync_up_to_limit() {
     primary.tick(10);
     let bytes = primary.replica.log_bytes();
     primary.replica.trim(500, MANY);
-    assert_eq!(primary.replica.base().seq, 1, "all after its start");
+    assert_eq!(primary.replica.base().seq, 1, "all entries after the sync's start are kept");
     assert!(primary.replica.log_bytes() > bytes * 9 / 10);
     primary.replica.trim(500, 1000);
     assert!(primary.replica.log_bytes() <= 1000 && !primary.replica.wants_chunk(member(2), 1));
@@ -513,7 +524,7 @@ fn in_flight_bytes_are_limited_per_peer() {
     assert_eq!(appended(&primary.receive(2, 2, ack(1, 1, true))), [[3]]);
     assert_eq!(appended(&primary.receive(3, 2, ack(3, 1, true))), [[4, 5]]);
     assert_eq!(appended(&primary.receive(4, 2, ack(4, 1, true))), Vec::<Vec<u64>>::new());
-    assert_eq!(appended(&primary.receive(5, 2, ack(5, 1, true))), [[6]], "one entry may always be on its way");
+    assert_eq!(appended(&primary.receive(5, 2, ack(5, 1, true))), [[6]], "a single entry may exceed the limit");
     assert_eq!(appended(&primary.tick(66)), [[6]], "again");
     assert_eq!(appended(&primary.receive(67, 2, ack(6, 1, true))), [[7]]);
 }
@@ -531,19 +542,19 @@ fn large_backlog_is_split_into_batches() {
 #[test]
 fn primary_is_idle_once_peers_are_caught_up() {
     let mut primary = Primary::new(&[1, 2], &[]);
-    assert!(!primary.replica.is_idle(), "nothing was heard yet");
+    assert!(!primary.replica.is_idle(), "the peer has not responded yet");
     primary.receive(0, 2, ack(0, 1, true));
     assert!(primary.replica.is_idle());
     primary.write(1);
     primary.receive(0, 2, Body::Ack { seq: 1, applied: 0, attempt: 1, has_data: true, config_version: None });
-    assert!(!primary.replica.is_idle(), "it has not heard of the commit");
+    assert!(!primary.replica.is_idle(), "the peer has not learned of the commit");
     primary.receive(0, 2, ack(1, 1, true));
     assert!(primary.replica.is_idle());
     let lag = Lag { member: member(2), unacknowledged: 0, unapplied: 0, sync_state: SyncState::InSync };
     assert_eq!(primary.replica.lags().collect::<Vec<Lag>>(), [lag]);
     let configuration = configuration(1, 1, 2, Some(1), &[1, 2]);
     primary.commit(&configuration, &[3]);
-    assert!(!primary.replica.is_idle(), "one is to be taken in");
+    assert!(!primary.replica.is_idle(), "a learner is waiting");
 }
 
 /// A learner that has requested a full sync, with its primary simulated by the test.
@@ -605,7 +616,7 @@ fn sync_completes_when_log_reaches_last_chunk() {
         [&Body::Ack { seq: 13, applied: 13, attempt: attempt + 1, has_data: true, config_version: Some(1) }]
     );
     assert!(learner.replica.has_data() && learner.replica.is_idle());
-    assert!(learner.chunk(0, 10, None).is_empty(), "late, from a sync that is over");
+    assert!(learner.chunk(0, 10, None).is_empty(), "a late chunk from the completed sync");
 }
 
 #[test]
@@ -618,7 +629,7 @@ fn stale_or_missing_chunk_restarts_the_sync() {
         assert_eq!(out[0], ReplicaOutput::Clear);
         let request = Body::Behind { known: None, attempt: learner.attempt + 1 };
         assert_eq!(bodies(&out), [&request]);
-        assert!(learner.chunk(index, 13, None).is_empty(), "of that attempt nothing is taken");
+        assert!(learner.chunk(index, 13, None).is_empty(), "chunks of the old attempt are ignored");
         assert_eq!(bodies(&learner.append(12, 13..14, 12)), [&request]);
     }
 }
@@ -655,7 +666,7 @@ fn lossy_primary_serves_only_once_alone_in_sync() {
     let last = pair.of(2).last();
     pair.configure(&configuration(1, 2, 3, Some(2), &[2]), &[3]);
     assert!(pair.of(2).serves(ms(0)) && !pair.of(2).is_lossy());
-    assert_eq!(pair.of(2).read(ms(0), 7), Ok(pair.of(2).commit()), "nobody else is waited for");
+    assert_eq!(pair.of(2).read(ms(0), 7), Ok(pair.of(2).commit()), "reads wait for no other member");
     // Even a fully caught-up replica cannot resume from the log, and needs a full sync.
     let mut out = Vec::new();
     let body = Body::Behind { known: Some(last), attempt: 1 };
@@ -671,7 +682,7 @@ fn clearing_the_store_resets_the_lossy_flag() {
     assert!(!learner.replica.is_lossy());
     learner.replica.note_lossy();
     learner.chunk(1, 10, Some(10));
-    assert!(learner.replica.has_data() && learner.replica.is_lossy(), "from its own doing since");
+    assert!(learner.replica.has_data() && learner.replica.is_lossy(), "the learner evicted during the sync");
 }
 
 #[test]
@@ -683,18 +694,18 @@ fn read_is_confirmed_by_a_previously_unsent_entry() {
     let primary = pair.of(1);
     let committed = primary.commit();
     let seq = primary.confirm(ms(0)).expect("serves");
-    assert_eq!((committed, seq), (1, 2), "what is committed was acknowledged before the read, which says nothing");
-    assert_eq!(primary.confirm(ms(0)), Ok(2), "reads before it is sent share it");
+    assert_eq!((committed, seq), (1, 2), "an entry committed before the read proves nothing");
+    assert_eq!(primary.confirm(ms(0)), Ok(2), "reads share the entry until it is sent");
     let mut sent = Vec::new();
     primary.flush(ms(101), &mut sent);
-    assert_eq!(primary.confirm(ms(0)), Ok(3), "what is under way may have been acknowledged before the read");
+    assert_eq!(primary.confirm(ms(0)), Ok(3), "an entry in flight may have been acknowledged before the read");
     pair.carry_out(member(1), sent);
     pair.tick(1, ms(102));
-    assert_eq!((pair.of(1).commit(), pair.store(2)), (3, &[7][..]), "it changes nothing");
+    assert_eq!((pair.of(1).commit(), pair.store(2)), (3, &[7][..]), "the entry is a no-op");
     // Node 2 has been promoted, but node 1 does not know it yet.
     let (mut out, mut responses) = (Vec::new(), Vec::new());
     pair.of(2).configure(ms(103), &configuration(1, 2, 2, Some(2), &[1, 2]), Vec::new(), &mut out);
-    let seq = pair.of(1).confirm(ms(0)).expect("knows no better");
+    let seq = pair.of(1).confirm(ms(0)).expect("node 1 still considers itself the primary");
     pair.of(1).flush(ms(103), &mut responses);
     for output in responses {
         if let ReplicaOutput::Send(_, message) = output {
@@ -708,7 +719,7 @@ fn read_is_confirmed_by_a_previously_unsent_entry() {
     assert!(pair.of(1).commit() < seq);
     pair.configure(&configuration(1, 3, 3, Some(1), &[1]), &[]);
     let alone = pair.of(1).confirm(ms(0)).expect("serves");
-    assert_eq!(alone, pair.of(1).commit(), "nobody could take over from one that is alone");
+    assert_eq!(alone, pair.of(1).commit(), "no other member can be promoted");
 }
 
 /// Returns the configuration of a move from node 1 to node 2, without replicas.
@@ -724,7 +735,7 @@ fn move_transfers_unreplicated_keys_before_switchover() {
     let alone = Configuration { replicas: vec![NodeId(1)], ..configuration(1, 1, 1, Some(1), &[1]) };
     let mut primary = Replica::alone(member(1), &alone);
     primary.renew(ms(1000));
-    assert!(primary.serves(ms(0)), "without a break");
+    assert!(primary.serves(ms(0)), "serving continues without interruption");
     // The store already contains two effects.
     pair.replicas.insert(member(1), (primary, vec![1, 2]));
     pair.configure(&on_its_way(2, 1, &[1]), &[2]);
@@ -740,7 +751,7 @@ fn move_transfers_unreplicated_keys_before_switchover() {
     assert_eq!(out, [ReplicaOutput::ReadUnreplicated { to: member(2), cursor: Some(9) }]);
     pair.write(1, 8);
     pair.tick(1, ms(210));
-    assert!(pair.of(1).serves(ms(210)), "not all was read");
+    assert!(pair.of(1).serves(ms(210)), "chunks remain to be read");
     out.clear();
     pair.of(1).carried(member(2), None, &mut out);
     pair.proposed.clear();
@@ -777,7 +788,7 @@ fn learner_is_admitted_only_with_current_config() {
     let mut primary = Primary::new(&[1], &[2]);
     primary.commit(&configuration(1, 1, 5, Some(1), &[1]), &[2]);
     assert_eq!(proposals(&primary.receive(0, 2, ack_with_version(3))), []);
-    assert!(!bodies(&primary.tick(100)).is_empty(), "it is asked again");
+    assert!(!bodies(&primary.tick(100)).is_empty(), "the learner is probed again");
     assert_eq!(proposals(&primary.receive(101, 2, ack_with_version(5))), [Change::Expand(member(2))]);
 }
 

@@ -80,7 +80,7 @@ fn each_check_detects_its_condition() {
     assert!(found(|_, _, _, _| {}).is_empty());
     assert_eq!(found(|reports, _, _, _| reports[0].replication.links[0].lag_ms = 1500), ["COPY-03"]);
     assert_eq!(found(|reports, _, _, _| reports[1].resident_bytes = 190 << 20), ["MEM-04"]);
-    assert_eq!(found(|reports, _, _, _| reports[1].disk.as_mut().expect("has one").errors = 2), ["DISK-02"]);
+    assert_eq!(found(|reports, _, _, _| reports[1].disk.as_mut().expect("disk stats are set").errors = 2), ["DISK-02"]);
     assert_eq!(found(|reports, _, _, _| reports[2].latency.p99_us = 9000.0), ["LAT-01"]);
     assert_eq!(found(|reports, _, _, _| reports[2].windows[0].errors_per_second = 80.0), ["ERR-01"]);
     assert_eq!(found(|reports, _, _, _| reports[0].connections_rejected = 4), ["CLNT-01"]);
@@ -114,8 +114,12 @@ fn premature_evictions_are_reported() {
     };
     assert_eq!(evicted_too_soon(&well), None);
     let found = evicted_too_soon(&NamespaceMisses { evicted_soon: of(0.4, 0.02), ..well.clone() });
-    assert_eq!(found.expect("it is").check, "MEM-03");
-    assert_eq!(evicted_too_soon(&NamespaceMisses { evicted_soon: of(0.4, 0.35), ..well }), None, "it may be chance");
+    assert_eq!(found.expect("a finding").check, "MEM-03");
+    assert_eq!(
+        evicted_too_soon(&NamespaceMisses { evicted_soon: of(0.4, 0.35), ..well }),
+        None,
+        "within the sampling error"
+    );
 }
 
 #[test]
