@@ -1,12 +1,13 @@
-//! Addresses as people write them: `host:port`, `[::1]:7000`, and one part alone where the other is known. Nothing is resolved.
+//! Parsing of user-supplied addresses: `host:port`, `[::1]:7000`, or a host or port alone. Host names are not resolved.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
 
-/// Longest name of a host that DNS knows.
+/// Maximum length of a DNS host name, in bytes.
 const NAME_MAX: usize = 253;
 
-/// `host:port` with an IPv6 address in brackets. `host` and `port` stand in for a part that the text lacks: `:7000` and `7000`
-/// are ports.
+/// Parses `text` into `host:port` form, with an IPv6 address in brackets.
+///
+/// `host` and `port` are the defaults for a missing part. Both `:7000` and `7000` specify only a port.
 pub fn parse_address(text: &str, host: &str, port: u16) -> Result<String, String> {
     let text = text.trim();
     let is_port = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
@@ -29,13 +30,14 @@ pub fn parse_address(text: &str, host: &str, port: u16) -> Result<String, String
     Ok(format!("{host}:{port}"))
 }
 
-/// A name or an address, an IPv6 address in brackets, as it stands before `:port`.
+/// Validates a host name or IP address and returns it in the form that precedes `:port`, with an IPv6 address in
+/// brackets.
 pub fn parse_host(text: &str) -> Result<String, String> {
     let text = text.trim();
     let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
     if bare.is_some() || text.matches(':').count() > 1 {
         let bare = bare.unwrap_or(text);
-        // A zone names an interface of the machine that uses the address.
+        // The zone ID after `%` names a network interface on the machine that uses the address.
         let (address, zone) = bare.split_once('%').map_or((bare, None), |(address, zone)| (address, Some(zone)));
         let is_zone =
             |zone: &str| !zone.is_empty() && zone.bytes().all(|b| b.is_ascii_alphanumeric() || b"-_.".contains(&b));

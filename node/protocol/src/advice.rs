@@ -1,60 +1,68 @@
-//! What more memory, less memory or a longer time to live would bring. Nobody changes anything by it.
+//! Response types for tuning advice: the estimated effect of more memory, less memory or a longer TTL.
+//!
+//! Advice is only reported. It is never applied automatically.
 
 use crate::misses::Fraction;
 use serde::{Deserialize, Serialize};
 
-/// One thing that could be done.
+/// A recommended change to one namespace.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Suggestion {
-    /// `MEM-A1`: more memory; `MEM-A2`: less; `TTL-A1`: a longer time to live.
+    /// The type of suggestion: `MEM-A1` (more memory), `MEM-A2` (less memory) or `TTL-A1` (a longer TTL).
     pub id: String,
+    /// The namespace that the suggestion applies to.
     pub namespace: String,
+    /// A description of the change and its expected effect.
     pub message: String,
-    /// What to type for it; none: it is not dcache's to change.
+    /// The command that applies the change, or `None` if it must be made outside dcache.
     pub command: Option<String>,
 }
 
-/// A namespace's miss ratio with another amount of memory.
+/// A namespace's estimated miss ratio at one memory size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CurvePoint {
-    /// In parts of the present memory: 0.25 to 4.
+    /// The memory size as a multiple of the current size, from 0.25 to 4.
     pub times: f64,
+    /// The memory size in bytes.
     pub memory_bytes: u64,
-    /// Of its reads.
+    /// The estimated fraction of reads that would miss.
     pub miss_ratio: Fraction,
-    /// Its misses in parts of the present ones.
+    /// The estimated number of misses, relative to the number at the current size.
     pub misses: Fraction,
 }
 
-/// How a namespace's misses depend on its memory.
+/// A namespace's miss ratio curve: its estimated misses at each memory size.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NamespaceCurve {
+    /// The namespace's name.
     pub namespace: String,
-    /// What its entries take at present, on all nodes.
+    /// Memory currently used by the namespace's entries, summed over all nodes.
     pub memory_bytes: u64,
+    /// Reads per second.
     pub reads_a_second: f64,
-    /// The last reads, so many, are what the estimates are about. They begin when the sampled stores are full.
+    /// The number of recent reads that the estimates cover. Counting starts once the sampled caches are full.
     pub reads: u64,
-    /// Of those reads, as they were counted.
+    /// The measured miss ratio of the reads counted in `reads`.
     pub miss_ratio: f64,
-    /// Misses of sampled keys behind the estimates.
+    /// The number of sampled misses that the estimates are based on.
     pub sampled: u64,
-    /// By size, the smallest first; the present one is among them.
+    /// The points of the curve in ascending order of size, including the current size.
     pub points: Vec<CurvePoint>,
 }
 
-/// `GET /v1/advice`.
+/// The response to `GET /v1/advice`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Advice {
-    /// What would bring most first.
+    /// The suggestions, largest benefit first.
     pub items: Vec<Suggestion>,
-    /// Why nothing can be said of some namespaces.
+    /// Reasons why no advice is available for some namespaces.
     pub open: Vec<String>,
+    /// The miss ratio curves of the namespaces.
     pub curves: Vec<NamespaceCurve>,
-    /// Nodes that did not answer.
+    /// Names of the nodes that did not respond.
     pub missing: Vec<String>,
 }

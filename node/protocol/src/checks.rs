@@ -1,15 +1,18 @@
-//! What is looked at when a cluster is examined: one row a check. Findings name them by their ids, which never change their meaning.
+//! The table of cluster health checks. Findings refer to a check by its ID, whose meaning never changes.
 
 use crate::control::{Finding, Severity};
 use serde::{Deserialize, Serialize};
 
-/// One check.
+/// The definition of a health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Check {
+    /// The stable ID, such as `NODE-01`.
     pub id: &'static str,
+    /// The severity of this check's findings.
     pub level: Severity,
-    /// What is wrong where it finds something.
+    /// The problem that the check detects.
     pub finds: &'static str,
+    /// The reason why the problem matters.
     pub why: &'static str,
 }
 
@@ -19,6 +22,7 @@ const fn check(id: &'static str, level: Severity, finds: &'static str, why: &'st
 
 use Severity::{Critical, Info, Warning};
 
+/// All health checks.
 pub const CHECKS: &[Check] = &[
     check("NODE-01", Critical, "a node is gone, and nobody serves its slots", "requests for their keys fail"),
     check("NODE-02", Warning, "a node is gone, and others serve what it did", "the next one to go may take keys along"),
@@ -97,21 +101,22 @@ pub const CHECKS: &[Check] = &[
     ),
 ];
 
-/// What a check found. Its level is that of its row.
+/// Creates a finding for the check `id`, with that check's severity. Panics if `id` is not in [`CHECKS`].
 pub fn finding(id: &str, node: Option<&str>, message: String, hint: Option<String>) -> Finding {
     let check = CHECKS.iter().find(|check| check.id == id).expect("each check has a row");
     Finding { level: check.level, check: id.into(), message, hint, node: node.map(Into::into) }
 }
 
-/// `GET /v1/doctor`.
+/// The response to `GET /v1/doctor`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Checkup {
+    /// The cluster's name.
     pub cluster: String,
-    /// The gravest first.
+    /// The findings, most severe first.
     pub findings: Vec<Finding>,
-    /// How many checks were made.
+    /// The number of checks that ran.
     pub checks: u64,
-    /// Nodes that did not answer: what is wrong with them is not known.
+    /// Names of the nodes that did not respond. Their own problems are unknown.
     pub missing: Vec<String>,
 }

@@ -1,15 +1,16 @@
-//! What nodes tell each other of their clocks, with every heartbeat.
+//! Clock readings that nodes exchange in every heartbeat and its reply.
 
 use serde::{Deserialize, Serialize};
 
-/// One look at a node's clocks.
+/// A reading of a node's clocks.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ClockReading {
-    /// The time by which entries expire: Unix milliseconds that never jump.
+    /// The clock used for expiry, in Unix milliseconds. It does not jump when the wall clock is set.
     pub now_ms: u64,
-    /// How long the cluster has kept that time, as far as the node knows.
+    /// Time for which the cluster has been running the `now_ms` clock, as far as this node knows, in milliseconds.
     pub kept_ms: u64,
-    /// How far Unix time is ahead of it: by the node's own clock in a heartbeat, as the leader has it from all nodes in an answer.
+    /// The offset of Unix time ahead of `now_ms`, in milliseconds. A heartbeat carries the offset of the sender's own
+    /// wall clock. A reply carries the offset that the leader derived from all nodes.
     pub unix_ahead_ms: i64,
 }

@@ -1,8 +1,10 @@
-//! Bodies of the HTTP control API, version 1: what `/v1/...` takes and answers, as JSON in camelCase.
+//! Request and response bodies of the HTTP control API (`/v1/...`), serialised as camelCase JSON.
 //!
-//! Every answer is an [`Envelope`]: `apiVersion`, `kind`, the body's own fields, `warnings`. Every error is an [`ErrorBody`].
-//! Counters are totals since the node's start, raw (bytes, counts, milliseconds, microseconds where the name says so);
-//! rates over recent time are in [`Window`]s. HTTP itself is in the node; calling it is in the client crate.
+//! Every successful response is an [`Envelope`]: `apiVersion`, `kind`, the body's own fields and `warnings`. Every
+//! error is an [`ErrorBody`]. Counters are totals since the node started, in raw units: bytes, counts, milliseconds, or
+//! microseconds if the name says so. Recent rates are reported in [`Window`]s.
+//!
+//! The HTTP server is in the server crate, and the HTTP client is in the client crate.
 
 mod forming;
 mod stats;
@@ -21,148 +23,173 @@ use crate::tls::{LinkStats, LinkStatus, ListenerModes};
 use crate::{Addresses, Epoch, Eviction, Incarnation, NamespaceSpec, NodeId, NodeState, Share, SlotRange};
 use serde::{Deserialize, Serialize};
 
+/// The `apiVersion` of every response.
 pub const API_VERSION: &str = "dcache/v1";
 
-/// What every successful answer is wrapped in.
+/// The wrapper around every successful response.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Envelope<T> {
+    /// The API version, [`API_VERSION`].
     pub api_version: String,
+    /// The name of the body's type, such as `ClusterStatus`.
     pub kind: String,
+    /// The body. Its fields are serialised inline.
     #[serde(flatten)]
     pub body: T,
+    /// Warnings for the caller.
     #[serde(default)]
     pub warnings: Vec<String>,
 }
 
 impl<T> Envelope<T> {
+    /// Wraps `body` in an envelope with no warnings.
     pub fn new(kind: &str, body: T) -> Envelope<T> {
         Envelope { api_version: API_VERSION.into(), kind: kind.into(), body, warnings: Vec::new() }
     }
 }
 
-/// A list answer.
+/// A response body that is a list.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct List<T> {
+    /// The elements of the list.
     pub items: Vec<T>,
 }
 
-/// What every failed answer carries, whatever its HTTP status.
+/// The body of every error response, regardless of its HTTP status.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErrorBody {
+    /// The error.
     pub error: ApiError,
 }
 
+/// An error returned by the control API.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ApiError {
+    /// The error's category.
     pub code: ErrorCode,
-    /// What failed, one phrase.
+    /// A short phrase that says what failed.
     pub message: String,
+    /// The cause of the failure, if known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
+    /// Suggested next steps.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub hints: Vec<String>,
 }
 
-/// Typed errors of the control API; the command line maps them to exit codes.
+/// Error categories of the control API. The CLI maps them to exit codes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "SCREAMING_SNAKE_CASE")]
 pub enum ErrorCode {
-    /// The request itself is wrong. HTTP 400.
+    /// The request is invalid. HTTP 400.
     Invalid,
-    /// HTTP 404.
+    /// The resource does not exist. HTTP 404.
     NotFound,
-    /// A precondition failed: already initialised differently, name in use. HTTP 409.
+    /// A precondition failed, for example because a name is in use or the cluster was initialised with another spec.
+    /// HTTP 409.
     Conflict,
-    /// No quorum, no leader, or a node that is needed does not answer. HTTP 503.
+    /// The cluster has no quorum or no leader, or a required node does not respond. HTTP 503.
     Unavailable,
-    /// A deadline passed; the outcome may be unknown and the message says so. HTTP 504.
+    /// A deadline expired. The message says so if the outcome is unknown. HTTP 504.
     Timeout,
-    /// Out of memory or over a fixed bound. HTTP 507.
+    /// Memory is exhausted or a fixed limit was exceeded. HTTP 507.
     Limit,
-    /// Whoever asks has to log in, or could not. HTTP 401.
+    /// Credentials are missing or invalid. HTTP 401.
     Unauthenticated,
-    /// Not for whoever asks. HTTP 403.
+    /// The caller is not permitted to make this request. HTTP 403.
     Forbidden,
-    /// HTTP 500.
+    /// An internal error occurred. HTTP 500.
     Internal,
-    /// One of a newer release.
+    /// A code from a newer release that this build does not recognise.
     #[serde(other)]
     Unknown,
 }
 
-/// `GET /v1/cluster`: the whole cluster as any node sees it. Kind `ClusterStatus`.
+/// The response to `GET /v1/cluster`: the state of the whole cluster, available from any node. Kind `ClusterStatus`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterStatus {
-    /// `standalone` until `cluster init` formed one.
+    /// The cluster's name. `standalone` until `cluster init` forms a cluster.
     pub name: String,
-    /// 16 hex digits; empty until formed.
+    /// The cluster's ID as 16 hex digits. Empty until the cluster is formed.
     pub id: String,
+    /// Whether `cluster init` has formed the cluster.
     pub formed: bool,
+    /// The metadata epoch.
     pub epoch: Epoch,
-    /// Of what its nodes say to each other: the lowest of theirs, which never goes down ([`crate::level`]).
+    /// The cluster's protocol level: the lowest level among its nodes. It never decreases. See [`crate::level`].
     #[serde(default = "level_first")]
     pub level: u16,
     /// The time a node may be unresponsive before it loses its partitions.
     #[serde(default, rename = "failureTimeoutMs")]
     pub failure_timeout: FailureTimeout,
-    /// Name of the metadata leader this node knows of.
+    /// Name of the metadata leader, if the reporting node knows of one.
     pub leader: Option<String>,
-    /// Whether metadata can change now: the leader answered within its lease.
+    /// Whether metadata can currently change, meaning that the leader responded within its lease.
     pub quorum: bool,
+    /// The overall health, derived from `findings`.
     pub health: Health,
+    /// Problems found by the health checks.
     pub findings: Vec<Finding>,
+    /// The total number of partitions.
     pub partitions: u16,
-    /// Partitions whose owner is up and answers.
+    /// The number of partitions whose primary is up and responding.
     pub partitions_served: u16,
-    /// Further copies that each partition is to have.
+    /// The configured number of replicas per partition, not counting the primary.
     #[serde(rename = "copies", default)]
     pub replicas: u8,
-    /// Partitions with all their copies in sync.
+    /// The number of partitions whose replicas are all in sync.
     #[serde(default)]
     pub partitions_in_sync: u16,
-    /// Partitions on their way to other nodes.
+    /// The number of partitions that are being moved to other nodes.
     #[serde(default)]
     pub partitions_moving: u16,
-    /// The operation under way.
+    /// The operation in progress, if any.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<OperationBrief>,
-    /// How links between nodes are protected.
+    /// The encryption state of peer connections.
     #[serde(default)]
     pub links: LinkStatus,
-    /// Slots nobody serves now.
+    /// Slots that no node currently serves.
     pub slots_unserved: Vec<SlotRange>,
+    /// The status of each node.
     pub nodes: Vec<NodeStatus>,
-    /// Name of the node that made this answer.
+    /// Name of the node that produced this response.
     #[serde(rename = "answeredBy")]
     pub reported_by: String,
-    /// Wall clock of that node, milliseconds since 1970.
+    /// The reporting node's wall-clock time, in Unix milliseconds.
     pub at_unix_ms: u64,
-    /// How long collecting from all nodes took.
+    /// Time taken to collect the status from all nodes, in milliseconds.
     pub collected_in_ms: u64,
 }
 
-/// An operation in a few words; all of it is at `GET /v1/operations/{id}`.
+/// A summary of an operation. `GET /v1/operations/{id}` returns the details.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OperationBrief {
+    /// The operation's ID.
     pub id: OperationId,
+    /// The type of operation.
     pub kind: OperationKind,
+    /// Names of the nodes that the operation targets.
     pub nodes: Vec<String>,
+    /// The operation's current state.
     pub state: OperationState,
-    /// Of links that go over to encryption: stages.
+    /// The number of completed moves. Counts stages for a `Secure` operation and partitions for a `Snapshot`.
     pub moves_done: u64,
+    /// The total amount of work, in the same unit as `moves_done`.
     pub moves_total: u64,
+    /// The reason why the operation is blocked, if it is.
     pub held: Option<String>,
-    /// Of an upgrade, which has turns where others have moves.
+    /// Progress of an upgrade or restart, which is counted in nodes instead of moves.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeStatus>,
 }
 
 impl OperationBrief {
-    /// `2 of 3 nodes`, `338 of 512 moves`, `1 of 2 stages`.
+    /// Formats the progress, such as `2 of 3 nodes`, `338 of 512 moves` or `1 of 2 stages`.
     pub fn how_far(&self) -> String {
         match &self.upgrade {
             Some(upgrade) => format!("{} of {} nodes", upgrade.done.len(), self.nodes.len()),
@@ -175,41 +202,50 @@ impl OperationBrief {
     }
 }
 
+/// The overall health of a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Health {
+    /// No finding is a warning or critical.
     Healthy,
-    /// At least one warning.
+    /// At least one finding is a warning.
     Degraded,
-    /// At least one critical finding: some slot is not served, or metadata cannot change.
+    /// At least one finding is critical: a slot is not served, or metadata cannot change.
     Critical,
 }
 
-/// One thing an operator should know.
+/// A problem or notice reported by a health check.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Finding {
+    /// The finding's severity.
     pub level: Severity,
-    /// Stable id, as `NODE-01`.
+    /// The stable ID of the check, such as `NODE-01`.
     pub check: String,
+    /// A description of the finding.
     pub message: String,
+    /// A suggested next step.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hint: Option<String>,
-    /// Name of the node it is about.
+    /// Name of the affected node, if the finding is about one node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
 }
 
+/// The severity of a finding or event, in ascending order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
+    /// Informational only.
     Info,
+    /// A problem that needs attention.
     Warning,
+    /// An outage or loss of data.
     Critical,
 }
 
 impl ClusterStatus {
-    /// Names of the nodes that were started with `--insecure`, in words for an operator; none: there are none.
+    /// Returns a message that lists the nodes started with `--insecure`, or `None` if there are none.
     pub fn open_nodes(&self) -> Option<String> {
         let is_open = |node: &&NodeStatus| node.report.as_ref().is_some_and(|report| report.insecure);
         let names: Vec<&str> = self.nodes.iter().filter(is_open).map(|node| node.name.as_str()).collect();
@@ -217,58 +253,70 @@ impl ClusterStatus {
     }
 }
 
-/// One node of a [`ClusterStatus`].
+/// The status of one node in a [`ClusterStatus`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeStatus {
+    /// The node's ID.
     pub id: NodeId,
+    /// The node's name.
     pub name: String,
+    /// The node's availability zone.
     pub zone: String,
+    /// The node's relative weight for partition placement.
     pub weight: u32,
+    /// The dcache version that the node runs.
     pub version: String,
+    /// The addresses of the node's ports.
     pub addresses: Addresses,
-    /// What the cluster agreed on.
+    /// The node's state in the committed metadata.
     pub state: NodeState,
-    /// Whether it answered this collection; `state` up and not reachable means: look.
+    /// Whether the node responded to this status request. A node that is `Up` but unreachable needs investigation.
     pub reachable: bool,
-    /// It answers as a process that is not agreed on yet: it started again a moment ago, empty, and serves nothing until then.
+    /// Whether the node has just restarted and its new process is not registered yet. Until it is, the node is empty
+    /// and serves nothing.
     #[serde(default)]
     pub restarted: bool,
-    /// Whether it is to hold partitions.
+    /// Whether partitions may be assigned to the node.
     #[serde(default)]
     pub share: Share,
-    /// Until when it is being worked on, milliseconds since 1970; 0: it is not.
+    /// End of the node's maintenance window, in Unix milliseconds. 0 if it is not in maintenance.
     #[serde(default)]
     pub maintenance_until_unix_ms: u64,
-    /// Holds the metadata lead.
+    /// Whether the node is the metadata leader.
     pub leader: bool,
-    /// Votes on metadata.
+    /// Whether the node is a voter in the metadata log.
     pub voter: bool,
+    /// The number of partitions for which the node is primary.
     pub partitions: u16,
-    /// Partitions it holds a further copy of, or is to hold one of.
+    /// The number of replicas assigned to the node, including those still being built.
     #[serde(default)]
     pub backups: u16,
-    /// Of these, in sync.
+    /// The number of the node's replicas that are in sync.
     #[serde(default)]
     pub backups_in_sync: u16,
+    /// The number of slots for which the node is primary.
     pub slots: u16,
-    /// Its primary slots, ascending, fewest ranges.
+    /// The slots for which the node is primary, as merged ranges in ascending order.
     pub slot_ranges: Vec<SlotRange>,
+    /// The node's cache memory limit.
     pub memory_limit_bytes: u64,
-    /// Its figures; none when it did not answer.
+    /// The node's statistics, or `None` if it did not respond.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub report: Option<NodeReport>,
-    /// Why there is no report.
+    /// The reason why `report` is missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }
 
-/// A node that has run for so long does not change what it serves by itself.
+/// Uptime after which a node is no longer expected to regain partitions by failback.
 const SETTLED_MS: u64 = 60_000;
 
 impl ClusterStatus {
-    /// Nodes that serve less than half of their share while others do their work, and that share. One that has just started takes it back by
-    /// itself.
+    /// Returns the nodes that are primary for less than half of the partitions that their weight entitles them to, each
+    /// with that expected count.
+    ///
+    /// Recently started nodes are skipped, because they regain their partitions by failback.
     pub fn idle_nodes(&self) -> Vec<(&NodeStatus, u64)> {
         let may_serve =
             |node: &&NodeStatus| node.serves() && node.share == Share::Full && node.maintenance_until_unix_ms == 0;
@@ -286,12 +334,12 @@ impl ClusterStatus {
 }
 
 impl NodeStatus {
-    /// Whether it serves its slots, as far as the collection could see.
+    /// Returns `true` if the node was serving its slots when the status was collected.
     pub fn serves(&self) -> bool {
         self.state == NodeState::Up && self.reachable && !self.restarted
     }
 
-    /// Why it does not, in words behind its name.
+    /// Returns the reason why the node is not serving, as a phrase that follows its name.
     pub fn absence(&self) -> &'static str {
         match self.state {
             NodeState::Down => "is down",
@@ -301,94 +349,124 @@ impl NodeStatus {
     }
 }
 
-/// `GET /v1/partitions`: every partition of the cluster, as columns indexed by partition number. Kind `PartitionTable`.
+/// The response to `GET /v1/partitions`: all partitions, as columns indexed by partition number. Kind `PartitionTable`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PartitionTable {
+    /// The metadata epoch.
     pub epoch: Epoch,
-    /// Node names that the other columns point at.
+    /// Node names, indexed by the values in `primary`.
     pub nodes: Vec<String>,
-    /// Index into `nodes` of each partition's primary; none: not placed.
+    /// The index into `nodes` of each partition's primary, or `None` if the partition is unassigned.
     pub primary: Vec<Option<u16>>,
-    /// Whether that primary is up and answered.
+    /// Whether each partition's primary is up and responded.
     pub served: Vec<bool>,
-    /// Requests since the primary's start.
+    /// Requests to each partition since its primary started.
     pub ops: Vec<u64>,
+    /// The number of entries in each partition.
     pub items: Vec<u64>,
+    /// Memory used by each partition.
     pub memory_bytes: Vec<u64>,
-    /// Of these bytes, about, those of namespaces without copies.
+    /// The approximate part of `memory_bytes` that belongs to namespaces without replicas.
     #[serde(default)]
     pub uncopied_bytes: Vec<u64>,
-    /// Requests a second over the last minute, or since the primary's start.
+    /// Requests per second over the last minute, or since the primary started if that is more recent.
     #[serde(default)]
     pub ops_a_second: Vec<u64>,
-    /// Whether the partition is on its way to other nodes.
+    /// Whether each partition is being moved to other nodes.
     #[serde(default)]
     pub moving: Vec<bool>,
 }
 
-/// One entry of the cluster's own log of what happened to it. `GET /v1/events?after=SEQ`; kind `EventList`.
+/// An entry in the cluster's event log, returned by `GET /v1/events?after=SEQ`. Kind `EventList`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ClusterEvent {
-    /// Grows by one; an event that goes on is shown again under a new one, in place of the old.
+    /// The sequence number, which increases by one per event. If an ongoing event is updated, it replaces its old entry
+    /// and gets a new number.
     pub seq: u64,
-    /// Wall clock of the metadata leader, milliseconds since 1970.
+    /// The metadata leader's wall-clock time, in Unix milliseconds.
     pub at_unix_ms: u64,
+    /// The event's severity.
     pub level: Severity,
+    /// The type of event.
     pub kind: EventKind,
-    /// Name of the node it is about.
+    /// Name of the affected node, if the event is about one node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node: Option<String>,
-    /// Partitions, where the kind has them.
+    /// The number of affected partitions, for event kinds that have one.
     #[serde(default)]
     pub count: u64,
-    /// Out of so many.
+    /// The total that `count` is a part of.
     #[serde(default)]
     pub of: u64,
+    /// Additional text, whose meaning depends on `kind`.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub detail: String,
 }
 
+/// The type of a [`ClusterEvent`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum EventKind {
+    /// The cluster was formed.
     ClusterFormed,
+    /// A new node joined.
     NodeJoined,
-    /// With an empty data directory, under the name of one that is gone.
+    /// A node with an empty data directory registered under the name of a lost node.
     NodeReplaced,
+    /// A known node registered with a new process.
     NodeRestarted,
+    /// A node that was down is up again.
     NodeUp,
+    /// A node was marked down.
     NodeDown,
+    /// A node's addresses changed.
     NodeMoved,
+    /// Another property of a node changed, such as its version or memory limit.
     NodeChanged,
+    /// A node's replicas joined the in-sync set.
     #[serde(rename = "copies-in-sync")]
     ReplicasInSync,
+    /// A node's replicas fell behind and left the in-sync set.
     #[serde(rename = "copies-late")]
     ReplicasLate,
+    /// Replicas are being rebuilt on other nodes.
     #[serde(rename = "copies-rebuilt")]
     ReplicasRebuilt,
+    /// A node became primary for partitions by switchover.
     HandedOver,
+    /// A namespace was created or changed.
     NamespaceSet,
+    /// A namespace was deleted.
     NamespaceDeleted,
+    /// Cluster settings changed.
     SettingsChanged,
+    /// An operation started.
     OperationStarted,
+    /// An operation changed state.
     OperationChanged,
+    /// A node was marked as drained.
     NodeDrained,
+    /// A node is no longer marked as drained.
     NodeUndrained,
+    /// A node was removed from the cluster.
     NodeRemoved,
+    /// A node entered maintenance.
     MaintenanceOn,
+    /// A node left maintenance.
     MaintenanceOff,
+    /// A node began a graceful shutdown.
     NodeStopping,
-    /// Partitions whose copies were all gone go on from a node's disk.
+    /// Partitions that lost all their holders were recovered from a node's disk.
     #[serde(rename = "revived")]
     RecoveredFromDisk,
-    /// Such partitions of which no disk had anything.
+    /// Partitions that lost all their holders were reset to empty, because no node had them on disk.
     BegunEmpty,
 }
 
 impl ClusterEvent {
-    /// In words, without the node's name.
+    /// Returns a description of the event, without the node's name.
     pub fn message(&self) -> String {
         let ClusterEvent { count, of, detail, .. } = self;
         let partitions = format!("{count} partition{}", if *count == 1 { "" } else { "s" });
@@ -423,128 +501,157 @@ impl ClusterEvent {
     }
 }
 
-/// A node that looks at its certificate files again.
+/// The result of asking one node to reload its certificate files.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Reload {
+    /// The node's name.
     pub node: String,
-    /// False: it was started without any.
+    /// `false` if the node was started without certificate files.
     pub has_files: bool,
 }
 
-/// `POST /v1/reload`. Kind `ReloadList`.
+/// The response to `POST /v1/reload`. Kind `ReloadList`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Reloads {
+    /// The result for each node that responded.
     pub items: Vec<Reload>,
-    /// Nodes that did not answer.
+    /// Names of the nodes that did not respond.
     pub missing: Vec<String>,
 }
 
-/// What changing something about a node answers. Kind `Node`.
+/// The response to a request that modifies a node. Kind `Node`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeName {
+    /// The node's name.
     pub name: String,
 }
 
-/// `PUT /v1/nodes/{name}/maintenance`.
+/// The body of `PUT /v1/nodes/{name}/maintenance`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct MaintenanceRequest {
-    /// Milliseconds since 1970; 0: it is over.
+    /// End of the maintenance window, in Unix milliseconds. 0 ends maintenance now.
     pub until_unix_ms: u64,
 }
 
-/// A namespace with its figures summed over the nodes that answered. Kind `Namespace`; `NamespaceList` for all.
+/// A namespace and its statistics, summed over the nodes that responded. Kind `Namespace`, or `NamespaceList` for a
+/// list.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct NamespaceStatus {
+    /// The namespace's configuration.
     pub spec: NamespaceSpec,
+    /// The summed statistics.
     #[serde(rename = "figures")]
     pub stats: NamespaceStats,
-    /// Names of nodes that did not answer, whose share is missing.
+    /// Names of the nodes that did not respond and are therefore missing from `stats`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub missing: Vec<String>,
 }
 
-/// Answer of `POST /v1/cluster/recover`. Kind `RecoverResult`.
+/// The response to `POST /v1/cluster/recover`. Kind `RecoverResult`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RecoverResult {
-    /// The node that went on alone.
+    /// Name of the node that became the only voter.
     pub node: String,
-    /// Voters that did not answer, and vote no more.
+    /// Names of the voters that did not respond and no longer vote.
     pub lost: Vec<String>,
 }
 
-/// Answer of `POST /v1/nodes/{name}/failover`. Kind `FailoverResult`.
+/// The response to `POST /v1/nodes/{name}/failover`. Kind `FailoverResult`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct FailoverResult {
+    /// Name of the node whose partitions were switched over.
     pub node: String,
-    /// Partitions that other nodes took over.
+    /// The number of partitions that were switched over to other nodes.
     pub moved: u16,
-    /// Partitions that stayed: no other copy of them is in sync.
+    /// The number of partitions that stayed on the node because they have no in-sync replica.
     pub kept: u16,
+    /// Duration of the switchover, in milliseconds.
     pub took_ms: u64,
 }
 
-/// `GET /v1/node`: who this node is. Kind `Node`.
+/// The response to `GET /v1/node`: the identity of the responding node. Kind `Node`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeIdentity {
+    /// The node's ID.
     pub id: NodeId,
+    /// The node's name.
     pub name: String,
+    /// The node's availability zone.
     pub zone: String,
+    /// The node's relative weight for partition placement.
     pub weight: u32,
+    /// The dcache version that the node runs.
     pub version: String,
+    /// The addresses of the node's ports.
     pub addresses: Addresses,
+    /// The node's cache memory limit.
     pub memory_bytes: u64,
+    /// The node's process ID.
     pub pid: u32,
-    /// Id of the cluster it belongs to; empty: none.
+    /// The ID of the node's cluster. Empty if the node does not belong to one.
     pub cluster_id: String,
+    /// The name of the node's cluster.
     pub cluster_name: String,
-    /// The failure timeout of its cluster.
+    /// The failure timeout of the node's cluster.
     #[serde(default, rename = "failureTimeoutMs", skip_serializing_if = "FailureTimeout::is_default")]
     pub failure_timeout: FailureTimeout,
+    /// The path of the node's data directory.
     pub data_dir: String,
-    /// Keys it holds now.
+    /// The number of keys that the node currently holds.
     pub items: u64,
-    /// Which of its doors take TLS. Nodes of earlier releases take none.
+    /// The TLS mode of each port. Earlier releases omit this field and do not support TLS.
     #[serde(default)]
     pub tls: ListenerModes,
 }
 
-/// `GET /v1/locate?key=...` (or `keyBase64`). Kind `Location`.
+/// The response to `GET /v1/locate?key=...` (or `keyBase64`). Kind `Location`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Location {
+    /// The key's hash slot.
     pub slot: u16,
+    /// The partition that contains the slot.
     pub partition: u16,
+    /// Name of the partition's primary, if it has one.
     pub node: Option<String>,
+    /// Name of the key's namespace.
     pub namespace: String,
 }
 
-/// Ends what was written before with one of these tags, under keys that begin so, or under these keys.
+/// A request to invalidate previously written values by tag, key prefix or key.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default, deny_unknown_fields)]
 pub struct InvalidateRequest {
+    /// The tags to invalidate.
     pub tags: Vec<String>,
+    /// The key prefixes to invalidate.
     pub prefixes: Vec<String>,
+    /// The individual keys to invalidate.
     pub keys: Vec<String>,
-    /// Of the prefixes and keys; tags are those of all databases.
+    /// The database of `prefixes` and `keys`. Tags apply to all databases.
     pub database: u16,
-    /// Values are past their time, and not gone: one reader makes each anew, others get the old one meanwhile.
+    /// Whether to mark the values as stale instead of deleting them. One reader then refreshes each value while the
+    /// others receive the stale one.
     pub soft: bool,
-    /// Names the event: one that was done in the last ten minutes is not done again.
+    /// An idempotency key. The request is ignored if one with the same ID was applied in the last ten minutes.
     pub id: Option<String>,
 }
 
-/// What was invalidated: how many names there were of each kind.
+/// The result of an [`InvalidateRequest`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Invalidation {
+    /// The number of tags invalidated.
     pub tags: usize,
+    /// The number of prefixes invalidated.
     pub prefixes: usize,
+    /// The number of keys invalidated.
     pub keys: usize,
-    /// An event of this id was done before, and nothing was done now.
+    /// Whether the request was ignored because one with the same ID had already been applied.
     pub was_done: bool,
 }

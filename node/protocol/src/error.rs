@@ -1,67 +1,103 @@
-//! Wire errors of the Redis protocol and their exact text, in one table. Client libraries match on these words,
-//! so they are Redis's own (redis `src/server.c`, `src/cluster.c`) wherever Redis has one.
+//! RESP error replies and their exact text.
+//!
+//! Client libraries match on this text, so every error that Redis also has uses Redis's wording (from its
+//! `src/server.c` and `src/cluster.c`).
 
 use crate::Slot;
 use std::borrow::Cow;
 use std::fmt;
 
-/// An error reply without its leading `-`. `Display` is the exact text on the wire.
+/// An error reply. `Display` produces the exact text on the wire, without the leading `-`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum WireError {
+    /// The key holds a value of another type.
     WrongType,
+    /// The command's arguments have invalid syntax.
     Syntax,
+    /// A value is not an integer or is out of range.
     NotInteger,
+    /// A value is not a valid float.
     NotFloat,
+    /// An increment or decrement would overflow.
     Overflow,
+    /// An increment would produce NaN or infinity.
     NanOrInfinity,
+    /// The command has the wrong number of arguments.
     WrongArity {
+        /// The command's name.
         command: String,
     },
+    /// The command does not exist.
     UnknownCommand {
+        /// The name that the client sent.
         command: String,
+        /// The first arguments, which are quoted in the message.
         args: Vec<String>,
     },
+    /// The subcommand does not exist.
     UnknownSubcommand {
+        /// The container command's name.
         command: String,
+        /// The subcommand that the client sent.
         subcommand: String,
     },
+    /// An expiry time is invalid.
     InvalidExpire {
+        /// The command's name.
         command: &'static str,
     },
+    /// The key does not exist.
     NoSuchKey,
+    /// The write does not fit in memory.
     OutOfMemory,
+    /// The client requested an unsupported RESP version.
     NoProto,
+    /// The request's keys are in different slots.
     CrossSlot,
+    /// A redirection to the node that serves the slot.
     Moved {
+        /// The key's slot.
         slot: Slot,
+        /// The address to redirect to, as `host:port`.
         address: String,
     },
-    /// The slot's owner is down, or does not answer. Says whether the request was certainly not executed.
+    /// The slot's primary is down or not responding. The text says whether the request is known not to have run.
     ClusterDown {
+        /// The text that follows `CLUSTERDOWN`.
         reason: String,
     },
+    /// The request failed temporarily and may be retried.
     TryAgain {
+        /// The text that follows `TRYAGAIN`.
         reason: String,
     },
-    /// Fewer copies are in sync than the namespace asks for; nothing ran.
+    /// Fewer nodes are in sync than the namespace requires. The request did not run.
     TooFewReplicas,
-    /// Nothing ran, and this node does not serve the slot at this moment: to be tried again, and never told to a client.
+    /// This node is not currently serving the slot. The request did not run. It is retried internally, and this error
+    /// never reaches a client.
     NotServing,
-    /// Nothing ran, and this node may not serve what rests on its lease until it has one: to be tried again for a while.
+    /// The request requires a lease that this node does not currently hold. The request did not run and is retried for
+    /// a limited time.
     NoLease,
-    /// A write went to another node, and no answer came: whether it ran is not known.
+    /// A write was forwarded to another node but got no reply, so its outcome is unknown.
     NotConfirmed {
+        /// The reason why there is no reply.
         reason: String,
     },
-    /// The cluster verb exists in dcache under another name.
+    /// A Redis administration command that is a CLI command in dcache.
     UseVerb {
+        /// The Redis command that the client sent.
         what: String,
+        /// The dcache command line to use instead.
         verb: &'static str,
     },
+    /// A string would exceed the maximum size.
     ValueTooLarge,
+    /// A scan cursor is invalid.
     InvalidCursor,
+    /// A database index is out of range.
     InvalidDatabase,
-    /// Any other text, with its code word.
+    /// Any other error. The text includes the leading error code.
     Other(String),
 }
 
@@ -108,7 +144,7 @@ impl fmt::Display for WireError {
 
 impl std::error::Error for WireError {}
 
-/// The first word of an error reply.
+/// Returns the first word of an error reply, truncated to 32 bytes.
 pub fn error_kind(text: &[u8]) -> Cow<'_, str> {
     let text = text.strip_prefix(b"-").unwrap_or(text);
     let code = text.split(|b| matches!(b, b' ' | b'\r' | b'\n')).next().unwrap_or_default();

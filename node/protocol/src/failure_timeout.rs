@@ -74,8 +74,8 @@ limits! {
 
     // Raft.
 
-    /// Returns how long a voter rejects pre-votes after it heard the leader. It starts an election of its own after
-    /// 1.6 to 2 times as long, which is within one lease.
+    /// Returns how long a voter rejects pre-votes after its last contact with the leader. It starts an election of its
+    /// own after 1.6 to 2 times as long, which is within one lease.
     raft_leader_stickiness = 700,
     /// Returns the timeout of a pre-vote request.
     raft_pre_vote = 200,

@@ -1,25 +1,30 @@
-//! Glob patterns as Redis matches them (`KEYS`, `SCAN MATCH`, `CONFIG GET`): `*`, `?`, `[a-z]`, `[^a]`, `\x`.
+//! Redis-compatible glob matching for `KEYS`, `SCAN MATCH` and `CONFIG GET`: `*`, `?`, `[a-z]`, `[^a]` and `\x`.
 //!
-//! Bytes, not characters. Every element but `*` takes exactly one byte; so once the text ends too early behind a `*`, no
-//! longer stretch for an earlier `*` can help, and going back to the last `*` alone is enough. That makes the work at most
-//! pattern × text instead of exponential. A budget bounds the rest: a match that needs more steps than that is none.
+//! Matching works on bytes, not characters. Every pattern element other than `*` consumes exactly one byte, so it is
+//! enough to backtrack to the most recent `*`: if the text runs out after it, letting an earlier `*` consume more
+//! cannot help. The worst case is therefore pattern length × text length, not exponential. A step budget limits it
+//! further, and a match that exceeds the budget fails.
 
-/// Whether letters of the two cases are the same (ASCII only).
+/// The case sensitivity of a match.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Case {
+    /// Bytes must match exactly.
     Sensitive,
+    /// ASCII letters match in either case.
     Insensitive,
 }
 
-/// Steps a match may take beyond [`STEPS_PER_BYTE`] for every byte of pattern and text: a fraction of a millisecond.
+/// The fixed part of the step budget, worth a fraction of a millisecond. Each byte of pattern and text adds
+/// [`STEPS_PER_BYTE`].
 const STEPS: usize = 1 << 16;
 const STEPS_PER_BYTE: usize = 16;
 
-/// Whether the whole text matches the pattern.
+/// Returns `true` if all of `text` matches `pattern`. Returns `false` if the step budget runs out.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     let mut budget = STEPS + STEPS_PER_BYTE * (pattern.len() + text.len());
     let (mut at, mut taken) = (0, 0);
-    // Where to go on if what follows the last `*` fails: behind the `*`, with one more byte given to it.
+    // The backtracking point: the pattern position after the last `*`, and the text position where that `*` currently
+    // ends.
     let mut star: Option<(usize, usize)> = None;
     loop {
         if pattern.get(at) == Some(&b'*') {
@@ -51,7 +56,7 @@ pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     }
 }
 
-/// Length of the element that the pattern, which is not empty, begins with, and whether it matches the byte.
+/// Returns the length of the first element of `pattern`, and whether it matches `byte`. `pattern` must not be empty.
 fn element(pattern: &[u8], byte: u8, case: Case) -> (usize, bool) {
     match pattern {
         [b'?', ..] => (1, true),
@@ -64,7 +69,8 @@ fn element(pattern: &[u8], byte: u8, case: Case) -> (usize, bool) {
     }
 }
 
-/// Length of the class up to and with its `]`, and whether the byte is in it. A class without its `]` ends with the pattern.
+/// Returns the length of a character class including its `]`, and whether it matches `byte`. An unterminated class
+/// extends to the end of the pattern.
 fn in_class(class: &[u8], byte: u8, case: Case) -> (usize, bool) {
     let negated = class.first() == Some(&b'^');
     let mut at = usize::from(negated);
@@ -90,7 +96,7 @@ fn in_class(class: &[u8], byte: u8, case: Case) -> (usize, bool) {
     (end, found != negated)
 }
 
-/// As Redis compares: bytes as signed characters, the ends in either order.
+/// Tests a range as Redis does: bytes are compared as signed values, and the bounds may be in either order.
 fn in_range(first: u8, last: u8, byte: u8, case: Case) -> bool {
     let [first, last, byte] = [first, last, byte].map(|byte| folded(byte, case) as i8);
     (first.min(last)..=first.max(last)).contains(&byte)
@@ -168,7 +174,7 @@ mod tests {
         assert!(is_match(&format!("*{}b", "a".repeat(200)), &format!("{}b", "a".repeat(400))));
     }
 
-    /// Every way to give bytes to every `*`.
+    /// Reference implementation that tries every possible length for every `*`.
     fn naive(pattern: &[u8], text: &[u8]) -> bool {
         match pattern {
             [] => text.is_empty(),

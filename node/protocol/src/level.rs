@@ -1,83 +1,85 @@
-//! Releases side by side: what a build can say and read, as one number, the *level*.
+//! Protocol levels, which let nodes of different releases run in one cluster.
 //!
-//! A release that adds to what nodes say to each other, or to what the metadata holds, raises [`LEVEL`]. Every node registers
-//! with its own; the cluster's is the lowest of its nodes', and never goes down. Nothing of a higher level is said or agreed on
-//! before the cluster is there. So nodes of one release and of the next work side by side, one may go back to the older one
-//! as long as any node still runs it, and a node that is too old for what was agreed is refused with a reason.
+//! A release that extends the peer protocol or the metadata raises [`LEVEL`]. Each node registers with its own level.
+//! The cluster's level is the lowest among its nodes and never decreases. A feature is not used in messages or in the
+//! metadata log until the cluster has reached its level.
+//!
+//! Consecutive releases can therefore run side by side, and a node can be downgraded as long as some node still runs
+//! the older release. A node whose level is below the cluster's is rejected with an explanation.
 
-/// What this build can say and read.
+/// The highest protocol level that this build supports.
 pub const LEVEL: u16 = 4;
 
-/// From which on values may be collections, which copies are told in their own words.
+/// The first level at which values may be collections, which have their own replication format.
 pub const COLLECTIONS: u16 = 2;
 
-/// From which on a namespace can be pinned.
+/// The first level at which a namespace can be pinned.
 pub const PLACEMENT: u16 = 2;
 
-/// From which on there are libraries of functions.
+/// The first level that supports function libraries.
 pub const FUNCTIONS: u16 = 2;
 
-/// From which on links that carry clients' data name whom they are meant for.
+/// The first level at which peer connections that carry client data name their intended recipient.
 pub const ADDRESSED: u16 = 3;
 
-/// From which on a node that came back can ask for what it served before.
+/// The first level at which a returning node can request failback of its partitions.
 pub const FAILBACK: u16 = 3;
 
-/// From which on requests can ask for nodes that act by an epoch.
+/// The first level at which a forwarded request can require a minimum metadata epoch.
 pub const EPOCHS: u16 = 3;
 
-/// From which on copies are told of changed parts of strings.
+/// The first level at which a partial update of a string is replicated as only the changed range.
 pub const SPLICES: u16 = 3;
 
-/// From which on a copy says by which agreement it acts.
+/// The first level at which a replica's acknowledgements include its configuration version.
 pub const ACKS_CONFIG_VERSION: u16 = 3;
 
-/// From which on there are users, and requests of scripts say whose they are.
+/// The first level that supports users. Forwarded scripts carry their user from this level on.
 pub const USERS: u16 = 3;
 
-/// From which on links between nodes can be encrypted.
+/// The first level at which peer connections can be encrypted.
 pub const SECURE_LINKS: u16 = 3;
 
-/// From which on entries can have tags, which can be invalidated.
+/// The first level that supports tags and invalidation by tag.
 pub const TAGS: u16 = 3;
 
-/// From which on a namespace can keep what has expired for a while.
+/// The first level at which a namespace can have a stale-while-revalidate window.
 pub const GRACE: u16 = 3;
 
-/// From which on nodes tell each other which keys are asked for and held, and what is in their logs.
+/// The first level at which nodes can query each other's key usage statistics and logs.
 pub const USAGE: u16 = 3;
 
-/// From which on a node says how long another one's request took there.
+/// The first level at which a reply to a forwarded request can include its processing times.
 pub const SERVED_TIMES: u16 = 3;
 
-/// From which on keys can be written to disk, and partitions go on from there.
+/// The first level at which keys can be persisted and partitions recovered from disk.
 pub const PERSIST: u16 = 3;
 
-/// From which on the cluster agrees on settings.
+/// The first level at which settings are stored in the metadata log.
 pub const SETTINGS: u16 = 3;
 
-/// From which on nodes can be asked to start again.
+/// The first level that supports rolling restarts.
 pub const RESTARTS: u16 = 3;
 
-/// From which on nodes answer `INFO` for each other's clients.
+/// The first level at which nodes serve `INFO` for each other's clients.
 pub const CLUSTER_WIDE_INFO: u16 = 3;
 
-/// From which on snapshots can be made.
+/// The first level that supports snapshots.
 pub const SNAPSHOTS: u16 = 3;
 
-/// From which on a copy that was read from disk is compared with its primary.
+/// The first level at which a replica loaded from disk is compared with its primary instead of being copied in full.
 pub const COMPARES: u16 = 3;
 
-/// From which on a forwarded request can say which client writes, for `NOLOOP`.
+/// The first level at which a forwarded request can identify the writing client, for `NOLOOP`.
 pub const WRITERS: u16 = 3;
 
 /// The first level at which the failure timeout may differ from the default.
 pub const FAILURE_TIMEOUT: u16 = 4;
 
-/// The lowest level that this build still speaks.
+/// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;
 
-/// The level of nodes that do not say theirs.
+/// Returns the level assumed for a node that does not report one.
 pub fn level_first() -> u16 {
     1
 }

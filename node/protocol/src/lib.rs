@@ -1,12 +1,12 @@
-//! Words: everything that is said on dcache's wires, and nothing that says it.
+//! Wire formats and shared types of dcache.
 //!
-//! - clients speak RESP2 or RESP3 ([`resp`]) to the gateway door and the cluster door;
-//! - operators speak JSON over HTTP ([`control`]) to the control door;
-//! - nodes speak length-prefixed frames ([`peer`]) to each other's peers door;
-//! - data comes from Redis, and goes there, in files of its own format ([`rdb`]).
+//! - Clients use RESP2 or RESP3 ([`resp`]) on the gateway port and the cluster port.
+//! - Operators use JSON over HTTP ([`control`]) on the control API port.
+//! - Nodes exchange length-prefixed frames ([`peer`]) on the peer port.
 //!
-//! The nouns ([`Slot`], [`NodeRecord`], [`NamespaceSpec`], [`PartitionId`]) are the same types in the operator's
-//! request, in the replicated metadata, in a worker's view and on the dashboard. No I/O, no clock, no async here.
+//! The same core types ([`Slot`], [`NodeRecord`], [`NamespaceSpec`], [`PartitionId`]) are used in API requests, the
+//! replicated metadata, a worker's view and the dashboard. This crate does no I/O, reads no clock and has no async
+//! code. Redis's RDB file format is in the `dcache-rdb` crate.
 
 pub mod address;
 pub mod advice;
@@ -51,10 +51,12 @@ pub use persist::Persist;
 pub use role::Role;
 pub use slot::{SLOTS, Slot, SlotRange, slot_in, slot_of};
 
-/// The version this build reports everywhere: banner, `INFO`, control API, peers.
+/// The version that this build reports in its banner, in `INFO`, in the control API and to peers.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// The Redis version whose behaviour clients may expect. Clients parse it and gate features on it
-/// (Sidekiq refuses below 7.0.0, redis-py caches on the client's side from 7.4.0 on, which is also where fields of hashes
-/// expire; rueidis switches to `CLUSTER SHARDS` at 8).
+/// The Redis version that dcache reports to clients.
+///
+/// Clients enable features based on it. Sidekiq rejects versions below 7.0.0. redis-py supports client-side caching
+/// from 7.4.0, which is also the version that added hash field expiry. rueidis switches to `CLUSTER SHARDS` at version
+/// 8.
 pub const REDIS_VERSION: &str = "7.4.0";

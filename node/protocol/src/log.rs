@@ -1,25 +1,31 @@
-//! What nodes write to their logs, for operators without a login on those machines.
+//! Types for reading node logs and changing log filters remotely, without shell access to the nodes.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// Lines of its log that a node keeps, and at most tells at once.
+/// Maximum number of log lines that a node retains and returns in one response.
 pub const LINES_MAX: usize = 1000;
 
-/// How grave a line is; the graver, the smaller.
+/// The severity of a log line. More severe levels compare as smaller.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum LogLevel {
+    /// An error.
     Error,
+    /// A warning.
     Warn,
+    /// An informational message.
     Info,
+    /// A debugging message.
     Debug,
+    /// A very detailed debugging message.
     #[default]
     Trace,
 }
 
 impl LogLevel {
+    /// Returns the level's lowercase name.
     pub fn as_str(self) -> &'static str {
         match self {
             LogLevel::Error => "error",
@@ -40,76 +46,89 @@ impl FromStr for LogLevel {
     }
 }
 
+/// One line of a node's log.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LogLine {
-    /// Whose it is.
+    /// Name of the node that wrote the line.
     #[serde(default)]
     pub node: String,
-    /// Counts the lines of the process that wrote it.
+    /// The line's sequence number within the process that wrote it.
     pub number: u64,
+    /// Time of the line, in Unix milliseconds.
     pub at_unix_ms: u64,
+    /// The line's severity.
     pub level: LogLevel,
+    /// The message text.
     pub message: String,
+    /// The line's structured fields, by name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub fields: BTreeMap<String, String>,
-    /// The part of the program that wrote it.
+    /// The module that wrote the line.
     pub target: String,
 }
 
-/// Which lines are asked for: the newest of those that fit.
+/// A query for the newest log lines that match.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LogQuery {
-    /// Lines this old at most; none: of any age.
+    /// The maximum age of a line in milliseconds, or `None` for no limit.
     #[serde(default)]
     pub age_ms: Option<u64>,
-    /// Lines this grave at least.
+    /// The minimum severity.
     #[serde(default)]
     pub level: LogLevel,
+    /// The maximum number of lines to return.
     pub limit: usize,
 }
 
-/// Lines of several nodes, oldest first.
+/// Log lines collected from several nodes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LogLines {
+    /// The lines, oldest first.
     pub items: Vec<LogLine>,
-    /// Nodes that did not answer.
+    /// Names of the nodes that did not respond.
     pub missing: Vec<String>,
 }
 
-/// What one node writes to its log now.
+/// The log filter currently in effect on one node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LogFilter {
+    /// The node's name.
     #[serde(default)]
     pub node: String,
+    /// A level, or directives in the syntax of `DCACHE_LOG`.
     pub filter: String,
-    /// It goes back to what the node was started with after so long; none: it is that.
+    /// Milliseconds until the node reverts to its startup filter. `None` if the startup filter is in effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub back_in_ms: Option<u64>,
 }
 
+/// The log filters of several nodes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LogFilters {
+    /// The filter of each node that responded.
     pub items: Vec<LogFilter>,
+    /// Names of the nodes that did not respond.
     pub missing: Vec<String>,
 }
 
-/// Has a node write something else for a while.
+/// A request to change the log filter temporarily.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LogFilterChange {
-    /// A level, or directives as `DCACHE_LOG` takes them; none: what the node was started with.
+    /// A level, or directives in the syntax of `DCACHE_LOG`. `None` restores the startup filter.
     #[serde(default)]
     pub filter: Option<String>,
+    /// Duration of the change, in milliseconds.
     pub for_ms: u64,
-    /// None: all nodes.
+    /// Name of the node to change, or `None` for all nodes.
     #[serde(default)]
     pub node: Option<String>,
 }
 
-/// The longest that a node may write something else: a log of everything fills disks.
+/// Maximum duration of a log filter change, in milliseconds. Verbose logging would otherwise fill the disk.
 pub const FILTER_MS_MAX: u64 = 24 * 60 * 60 * 1000;

@@ -1,23 +1,27 @@
-//! Why reads miss: estimates from misses of sampled keys, which nodes always keep.
+//! Cache misses by cause, estimated from a sample of keys that every node tracks continuously.
 
 use crate::usage::share_text;
 use serde::{Deserialize, Serialize};
 
-/// Why a read found nothing.
+/// The reason why a read found no value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MissCause {
-    /// The key was never there, or went half an hour ago or longer.
+    /// The key never existed, or was removed at least 30 minutes ago.
     New,
+    /// The key expired.
     Expired,
+    /// The key was evicted.
     Evicted,
-    /// Deleted, invalidated or flushed.
+    /// The key was deleted, invalidated or flushed.
     Deleted,
 }
 
 impl MissCause {
+    /// All causes.
     pub const ALL: [MissCause; 4] = [MissCause::New, MissCause::Expired, MissCause::Evicted, MissCause::Deleted];
 
+    /// Returns the cause's lowercase name.
     pub fn name(self) -> &'static str {
         match self {
             MissCause::New => "new",
@@ -28,22 +32,28 @@ impl MissCause {
     }
 }
 
-/// Misses that sampled ones stand for.
+/// Miss counts, extrapolated from the sampled keys.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MissCounts {
+    /// Misses of keys that never existed or were removed at least 30 minutes ago.
     pub new: u64,
+    /// Misses of expired keys.
     pub expired: u64,
+    /// Misses of evicted keys.
     pub evicted: u64,
+    /// Misses of keys that were deleted, invalidated or flushed.
     pub deleted: u64,
-    /// Keys that were evicted, and those of them that were asked for again within a minute.
+    /// The number of keys evicted.
     pub evictions: u64,
+    /// The number of evicted keys that were requested again within a minute.
     pub evicted_soon: u64,
-    /// Misses of expired keys that twice the time to live would have made hits.
+    /// Misses of expired keys that would have been hits with twice the TTL.
     pub expired_soon: u64,
 }
 
 impl MissCounts {
+    /// Adds the counts of `other`.
     pub fn add(&mut self, other: &MissCounts) {
         self.new += other.new;
         self.expired += other.expired;
@@ -54,6 +64,7 @@ impl MissCounts {
         self.expired_soon += other.expired_soon;
     }
 
+    /// Returns the number of misses with the given cause.
     pub fn of(&self, cause: MissCause) -> u64 {
         match cause {
             MissCause::New => self.new,
@@ -63,108 +74,121 @@ impl MissCounts {
         }
     }
 
-    /// Of all causes.
+    /// Returns the total number of misses of all causes.
     pub fn misses(&self) -> u64 {
         MissCause::ALL.iter().map(|cause| self.of(*cause)).sum()
     }
 }
 
-/// What one node counted of one namespace.
+/// One node's miss counts for one namespace.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SampledMisses {
+    /// The namespace's name.
     pub namespace: String,
-    /// Misses that were looked at.
+    /// The number of sampled misses.
     pub sampled: u64,
-    /// Since the node's start.
+    /// The counts since the node started.
     pub total: MissCounts,
-    /// Of the last half hour, or up to twice that, by parts of the sampled keys.
+    /// The counts for the last 30 to 60 minutes, with one element per subset of the sampled keys.
     pub recent: Vec<MissCounts>,
-    /// Reads of that time, all counted.
+    /// The exact number of hits in the period that `recent` covers.
     pub hits: u64,
+    /// The exact number of misses in the period that `recent` covers.
     pub misses: u64,
-    /// None: the node evicts nothing of it.
+    /// The miss ratio curve, or `None` if the node evicts nothing from this namespace.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub curve: Option<SampledCurve>,
 }
 
-/// What a namespace would miss on a node with other amounts of memory.
+/// One node's estimate of a namespace's misses at other memory sizes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SampledCurve {
-    /// What its entries take at present.
+    /// Memory currently used by the namespace's entries.
     pub memory_bytes: u64,
-    /// Reads of the time that the points are about, all counted, and those of them that missed.
+    /// The exact number of reads in the period that the points cover.
     pub reads: u64,
+    /// The exact number of misses in the period that the points cover.
     pub misses: u64,
+    /// The estimates, one per memory size.
     pub points: Vec<SampledPoint>,
 }
 
-/// Misses at one size by parts of the sampled keys, and those at the present size on the same keys.
+/// Sampled misses at one memory size, paired with the misses of the same keys at the current size.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct SampledPoint {
-    /// In quarters of the present size.
+    /// The memory size, in quarters of the current size.
     pub quarters: u64,
+    /// Misses at this size, with one element per subset of the sampled keys.
     pub misses: Vec<f64>,
+    /// Misses of the same subsets at the current size.
     pub at_present: Vec<f64>,
-    /// The standard error of the memory that the sampled keys stand for, in parts of it.
+    /// The relative standard error of the memory size that the sampled keys represent.
     pub bytes_error: f64,
 }
 
-/// What one node counted.
+/// One node's miss counts for all namespaces.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeMisses {
-    /// The time that `recent` is about, up to now.
+    /// The length of the period that [`SampledMisses::recent`] covers, in milliseconds. It ends now.
     pub window_ms: u64,
+    /// The counts for each namespace.
     pub namespaces: Vec<SampledMisses>,
 }
 
-/// A part of a whole, 0 to 1.
+/// An estimated fraction with its margin of error.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Fraction {
+    /// The estimate, from 0 to 1.
     pub share: f64,
-    /// The share is right within this in 95 of 100 cases.
+    /// The margin of error at 95% confidence.
     pub error: f64,
 }
 
 impl Fraction {
-    /// `2.1% ± 0.1`; see [`share_text`].
+    /// Formats the fraction as a percentage, such as `2.1% ± 0.1`. See [`share_text`].
     pub fn text(self, around: &str) -> String {
         share_text(self.share, self.error, around)
     }
 }
 
-/// One namespace's misses by cause.
+/// One namespace's misses, broken down by cause.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NamespaceMisses {
+    /// The namespace's name.
     pub namespace: String,
+    /// Misses per second.
     pub misses_a_second: f64,
-    /// Misses that were looked at.
+    /// The number of sampled misses.
     pub sampled: u64,
-    /// Of keys that were never there, or went half an hour ago or longer.
+    /// The fraction of misses on keys that never existed or were removed at least 30 minutes ago.
     pub new: Fraction,
+    /// The fraction of misses on expired keys.
     pub expired: Fraction,
+    /// The fraction of misses on evicted keys.
     pub evicted: Fraction,
-    /// Of keys that were deleted, invalidated or flushed.
+    /// The fraction of misses on keys that were deleted, invalidated or flushed.
     pub deleted: Fraction,
-    /// Of the evicted keys, those that were asked for again within a minute; none: nothing was evicted.
+    /// The fraction of evicted keys that were requested again within a minute. `None` if nothing was evicted.
     pub evicted_soon: Option<Fraction>,
-    /// Of the misses of expired keys, those that twice the time to live would make hits; none: there are no such misses.
+    /// The fraction of misses on expired keys that would have been hits with twice the TTL. `None` if there were no
+    /// such misses.
     pub expired_soon: Option<Fraction>,
 }
 
-/// `GET /v1/misses`.
+/// The response to `GET /v1/misses`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Misses {
-    /// The time that it is about, up to now.
+    /// The length of the period covered, in milliseconds. It ends now.
     pub window_ms: u64,
-    /// By namespace, those with the most misses first.
+    /// One item per namespace, in descending order of misses.
     pub items: Vec<NamespaceMisses>,
-    /// Nodes that did not answer.
+    /// Names of the nodes that did not respond.
     pub missing: Vec<String>,
 }

@@ -1,5 +1,7 @@
-//! Namespaces: a named set of keys with its own policy. Which namespace a key is in follows from [`Match`]:
-//! the longest matching prefix wins, then the database, and everything else is `default`.
+//! Namespaces: named sets of keys with their own policies.
+//!
+//! [`Match`] determines a key's namespace. The longest matching prefix wins, then a matching database. All other keys
+//! belong to `default`.
 
 use crate::level::{GRACE, PERSIST, PLACEMENT, TAGS, level_first};
 use crate::persist::Persist;
@@ -8,35 +10,36 @@ use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::time::Duration;
 
-/// How entries are chosen when space is needed: the eviction policy.
+/// The policy that selects entries to evict when memory is needed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Eviction {
-    /// The one of the others that misses least here, found by sampling and changed as the keys' use changes.
+    /// Uses sampling to select the policy with the lowest miss ratio, and switches when the workload changes.
     #[default]
     Auto,
-    /// The least recently used entry goes first.
+    /// Evicts the least recently used entry.
     Lru,
-    /// The least frequently used entry goes first; among equals, the oldest.
+    /// Evicts the least frequently used entry, and the oldest one on a tie.
     Lfu,
-    /// The entry written first goes first, however often it is read.
+    /// Evicts the entry that was written first, regardless of reads.
     Fifo,
-    /// New entries prove themselves in a small queue first (S3-FIFO).
+    /// S3-FIFO: new entries pass through a small probationary queue.
     S3Fifo,
-    /// What is used more often than what it would replace is let in (W-TinyLFU).
+    /// W-TinyLFU: admits an entry only if it is used more often than the entry it would replace.
     #[serde(rename = "w-tinylfu")]
     WTinyLfu,
-    /// The entry from which the fewest hits for its bytes and time are expected goes first (LHD).
+    /// LHD (least hit density): evicts the entry with the fewest expected hits per byte and unit of time.
     Lhd,
-    /// The entry with the fewest uses for its bytes goes first (greedy dual by frequency over size).
+    /// Greedy-dual size frequency: evicts the entry with the fewest uses per byte.
     Cost,
-    /// Any entry goes.
+    /// Evicts a random entry.
     Random,
-    /// Nothing is evicted; a write that does not fit answers `-OOM`.
+    /// Never evicts. A write that does not fit fails with `-OOM`.
     None,
 }
 
 impl Eviction {
+    /// All eviction policies.
     pub const ALL: [Eviction; 10] = [
         Eviction::Auto,
         Eviction::Lru,
@@ -50,6 +53,7 @@ impl Eviction {
         Eviction::None,
     ];
 
+    /// Returns the policy's name as written in flags and JSON.
     pub fn name(self) -> &'static str {
         match self {
             Eviction::Auto => "auto",
@@ -65,7 +69,7 @@ impl Eviction {
         }
     }
 
-    /// The nearest `maxmemory-policy` of Redis, for clients that read it.
+    /// Returns the closest Redis `maxmemory-policy`, for clients that query it.
     pub fn redis_policy(self) -> &'static str {
         match self {
             Eviction::Lfu | Eviction::WTinyLfu => "allkeys-lfu",
@@ -82,21 +86,24 @@ impl fmt::Display for Eviction {
     }
 }
 
-/// What a namespace's readers and writers are promised about its copies.
+/// The consistency guarantee of a namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Consistency {
-    /// A write is answered at once and copied then; a failover may lose the last ones.
+    /// Writes are acknowledged immediately and replicated asynchronously. A failover may lose the most recent writes.
     #[default]
     Eventual,
-    /// A write is answered once every copy in sync has it, and is not lost while one of them lives; a read answers the newest
-    /// acknowledged value, or a miss that stays one until the next write.
+    /// A write is acknowledged once all in-sync replicas have it, and survives as long as one of them does. A read
+    /// returns either the latest acknowledged value or a miss. After a miss, the key stays missing until the next
+    /// write.
     Strong,
 }
 
 impl Consistency {
+    /// All consistency modes.
     pub const ALL: [Consistency; 2] = [Consistency::Eventual, Consistency::Strong];
 
+    /// Returns the mode's name as written in flags and JSON.
     pub fn name(self) -> &'static str {
         match self {
             Consistency::Eventual => "eventual",
@@ -111,20 +118,24 @@ impl fmt::Display for Consistency {
     }
 }
 
-/// How a read in a strong namespace is known to be the newest.
+/// The mechanism that ensures that a read in a strong namespace returns the latest value.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum StrongRead {
-    /// By the primary's lease: as fast as any read, and right as long as no two clocks run more than 2 % from true time.
+    /// Relies on the primary's lease. This adds no latency, and is correct as long as clock rates are within 2% of real
+    /// time.
     #[default]
     Lease,
-    /// All copies in sync say after the read that there is no other primary: a round trip, and no clock is trusted.
+    /// After the read, all in-sync replicas confirm that there is no other primary. This costs a round trip but does
+    /// not depend on clocks.
     Confirm,
 }
 
 impl StrongRead {
+    /// All strong read modes.
     pub const ALL: [StrongRead; 2] = [StrongRead::Lease, StrongRead::Confirm];
 
+    /// Returns the mode's name as written in flags and JSON.
     pub fn name(self) -> &'static str {
         match self {
             StrongRead::Lease => "lease",
@@ -139,20 +150,22 @@ impl fmt::Display for StrongRead {
     }
 }
 
-/// Which copies answer reads in an eventual namespace.
+/// The nodes that may serve reads in an eventual namespace.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Reads {
-    /// The primary.
+    /// Only the primary.
     #[default]
     Primary,
-    /// Any copy that is not too far behind: see [`NamespaceSpec::max_staleness_ms`].
+    /// The primary, or any replica whose lag is within [`NamespaceSpec::max_staleness_ms`].
     Any,
 }
 
 impl Reads {
+    /// All read modes.
     pub const ALL: [Reads; 2] = [Reads::Primary, Reads::Any];
 
+    /// Returns the mode's name as written in flags and JSON.
     pub fn name(self) -> &'static str {
         match self {
             Reads::Primary => "primary",
@@ -167,20 +180,22 @@ impl fmt::Display for Reads {
     }
 }
 
-/// Where the keys of a namespace live.
+/// The distribution of a namespace's keys across partitions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Placement {
-    /// Spread over all nodes by their slots.
+    /// Keys are spread over all nodes by hash slot.
     #[default]
     Sharded,
-    /// All in one partition: transactions, scripts and blocking commands over any of them are as on one server.
+    /// All keys are in one partition, so transactions, scripts and blocking commands behave as on a single server.
     Pinned,
 }
 
 impl Placement {
+    /// All placement modes.
     pub const ALL: [Placement; 2] = [Placement::Sharded, Placement::Pinned];
 
+    /// Returns the mode's name as written in flags and JSON.
     pub fn name(self) -> &'static str {
         match self {
             Placement::Sharded => "sharded",
@@ -195,13 +210,13 @@ impl fmt::Display for Placement {
     }
 }
 
-/// Which keys belong to a namespace.
+/// The rule that selects a namespace's keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Match {
-    /// Keys of any database that start with these bytes (UTF-8, 1 to 256 bytes).
+    /// Keys in any database that start with this prefix (1 to 256 bytes of UTF-8).
     Prefix(String),
-    /// All keys of this numbered database (`SELECT n`), 1 to 15.
+    /// All keys in this numbered database (`SELECT n`), from 1 to 15.
     Database(u16),
 }
 
@@ -214,78 +229,86 @@ impl fmt::Display for Match {
     }
 }
 
-/// What an operator says about a namespace; the same struct in the request, in Raft, in the view and in answers.
+/// The configuration of a namespace. The same struct is used in requests, responses, the metadata log and a worker's
+/// view.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct NamespaceSpec {
-    /// 1 to 64 letters, digits, `-`, `_` or `.`.
+    /// The namespace's name: 1 to 64 letters, digits, `-`, `_` or `.`.
     pub name: String,
-    /// `None` only for `default`.
+    /// The rule that selects the namespace's keys. `None` only for `default`.
     #[serde(default, rename = "match", skip_serializing_if = "Option::is_none")]
     pub matches: Option<Match>,
+    /// The eviction policy.
     #[serde(default)]
     pub eviction: Eviction,
-    /// Most bytes its entries may take on each node, keys, values and overhead; none: only the node's own limit.
+    /// The memory limit per node, covering keys, values and overhead. If `None`, only the node's own limit applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_max_bytes: Option<u64>,
-    /// Bytes on each node that no other namespace can take from it.
+    /// Memory per node that other namespaces cannot reclaim from this one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_min_bytes: Option<u64>,
-    /// Time to live of a write that gives none, in milliseconds.
+    /// The TTL for writes that do not specify one, in milliseconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub default_ttl_ms: Option<u64>,
-    /// Longest time to live, in milliseconds; longer ones, and none at all, are cut to it.
+    /// The maximum TTL in milliseconds. It also applies to writes without a TTL.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_ttl_ms: Option<u64>,
-    /// Percent by which the time to live of a write is shortened at most, at random, so that what was written together does
-    /// not expire together; 1 to 50. `EXPIRE` and its kin stay exact.
+    /// The maximum percentage, from 1 to 50, by which a write's TTL is randomly shortened, so that keys written
+    /// together do not expire together. `EXPIRE` and related commands are not affected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_jitter_percent: Option<u64>,
-    /// How long an entry stays past its time, in milliseconds: one reader misses it and makes it anew, the others get the old value.
+    /// The stale-while-revalidate window in milliseconds. For this long after a value expires, one reader gets a miss
+    /// and refreshes it while the others receive the stale value.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub grace_ms: Option<u64>,
-    /// How long that reader has before the next one is to do it, in milliseconds; none: [`LEASE_MS_DEFAULT`].
+    /// Time a reader has to refresh a stale value before another reader is chosen, in milliseconds. Defaults to
+    /// [`LEASE_MS_DEFAULT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lease_ms: Option<u64>,
-    /// How long before the end of an entry's time that begins, in milliseconds.
+    /// The refresh-ahead time in milliseconds: a reader is chosen to refresh a value this long before it expires.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ahead_ms: Option<u64>,
-    /// The longest time between a miss and the write that answers it, in milliseconds. Such a write counts as being as old as the miss.
+    /// The fill guard window: the maximum time between a miss and the write that fills it, in milliseconds. Such a
+    /// write is treated as if it had been made at the time of the miss.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub fills_ms: Option<u64>,
-    /// How long the source may still have an old value after an invalidation, in milliseconds. What is written meanwhile lives that long.
+    /// The source lag window in milliseconds: the time after an invalidation during which the data source may still
+    /// return the old value. Values written in this window live only that long.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub settle_ms: Option<u64>,
-    /// Tags that follow from keys' names ([`crate::tag_rule`]).
+    /// Rules that derive tags from key names. See [`crate::tag_rule`].
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub tags: Vec<String>,
+    /// The consistency guarantee.
     #[serde(default)]
     pub consistency: Consistency,
-    /// Further copies of its entries beside the primary's, 0 to [`REPLICAS_MAX`]; none: as many as the cluster keeps. The
-    /// cluster keeps no more than it was made for.
+    /// The number of replicas, from 0 to [`REPLICAS_MAX`], not counting the primary. The cluster's replica count is
+    /// both the default and the upper limit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u8>,
-    /// Copies that must be in sync, the primary's included, for a write to be taken; none: 1.
+    /// The minimum number of in-sync nodes, including the primary, required to accept a write. Defaults to 1.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub min_in_sync: Option<u8>,
-    /// Of a strong namespace.
+    /// The read mode of a strong namespace.
     #[serde(default, skip_serializing_if = "is_default")]
     pub strong_read: StrongRead,
-    /// Of an eventual namespace.
+    /// The nodes that may serve reads in an eventual namespace.
     #[serde(default, skip_serializing_if = "is_default")]
     pub reads: Reads,
-    /// How far behind the primary a copy may be that answers a read, in milliseconds, 50 to 60,000; none:
+    /// The maximum lag of a replica that serves reads, from 50 to 60,000 milliseconds. Defaults to
     /// [`MAX_STALENESS_MS_DEFAULT`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub max_staleness_ms: Option<u64>,
-    /// A primary that lost touch with the majority goes on taking writes of this eventual namespace; what it took is lost once
-    /// another one has taken over.
+    /// Whether a primary that has lost contact with the majority keeps accepting writes. Those writes are lost if a
+    /// replica is promoted. Only for eventual namespaces.
     #[serde(default, skip_serializing_if = "is_default")]
     pub minority_writes: bool,
-    /// Of a database; with it all keys of the database have their place, those of other namespaces' prefixes included.
+    /// The placement of a database namespace. It applies to all keys in the database, including those that match
+    /// another namespace's prefix.
     #[serde(default, skip_serializing_if = "is_default")]
     pub placement: Placement,
-    /// When its keys are written to disk; none: as those of the namespace `default`.
+    /// The persistence mode. If `None`, the mode of the `default` namespace applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub persist: Option<Persist>,
 }
@@ -294,47 +317,49 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
 }
 
-/// How far behind a copy may be that answers a read, where nothing else is said.
+/// Default for [`NamespaceSpec::max_staleness_ms`].
 pub const MAX_STALENESS_MS_DEFAULT: u64 = 200;
 
-/// Least and most of it.
+/// Allowed range of [`NamespaceSpec::max_staleness_ms`].
 pub const MAX_STALENESS_MS: std::ops::RangeInclusive<u64> = 50..=60_000;
 
-/// Most further copies of a partition.
+/// Maximum number of replicas per partition, not counting the primary.
 pub const REPLICAS_MAX: u8 = 4;
 
-/// How long a reader has to make a value anew, where nothing else is said.
+/// Default time that a reader has to refresh a stale value, in milliseconds.
 pub const LEASE_MS_DEFAULT: u64 = 10_000;
 
-/// Least and most time for which an entry may stay past its own.
+/// Allowed range of the stale-while-revalidate window, in milliseconds.
 pub const GRACE_MS: std::ops::RangeInclusive<u64> = 1_000..=7 * 24 * 60 * 60 * 1_000;
 
-/// Least and most time for `fills`, and for `settle`.
+/// Allowed range of the fill guard and source lag windows, in milliseconds.
 const LOOKBACK_RANGE_MS: std::ops::RangeInclusive<u64> = 100..=10 * 60 * 1_000;
 
-/// Shortest lease.
+/// Minimum for [`NamespaceSpec::lease_ms`].
 pub const LEASE_MS_MIN: u64 = 100;
 
-/// Name of the namespace of every key that no other namespace matches. It always exists.
+/// Name of the namespace that holds all keys that no other namespace matches. It always exists.
 pub const DEFAULT: &str = "default";
 
-/// Namespaces a cluster may have, `default` included.
+/// Maximum number of namespaces in a cluster, including `default`.
 pub const NAMESPACES_MAX: usize = 256;
 
-/// Most a time to live may be shortened at random, in percent.
+/// Maximum for [`NamespaceSpec::ttl_jitter_percent`].
 pub const TTL_JITTER_PERCENT_MAX: u64 = 50;
 
-/// Numbered databases (`SELECT 0` to `SELECT 15`).
+/// The number of databases (`SELECT 0` to `SELECT 15`).
 pub const DATABASES: u16 = 16;
 
-/// Holds what memcached keeps beside the values of database 0; no client can select it.
+/// An internal database for memcached metadata, such as flags, about the values in database 0. Clients cannot select
+/// it.
 pub const NOTES_DATABASE: u16 = DATABASES;
 
-/// Added to a database's number where it is pinned: its keys are others than those it has while it is not.
+/// A flag added to the number of a pinned database. A database therefore has separate keyspaces when pinned and when
+/// sharded.
 pub const PINNED: u16 = 0x100;
 
 impl NamespaceSpec {
-    /// The namespace every cluster begins with.
+    /// Returns the initial configuration of the `default` namespace.
     pub fn default_namespace() -> NamespaceSpec {
         NamespaceSpec {
             name: DEFAULT.into(),
@@ -363,12 +388,12 @@ impl NamespaceSpec {
         }
     }
 
-    /// How far behind a copy may be that answers a read.
+    /// Returns the maximum lag of a replica that serves reads.
     pub fn max_staleness(&self) -> Duration {
         Duration::from_millis(self.max_staleness_ms.unwrap_or(MAX_STALENESS_MS_DEFAULT))
     }
 
-    /// What is wrong with this spec, in words for an operator.
+    /// Validates the spec. The error is a message for the operator.
     pub fn check(&self) -> Result<(), String> {
         if !is_name(&self.name) {
             return Err(format!("name {:?} must be 1 to 64 letters, digits, '-', '_' or '.'", self.name));
@@ -455,7 +480,7 @@ impl NamespaceSpec {
         Ok(())
     }
 
-    /// For how many milliseconds an invalidation can concern later writes.
+    /// Returns the number of milliseconds for which an invalidation can affect later writes.
     pub fn lookback_ms(&self) -> u64 {
         self.fills_ms.unwrap_or(0).saturating_add(self.settle_ms.unwrap_or(0))
     }
@@ -494,12 +519,13 @@ impl NamespaceSpec {
         Ok(())
     }
 
-    /// Milliseconds that a reader has to make a value anew, where there is a grace.
+    /// Returns the milliseconds that a reader has to refresh a stale value, or `None` if there is no
+    /// stale-while-revalidate window.
     pub fn lease(&self) -> Option<u64> {
         self.grace_ms.map(|grace_ms| self.lease_ms.unwrap_or(LEASE_MS_DEFAULT.min(grace_ms)))
     }
 
-    /// The level of nodes that know all it says ([`crate::level`]).
+    /// Returns the lowest protocol level that supports every feature this spec uses. See [`crate::level`].
     pub fn level(&self) -> u16 {
         match self {
             _ if !self.tags.is_empty() || self.lookback_ms() > 0 => TAGS,
@@ -511,8 +537,10 @@ impl NamespaceSpec {
     }
 }
 
-/// Names of nodes, clusters and namespaces: 1 to 64 ASCII letters, digits, `-`, `_`, `.`, and not dots alone, which would
-/// be a folder's own name.
+/// Returns `true` if `text` is a valid name for a node, cluster or namespace.
+///
+/// A name has 1 to 64 ASCII letters, digits, `-`, `_` or `.`. It must not consist only of dots, because `.` and `..`
+/// are special directory names.
 pub fn is_name(text: &str) -> bool {
     let is_dots = text.bytes().all(|b| b == b'.');
     (1..=64).contains(&text.len())

@@ -1,17 +1,18 @@
-//! A node as every other part names it: identity, addresses, state.
+//! A node's identity, addresses and state.
 //!
-//! Identity is the data directory's: [`NodeId`] is random, made with it and never reused; it is the Raft id too.
-//! [`Addresses`] are hints that may change at every start. Figures of a running node are in [`crate::control`].
+//! Identity belongs to the data directory. The [`NodeId`] is generated randomly when the directory is created, is never
+//! reused, and is also the node's Raft ID. [`Addresses`] are only hints and may change at every start. Runtime
+//! statistics are in [`crate::control`].
 
 use serde::{Deserialize, Serialize};
 use std::{fmt, str::FromStr};
 
-/// Identity of a node: 64 random bits made with its data directory. Written as 16 hex digits.
+/// A node's identity: 64 random bits generated with its data directory. Formatted as 16 hex digits.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u64);
 
 impl NodeId {
-    /// The 40 hex digits Redis clients expect for a node id: a fixed expansion of the 64 bits.
+    /// Returns the node ID as the 40 hex digits that Redis clients expect, derived deterministically from its 64 bits.
     pub fn redis_id(self) -> String {
         let mix = |salt: u64| {
             let mut z = self.0 ^ salt.wrapping_mul(0x9E37_79B9_7F4A_7C15);
@@ -23,7 +24,7 @@ impl NodeId {
     }
 }
 
-/// Random number of a process's life: two runs of one node never share it.
+/// A random number that identifies one run of a node's process. It changes at every restart.
 #[derive(Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Incarnation(pub u64);
 
@@ -61,46 +62,54 @@ macro_rules! hex_u64 {
 hex_u64!(NodeId);
 hex_u64!(Incarnation);
 
-/// Where a node's four doors can be reached, each as `host:port`.
+/// The addresses of a node's four ports, each as `host:port`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Addresses {
-    /// Plain Redis clients.
+    /// The gateway port, for Redis clients without cluster support.
     pub gateway: String,
-    /// Cluster-aware Redis clients.
+    /// The cluster port, for cluster-aware Redis clients.
     pub cluster: String,
-    /// The HTTP control API.
+    /// The HTTP control API port.
     pub control: String,
-    /// Other nodes.
+    /// The peer port, for other nodes.
     pub peers: String,
 }
 
-/// What the replicated metadata holds of a node.
+/// A node's entry in the replicated metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeRecord {
+    /// The node's ID.
     pub id: NodeId,
-    /// Unique in a cluster; letters, digits, `-`, `_` and `.`, at most 64 bytes.
+    /// The node's name, which is unique in the cluster: at most 64 letters, digits, `-`, `_` or `.`.
     pub name: String,
+    /// The node's availability zone. Empty if it has none.
     #[serde(default)]
     pub zone: String,
-    /// Share of the slots relative to other nodes; number of virtual nodes is proportional to it. 1 to 10000, default 100.
+    /// The node's weight, from 1 to 10000 (default 100). Its number of virtual nodes, and so of slots, is proportional
+    /// to it.
     pub weight: u32,
+    /// The addresses of the node's ports.
     pub addresses: Addresses,
+    /// The incarnation of the most recently registered process.
     pub incarnation: Incarnation,
+    /// Whether the node is up or down.
     pub state: NodeState,
+    /// The dcache version that the node runs.
     pub version: String,
-    /// What its build can say and read ([`crate::level`]).
+    /// The highest protocol level that the node's build supports. See [`crate::level`].
     #[serde(default = "crate::level::level_first")]
     pub level: u16,
-    /// Limit of the node's cache memory, in bytes.
+    /// The node's cache memory limit, in bytes.
     pub memory_bytes: u64,
+    /// Whether partitions may be assigned to the node.
     #[serde(default)]
     pub share: Share,
-    /// Until then, by the wall clock, its copies are not built elsewhere when it is down, and it is not made primary; 0: it is
-    /// not being worked on.
+    /// End of the node's maintenance window in Unix milliseconds, or 0 if it is not in maintenance. During maintenance
+    /// the node is not made primary, and its replicas are not rebuilt elsewhere if it is down.
     #[serde(default, skip_serializing_if = "is_zero")]
     pub maintenance_until_unix_ms: u64,
-    /// This process is about to end: it takes nothing over any more.
+    /// Whether the process is shutting down. If so, it is not made primary for any more partitions.
     #[serde(default, skip_serializing_if = "is_false")]
     pub is_stopping: bool,
 }
@@ -114,9 +123,10 @@ fn is_zero(number: &u64) -> bool {
 }
 
 impl NodeRecord {
+    /// The weight of a node that has none configured.
     pub const WEIGHT_DEFAULT: u32 = 100;
 
-    /// A node of this build that has just started, with nothing configured.
+    /// Creates the record of a newly started node of this build, with default settings.
     pub fn new(id: NodeId, incarnation: Incarnation, name: impl Into<String>) -> NodeRecord {
         NodeRecord {
             id,
@@ -136,26 +146,26 @@ impl NodeRecord {
     }
 }
 
-/// Whether a node is to hold partitions.
+/// A node's eligibility for partition assignments.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Share {
-    /// Its share by weight.
+    /// The node is assigned partitions in proportion to its weight.
     #[default]
     Full,
-    /// It joined and has not been added: it holds nothing, and answers as a proxy.
+    /// The node has joined but has not been added yet. It holds no partitions and forwards requests.
     Joined,
-    /// It is to give up what it holds, and to get nothing.
+    /// The node's partitions are moved to other nodes, and it is assigned no new ones.
     Drained,
 }
 
-/// What the cluster agreed on about a node.
+/// A node's liveness, as recorded in the committed metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
-    /// Renews its lease.
+    /// The node is renewing its lease.
     Up,
-    /// Its lease ran out: its slots are not served until it registers again.
+    /// The node's lease expired. It serves no slots until it registers again.
     Down,
 }
 

@@ -1,10 +1,12 @@
-//! Operations: long work that the cluster does by itself, and the plans it does it by.
+//! Operations, which are long-running cluster tasks, and the plans that they execute.
 //!
-//! An [`Operation`] is kept in the replicated metadata from its start on: it survives the death of whoever asked for it, of the
-//! metadata leader and of any node. At most one is under way. A [`Plan`] is what one would do, as a person reads it and as a file
-//! keeps it: nodes by name, bytes as they were when it was made. It is good for one topology and no other.
+//! An [`Operation`] is stored in the replicated metadata from its start, so it survives the failure of the requesting
+//! client, the metadata leader or any other node. At most one is in progress at a time.
 //!
-//! How a plan is made is in `cluster::plan`, how an operation goes on in `cluster::operation`.
+//! A [`Plan`] describes what an operation would do, in a form that can be reviewed and saved to a file. It refers to
+//! nodes by name, records sizes as of planning time, and is valid only for the topology it was made for.
+//!
+//! Planning is in `cluster::plan`, and execution is in `cluster::operation`.
 
 use crate::snapshot::Snapshot;
 use crate::{Epoch, Incarnation, NodeId, PartitionId};
@@ -13,7 +15,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 use std::{fmt, str::FromStr};
 
-/// Number of an operation, unique in its cluster and rising. Written as at least 4 hex digits.
+/// An operation's ID, which is unique and increasing within a cluster. Formatted as at least 4 hex digits.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct OperationId(pub u64);
 
@@ -43,25 +45,25 @@ impl<'de> Deserialize<'de> for OperationId {
     }
 }
 
-/// What an operation is for.
+/// The type of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OperationKind {
-    /// Every node is to hold its share.
+    /// Redistributes partitions across all nodes by weight.
     Rebalance,
-    /// Nodes that hold nothing are to get their share.
+    /// Assigns partitions to nodes that hold none.
     Add,
-    /// A node is to hold nothing.
+    /// Moves all partitions off a node.
     Drain,
-    /// A node is to hold nothing and then to leave the cluster.
+    /// Drains a node and then removes it from the cluster.
     Remove,
-    /// Nodes are to run another build, one after the other.
+    /// Performs a rolling upgrade to another build.
     Upgrade,
-    /// Links between nodes are to be encrypted.
+    /// Enables encryption on peer connections.
     Secure,
-    /// Nodes are to start again, one after the other.
+    /// Performs a rolling restart.
     Restart,
-    /// All keys are to be written into a folder.
+    /// Writes all keys to a directory.
     Snapshot,
 }
 
@@ -80,21 +82,26 @@ impl fmt::Display for OperationKind {
     }
 }
 
+/// The lifecycle state of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum OperationState {
+    /// The operation is in progress.
     Running,
-    /// No move begins; those that had begun are finished.
+    /// No new moves start. Moves already in progress run to completion.
     Paused,
-    /// Moves that had begun are taken back.
+    /// Moves in progress are being rolled back.
     Cancelling,
+    /// The operation completed successfully.
     Done,
-    /// Some of it could not be done: [`Operation::why`] says what.
+    /// Part of the operation could not be completed. [`Operation::why`] gives the reason.
     Failed,
+    /// The operation was cancelled.
     Cancelled,
 }
 
 impl OperationState {
+    /// Returns `true` if the operation has completed, failed or been cancelled.
     pub fn is_over(self) -> bool {
         matches!(self, OperationState::Done | OperationState::Failed | OperationState::Cancelled)
     }
@@ -113,27 +120,29 @@ impl fmt::Display for OperationState {
     }
 }
 
-/// How fast an operation may go.
+/// The throttling limits of an operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Pace {
-    /// Bytes a second that one node sends for moves at most; 0: as many as it can. Each move counts for at least
+    /// The maximum bytes per second that one node sends for moves, or 0 for no limit. Each move counts as at least
     /// [`Pace::MOVE_BYTES_LEAST`].
     pub rate_bytes: u64,
-    /// Moves that one node takes part in at once, 1 to 64.
+    /// The maximum number of concurrent moves per node, from 1 to 64.
     pub moves_at_once: u16,
-    /// The p99 of clients may rise by so many microseconds; above, the operation slows down. 0: it is not looked at.
+    /// The allowed rise in clients' p99 latency, in microseconds. The operation slows down if it is exceeded. 0
+    /// disables the check.
     pub guard_p99_us: u64,
 }
 
 impl Pace {
+    /// Upper bound for `moves_at_once`.
     pub const MAX_CONCURRENT_MOVES: u16 = 64;
 
-    /// What a move counts for however little is to be copied: nodes agree four times on one, and the partition's clients wait for
-    /// a round trip.
+    /// The minimum cost of a move against the rate limit, in bytes. Even an empty partition takes four metadata commits
+    /// to move and pauses its clients for a round trip.
     pub const MOVE_BYTES_LEAST: u64 = 4 << 20;
 
-    /// The least time from when a node begins as many moves as it may at once to when it begins the next.
+    /// Returns the minimum interval between two batches of `moves_at_once` moves on one node.
     pub fn turn(&self) -> Duration {
         match self.rate_bytes {
             0 => Duration::ZERO,
@@ -151,102 +160,124 @@ impl Default for Pace {
     }
 }
 
-/// What became of one move.
+/// The state of one partition move.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum MoveState {
+    /// The move has not started.
     #[default]
     Waiting,
-    /// The partition's new copies are being made, or take over.
+    /// The new replicas are being built, or the switchover is in progress.
     Moving,
+    /// The move completed.
     Done,
-    /// It was taken back, or never begun; the partition is where it was.
+    /// The move was rolled back or never started. The partition is still on its original nodes.
     Failed,
 }
 
-/// One partition goes to other copies.
+/// The move of one partition to a new replica set.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Move {
+    /// The partition to move.
     pub partition: PartitionId,
-    /// Nodes that hold copies, the primary first.
+    /// The replica set before the move, primary first.
     pub from: Vec<NodeId>,
+    /// The replica set after the move, primary first.
     pub to: Vec<NodeId>,
-    /// To be copied, as of the plan.
+    /// The number of bytes to copy, as estimated by the plan.
     pub bytes: u64,
+    /// The move's current state.
     #[serde(default)]
     pub state: MoveState,
 }
 
-/// Something worth knowing that happened to an operation.
+/// A notable event in an operation's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Note {
+    /// Time of the event, in Unix milliseconds.
     pub at_unix_ms: u64,
+    /// A description of the event.
     pub text: String,
 }
 
-/// Long work, as the cluster keeps it.
+/// A long-running operation, as stored in the replicated metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Operation {
+    /// The operation's ID.
     pub id: OperationId,
+    /// The type of operation.
     pub kind: OperationKind,
-    /// Whom it is about; empty for a rebalance.
+    /// The nodes that the operation targets. Empty for a rebalance.
     #[serde(default)]
     pub nodes: Vec<NodeId>,
-    /// Their names when it began, for when they are gone.
+    /// The target nodes' names at the start of the operation, kept in case the nodes are removed.
     #[serde(default)]
     pub names: Vec<String>,
+    /// The operation's current state.
     pub state: OperationState,
-    /// Of the plan it carries out.
+    /// The ID of the plan that the operation executes.
     pub plan: String,
+    /// Start time, in Unix milliseconds.
     pub started_unix_ms: u64,
+    /// End time in Unix milliseconds, or `None` if the operation has not ended.
     pub ended_unix_ms: Option<u64>,
+    /// The throttling limits.
     pub pace: Pace,
-    /// Why it does not go on now, though it runs.
+    /// The reason why a running operation is currently blocked, if it is.
     pub held: Option<String>,
-    /// Why it failed, or in what it differs from its plan.
+    /// The reason why the operation failed or deviated from its plan.
     pub why: Option<String>,
-    /// Of an upgrade.
+    /// Progress of an upgrade or restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<Upgrade>,
+    /// Progress of a snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<Snapshot>,
-    /// Of a snapshot: partitions, which stay where they are. None any more once it is over.
+    /// The partition moves. For a snapshot, these list the partitions to write, which do not move. Cleared when the
+    /// operation ends.
     pub moves: Vec<Move>,
-    /// Once it is over: of its moves.
+    /// A summary of the moves. It is set at the start and updated only when the operation ends.
     pub totals: Totals,
-    /// The newest, oldest first.
+    /// The most recent notes, oldest first.
     pub notes: Vec<Note>,
 }
 
-/// How far an upgrade or a restart is: it walks the operation's nodes one after the other.
+/// Progress of a rolling upgrade or restart, which processes the operation's nodes one at a time.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Upgrade {
-    /// The version that nodes are to run; empty: they only start again.
+    /// The target version. Empty for a restart.
     pub to: String,
-    /// Of a restart: the processes that are to be gone.
+    /// For a restart, the incarnation of each node's process that must be replaced.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub before: BTreeMap<NodeId, Incarnation>,
-    /// Whose turn it is: it has handed over, or is doing so, and its new process is waited for.
+    /// The node being processed. It is switching over its partitions, or has done so and its new process is awaited.
     pub current: Option<NodeId>,
+    /// The nodes that have been processed.
     pub done: Vec<NodeId>,
 }
 
-/// Moves and bytes, all and those that are done.
+/// Move and byte counts of an operation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Totals {
+    /// The total number of moves.
     pub moves: u64,
+    /// The number of completed moves.
     pub done: u64,
+    /// The number of failed moves.
     pub failed: u64,
+    /// The total bytes to copy.
     pub bytes: u64,
+    /// The bytes copied by completed moves.
     pub bytes_done: u64,
 }
 
 impl Totals {
+    /// Computes the totals of `moves`.
     pub fn of(moves: &[Move]) -> Totals {
         let count = |state| moves.iter().filter(|each| each.state == state).count() as u64;
         Totals {
@@ -260,24 +291,25 @@ impl Totals {
 }
 
 impl Operation {
-    /// Notes kept.
+    /// Maximum number of notes retained per operation.
     pub const NOTES_MAX: usize = 50;
 
+    /// Returns the number of moves in the given state.
     pub fn count(&self, state: MoveState) -> usize {
         self.moves.iter().filter(|each| each.state == state).count()
     }
 }
 
-/// By what a plan balances.
+/// The metric that a plan balances across nodes, in proportion to their weights.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Balance {
-    /// Number of partitions, by the nodes' weights.
+    /// The number of partitions.
     #[default]
     Count,
-    /// Bytes that partitions take, by the nodes' weights.
+    /// The memory used by partitions.
     Memory,
-    /// Requests that partitions had lately, by the nodes' weights.
+    /// The recent request rate of partitions.
     Load,
 }
 
@@ -291,197 +323,244 @@ impl fmt::Display for Balance {
     }
 }
 
-/// What a plan is asked for: `POST /v1/plan`.
+/// The body of `POST /v1/plan`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct PlanRequest {
+    /// The type of operation to plan.
     pub kind: OperationKind,
-    /// Names; of an add, empty: all nodes that hold nothing and are up; of a restart, empty: all.
+    /// Names of the target nodes. If empty, an add targets all nodes that are up and hold no partitions, and a restart
+    /// targets all nodes.
     #[serde(default)]
     pub nodes: Vec<String>,
+    /// The metric to balance.
     #[serde(default)]
     pub by: Balance,
-    /// Partitions that stay where they are.
+    /// Partitions that must not be moved.
     #[serde(default)]
     pub pins: Vec<PartitionId>,
-    /// Of an upgrade: the version that nodes are to run. To secure links: nothing, or [`crate::tls::NEW_ROOT`].
+    /// The target version of an upgrade. For a `Secure` operation, either `None` or [`crate::tls::NEW_ROOT`].
     #[serde(default)]
     pub to: Option<String>,
 }
 
 impl PlanRequest {
-    /// By count, of nobody in particular.
+    /// Creates a request that balances by partition count and names no nodes.
     pub fn of(kind: OperationKind) -> PlanRequest {
         PlanRequest { kind, nodes: Vec::new(), by: Balance::Count, pins: Vec::new(), to: None }
     }
 }
 
-/// What an operation would do. Kind `Plan`.
+/// A description of what an operation would do. Kind `Plan`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Plan {
-    /// 8 hex digits, from all that follows: equal plans have equal ones.
+    /// A hash of the plan's actions, as 8 hex digits. Measured sizes are not included, so equivalent plans have the
+    /// same ID.
     pub id: String,
+    /// The cluster's name.
     pub cluster: String,
-    /// The topology it was made for: the number of the last change of nodes, of their shares, of who holds what.
+    /// The topology that the plan was made for: the epoch of the last change to the nodes or their partition
+    /// assignments.
     pub epoch: Epoch,
-    /// `kind` is the envelope's word.
+    /// The type of operation. Serialised as `operation`, because the envelope uses `kind`.
     #[serde(rename = "operation")]
     pub kind: OperationKind,
+    /// Names of the target nodes.
     #[serde(default)]
     pub nodes: Vec<String>,
+    /// The balanced metric.
     #[serde(default)]
     pub by: Balance,
-    /// How much more than its share the fullest node has, in percent of the share, of what is balanced by.
+    /// The percentage by which the most loaded node exceeds its weighted target for the balanced metric, before the
+    /// plan runs.
     pub imbalance_before: f64,
+    /// The percentage by which the most loaded node exceeds its weighted target for the balanced metric, after the plan
+    /// runs.
     pub imbalance_after: f64,
-    /// To be copied by all moves.
+    /// The total bytes that the moves copy.
     pub bytes: u64,
-    /// Of an upgrade: the version that nodes are to run, in the order of `nodes`.
+    /// The target version of an upgrade. Nodes are upgraded in the order of `nodes`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
-    /// In the order in which they begin.
+    /// The moves, in the order in which they start.
     pub moves: Vec<PlannedMove>,
-    /// All nodes that hold something before or after, by name.
+    /// The assignments of every node that holds partitions before or after the plan, ordered by name.
     pub shares: Vec<PlannedShare>,
-    /// What an operator should know beforehand; `warnings` is the envelope's word.
+    /// Warnings to review before running the plan. Serialised as `remarks`, because the envelope uses `warnings`.
     #[serde(default, rename = "remarks")]
     pub warnings: Vec<String>,
 }
 
-/// One move of a plan, with nodes by name.
+/// One move in a plan, with nodes identified by name.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct PlannedMove {
+    /// The partition to move.
     pub partition: PartitionId,
-    /// The primary first.
+    /// The replica set before the move, primary first.
     pub from: Vec<String>,
+    /// The replica set after the move, primary first.
     pub to: Vec<String>,
+    /// The estimated number of bytes to copy.
     pub bytes: u64,
 }
 
-/// What a node holds before and after a plan.
+/// A node's assigned partitions and memory use before and after a plan.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct PlannedShare {
+    /// The node's name.
     pub node: String,
+    /// The node's availability zone.
     #[serde(default)]
     pub zone: String,
+    /// The number of primary partitions before the plan.
     pub primaries_before: u16,
+    /// The number of primary partitions after the plan.
     pub primaries_after: u16,
+    /// The number of replicas before the plan.
     #[serde(rename = "copiesBefore")]
     pub replicas_before: u16,
+    /// The number of replicas after the plan.
     #[serde(rename = "copiesAfter")]
     pub replicas_after: u16,
-    /// Limit of its cache memory.
+    /// The node's cache memory limit.
     pub memory_bytes: u64,
+    /// Memory in use before the plan.
     pub used_bytes_before: u64,
-    /// As far as the partitions stay as large as they are.
+    /// Estimated memory in use after the plan, assuming that partition sizes do not change.
     pub used_bytes_after: u64,
 }
 
-/// What a client asks the cluster to do: `POST /v1/operations`.
+/// The body of `POST /v1/operations`, which starts an operation.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StartRequest {
+    /// The plan to execute.
     pub plan: Plan,
+    /// The throttling limits.
     #[serde(default)]
     pub pace: Pace,
-    /// Safety checks that are not to stop it: `last-replica`, `memory`.
+    /// Safety checks to override: `last-replica` or `memory`.
     #[serde(default)]
     pub force: Vec<String>,
 }
 
-/// An operation as it stands: `GET /v1/operations/{id}`, and what starting one and every change of one answers. Kind `Operation`.
+/// The status of an operation, returned by `GET /v1/operations/{id}` and by requests that start or modify one. Kind
+/// `Operation`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct OperationStatus {
+    /// The operation's ID.
     pub id: OperationId,
-    /// `kind` is the envelope's word.
+    /// The type of operation. Serialised as `operation`, because the envelope uses `kind`.
     #[serde(rename = "operation")]
     pub kind: OperationKind,
+    /// Names of the target nodes.
     #[serde(default)]
     pub nodes: Vec<String>,
+    /// The operation's current state.
     pub state: OperationState,
+    /// The ID of the plan that the operation executes.
     pub plan: String,
+    /// Start time, in Unix milliseconds.
     pub started_unix_ms: u64,
+    /// End time in Unix milliseconds, or `None` if the operation has not ended.
     pub ended_unix_ms: Option<u64>,
+    /// The throttling limits.
     pub pace: Pace,
+    /// The reason why a running operation is currently blocked, if it is.
     pub held: Option<String>,
+    /// The reason why the operation failed or deviated from its plan.
     pub why: Option<String>,
-    /// Of links that go over to encryption: stages; of a snapshot: partitions.
+    /// The total number of moves. Counts stages for a `Secure` operation and partitions for a `Snapshot`.
     pub moves_total: u64,
+    /// The completed part of `moves_total`.
     pub moves_done: u64,
+    /// The failed part of `moves_total`.
     pub moves_failed: u64,
+    /// The total bytes to copy.
     pub bytes_total: u64,
-    /// Copied so far, of moves under way too.
+    /// The bytes copied so far, including by moves in progress.
     pub bytes_done: u64,
-    /// Lately; 0 where it is not known.
+    /// The recent transfer rate in bytes per second, or 0 if unknown.
     #[serde(default)]
     pub bytes_a_second: u64,
-    /// By how much the p99 of clients has risen since it began, in microseconds.
+    /// The rise in clients' p99 latency since the operation started, in microseconds.
     #[serde(default)]
     pub p99_rise_us: i64,
-    /// Of an upgrade: the version, whose turn it is, and who is done.
+    /// Progress of an upgrade or restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub upgrade: Option<UpgradeStatus>,
-    /// Of a snapshot: its folder on each node.
+    /// The directory of a snapshot on each node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
-    /// Moves under way.
+    /// The moves in progress.
     #[serde(default)]
     pub moving: Vec<MoveStatus>,
-    /// All moves; only of one operation, and only when asked for: `?moves=true`.
+    /// All moves. Included only if a single operation is requested with `?moves=true`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub moves: Vec<MoveStatus>,
+    /// The most recent notes, oldest first.
     #[serde(default)]
     pub notes: Vec<Note>,
 }
 
-/// How far an upgrade or a restart is, with nodes by name.
+/// Progress of a rolling upgrade or restart, with nodes identified by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UpgradeStatus {
-    /// Empty: nodes only start again.
+    /// The target version. Empty for a restart.
     pub to: String,
-    /// Whose turn it is.
+    /// The node being processed.
     pub current: Option<String>,
-    /// How far that one is.
+    /// The phase of the node being processed.
     #[serde(rename = "doing", default, skip_serializing_if = "Option::is_none")]
     pub phase: Option<UpgradePhase>,
+    /// The nodes that have been processed.
     pub done: Vec<String>,
 }
 
-/// How far the node is whose turn it is.
+/// The phase of the node that a rolling upgrade or restart is processing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum UpgradePhase {
+    /// The node is switching over its partitions.
     HandsOver,
-    /// It has handed over what it can; its new process is waited for.
+    /// The node has switched over all the partitions it can, and its new process is awaited.
     Restarts,
-    /// The new process is there, and its copies are not in sync yet.
+    /// The new process is running, but its replicas are not in sync yet.
     ComesInSync,
+    /// The node has been processed.
     Done,
 }
 
-/// How far a move is, as its partition's primary knows it.
+/// Progress of a move, as reported by the partition's primary.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct MoveProgress {
+    /// The partition number.
     pub partition: u16,
-    /// Percent of the bytes copied.
+    /// The percentage of bytes copied.
     pub percent: u8,
 }
 
+/// The status of one move, with nodes identified by name.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct MoveStatus {
+    /// The partition being moved.
     pub partition: PartitionId,
+    /// The replica set before the move, primary first.
     pub from: Vec<String>,
+    /// The replica set after the move, primary first.
     pub to: Vec<String>,
+    /// The move's current state.
     pub state: MoveState,
+    /// The estimated number of bytes to copy.
     pub bytes: u64,
-    /// Percent of the bytes copied.
+    /// The percentage of bytes copied.
     #[serde(default)]
     pub percent: u8,
 }

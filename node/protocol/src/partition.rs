@@ -1,26 +1,29 @@
-//! Partitions: contiguous ranges of slots, the unit of replication and of moving. Who owns them is in the metadata.
+//! Partitions: contiguous ranges of slots that are replicated and moved as a unit. Their assignment to nodes is stored
+//! in the metadata.
 
 use crate::slot::{SLOTS, Slot, SlotRange};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Number of a partition, from 0 to the cluster's partition count minus one.
+/// A partition number, from 0 to the cluster's partition count minus one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct PartitionId(pub u16);
 
 impl PartitionId {
+    /// Returns the partition number as an index.
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
 
-    /// The partition a slot belongs to in a cluster of `partitions`. `partitions` must be a power of two up to [`SLOTS`].
+    /// Returns the partition that contains `slot`. `partitions` is the cluster's partition count and must be a power of
+    /// two up to [`SLOTS`].
     pub fn of(slot: Slot, partitions: u16) -> PartitionId {
         debug_assert!(partitions.is_power_of_two() && partitions <= SLOTS);
         PartitionId(slot.number() / (SLOTS / partitions))
     }
 
-    /// The slots of this partition.
+    /// Returns the slots of this partition in a cluster with `partitions` partitions.
     pub fn slots(self, partitions: u16) -> SlotRange {
         let width = SLOTS / partitions;
         let slot = |number| Slot::new(number).expect("a partition below the count has slots below SLOTS");
@@ -34,7 +37,7 @@ impl fmt::Display for PartitionId {
     }
 }
 
-/// Fencing number of an assignment: grows with every change of the metadata that clients can see.
+/// A fencing number for assignments. It increases with every metadata change that is visible to clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Epoch(pub u64);
@@ -45,7 +48,7 @@ impl fmt::Display for Epoch {
     }
 }
 
-/// Position in a partition's log.
+/// A position in a partition's replication log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Seq(pub u64);

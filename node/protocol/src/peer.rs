@@ -1,116 +1,138 @@
-//! What nodes say to each other on the peers door, and how it is framed. Sockets and deadlines are in the node.
+//! Handshake and framing of the node-to-node protocol on the peer port. Sockets and timeouts are handled elsewhere.
 //!
-//! A connection begins with a [`Hello`] line of 8 bytes: the magic `DCPEER`, the wire version and the kind of link. One that names
-//! its [`Addressee`] waits for [`WELCOME`]: an address may belong to another node by now, of another cluster even.
-//! After it come frames, each `u32` little-endian length of what follows (at most [`FRAME_BYTES_MAX`]), then:
+//! A connection starts with an 8-byte [`Hello`]: the magic `DCPEER`, the wire version and the link kind. If an
+//! [`Addressee`] follows, the sender waits for [`WELCOME`], because the address may now belong to a different node or
+//! even a different cluster.
+//!
+//! Frames follow the handshake. Each has a `u32` length (at most [`FRAME_BYTES_MAX`]) and one of these payloads:
 //!
 //! ```text
-//! control request   u64 id | JSON of the node's control message
-//! control reply     u64 id | JSON of its answer
-//! data request      u64 id | u16 database | u8 RESP version | u64 user, epoch, host, each if its bit in the version is set | RESP request
-//! data reply        u64 id | u8 status (0 answered, 1 not the owner) | RESP reply
-//! copies            as `core::replication` writes them
+//! control request   u64 id | control message as JSON
+//! control reply     u64 id | response as JSON
+//! data request      u64 id | u16 database | u8 RESP version and flags | u64 user, epoch, host, writer | RESP request
+//! data reply        u64 id | u8 status (0 replied, 1 not the owner, 2 replied with times) | RESP reply | times
+//! replication       see `core::replication`
 //! ```
 //!
-//! Ids are the sender's own and come back unchanged; replies may come in any order. Integers are little-endian.
+//! The user, epoch, host and writer are each present only if their flag is set. The times are present only with
+//! status 2. All integers are little-endian. The sender chooses the IDs, and replies echo them and may arrive in any order.
 //!
-//! The RESP request of a data request is a client's, forwarded as it is, or a [`PeerCommand`]: one of the node itself.
+//! The RESP request in a data request is either a client's request, forwarded unchanged, or an internal
+//! [`PeerCommand`].
 
 use crate::resp::reply::Version;
 use crate::{Incarnation, NodeId};
 
-/// Largest frame: a request of the largest bulk string with room for its other arguments.
+/// Maximum frame size. It fits a request with the largest bulk string plus its other arguments.
 pub const FRAME_BYTES_MAX: usize = 640 << 20;
 
-/// The level of whoever opens a link ([`crate::level`]). What is said on it is of the cluster's level, so one that is higher than
-/// this node's is no reason to refuse; a node refuses one that it does not speak any more, with a reason in its log.
+/// The wire version sent in a [`Hello`]: this build's protocol level (see [`crate::level`]).
+///
+/// Messages use the cluster's level, so a node accepts peers with a higher version than its own. It rejects a version
+/// that it no longer supports and logs the reason.
 pub const WIRE_VERSION: u8 = crate::LEVEL as u8;
 const WIRE_OLDEST: u8 = crate::LEVEL_OLDEST as u8;
 
 const MAGIC: &[u8; 6] = b"DCPEER";
 
-/// What a link is for.
+/// The purpose of a peer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LinkKind {
-    /// Raft, reports: served by the control thread.
+    /// Raft messages and reports, handled by the control thread.
     Control,
-    /// Forwarded client requests: served by a worker.
+    /// Forwarded client requests, handled by a worker.
     Data,
-    /// Copies of partitions, one way: served by a worker. A [`ReplicationHello`] follows.
+    /// A one-way replication stream, handled by a worker. A [`ReplicationHello`] follows the [`Hello`].
     Replication,
-    /// Heartbeats, framed as control messages: served by a thread of their own.
+    /// Heartbeats, framed as control messages and handled by a dedicated thread.
     Heartbeat,
 }
 
-/// The first 8 bytes of every link.
+/// The first 8 bytes of every peer connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Hello {
+    /// The purpose of the connection.
     pub kind: LinkKind,
-    /// An [`Addressee`] follows.
+    /// Whether an [`Addressee`] follows.
     pub is_addressed: bool,
 }
 
-/// Whom a link is meant for. Whoever else is reached closes it.
+/// The intended recipient of a peer connection. Any other node closes the connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Addressee {
+    /// The ID of the recipient's cluster.
     pub cluster: NodeId,
+    /// The recipient's node ID.
     pub node: NodeId,
 }
 
 impl Addressee {
+    /// The encoded size in bytes.
     pub const BYTES: usize = 16;
 
+    /// Encodes the addressee for the wire.
     pub fn encode(self) -> [u8; Addressee::BYTES] {
         (u128::from(self.cluster.0) << 64 | u128::from(self.node.0)).to_le_bytes()
     }
 
+    /// Decodes an addressee from its wire format.
     pub fn decode(bytes: [u8; Addressee::BYTES]) -> Addressee {
         let both = u128::from_le_bytes(bytes);
         Addressee { cluster: NodeId((both >> 64) as u64), node: NodeId(both as u64) }
     }
 }
 
-/// The addressee's answer, before anything else.
+/// The first byte that a node sends back, to confirm that it is the [`Addressee`].
 pub const WELCOME: u8 = b'+';
 
-/// In the byte of the kind: an [`Addressee`] follows.
+/// Flag in the link kind byte: an [`Addressee`] follows.
 const IS_ADDRESSED: u8 = 0x10;
 
-/// Who sends on a link for copies: the 16 bytes after the [`Hello`].
+/// The sender's identity on a replication link, sent in the 16 bytes after the [`Hello`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplicationHello {
+    /// The sender's node ID.
     pub node: NodeId,
+    /// The incarnation of the sending process.
     pub incarnation: Incarnation,
 }
 
 impl ReplicationHello {
+    /// The encoded size in bytes.
     pub const BYTES: usize = 16;
 
+    /// Encodes the sender's identity for the wire.
     pub fn encode(self) -> [u8; ReplicationHello::BYTES] {
         let (node, incarnation) = (u128::from(self.node.0), u128::from(self.incarnation.0));
         (node << 64 | incarnation).to_le_bytes()
     }
 
+    /// Decodes the sender's identity from its wire format.
     pub fn decode(bytes: [u8; ReplicationHello::BYTES]) -> ReplicationHello {
         let both = u128::from_le_bytes(bytes);
         ReplicationHello { node: NodeId((both >> 64) as u64), incarnation: Incarnation(both as u64) }
     }
 }
 
-/// Why a link's first bytes were refused.
+/// The reason why a [`Hello`] was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
+    /// The connection does not start with `DCPEER`.
     #[error("not a dcache peer: the first bytes are not the peer magic")]
     Magic,
+    /// The peer's wire version is too old.
     #[error("peer speaks wire version {0}, this node {WIRE_OLDEST} to {WIRE_VERSION}")]
     Version(u8),
+    /// The link kind is unknown.
     #[error("unknown link kind {0}")]
     Kind(u8),
 }
 
 impl Hello {
+    /// The encoded size in bytes.
     pub const BYTES: usize = 8;
 
+    /// Encodes the hello with this build's [`WIRE_VERSION`].
     pub fn encode(self) -> [u8; Hello::BYTES] {
         let kind = match self.kind {
             LinkKind::Control => 1,
@@ -122,6 +144,7 @@ impl Hello {
         [MAGIC[0], MAGIC[1], MAGIC[2], MAGIC[3], MAGIC[4], MAGIC[5], WIRE_VERSION, kind]
     }
 
+    /// Decodes and validates a hello. Wire versions newer than this build's are accepted.
     pub fn decode(bytes: [u8; Hello::BYTES]) -> Result<Hello, HelloError> {
         if &bytes[..6] != MAGIC {
             return Err(HelloError::Magic);
@@ -140,54 +163,58 @@ impl Hello {
     }
 }
 
-/// Header of a forwarded client request.
+/// The header of a forwarded client request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DataHeader {
+    /// The request ID, which the reply echoes.
     pub id: u64,
+    /// The client's selected database.
     pub database: u16,
-    /// RESP version of the client: 2 or 3.
+    /// The client's RESP version: 2 or 3.
     pub resp: u8,
-    /// The number of the user whose rights limit what the request does: a script, or one about a whole database. 0: nothing does. Said
-    /// from level [`crate::level::USERS`] on: before there are no users.
+    /// The number of the user whose permissions restrict a script or a database-wide request, or 0 for no restriction.
+    /// Sent from level [`crate::level::USERS`] on.
     pub user: u64,
-    /// Nothing runs at a node that acts by an earlier epoch of the metadata. 0: whichever. Said from level [`crate::level::EPOCHS`] on.
+    /// The minimum metadata epoch that the receiver must have applied to run the request, or 0 for any. Sent from level
+    /// [`crate::level::EPOCHS`] on.
     pub epoch: u64,
-    /// A hash of the client's address, by which its writes are matched with its misses. 0 unless a namespace has `fills` or `settle`.
+    /// A hash of the client's address, used to match its writes to its earlier misses. 0 unless a namespace has a fill
+    /// guard or a source lag window.
     pub host: u64,
-    /// A number by which a client that tracks with `NOLOOP` knows its own writes, when their node tells of them. 0 for other clients, and
-    /// before level [`crate::level::WRITERS`].
+    /// An ID that lets a client that tracks keys with `NOLOOP` recognise its own writes in change notifications. 0 for
+    /// other clients and below level [`crate::level::WRITERS`].
     pub writer: u64,
 }
 
 impl DataHeader {
     const BYTES_MIN: usize = 11;
 
-    /// At most.
+    /// The maximum encoded size in bytes.
     pub const BYTES: usize = 43;
 
-    /// In the byte of the RESP version: a user's number follows.
+    /// Flag in the RESP version byte: `user` is present.
     const HAS_USER: u8 = 0x80;
 
-    /// In the same byte: an epoch follows, behind the user.
+    /// Flag in the RESP version byte: `epoch` is present, after `user`.
     const HAS_EPOCH: u8 = 0x40;
 
-    /// In the same byte: a host follows, behind the epoch.
+    /// Flag in the RESP version byte: `host` is present, after `epoch`.
     const HAS_HOST: u8 = 0x20;
 
-    /// In the same byte: a writer follows, behind the host.
+    /// Flag in the RESP version byte: `writer` is present, after `host`.
     const HAS_WRITER: u8 = 0x10;
 
-    /// Of a request that anybody may make, at any time.
+    /// Creates a header with no user restriction and no minimum epoch.
     pub fn new(database: u16, resp: u8) -> DataHeader {
         DataHeader { id: 0, database, resp, user: 0, epoch: 0, host: 0, writer: 0 }
     }
 
-    /// In which the reply is wanted.
+    /// Returns the RESP version in which to encode the reply.
     pub fn version(self) -> Version {
         if self.resp == 3 { Version::Resp3 } else { Version::Resp2 }
     }
 
-    /// Appends a whole frame: length, header, request.
+    /// Appends a complete frame to `out`: length, header and request.
     pub fn encode_frame(self, request: &[u8], out: &mut Vec<u8>) {
         let further = [
             (DataHeader::HAS_USER, self.user),
@@ -205,7 +232,8 @@ impl DataHeader {
         out.extend_from_slice(request);
     }
 
-    /// Splits a frame's content (without its length) into header and request; `None` when too short or of an unknown RESP version.
+    /// Splits a frame, without its length prefix, into header and request. Returns `None` if the frame is too short or
+    /// its RESP version is unknown.
     pub fn decode(frame: &[u8]) -> Option<(DataHeader, &[u8])> {
         let (id, rest) = frame.split_first_chunk::<8>()?;
         let (database, rest) = rest.split_first_chunk::<2>()?;
@@ -228,41 +256,47 @@ impl DataHeader {
     }
 }
 
-/// A request of a node itself, where a client's request could be. Its first word says which it is: no command of clients begins with
-/// `dcache.`, and no client can send one of these. The words behind it are listed here.
+/// An internal command that one node sends to another in place of a client request.
 ///
-/// A node that does not know the first word answers that the command is unknown. So a new command comes with a new level, and is said
-/// once the cluster is there ([`crate::level`]). Neither the first word nor what follows it changes while nodes that know it are spoken to.
+/// The command name starts with `dcache.`. No client command has that prefix, and clients cannot send these commands.
+/// Each variant lists its arguments.
+///
+/// A node replies with an unknown-command error to a name it does not recognise. A new command therefore needs a new
+/// protocol level and is sent only after the cluster reaches it (see [`crate::level`]). A command's name and arguments
+/// must not change while any supported release uses it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerCommand {
-    /// Asks whether the node acts on an epoch of the metadata: the epoch.
+    /// Checks whether the node has applied a metadata epoch. Argument: the epoch.
     Acts,
-    /// A request that may wait for keys, of another node's client: that node, its process, the client's number or 0 for one that does not
-    /// wait, and the request.
+    /// Runs a blocking command for another node's client. Arguments: that node's ID and incarnation, the client's
+    /// number (0 if it does not wait), and the request.
     Block,
-    /// Asks which copies have what a client wrote, for `WAIT`: for each partition its number, a term and a place in its log.
+    /// Queries which replicas have a client's writes, for `WAIT`. Arguments: the number, term and log position of each
+    /// partition.
     ReplicaAcks,
-    /// A transaction that runs as a whole: one of its keys, how many keys are watched, each of these with its number, and each request
-    /// as it was encoded.
+    /// Runs a transaction atomically. Arguments: one of its keys, the number of watched keys, each watched key with its
+    /// fingerprint, and each encoded request.
     Exec,
-    /// Has the node take marks of invalidated tags and beginnings of keys: as `core::invalidation` writes them.
+    /// Applies invalidation records for tags and key prefixes. `core::invalidation` defines the arguments.
     Invalidate,
-    /// Asks for all marks there are.
+    /// Lists all invalidation records.
     ListInvalidations,
-    /// Has the node bring a [`PeerCommand::Invalidate`] to another one: that node, and the request as it is encoded. Answers what came of it, or
-    /// 0 while nothing has.
+    /// Relays a [`PeerCommand::Invalidate`] to a third node. Arguments: that node's ID and the encoded request. The
+    /// reply is that node's reply, or 0 if there is none yet.
     InvalidateVia,
-    /// A memcached request about one key: the key, the verb, its words, and data where the verb has some.
+    /// Runs a memcached command on one key. Arguments: the key, the command, its arguments, and its data if it has any.
     Memcached,
-    /// Asks for the text of a script: its sum.
+    /// Fetches the source of a script. Argument: its SHA-1 digest.
     Script,
-    /// Tells of subscribers, messages, events of keys and changed keys: as `core::interests` writes them.
+    /// Carries subscriptions, published messages, keyspace events and key changes. `core::notifications::interests`
+    /// defines the arguments.
     PubSub,
-    /// Asks what a watched key holds: the key.
+    /// Fetches the fingerprint of a key for `WATCH`. Argument: the key.
     Watch,
 }
 
 impl PeerCommand {
+    /// All peer commands.
     pub const ALL: [PeerCommand; 11] = [
         PeerCommand::Acts,
         PeerCommand::Block,
@@ -279,7 +313,7 @@ impl PeerCommand {
 
     const PREFIX: &[u8] = b"dcache.";
 
-    /// The request's first word.
+    /// Returns the command's name on the wire.
     pub const fn word(self) -> &'static [u8] {
         match self {
             PeerCommand::Acts => b"dcache.acts",
@@ -296,7 +330,7 @@ impl PeerCommand {
         }
     }
 
-    /// The first level whose nodes know it.
+    /// Returns the first protocol level that supports the command.
     pub const fn since(self) -> u16 {
         match self {
             PeerCommand::ReplicaAcks | PeerCommand::Exec | PeerCommand::Memcached => 1,
@@ -306,7 +340,7 @@ impl PeerCommand {
         }
     }
 
-    /// The one that a request with this first word is; none: it is a client's.
+    /// Returns the peer command named `word`, or `None` if `word` is not one.
     #[inline]
     pub fn of(word: &[u8]) -> Option<PeerCommand> {
         if !word.starts_with(PeerCommand::PREFIX) {
@@ -316,19 +350,23 @@ impl PeerCommand {
     }
 }
 
-/// Outcome of a forwarded request, before its RESP reply.
+/// The outcome of a forwarded request, sent before its RESP reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DataStatus {
+    /// The receiver handled the request, and its reply follows.
     Replied,
-    /// The receiver does not own the slot under its view; nothing was executed.
+    /// The receiver does not own the slot according to its view. The request did not run.
     NotOwner,
 }
 
-/// How long a forwarded request took at the node that answered it, in microseconds.
+/// The time that a forwarded request spent on the node that served it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ServedTimes {
+    /// Microseconds spent waiting before execution.
     pub queue_us: u32,
+    /// Microseconds spent executing.
     pub run_us: u32,
+    /// Microseconds spent waiting for replicas.
     pub replication_us: u32,
 }
 
@@ -349,24 +387,27 @@ impl ServedTimes {
     }
 }
 
-/// A data reply's status where [`ServedTimes`] follow the RESP reply. Said from level [`crate::level::SERVED_TIMES`] on, of requests that
-/// took long.
+/// The status byte of a data reply in which [`ServedTimes`] follow the RESP reply. Used for slow requests from level
+/// [`crate::level::SERVED_TIMES`] on.
 const REPLIED_WITH_TIMES: u8 = 2;
 
-/// Bytes before the RESP reply in a data reply's content.
+/// The size of the ID and status that precede the RESP reply in a data reply.
 pub const DATA_REPLY_HEADER_BYTES: usize = 9;
 
-/// What a node answers to a forwarded request.
+/// The reply to a forwarded request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DataReply<'a> {
+    /// The ID of the request.
     pub id: u64,
+    /// The outcome of the request.
     pub status: DataStatus,
+    /// The encoded RESP reply.
     pub resp: &'a [u8],
-    /// None: it did not take long there, or the node does not say.
+    /// The processing times, or `None` if the request was fast or the node does not report them.
     pub times: Option<ServedTimes>,
 }
 
-/// Reads a data reply's content.
+/// Decodes a data reply frame without its length prefix. Returns `None` if it is malformed.
 pub fn decode_data_reply(frame: &[u8]) -> Option<DataReply<'_>> {
     let (id, rest) = frame.split_first_chunk::<8>()?;
     let (&status, resp) = rest.split_first()?;
@@ -383,7 +424,8 @@ pub fn decode_data_reply(frame: &[u8]) -> Option<DataReply<'_>> {
     Some(DataReply { id, status, resp, times })
 }
 
-/// Opens a data reply frame in `out`: the caller appends the RESP reply and calls [`close_data_reply`] with the returned mark.
+/// Starts a data reply frame in `out` and returns its offset. The caller must append the RESP reply and pass the offset
+/// to [`close_data_reply`].
 pub fn open_data_reply(id: u64, out: &mut Vec<u8>) -> usize {
     let start = out.len();
     out.extend_from_slice(&[0; 4]);
@@ -392,7 +434,7 @@ pub fn open_data_reply(id: u64, out: &mut Vec<u8>) -> usize {
     start
 }
 
-/// Writes length and status of the frame opened at `start`.
+/// Fills in the length and status of the frame that starts at `start`.
 pub fn close_data_reply(start: usize, status: DataStatus, out: &mut [u8]) {
     let length = (out.len() - start - 4) as u32;
     out[start..start + 4].copy_from_slice(&length.to_le_bytes());
@@ -402,7 +444,7 @@ pub fn close_data_reply(start: usize, status: DataStatus, out: &mut [u8]) {
     };
 }
 
-/// As [`close_data_reply`], of a request that was answered and took long.
+/// Appends `times` to the reply to a slow request, then closes the frame like [`close_data_reply`].
 pub fn close_timed_reply(start: usize, times: ServedTimes, out: &mut Vec<u8>) {
     out.extend_from_slice(&times.encode());
     close_data_reply(start, DataStatus::Replied, out);

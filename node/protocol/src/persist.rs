@@ -1,27 +1,28 @@
-//! When the keys of a namespace are written to disk: never, when a node stops, or also every so often while it runs.
+//! The persistence mode of a namespace: never, on shutdown, or periodically and on shutdown.
 
 use crate::size::parse_duration_ms;
 use serde::{Deserialize, Serialize};
 use std::fmt;
 use std::str::FromStr;
 
-/// Written and read as `off`, `stop` or a duration.
+/// A persistence mode, written as `off`, `stop` or a duration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
 #[serde(into = "String", try_from = "String")]
 pub enum Persist {
+    /// Keys are never written to disk.
     #[default]
     Off,
-    /// When a node stops in order.
+    /// Keys are written to disk on graceful shutdown.
     Stop,
-    /// Then too, and while it runs whenever the newest file is older than this many milliseconds.
+    /// Keys are written on graceful shutdown, and whenever the newest file is older than this many milliseconds.
     Every(u64),
 }
 
-/// Least and most time between two files of a partition: each of them has all its keys.
+/// Allowed range of the persistence interval, in milliseconds. Each save writes all keys of the partition.
 const INTERVAL_RANGE_MS: std::ops::RangeInclusive<u64> = 1_000..=30 * 24 * 60 * 60 * 1_000;
 
 impl Persist {
-    /// Milliseconds after which the newest file is too old.
+    /// Returns the persistence interval in milliseconds, or `None` if keys are not written periodically.
     pub fn every_ms(self) -> Option<u64> {
         match self {
             Persist::Every(ms) => Some(ms),
@@ -36,7 +37,7 @@ impl fmt::Display for Persist {
         match self {
             Persist::Off => f.pad("off"),
             Persist::Stop => f.pad("stop"),
-            // In the largest unit that leaves nothing over, so that it reads back.
+            // Use the largest unit that divides the interval exactly, so that the text round-trips.
             Persist::Every(ms) => match units.iter().find(|(unit, _)| ms % unit == 0) {
                 Some((unit, name)) => f.pad(&format!("{}{name}", ms / unit)),
                 None => f.pad(&format!("{ms}ms")),

@@ -1,5 +1,7 @@
-//! RESP, the Redis serialization protocol, versions 2 and 3 (<https://redis.io/docs/latest/develop/reference/protocol-spec/>):
-//! [`parse`] reads requests in place, [`reply`] encodes replies, [`value`] is the client's side.
+//! RESP2 and RESP3, the Redis serialization protocol.
+//!
+//! [`parse`] parses requests in place, [`reply`] encodes replies, and [`value`] implements the client side. The
+//! specification is at <https://redis.io/docs/latest/develop/reference/protocol-spec/>.
 
 pub mod parse;
 pub mod reply;

@@ -1,26 +1,29 @@
-//! What an operator may do by the control API. Rules for commands on keys are another matter ([`crate::user`]).
+//! Roles, which govern access to the control API. Data commands are governed by ACL rules instead (see
+//! [`crate::user`]).
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Each includes those before it.
+/// A control API role. Each role includes the permissions of those before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Role {
-    /// Ask what a client needs to find its keys, and no more: every user that can log in.
+    /// May query only what a client needs to locate its keys. Every user who can log in has at least this role.
     #[default]
     None,
-    /// Read.
+    /// Has read-only access.
     View,
-    /// Also change namespaces, nodes and operations.
+    /// May also change namespaces, nodes and operations.
     Operate,
-    /// Also change users and tokens, form clusters, and do what loses keys.
+    /// May also manage users and tokens, form clusters and perform actions that lose data.
     Admin,
 }
 
 impl Role {
+    /// All roles, from least to most privileged.
     pub const ALL: [Role; 4] = [Role::None, Role::View, Role::Operate, Role::Admin];
 
+    /// Returns the role's lowercase name.
     pub fn name(self) -> &'static str {
         match self {
             Role::None => "none",

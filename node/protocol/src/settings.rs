@@ -1,84 +1,99 @@
-//! Settings that hold for the whole cluster, as the control API tells and changes them. They are kept with the metadata, so they stay when
-//! all nodes start again, and each change can be taken back.
+//! Cluster-wide settings, as read and changed through the control API.
+//!
+//! Settings are stored in the metadata, so they survive a restart of all nodes. Changes can be rolled back.
 
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// How long a node may be down before its copies are built on other nodes.
+/// The setting for the time a node may be down before its replicas are rebuilt on other nodes.
 pub const REBUILD_AFTER: &str = "rebuild-after";
 
 /// The read-only setting that shows the cluster's [`crate::FailureTimeout`].
 pub const FAILURE_TIMEOUT: &str = "failure-timeout";
 
-/// Whether nodes that join get their share by themselves.
+/// The setting that controls whether partitions are automatically assigned to nodes that join.
 pub const AUTO_REBALANCE: &str = "auto-rebalance";
 
-/// Whether a node that comes back takes over again what it served before.
+/// The setting that controls whether a returning node becomes primary for its former partitions again.
 pub const FAILBACK: &str = "give-back";
 
-/// What operators are shown of keys' names: `plain`, or `groups` for their first parts only.
+/// The setting that controls how key names are shown to operators: `plain` for full names, or `groups` for only their
+/// leading segments.
 pub const KEY_NAMES: &str = "key-names";
 
-/// When snapshots are made ([`crate::snapshot::Schedule`]); `off`: only when somebody asks for one.
+/// The setting for automatic snapshots: a [`crate::snapshot::Schedule`], or `off` for on-demand snapshots only.
 pub const SNAPSHOT_SCHEDULE: &str = "snapshot-schedule";
 
-/// New values by name; none: the value that holds when nobody sets one.
+/// New setting values by name. `None` resets a setting to its default.
 pub type SettingValues = BTreeMap<String, Option<String>>;
 
+/// A setting and its current value.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Setting {
+    /// The setting's name.
     pub name: String,
-    /// Other names of the same.
+    /// Alternative names of the setting.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub aliases: Vec<String>,
+    /// The current value.
     pub value: String,
-    /// What holds when nobody sets it.
+    /// The default value.
     pub default: String,
-    /// What it decides.
+    /// A description of the setting.
     pub about: String,
 }
 
-/// Kind `Settings`.
+/// The list of all settings. Kind `Settings`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
-    /// Grows with every change of them; 0: nobody ever changed one.
+    /// The revision number, which increases with every change. 0 if no setting has ever been changed.
     pub revision: u64,
+    /// The settings.
     pub items: Vec<Setting>,
 }
 
-/// What a change did to one setting; none: what holds when nobody sets it.
+/// A change to one setting.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SettingChange {
+    /// The setting's name.
     pub name: String,
+    /// The old value, or `None` for the default.
     pub before: Option<String>,
+    /// The new value, or `None` for the default.
     pub after: Option<String>,
 }
 
-/// One change of settings.
+/// One revision in the history of the settings.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SettingsRevision {
+    /// The revision number.
     pub number: u64,
+    /// Time of the revision, in Unix milliseconds.
     pub at_unix_ms: u64,
-    /// The user who made it; empty: it is not known.
+    /// The user who made the change. Empty if unknown.
     pub by: String,
+    /// The settings that changed.
     pub changes: Vec<SettingChange>,
 }
 
-/// `PUT /v1/settings`: all of it or nothing.
+/// The body of `PUT /v1/settings`. The changes are applied atomically.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SettingsRequest {
+    /// The new values.
     pub set: SettingValues,
-    /// Refused when others changed settings since this revision; none: whatever they did.
+    /// If set, the request is rejected if the settings have changed since this revision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub revision: Option<u64>,
-    /// Only answer what settings would be.
+    /// Whether to return the resulting settings without applying them.
     #[serde(default)]
     pub dry_run: bool,
 }
 
-/// What takes all changes after a revision back, the newest revisions last. None: one of them is not known any more.
+/// Returns the values that undo all revisions after `to`. `revisions` must be ordered oldest first.
+///
+/// Returns `None` if one of those revisions is no longer in the history.
 pub fn rolled_back(revisions: &[SettingsRevision], to: u64) -> Option<SettingValues> {
     let newest = revisions.last().map_or(0, |revision| revision.number);
     let later: Vec<&SettingsRevision> = revisions.iter().filter(|revision| revision.number > to).collect();

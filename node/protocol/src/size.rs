@@ -1,7 +1,9 @@
-//! Sizes and durations as people write them: `2GiB`, `512 MB`, `64k`; `10m`, `1h 30m`, `250ms`. Parsing and printing only.
+//! Parsing and formatting of human-readable sizes (`2GiB`, `512 MB`, `64k`) and durations (`10m`, `1h 30m`, `250ms`).
 
-/// Parses a byte size: a number with an optional unit (`k`/`KB` = 1000, `Ki`/`KiB` = 1024, up to T). Case does not matter,
-/// except that Redis's bare `k`, `m`, `g` mean powers of 1000 as there.
+/// Parses a number with an optional, case-insensitive unit into bytes.
+///
+/// As in Redis, `k`, `m` and `g` are powers of 1000. `KB` is also 1000, while `Ki` and `KiB` are 1024. The largest
+/// prefix is `T`.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
@@ -27,8 +29,10 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     Ok(bytes as u64)
 }
 
-/// Parses a duration in milliseconds: one or more pairs of number and unit, with blanks between them or not, as `1h 30m`,
-/// `1.5h`, `10 min` or `2 weeks`; a bare number is seconds.
+/// Parses a duration into milliseconds.
+///
+/// The text is one or more numbers with units, optionally separated by spaces, such as `1h 30m`, `1.5h`, `10 min` or `2
+/// weeks`. A bare number means seconds.
 pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
     let wrong = || format!("{text:?} is not a duration; write for example 250ms, 30s, 10m, 2h, 1h30m or 7d");
     let mut rest = text.trim();
@@ -52,7 +56,7 @@ pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
     Ok(total)
 }
 
-/// Milliseconds of a unit of time. `M` alone is refused: it is a month to some.
+/// Returns the length of a time unit in milliseconds. A bare `M` is rejected, because it could mean months.
 fn unit_ms(unit: &str) -> Option<u64> {
     let lower = unit.to_lowercase();
     Some(match lower.as_str() {
@@ -67,7 +71,8 @@ fn unit_ms(unit: &str) -> Option<u64> {
     })
 }
 
-/// A number of units, whole or with a fraction. What is above nothing and below a millisecond is refused, not called 0.
+/// Multiplies an integer or decimal `number` by `factor`. Returns `None` if it is invalid, too large, or nonzero but
+/// rounds to 0.
 fn scaled(number: &str, factor: u64) -> Option<u64> {
     if let Ok(whole) = number.parse::<u64>() {
         return whole.checked_mul(factor);
@@ -75,11 +80,11 @@ fn scaled(number: &str, factor: u64) -> Option<u64> {
     let exact: f64 = number.parse().ok()?;
     let ms = (exact * factor as f64).round();
     let is_lost = ms == 0.0 && exact > 0.0;
-    // Up to 2^53 every whole number is exact.
+    // An `f64` represents every integer up to 2^53 exactly.
     (!is_lost && (0.0..=9.0e15).contains(&ms)).then_some(ms as u64)
 }
 
-/// `1.5 GiB`: at most three significant digits, binary units.
+/// Formats a size with binary units and at most three significant digits, such as `1.50 GiB`.
 pub fn format_size(bytes: u64) -> String {
     const UNITS: [&str; 5] = ["B", "KiB", "MiB", "GiB", "TiB"];
     let mut value = bytes as f64;
@@ -96,7 +101,7 @@ pub fn format_size(bytes: u64) -> String {
     }
 }
 
-/// `1.21M`: at most three significant digits, SI units.
+/// Formats a count with SI prefixes and at most three significant digits, such as `1.21M`.
 pub fn format_count(count: f64) -> String {
     const UNITS: [&str; 5] = ["", "k", "M", "G", "T"];
     let mut value = count;
@@ -114,7 +119,7 @@ pub fn format_count(count: f64) -> String {
     }
 }
 
-/// `9m41s`, `21d4h`, `250ms`: the two largest units.
+/// Formats a duration with its two largest units, such as `9m41s`, `21d4h` or `250ms`.
 pub fn format_duration_ms(ms: u64) -> String {
     if ms < 1000 {
         return format!("{ms}ms");

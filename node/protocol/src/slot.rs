@@ -1,36 +1,38 @@
-//! Hash slots: the 16384 cells every key falls into, by CRC16 of the key or of its hash tag.
+//! Hash slots: maps each key to one of 16384 slots by the CRC16 of the key or its hash tag.
 //!
-//! Source: the Redis cluster specification (<https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/>),
-//! "Key distribution model" and "Hash tags". CRC16 is the XMODEM variant (polynomial 0x1021, initial value 0, no reflection).
-//! Who owns a slot is not known here.
+//! This follows "Key distribution model" and "Hash tags" in the Redis cluster specification
+//! (<https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/>). The CRC16 is the XMODEM variant:
+//! polynomial 0x1021, initial value 0, no reflection. Slot ownership is handled elsewhere.
 
 use crate::namespace::{DATABASES, PINNED};
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// Number of hash slots; fixed by the Redis cluster protocol.
+/// The number of hash slots, fixed by the Redis cluster protocol.
 pub const SLOTS: u16 = 16384;
 
-/// One hash slot, always below [`SLOTS`].
+/// A hash slot. Its number is always below [`SLOTS`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(transparent)]
 pub struct Slot(u16);
 
 impl Slot {
-    /// `None` when `number` is not below [`SLOTS`].
+    /// Returns the slot with this number, or `None` if `number` is not below [`SLOTS`].
     pub fn new(number: u16) -> Option<Slot> {
         (number < SLOTS).then_some(Slot(number))
     }
 
+    /// Returns the slot number.
     pub fn number(self) -> u16 {
         self.0
     }
 
+    /// Returns the slot number as an index.
     pub fn index(self) -> usize {
         usize::from(self.0)
     }
 
-    /// Every slot in ascending order.
+    /// Returns an iterator over all slots in ascending order.
     pub fn all() -> impl DoubleEndedIterator<Item = Slot> {
         (0..SLOTS).map(Slot)
     }
@@ -49,34 +51,40 @@ impl<'de> Deserialize<'de> for Slot {
     }
 }
 
-/// An inclusive range of slots, as `CLUSTER SLOTS` prints them.
+/// An inclusive range of slots, as returned by `CLUSTER SLOTS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct SlotRange {
+    /// The first slot in the range.
     pub first: Slot,
+    /// The last slot in the range.
     pub last: Slot,
 }
 
 impl SlotRange {
+    /// Returns the number of slots in the range.
     pub fn len(&self) -> usize {
         (self.last.index() + 1).saturating_sub(self.first.index())
     }
 
+    /// Returns `true` if the range contains no slots.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
+    /// Returns `true` if the range contains `slot`.
     pub fn contains(&self, slot: Slot) -> bool {
         self.first <= slot && slot <= self.last
     }
 
-    /// Joins ascending slots, or ranges of them, into the fewest ranges.
+    /// Merges adjacent slots or ranges into as few ranges as possible. `parts` must be in ascending order.
     pub fn join<T: Into<SlotRange>>(parts: impl IntoIterator<Item = T>) -> Vec<SlotRange> {
         let mut ranges: Vec<SlotRange> = Vec::new();
         parts.into_iter().for_each(|part| SlotRange::push(&mut ranges, part.into()));
         ranges
     }
 
-    /// Adds what comes after all of them.
+    /// Appends `next` to `ranges`, merging it into the last range if they are adjacent. `next` must come after all
+    /// existing ranges.
     pub fn push(ranges: &mut Vec<SlotRange>, next: SlotRange) {
         match ranges.last_mut() {
             Some(range) if range.last.0 + 1 == next.first.0 => range.last = next.last,
@@ -97,14 +105,15 @@ impl fmt::Display for SlotRange {
     }
 }
 
-/// The slot of a key. Only what stands between the first `{` and the next `}` is hashed, unless that is empty.
+/// Returns the slot of `key`. If the key has a non-empty hash tag between its first `{` and the next `}`, only the tag
+/// is hashed.
 pub fn slot_of(key: &[u8]) -> Slot {
     let bytes = if has_brace(key) { hash_tag(key) } else { key };
     Slot(crc16(bytes) % SLOTS)
 }
 
-/// The slot of a key of a numbered database. All keys of a pinned one are in the same slot; those of different pinned databases lie far
-/// apart.
+/// Returns the slot of `key` in `database`. All keys of a pinned database share one slot, and those slots are spread
+/// evenly over the slot range.
 #[inline]
 pub fn slot_in(database: u16, key: &[u8]) -> Slot {
     if database & PINNED == 0 {
@@ -114,7 +123,10 @@ pub fn slot_in(database: u16, key: &[u8]) -> Slot {
     Slot((database % DATABASES) * each + each / 2)
 }
 
-/// Whether a key has a `{`; hardly any does. Eight bytes a step: where a byte is zero, subtracting one borrows.
+/// Returns `true` if `key` contains a `{`, which is rare.
+///
+/// Scans eight bytes at a time. XOR turns each `{` into a zero byte, which is detected because subtracting one from it
+/// borrows.
 fn has_brace(key: &[u8]) -> bool {
     const ONES: u64 = u64::MAX / 0xff;
     let (words, rest) = key.as_chunks::<8>();
@@ -134,7 +146,8 @@ fn hash_tag(key: &[u8]) -> &[u8] {
     }
 }
 
-/// Eight bytes a step ("slicing"): what each adds does not depend on the others, so a step takes the time of one look-up.
+/// Computes the CRC16 with slicing-by-8. The eight table lookups of a step are independent, so the CPU runs them in
+/// parallel.
 fn crc16(bytes: &[u8]) -> u16 {
     let (words, rest) = bytes.as_chunks::<8>();
     let mut crc = 0u16;
@@ -153,7 +166,7 @@ fn crc16(bytes: &[u8]) -> u16 {
     rest.iter().fold(crc, |crc, &b| (crc << 8) ^ CRC16_TABLES[0][usize::from((crc >> 8) as u8 ^ b)])
 }
 
-/// By how many zero bytes follow: the CRC of one byte.
+/// Lookup tables for slicing-by-8. `CRC16_TABLES[n][b]` is the CRC of byte `b` followed by `n` zero bytes.
 static CRC16_TABLES: [[u16; 256]; 8] = crc16_tables();
 
 const fn crc16_tables() -> [[u16; 256]; 8] {

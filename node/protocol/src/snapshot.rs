@@ -1,14 +1,14 @@
-//! Snapshots: the keys of a whole cluster in a folder, a file for each partition.
+//! Snapshots: a backup of all keys in a cluster, stored in a directory with one file per partition.
 //!
 //! ```text
-//! DIR/2026-12-24T215500Z/       one snapshot, named by when it began
-//!   n1/00000.part               what node n1 wrote
-//!   n1/keys.json                the key that its files are sealed with, sealed itself; none: they are plain
+//! DIR/2026-12-24T215500Z/       one snapshot, named after its start time
+//!   n1/00000.part               a partition written by node n1
+//!   n1/keys.json                the wrapped encryption key for n1's files; absent if they are unencrypted
 //!   n2/00001.part …
-//!   manifest.json               a Manifest, written last: without it there is no snapshot
+//!   manifest.json               the Manifest, written last; a snapshot without it is incomplete
 //! ```
 //!
-//! When one is made is a setting of the cluster, a [`Schedule`] as text.
+//! Automatic snapshots are configured by a cluster setting that holds a [`Schedule`] as text.
 
 use crate::size::{format_duration_ms, parse_duration_ms};
 use crate::{Incarnation, NamespaceSpec, NodeId, PartitionId};
@@ -17,98 +17,118 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::str::FromStr;
 
+/// The file name of a snapshot's [`Manifest`].
 pub const MANIFEST_FILE: &str = "manifest.json";
 
-/// Of [`Manifest`], and of the files that it names.
+/// The format version of the [`Manifest`] and the files that it lists.
 pub const FORMAT: u32 = 1;
 
-/// Longest path of a folder.
+/// Maximum length of a snapshot directory's path, in bytes.
 pub const DIR_BYTES_MAX: usize = 1024;
 
-/// `POST /v1/snapshots`.
+/// The body of `POST /v1/snapshots`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SnapshotRequest {
-    /// On each node: where the snapshot gets a folder of its own.
+    /// The parent directory, on each node, in which the snapshot's own directory is created.
     pub to: String,
-    /// Bytes a second that one node writes at most; 0: as many as it can. None: as the cluster has it by itself.
+    /// The maximum bytes per second that one node writes. 0 means no limit, and `None` selects the default.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rate_bytes: Option<u64>,
 }
 
-/// How far one is that is being made.
+/// Progress of a snapshot that is being written.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Snapshot {
-    /// Its own, on each node.
+    /// The snapshot's own directory on each node.
     #[serde(rename = "folder")]
     pub dir: String,
-    /// None any more once it is over.
+    /// The completed file of each partition. Cleared when the operation ends.
     pub files: BTreeMap<PartitionId, SnapshotFile>,
-    /// Nodes that have written its manifest beside their files.
+    /// The nodes that have written the manifest next to their files.
     #[serde(rename = "toldBy")]
     pub manifest_writers: Vec<NodeId>,
 }
 
-/// A partition's file that is whole.
+/// A completed partition file in a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct SnapshotFile {
+    /// The partition that the file contains.
     pub partition: PartitionId,
-    /// Below the snapshot's folder: the name of the node that wrote it, and its own.
+    /// The path relative to the snapshot's directory: the writing node's name, then the file name.
     pub path: String,
-    /// The process that has it in its folder.
+    /// The node that wrote the file.
     pub node: NodeId,
+    /// The incarnation of the process that wrote the file.
     pub incarnation: Incarnation,
+    /// The file's size.
     pub bytes: u64,
-    /// Of the whole file.
+    /// The CRC-32 of the whole file.
     pub crc32: u32,
-    /// About how many there are in it.
+    /// The approximate number of entries in the file.
     pub entries: u64,
-    /// The last entry of the partition's log that it has; 0: the partition has no log.
+    /// The term of the last replication log entry that the file includes, or 0 if the partition has no log.
     pub term: u64,
+    /// The position of the last replication log entry that the file includes.
     pub seq: u64,
-    /// As of when it has the partition.
+    /// The point in time that the file's contents reflect, in Unix milliseconds.
     pub at_unix_ms: u64,
 }
 
-/// What a snapshot is of.
+/// A description of a snapshot's origin and contents.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Manifest {
+    /// The format version. See [`FORMAT`].
     pub format: u32,
-    /// The cluster, or the node that stood alone.
+    /// The ID of the cluster, or of the node if it was standalone.
     pub cluster: NodeId,
+    /// The cluster's name.
     pub name: String,
-    /// The release that made it, and what its nodes could say to each other, so what may be in its files.
+    /// The dcache version that wrote the snapshot.
     pub version: String,
+    /// The cluster's protocol level, which determines what the files may contain.
     pub level: u16,
+    /// The cluster's partition count.
     pub partitions: u16,
+    /// Start time, in Unix milliseconds.
     pub begun_unix_ms: u64,
+    /// Completion time, in Unix milliseconds.
     pub ended_unix_ms: u64,
+    /// The approximate number of entries in all files.
     pub entries: u64,
+    /// The total size of all files.
     pub bytes: u64,
+    /// The cluster's namespaces.
     pub namespaces: Vec<NamespaceSpec>,
-    /// Code of functions, by the names of their libraries.
+    /// The source code of each function library, by library name.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub libraries: BTreeMap<String, String>,
+    /// The partition files.
     pub files: Vec<SnapshotFile>,
 }
 
-/// When snapshots are made, and how many stay.
+/// The interval, retention and destination of automatic snapshots.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
+    /// The interval between snapshots, in milliseconds.
     pub every_ms: u64,
+    /// The number of snapshots to retain.
     pub keep: u16,
+    /// The parent directory of the snapshots on each node.
     pub to: String,
 }
 
 impl Schedule {
+    /// Allowed range of `every_ms`.
     pub const INTERVAL_RANGE_MS: std::ops::RangeInclusive<u64> = 60_000..=365 * 24 * 3_600_000;
+    /// Maximum for `keep`.
     pub const KEEP_MAX: u16 = 10_000;
 }
 
-/// `6h 28 /backup/dcache`.
+/// Parses an interval, a retention count and a directory, such as `6h 28 /backup/dcache`.
 impl FromStr for Schedule {
     type Err = String;
 
@@ -133,7 +153,8 @@ impl fmt::Display for Schedule {
     }
 }
 
-/// A folder that means the same to every process: nodes run elsewhere than whoever names it.
+/// Validates a snapshot directory and returns it without trailing slashes. The path must be absolute, because the nodes
+/// do not share the caller's working directory.
 pub fn check_dir(path: &str) -> Result<&str, String> {
     let trimmed = path.trim_end_matches('/');
     if !trimmed.starts_with('/') {

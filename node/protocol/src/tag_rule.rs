@@ -1,36 +1,38 @@
-//! Tags that follow from the names of keys, as a namespace's rules say them:
+//! Tag rules, which derive a tag from a key's name.
 //!
 //! ```text
-//! page:product:{id}:*=product:{id}        the key page:product:42:nl has the tag product:42
+//! page:product:{id}:*=product:{id}        gives the key page:product:42:nl the tag product:42
 //! ```
 //!
-//! Before the `=` is what keys look like, behind it the tag. `{name}` stands for everything up to the next character of the rule, and is not
-//! empty; `*`, at the end alone, for whatever follows. All else stands for itself.
+//! A rule is a key pattern, `=`, and a tag template. In the pattern, `{name}` captures one or more bytes, up to the
+//! next literal character of the pattern. `*` is allowed only at the end of the pattern and matches the rest of the
+//! key. All other characters are literal.
 
 use std::str::FromStr;
 
-/// Longest rule.
+/// Maximum length of a rule, in bytes.
 const RULE_BYTES_MAX: usize = 512;
 
-/// Rules of one namespace at most.
+/// Maximum number of tag rules per namespace.
 pub const TAG_RULES_MAX: usize = 16;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum TemplatePart {
     Text(Box<[u8]>),
-    /// By its place among those of the pattern.
+    /// A `{name}` placeholder, identified by its index among the pattern's placeholders.
     Field(usize),
     Rest,
 }
 
-/// One rule.
+/// A parsed tag rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TagRule {
     pattern: Vec<TemplatePart>,
     tag: Vec<TemplatePart>,
 }
 
-/// Splits `a{name}b` into its parts; `names` are those of the pattern, which a tag may only repeat.
+/// Splits a pattern or tag template such as `a{name}b` into parts. A pattern adds its placeholders to `names`, and a
+/// template may use only those.
 fn pieces(text: &str, names: &mut Vec<String>, is_pattern: bool) -> Result<Vec<TemplatePart>, String> {
     let mut pieces = Vec::new();
     let mut rest = text;
@@ -93,7 +95,7 @@ impl FromStr for TagRule {
 }
 
 impl TagRule {
-    /// The tag of a key; none: the rule is not about it.
+    /// Returns the tag for `key`, or `None` if the key does not match the pattern.
     pub fn tag_of(&self, key: &[u8]) -> Option<Vec<u8>> {
         let mut fields: Vec<&[u8]> = Vec::new();
         let mut rest = key;

@@ -1,4 +1,4 @@
-//! Times of the wall clock as text.
+//! RFC 3339 formatting of wall-clock times.
 
 use std::time::Duration;
 use time::UtcDateTime;
@@ -6,7 +6,7 @@ use time::UtcDateTime;
 /// Length in milliseconds of 400 years, after which the Gregorian calendar repeats.
 const CYCLE_MS: u64 = 146_097 * 86_400_000;
 
-/// A wall-clock time in milliseconds since 1970, as `2026-11-23T14:02:11.250Z`.
+/// Formats Unix milliseconds as a UTC timestamp, such as `2026-11-23T14:02:11.250Z`.
 pub fn rfc3339(unix_ms: u64) -> String {
     // `time` stops at the year 9999, so whole calendar cycles are added to the year separately.
     let (cycles, rest_ms) = (unix_ms / CYCLE_MS, unix_ms % CYCLE_MS);
@@ -17,7 +17,7 @@ pub fn rfc3339(unix_ms: u64) -> String {
     format!("{year:04}-{month:02}-{day:02}T{hours:02}:{minutes:02}:{seconds:02}.{ms:03}Z")
 }
 
-/// The same to the second, for people.
+/// Formats Unix milliseconds as a UTC timestamp in whole seconds, such as `2026-11-23T14:02:11Z`.
 pub fn rfc3339_seconds(unix_ms: u64) -> String {
     let text = rfc3339(unix_ms / 1000 * 1000);
     text.replace(".000Z", "Z")

@@ -1,25 +1,26 @@
-//! Which connections of a node are encrypted, as its configuration and the control API say it: those of clients by door, and the links
-//! to other nodes.
+//! TLS modes and status for client ports and peer connections, as used in the configuration and the control API.
 
 use serde::{Deserialize, Serialize};
 use std::fmt;
 
-/// How a door takes TLS, or how a node takes certificates of clients.
+/// The TLS mode of a port. Also used for a node's policy on client certificates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TlsMode {
-    /// Plain connections only.
+    /// Only unencrypted connections are accepted.
     #[default]
     Off,
-    /// Plain and encrypted ones on one port.
+    /// Both unencrypted and TLS connections are accepted on the same port.
     Optional,
-    /// Encrypted ones only.
+    /// Only TLS connections are accepted.
     Required,
 }
 
 impl TlsMode {
+    /// All TLS modes.
     pub const ALL: [TlsMode; 3] = [TlsMode::Off, TlsMode::Optional, TlsMode::Required];
 
+    /// Returns the mode's lowercase name.
     pub fn name(self) -> &'static str {
         match self {
             TlsMode::Off => "off",
@@ -28,6 +29,7 @@ impl TlsMode {
         }
     }
 
+    /// Parses a mode from its name. Returns `None` if the name is unknown.
     pub fn parse(text: &str) -> Option<TlsMode> {
         TlsMode::ALL.into_iter().find(|mode| mode.name() == text)
     }
@@ -39,13 +41,17 @@ impl fmt::Display for TlsMode {
     }
 }
 
-/// The mode of each door that clients and operators use.
+/// The TLS mode of each port that clients and operators use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ListenerModes {
+    /// The mode of the gateway port.
     pub gateway: TlsMode,
+    /// The mode of the cluster port.
     pub cluster: TlsMode,
+    /// The mode of the control API port.
     pub control: TlsMode,
+    /// The mode of the memcached port.
     pub memcached: TlsMode,
 }
 
@@ -56,90 +62,102 @@ impl fmt::Display for ListenerModes {
     }
 }
 
-/// What operators are told of the certificate that a node shows.
+/// A summary of the certificate that a node presents, for display to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// As OpenSSL prints them: `Mar 20 23:27:07 2027 GMT`.
+    /// The start of the validity period in OpenSSL's format, such as `Mar 20 23:27:07 2027 GMT`.
     pub not_before: String,
+    /// The end of the validity period, in the same format as `not_before`.
     pub not_after: String,
-    /// `not_after` in seconds since 1970.
+    /// The end of the validity period, in Unix seconds.
     pub expires_at: i64,
-    /// In hexadecimal digits.
+    /// The serial number in hex.
     pub serial: String,
 }
 
-/// What an operation to secure links is to bring, in its plan's `to`, where they are encrypted already.
+/// The `to` value of a `Secure` plan that rotates the CA of a cluster whose peer connections are already encrypted.
 pub const NEW_ROOT: &str = "new-root";
 
-/// How one node's links to others are protected.
+/// The encryption state of one node's peer connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LinkStats {
-    /// `off`: it opens plain links. `optional`: it opens encrypted ones and takes both. `required`: it takes encrypted ones only.
+    /// The peer TLS mode. With `off`, the node opens unencrypted connections. With `optional`, it opens TLS connections
+    /// and accepts both kinds. With `required`, it accepts only TLS.
     pub mode: TlsMode,
-    /// Open links that it opened itself.
+    /// The number of open outgoing connections that are unencrypted.
     pub plain: u64,
+    /// The number of open outgoing connections that use TLS.
     pub encrypted: u64,
-    /// Connections of others that it refused since its start: plain ones, and those with a certificate that does not count.
+    /// Incoming connections rejected since the node started, because they were unencrypted or had an invalid
+    /// certificate.
     pub refused: u64,
-    /// By which it proves to other nodes who it is.
+    /// The certificate with which the node authenticates to its peers.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub certificate: Option<NodeCertificate>,
 }
 
-/// A node's certificate of the cluster's own authority.
+/// A node certificate issued by the cluster's CA.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeCertificate {
-    /// In hexadecimal digits.
+    /// The serial number in hex.
     pub serial: String,
-    /// SHA-256 of the root's certificate, in hexadecimal digits.
+    /// The SHA-256 fingerprint of the CA certificate, in hex.
     pub root: String,
-    /// Host names and addresses.
+    /// The host names and IP addresses that the certificate covers.
     pub hosts: Vec<String>,
+    /// Issue time, in Unix milliseconds.
     pub issued_unix_ms: u64,
+    /// Expiry time, in Unix milliseconds.
     pub expires_unix_ms: u64,
-    /// The node makes itself a new one then.
+    /// Time at which the node renews the certificate automatically, in Unix milliseconds.
     pub renews_unix_ms: u64,
 }
 
-/// How links between all nodes are protected.
+/// The encryption state of all peer connections in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LinkStatus {
-    /// As [`LinkStats::mode`], as is agreed on.
+    /// The peer TLS mode in the committed metadata. See [`LinkStats::mode`].
     pub mode: TlsMode,
-    /// Open links, as far as nodes answer.
+    /// The number of open unencrypted connections, summed over the nodes that responded.
     pub plain: u64,
+    /// The number of open TLS connections, summed over the nodes that responded.
     pub encrypted: u64,
 }
 
-/// With which new nodes join; kind `JoinToken`. Only whoever made it is told.
+/// A token that lets new nodes join the cluster. It is returned only to its creator. Kind `JoinToken`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct JoinToken {
+    /// The secret token.
     pub token: String,
+    /// Expiry time, in Unix milliseconds.
     pub expires_unix_ms: u64,
-    /// How many nodes it lets in.
+    /// The number of nodes that may join with the token.
     pub uses: u16,
 }
 
-/// What a new one is to be.
+/// A request to create a [`JoinToken`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct JoinTokenRequest {
+    /// The token's lifetime in milliseconds.
     pub lasts_ms: u64,
+    /// The number of nodes that may join with the token.
     pub uses: u16,
 }
 
-/// One node's certificate; kind `Certificate`.
+/// The status of one node's certificate. Kind `Certificate`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CertificateStatus {
+    /// The node's name.
     pub node: String,
-    /// None: it has none, or does not answer.
+    /// The certificate, or `None` if the node has none or did not respond.
     pub certificate: Option<NodeCertificate>,
-    /// Why it does not answer, or has not made a new one.
+    /// The reason why the node did not respond or did not renew its certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,
 }

@@ -1,10 +1,11 @@
-//! Tokens: passwords that the cluster made for a user, each with a name and an end. Only their hashes are kept.
+//! API tokens: named, expiring passwords that the cluster generates for a user. Only their hashes are stored.
 //!
 //! ```text
-//! dct_<id>_<secret>      id: 8 hexadecimal digits      secret: 160 bits as 40 of them
+//! dct_<id>_<secret>      id: 8 hex digits      secret: 40 hex digits (160 bits)
 //! ```
 //!
-//! The id says which token it is, so that its user is found without trying all, and so that it can be named where the secret must not be.
+//! The ID identifies the token, so its user can be found without checking every hash, and the token can be referred to
+//! without revealing its secret.
 
 use crate::encoding::to_hex;
 use crate::user::hash_password;
@@ -14,46 +15,49 @@ const PREFIX: &str = "dct_";
 const ID_DIGITS: usize = 8;
 const SECRET_DIGITS: usize = 40;
 
-/// Random bytes that make a token: those of its id, then those of its secret.
+/// The number of random bytes needed to generate a token: the ID followed by the secret.
 pub const RANDOM_BYTES: usize = (ID_DIGITS + SECRET_DIGITS) / 2;
 
-/// How long a token is good unless its maker says otherwise.
+/// The default lifetime of a token, in milliseconds.
 pub const LIFE_MS: u64 = 90 * 24 * 3_600_000;
 
-/// The longest life of a token.
+/// The maximum lifetime of a token, in milliseconds.
 pub const LIFE_MS_MAX: u64 = 366 * 24 * 3_600_000;
 
-/// Longest name of a token, in bytes.
+/// Maximum length of a token's name, in bytes.
 pub const NAME_BYTES_MAX: usize = 64;
 
-/// What the cluster keeps of a token.
+/// The stored form of a token, without its secret.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Token {
+    /// The token's public ID.
     pub id: String,
-    /// What it is for, in its maker's words.
+    /// A label chosen by the token's creator that describes its purpose.
     pub name: String,
-    /// SHA-256 of its text, as of passwords.
+    /// The SHA-256 hash of the full token, in the same form as a password hash.
     pub hash: String,
+    /// Creation time, in Unix milliseconds.
     pub made_unix_ms: u64,
-    /// It lets nobody in from then on.
+    /// Expiry time, in Unix milliseconds. The token is rejected from then on.
     pub ends_unix_ms: u64,
 }
 
 impl Token {
+    /// Returns `true` if the token has expired at `now_unix_ms`.
     pub fn is_over(&self, now_unix_ms: u64) -> bool {
         self.ends_unix_ms <= now_unix_ms
     }
 }
 
-/// The text of a new token.
+/// Formats a new token from random bytes.
 pub fn text_of(random: &[u8; RANDOM_BYTES]) -> String {
     let digits = to_hex(random);
     let (id, secret) = digits.split_at(ID_DIGITS);
     format!("{PREFIX}{id}_{secret}")
 }
 
-/// The id in the text of a token; none: this is no token.
+/// Returns the ID part of a token, or `None` if `text` is not a well-formed token.
 pub fn id_in(text: &[u8]) -> Option<&str> {
     let (id, secret) = std::str::from_utf8(text).ok()?.strip_prefix(PREFIX)?.split_once('_')?;
     let are_digits = |text: &str| text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'));
@@ -61,13 +65,13 @@ pub fn id_in(text: &[u8]) -> Option<&str> {
     is_token.then_some(id)
 }
 
-/// Whether a text is that of a token, by its hash; takes as long whichever digit differs.
+/// Returns `true` if `hash` is the hash of the token `text`. The comparison takes constant time.
 pub fn is_hash_of(hash: &str, text: &[u8]) -> bool {
     let other = hash_password(text);
     hash.len() == other.len() && hash.bytes().zip(other.bytes()).fold(0, |all, (a, b)| all | (a ^ b)) == 0
 }
 
-/// Whether a token may have this name.
+/// Checks that `name` is a valid token name.
 pub fn check_name(name: &str) -> Result<(), String> {
     match name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
         true => Err(format!("a token's name has 1 to {NAME_BYTES_MAX} bytes and no control characters")),

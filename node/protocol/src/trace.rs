@@ -1,35 +1,36 @@
-//! Requests as they are answered, for an operator who asks for some of them.
+//! Types for live request tracing, which shows an operator the completed requests that match a filter.
 
 use crate::usage::SlowRequest;
 use serde::{Deserialize, Serialize};
 
-/// Requests that a trace has a second; how many more there were is told.
+/// Maximum number of requests traced per second. Requests over the limit are only counted.
 pub const A_SECOND: u32 = 1000;
 
-/// Bytes of a name or a pattern.
+/// Maximum length of a name or pattern in a [`TraceFilter`], in bytes.
 pub const WORD_BYTES_MAX: usize = 512;
 
-/// Which requests are wanted: those that fit all of it.
+/// A filter for traced requests. A request must match every field that is set.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TraceFilter {
-    /// What the client calls itself, or its address with or without the port.
+    /// The client's name, or its address with or without the port.
     pub client: Option<String>,
+    /// A key that the request accesses.
     pub key: Option<String>,
-    /// Keys like this, as `user:*:profile`.
+    /// A key group, such as `user:*:profile`.
     pub group: Option<String>,
-    /// Those that took so many microseconds or more.
+    /// The minimum duration of the request, in microseconds.
     pub slower_us: u64,
 }
 
-/// `GET /v1/trace`: what came since the last time.
+/// The response to `GET /v1/trace`: the requests traced since the previous poll.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct TracedRequests {
-    /// The oldest first.
+    /// The requests, oldest first.
     pub items: Vec<SlowRequest>,
-    /// How many more there were than a trace has.
+    /// The number of matching requests that were dropped because the trace was over its limit.
     pub left_out: u64,
-    /// Nodes that did not answer.
+    /// Names of the nodes that did not respond.
     pub missing: Vec<String>,
 }

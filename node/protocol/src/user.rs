@@ -1,17 +1,20 @@
-//! Users and their rules, in the words of Redis's `ACL SETUSER`.
+//! Users and their ACL rules, in the syntax of Redis's `ACL SETUSER`.
 //!
 //! ```text
 //! on sanitize-payload #148d… ~app:* %R~ro:* resetchannels &ch* +@all -@admin (~tmp:* resetchannels -@all +del)
-//! flags               hashes of  keys        channels           commands      a selector: a further set of keys,
-//!                     passwords                                               channels and commands
+//! flags               password   keys        channels           commands      a selector: an additional set of keys,
+//!                     hashes                                                  channels and commands
 //! ```
 //!
-//! `namespace=carts,sessions` before the commands is this project's own: keys have to be in one of these namespaces, too.
+//! `namespace=carts,sessions`, written before the commands, is a dcache extension. It also requires keys to be in one
+//! of those namespaces.
 //!
-//! [`User::apply`] changes a user by one rule, and its text ([`Display`](std::fmt::Display)) is the list of rules that make it, so
-//! this is the form in which users are agreed on, kept and exported. Passwords are hashed before they get here ([`hash_rule`]): nothing
-//! holds their text. Left out: which commands there are, which whoever takes rules from outside has checked, and what a user may do,
-//! which `core::permissions` makes of them.
+//! [`User::apply`] applies one rule to a user. A user's [`Display`](std::fmt::Display) output is a list of rules that
+//! recreates it, and is the form in which users are replicated, stored and exported. Passwords are hashed first by
+//! [`hash_rule`], so they are never stored in plaintext.
+//!
+//! This module does not know which commands exist, so callers must validate command names in rules from outside.
+//! `core::access::permissions` enforces the rules.
 
 use crate::encoding::to_hex;
 use crate::namespace::is_name;
@@ -20,97 +23,117 @@ use sha2::{Digest, Sha256};
 use std::borrow::Cow;
 use std::fmt;
 
-/// The user of every client that has not logged in as another one.
+/// Name of the user that a client has until it authenticates as another.
 pub const DEFAULT_USER: &str = "default";
 
-/// Longest name of a user, in bytes.
+/// Maximum length of a user name, in bytes.
 pub const USER_NAME_BYTES_MAX: usize = 256;
 
-/// Longest text of a user's rules.
+/// Maximum length of a user's rules as text, in bytes.
 pub const RULES_BYTES_MAX: usize = 64 << 10;
 
 const NAMESPACES: &str = "namespace=";
 
-/// One user.
+/// An ACL user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct User {
-    /// May log in.
+    /// Whether the user may log in.
     pub is_on: bool,
-    /// Any password will do.
+    /// Whether any password is accepted (`nopass`).
     pub is_open: bool,
-    /// What `RESTORE` brings is not checked in depth. Kept for its text: here it always is.
+    /// The `skip-sanitize-payload` flag. It is kept only so that the rules round-trip: dcache always validates
+    /// `RESTORE` payloads.
     pub skips_sanitizing: bool,
-    /// SHA-256 as 64 lowercase hexadecimal digits.
+    /// SHA-256 password hashes, each as 64 lowercase hex digits.
     pub passwords: Vec<String>,
-    /// The first is the user's own, and always there. A request must pass one of them as a whole.
+    /// The user's selectors. The first is the root selector and is always present. A request is allowed if a single
+    /// selector permits all of it.
     pub selectors: Vec<Selector>,
 }
 
-/// A set of keys, channels and commands.
+/// A set of permitted keys, channels and commands.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Selector {
+    /// Whether all keys are permitted (`~*`).
     pub has_all_keys: bool,
+    /// The permitted key patterns.
     pub keys: Vec<KeyPattern>,
-    /// Names of the namespaces whose keys these are; none: of all.
+    /// The namespaces to which keys are restricted. Empty for no restriction.
     pub namespaces: Vec<String>,
+    /// Whether all channels are permitted (`&*`).
     pub has_all_channels: bool,
+    /// The permitted channel patterns.
     pub channels: Vec<String>,
-    /// Commands that no rule names are allowed.
+    /// Whether commands that match no rule are allowed (`+@all`).
     pub allows_others: bool,
-    /// In the order in which they were given; a later one wins.
+    /// The command rules in the order given. Later rules take precedence.
     pub commands: Vec<CommandRule>,
 }
 
+/// A key pattern and the access that it grants.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyPattern {
+    /// Whether matching keys may be read.
     pub may_read: bool,
+    /// Whether matching keys may be written.
     pub may_write: bool,
+    /// The glob pattern.
     pub pattern: String,
 }
 
+/// A rule that allows or denies a command or category.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommandRule {
+    /// `true` for an allow rule (`+`), `false` for a deny rule (`-`).
     pub allows: bool,
-    /// A command, `container|subcommand`, `command|first-argument` or `@category`, in lowercase.
+    /// The rule's target in lowercase: a command, `container|subcommand`, `command|first-argument` or `@category`.
     pub name: String,
 }
 
-/// Why a rule is none. The texts are Redis's.
+/// The reason why a rule is invalid. The messages match Redis's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RuleError {
+    /// The rule is malformed.
     #[error("Syntax error")]
     Syntax,
+    /// The rule names an unknown command or category.
     #[error("Unknown command or category name in ACL")]
     UnknownCommand,
+    /// The rule tries to allow a first argument of a subcommand.
     #[error("Allowing first-arg of a subcommand is not supported")]
     ArgumentOfSubcommand,
+    /// A key pattern was added after all keys were permitted.
     #[error(
         "Adding a pattern after the * pattern (or the 'allkeys' flag) is not valid and does not have any effect. \
          Try 'resetkeys' to start with an empty list of patterns"
     )]
     HasAllKeys,
+    /// A channel pattern was added after all channels were permitted.
     #[error(
         "Adding a pattern after the * pattern (or the 'allchannels' flag) is not valid and does not have any effect. \
          Try 'resetchannels' to start with an empty list of channels"
     )]
     HasAllChannels,
+    /// The password to remove does not exist.
     #[error("The password you are trying to remove from the user does not exist")]
     NoSuchPassword,
+    /// A password hash is malformed.
     #[error("The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters")]
     PasswordHash,
 }
 
-/// Says whether a rule about a command may be given: whether it allows, and the command's name.
+/// A callback that validates a command rule. Its arguments are whether the rule is an allow rule, and the command's
+/// name.
 pub type CheckCommand<'a> = dyn Fn(bool, &str) -> Result<(), RuleError> + 'a;
 
-/// Takes any command: for rules that were checked before.
+/// Accepts every command rule. Use it as the [`CheckCommand`] for rules that were already validated.
 pub fn any_command(_: bool, _: &str) -> Result<(), RuleError> {
     Ok(())
 }
 
 impl Default for User {
-    /// As new: may not log in, and may do nothing.
+    /// Returns a new user, which is disabled and has no permissions.
     fn default() -> User {
         User {
             is_on: false,
@@ -123,13 +146,13 @@ impl Default for User {
 }
 
 impl User {
-    /// `default` before anybody has changed it: any password will do, and everything is allowed.
+    /// Returns the initial `default` user, which accepts any password and has all permissions.
     pub fn default_user() -> User {
         let all = Selector { has_all_keys: true, has_all_channels: true, allows_others: true, ..Selector::default() };
         User { is_on: true, is_open: true, selectors: vec![all], ..User::default() }
     }
 
-    /// Whether a client may log in with this password, which takes as long whichever is wrong.
+    /// Returns `true` if the user may log in with `password`. The hash comparison takes constant time.
     pub fn accepts(&self, password: &[u8]) -> bool {
         let hash = hash_password(password);
         let is_same = |known: &String| {
@@ -139,7 +162,7 @@ impl User {
         self.is_on && (self.is_open || is_known)
     }
 
-    /// Changes the user by one rule. After an error the user is as before.
+    /// Applies one rule. On error, the user is unchanged.
     pub fn apply(&mut self, rule: &str, check: &CheckCommand<'_>) -> Result<(), RuleError> {
         let is = |word: &str| rule.eq_ignore_ascii_case(word);
         match rule.split_at_checked(1) {
@@ -180,7 +203,7 @@ impl User {
         Ok(())
     }
 
-    /// Changes the user by several rules, or not at all. The error names the rule.
+    /// Applies all `rules` atomically. The error names the rule that failed.
     pub fn apply_all(&mut self, rules: &[impl AsRef<str>], check: &CheckCommand<'_>) -> Result<(), String> {
         let mut changed = self.clone();
         for rule in rules.iter().map(AsRef::as_ref) {
@@ -191,7 +214,7 @@ impl User {
     }
 }
 
-/// As `ACL SETUSER` tells of a wrong rule.
+/// Formats the `ACL SETUSER` error for an invalid rule.
 pub fn misfit(rule: &str, why: RuleError) -> String {
     format!("Error in ACL SETUSER modifier '{rule}': {why}")
 }
@@ -213,7 +236,7 @@ impl Selector {
             _ if is("nocommands") || is("-@all") => (self.allows_others, self.commands) = (false, Vec::new()),
             Some(("~", pattern)) => self.add_keys(true, true, pattern)?,
             Some(("%", rest)) => {
-                // `%RW` without a pattern is taken, as by Redis, and matches no key.
+                // `%RW` without a pattern is accepted, as in Redis, and treated as an empty pattern.
                 let (letters, pattern) = rest.split_once('~').unwrap_or((rest, ""));
                 let (may_read, may_write) = match letters.to_ascii_uppercase().as_str() {
                     "R" => (true, false),
@@ -258,7 +281,8 @@ impl Selector {
         Ok(())
     }
 
-    /// A later rule for the same word replaces the earlier one, and one for a container those of its subcommands.
+    /// Adds a command rule. It replaces earlier rules for the same name and, for a container command, for its
+    /// subcommands.
     fn add_command(&mut self, allows: bool, name: String) {
         let is_replaced = |known: &CommandRule| {
             known.name.strip_prefix(name.as_str()).is_some_and(|rest| rest.is_empty() || rest.starts_with('|'))
@@ -267,7 +291,7 @@ impl Selector {
         self.commands.push(CommandRule { allows, name });
     }
 
-    /// As `ACL GETUSER` tells of commands.
+    /// Formats the command rules as `ACL GETUSER` does.
     pub fn commands_text(&self) -> String {
         let mut text = String::from(if self.allows_others { "+@all" } else { "-@all" });
         for rule in &self.commands {
@@ -277,7 +301,7 @@ impl Selector {
         text
     }
 
-    /// As `ACL GETUSER` tells of keys.
+    /// Formats the key patterns as `ACL GETUSER` does.
     pub fn keys_text(&self) -> String {
         if self.has_all_keys {
             return "~*".into();
@@ -285,12 +309,12 @@ impl Selector {
         self.keys.iter().map(KeyPattern::to_string).collect::<Vec<_>>().join(" ")
     }
 
-    /// The rule that limits keys to namespaces; none: they may be in any.
+    /// Returns the `namespace=` rule, or `None` if keys are not restricted to any namespaces.
     pub fn namespaces_text(&self) -> Option<String> {
         (!self.namespaces.is_empty()).then(|| format!("{NAMESPACES}{}", self.namespaces.join(",")))
     }
 
-    /// As `ACL GETUSER` tells of channels.
+    /// Formats the channel patterns as `ACL GETUSER` does.
     pub fn channels_text(&self) -> String {
         if self.has_all_channels {
             return "&*".into();
@@ -299,7 +323,7 @@ impl Selector {
     }
 }
 
-/// The names in a rule `namespace=NAME,…`, in order; none: it is another rule.
+/// Parses a `namespace=NAME,…` rule into sorted, distinct names. Returns `None` if `rule` is of another kind.
 fn namespaces_of(rule: &str) -> Option<Result<Vec<String>, RuleError>> {
     let (word, names) = rule.split_at_checked(NAMESPACES.len())?;
     if !word.eq_ignore_ascii_case(NAMESPACES) {
@@ -343,7 +367,7 @@ impl fmt::Display for Selector {
 }
 
 impl User {
-    /// As `ACL GETUSER` names them.
+    /// Returns the user's flags as `ACL GETUSER` names them.
     pub fn flags(&self) -> impl Iterator<Item = &'static str> + Clone {
         let flags = [
             Some(if self.is_on { "on" } else { "off" }),
@@ -353,14 +377,15 @@ impl User {
         flags.into_iter().flatten()
     }
 
-    /// Whether its own set of rules leaves nothing out.
+    /// Returns `true` if the root selector permits all keys, channels and commands. A `namespace=` restriction is not
+    /// considered.
     pub fn allows_everything(&self) -> bool {
         self.selectors.first().is_some_and(|own| {
             own.has_all_keys && own.has_all_channels && own.allows_others && own.commands.iter().all(|rule| rule.allows)
         })
     }
 
-    /// The rules without the hashes of passwords, to be shown.
+    /// Returns the user's rules without password hashes, for display.
     pub fn shown(&self) -> String {
         User { passwords: Vec::new(), ..self.clone() }.to_string()
     }
@@ -397,7 +422,7 @@ impl TryFrom<String> for User {
     }
 }
 
-/// Rules as words; those from an opening parenthesis to the closing one are one rule.
+/// Groups arguments into rules, joining those between an opening and a closing parenthesis into one selector rule.
 pub fn joined_rules(words: &[impl AsRef<str>]) -> Result<Vec<Cow<'_, str>>, String> {
     let mut rules: Vec<Cow<'_, str>> = Vec::new();
     let mut open: Option<(&str, String)> = None;
@@ -420,7 +445,7 @@ pub fn joined_rules(words: &[impl AsRef<str>]) -> Result<Vec<Cow<'_, str>>, Stri
     }
 }
 
-/// Whether a user may have this name.
+/// Checks that `name` is a valid user name.
 pub fn check_user_name(name: &str) -> Result<(), String> {
     match name {
         _ if name.contains([' ', '\0']) => Err("Usernames can't contain spaces or null characters".into()),
@@ -431,15 +456,15 @@ pub fn check_user_name(name: &str) -> Result<(), String> {
     }
 }
 
-/// Passwords are agreed on, kept and compared in this form: SHA-256 without salt, as Redis has it.
+/// Hashes a password with unsalted SHA-256, as Redis does. Passwords are replicated, stored and compared in this form.
 pub fn hash_password(password: &[u8]) -> String {
     to_hex(&Sha256::digest(password))
 }
 
-/// Longest password that is read from a file.
+/// Maximum length of a password read from a file, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 4096;
 
-/// The password of a file that has it as its one line, as any editor saves that.
+/// Extracts the password from the contents of a one-line file, ignoring a byte order mark and a trailing line ending.
 pub fn password_in(file: &[u8]) -> Result<&[u8], String> {
     let line = file.strip_prefix("\u{feff}".as_bytes()).unwrap_or(file);
     let line = line.strip_suffix(b"\n").unwrap_or(line);
@@ -452,7 +477,8 @@ pub fn password_in(file: &[u8]) -> Result<&[u8], String> {
     }
 }
 
-/// A rule as typed, without the text of a password in it. Any other rule has to be UTF-8.
+/// Replaces a plaintext password rule (`>` or `<`) with the equivalent hash rule. Other rules are returned unchanged
+/// and must be UTF-8.
 pub fn hash_rule(rule: &[u8]) -> Result<String, RuleError> {
     match rule.split_first() {
         Some((b'>', password)) => Ok(format!("#{}", hash_password(password))),
@@ -469,7 +495,7 @@ fn check_hash(hash: &str) -> Result<(), RuleError> {
     }
 }
 
-/// Rules stand in one line, with spaces between them.
+/// Rejects whitespace and NUL, because rules are stored on one line, separated by spaces.
 fn check_text(text: &str) -> Result<(), RuleError> {
     match text.contains(|character: char| character.is_ascii_whitespace() || character == '\0') {
         true => Err(RuleError::Syntax),

@@ -1,8 +1,10 @@
-//! Going on after a majority of the voters is gone for good: the node that is left rewrites its log so that it votes alone. The
-//! other nodes that are left follow it as they follow any new leader, and the leader has some of them vote again.
+//! Recovery from the permanent loss of a quorum: a surviving node rewrites its log so that it is the only voter.
 //!
-//! Whatever this node's log has counts, agreed on or not: a change that was agreed on may stand there without this node having
-//! heard of that. What only the lost nodes had is lost with them. Should they come back after all, their log is the older one.
+//! The other survivors follow it like any new leader, and it then promotes some of them to voters.
+//!
+//! All entries in this node's log are applied, committed or not, because an entry may have been committed without this
+//! node learning of it. Entries that only the lost nodes had are lost. If those nodes return, their logs compare as
+//! older.
 
 use super::disk::Disk;
 use super::state_machine::StateMachine;
@@ -14,10 +16,12 @@ use dcache_protocol::NodeId;
 use openraft::CommittedLeaderId;
 use std::sync::Arc;
 
-/// More elections, and more entries, than lost nodes can have had without this one.
+/// The amount added to the term and the log index. It exceeds any progress that the lost nodes can have made without
+/// this one.
 const AHEAD: u64 = 1_000_000;
 
-/// Rewrites the log of a node whose log is not open. Returns what it begins with.
+/// Rewrites the log on `disk` so that `me` is the only voter, and returns the resulting metadata. The log must not be
+/// open.
 pub fn vote_alone(disk: Arc<dyn Disk>, me: NodeId) -> Result<Arc<Metadata>, StoreError> {
     let store = LogStore::open(disk.clone())?;
     let state = StateMachine::open(disk.clone())?;
@@ -26,7 +30,7 @@ pub fn vote_alone(disk: Arc<dyn Disk>, me: NodeId) -> Result<Arc<Metadata>, Stor
     let term = store.vote().map_or(0, |vote| vote.leader_id().get_term()) + AHEAD;
     let at = LogId::new(CommittedLeaderId::new(term, me.0), last.map_or(0, |last| last.index) + AHEAD);
     let failed = |error| StoreError::io(&disk.path(""))(error);
-    // First the snapshot: a log that begins after every snapshot could not be opened.
+    // Write the snapshot first, because a log that starts after the newest snapshot cannot be opened.
     let metadata = state.write_alone(entries, at, me.0).map_err(failed)?;
     store.begin_after(at, Vote::new(term, me.0)).map_err(failed)?;
     Ok(metadata)

@@ -1,5 +1,7 @@
-//! Where the metadata log's files are: a directory, or whatever else keeps what it acknowledged (the simulator's disk loses and
-//! tears the rest).
+//! The storage interface of the metadata log, and its implementation on a directory.
+//!
+//! An implementation must keep every write that it acknowledges. The simulator's disk loses or tears unacknowledged
+//! writes.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -10,35 +12,39 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-/// A few files, by name.
+/// A flat set of named files.
 pub trait Disk: std::fmt::Debug + Send + Sync + 'static {
-    /// Where a file is, for messages.
+    /// Returns the path of a file, for use in messages.
     fn path(&self, name: &str) -> PathBuf;
 
+    /// Returns the names of all files.
     fn names(&self) -> io::Result<Vec<String>>;
 
-    /// A whole file; none when there is none.
+    /// Reads a whole file. Returns `None` if it does not exist.
     fn read(&self, name: &str) -> io::Result<Option<Vec<u8>>>;
 
-    /// Adds to the end of a file that is there; it is durable when this returns. After an error any part of it may be there.
+    /// Appends to an existing file. The data is durable when this returns. After an error, any part of it may have been
+    /// written.
     fn append(&self, name: &str, bytes: &[u8]) -> io::Result<()>;
 
-    /// Takes everything from a place on away, durably.
+    /// Durably truncates a file to `length` bytes.
     fn truncate(&self, name: &str, length: u64) -> io::Result<()>;
 
-    /// Makes a file or puts a new one in its place: after a crash there is all of the one or of the other.
+    /// Atomically creates or replaces a file. After a crash, either the old or the new content is there in full.
     fn replace(&self, name: &str, parts: &[&[u8]]) -> io::Result<()>;
 
-    /// Overwrites the beginning of a file, made when missing; a crash may leave anything in these bytes.
+    /// Overwrites the start of a file, creating it if necessary. After a crash, the overwritten bytes may have any
+    /// content.
     fn overwrite(&self, name: &str, bytes: &[u8]) -> io::Result<()>;
 
+    /// Deletes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
 
-    /// Whether it may take long, so that it is not to be used on a thread with other work.
+    /// Returns `true` if operations may block, and so must not run on a thread that has other work.
     fn is_slow(&self) -> bool;
 }
 
-/// A directory.
+/// A [`Disk`] backed by a directory in the file system.
 #[derive(Debug)]
 pub struct LogDirectory {
     dir: PathBuf,
@@ -46,7 +52,7 @@ pub struct LogDirectory {
 }
 
 impl LogDirectory {
-    /// Made when missing.
+    /// Opens `dir`, creating it if necessary.
     pub fn open(dir: &Path) -> io::Result<Arc<LogDirectory>> {
         fs::create_dir_all(dir)?;
         Ok(Arc::new(LogDirectory { dir: dir.into(), open: Mutex::default() }))
@@ -119,7 +125,7 @@ impl Disk for LogDirectory {
     }
 }
 
-/// Uses the disk where that holds nothing else up.
+/// Runs `work` on a blocking thread if the disk is slow, and inline otherwise.
 pub async fn on<T: Send + 'static>(
     disk: &Arc<dyn Disk>,
     work: impl FnOnce() -> io::Result<T> + Send + 'static,

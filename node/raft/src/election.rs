@@ -1,13 +1,15 @@
-//! When this node stands for election: after it heard no leader for a while, and only if a majority of the voters would elect it.
+//! Election timer with pre-vote: a node starts an election only if the leader has been silent and a majority would vote
+//! for it.
 //!
-//! openraft stands when its timer says so, with a new term that makes a leader step down: a voter that stood still for seconds, or
-//! that was cut off and lacks entries, unseats one leader after the other and can win no election itself. So its timer is off,
-//! and the other voters are asked first, which changes nothing for anybody: each says whether it has heard no leader either and
-//! has no entry that this node lacks. (Pre-vote: D. Ongaro, "Consensus: bridging theory and practice", 2014, section 9.6.)
+//! openraft's own timer starts an election with a new term, which forces the leader to step down. A voter that was
+//! stalled or partitioned and lacks entries would depose one leader after another without being able to win. That timer
+//! is therefore disabled. Instead, the node first asks the other voters, which changes no state. A voter agrees if it
+//! has not had contact with a leader either and has no entries that this node lacks. See D. Ongaro, "Consensus:
+//! bridging theory and practice", 2014, section 9.6.
 //!
-//! The silence that starts an election scales with the failure timeout only while there is a leader to wait for. After a
-//! start, during an election, and if the leader is shutting down, the default applies, so a raised failure timeout does
-//! not slow down restarts. Leases do not depend on either value: see `vote_lease.rs`.
+//! The silence that starts an election scales with the failure timeout only while there is a leader to wait for. After
+//! a start, during an election, and if the leader is shutting down, the default applies, so a raised failure timeout
+//! does not slow down restarts. Leases do not depend on either value: see `vote_lease.rs`.
 
 use super::network::{self, LogMessage};
 use super::runtime::ThreadRng;
@@ -26,13 +28,14 @@ use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-/// How often it is looked whether a leader is missing, once none was heard for [`CALM_FOR`].
+/// Poll interval once the leader has been silent for [`CALM_FOR`].
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The same while one is heard, and up to 512 ms more.
+/// Poll interval while the leader is in contact. Timer alignment adds up to 512 ms.
 const STABLE_POLL_INTERVAL: Duration = Duration::from_millis(300);
 
-/// Heartbeats may come a little late.
+/// Time for which a leader counts as in contact after its last message. Two heartbeat intervals allow for late
+/// heartbeats.
 const CALM_FOR: Duration = HEARTBEAT.saturating_mul(2);
 
 /// One voter's failure detector for the leader.
@@ -76,7 +79,8 @@ pub(super) struct Election {
 }
 
 impl Election {
-    /// Runs until the log stops. A node that has just started has as much time to hear a leader as one that heard it just now.
+    /// Runs the election timer until the log stops. A node that has just started waits a full election timeout for a
+    /// leader.
     pub async fn run(self) {
         let LeaderDetector { raft, me, last_contact, .. } = &self.detector;
         let (mut since, mut timeout) = (Instant::now(), election_timeout());
@@ -90,7 +94,7 @@ impl Election {
             };
             sleep_until(due).await;
             if due.elapsed() >= ELECTION.0 {
-                // The process stood still: what came meanwhile is still to be read.
+                // The process was stalled, so messages from the leader may still be unread. Restart the timer.
                 since = Instant::now();
             }
             let (state, vote, voters) = {
@@ -105,25 +109,25 @@ impl Election {
             if let Some((_, at)) = *last_contact.lock() {
                 since = since.max(at);
             }
-            // Whom this node voted for has as much time to be heard as a leader.
+            // Restart the timer after a vote, to give the candidate as much time as a leader gets.
             let has_voted = std::mem::replace(&mut known_vote, vote) != vote;
             if state == ServerState::Leader || !is_voter || has_voted {
                 since = Instant::now();
             }
-            // There is nobody to hear.
+            // The only voter has no leader to wait for.
             let is_alone = is_voter && state == ServerState::Follower && voters.iter().all(|config| config.len() == 1);
             if since.elapsed() < self.detector.timeout().scale(timeout) && !is_alone {
                 continue;
             }
             let would_win = self.would_win(&voters).await;
-            // Meanwhile another one may have been elected, and is not to be unseated.
+            // Another node may have been elected during the pre-vote. Do not depose it.
             let has_changed =
                 raft.metrics().borrow().vote != vote || last_contact.lock().is_some_and(|(_, at)| at > since);
             if would_win && !has_changed {
-                // It fails only when the log has stopped, which is seen above.
+                // This fails only if the log has stopped, which the next iteration detects.
                 let _ = raft.trigger().elect().await;
             }
-            // Whoever was tied with another one tries again at another time.
+            // Retry after a random delay, to break ties with other candidates.
             (since, timeout) = (Instant::now(), between(HEARTBEAT, ELECTION.1));
             if last_contact.lock().is_some_and(|(_, at)| at.elapsed() < ELECTION.0) {
                 timeout = self::election_timeout();
@@ -154,7 +158,7 @@ impl Election {
         let is_majority = |granted: &BTreeSet<RaftId>| {
             voters.iter().all(|config| config.intersection(granted).count() > config.len() / 2)
         };
-        // Who stands still is not waited for.
+        // Stop at a majority instead of waiting for stalled voters.
         while !is_majority(&granted) {
             match calls.next().await {
                 Some(voter) => granted.extend(voter),
@@ -165,7 +169,8 @@ impl Election {
     }
 }
 
-/// How long a voter goes without a leader before it asks; a time of its own for each, so that they do not all ask together.
+/// Returns the time without a leader after which a voter starts a pre-vote. It is randomised so that voters do not all
+/// start at once.
 fn election_timeout() -> Duration {
     ELECTION.1 + between(ELECTION.0, ELECTION.1)
 }

@@ -1,22 +1,23 @@
-//! The metadata log: propose, committed state, leadership. Hides openraft from the rest of the node.
+//! The Raft metadata log: proposals, committed state and leadership. This crate hides openraft from the rest of the
+//! node.
 //!
-//! [`MetadataLog`] is a handle; the log's own task runs on the runtime that opened it. Voters elect a leader, which alone
-//! accepts proposals, and which says so only while a quorum answers it. Which nodes vote is decided by whoever calls; addresses
-//! are the [`Transport`]'s business.
+//! [`MetadataLog`] is a handle to a task that runs on the runtime that opened the log. The voters elect a leader. Only
+//! the leader accepts proposals, and only while a quorum responds to it. The caller decides which nodes vote, and the
+//! [`Transport`] resolves their addresses.
 //!
 //! ```text
 //! propose ──► openraft ──► network.rs ──► Transport ──► another node's `handle`
 //!                │
-//!                │     vote_lease.rs    how long ago a leader was confirmed, which votes say
-//!                ├── disk.rs          where files are
-//!                ├── alone.rs         going on when most voters are gone for good
-//!                ├── store.rs          vote and entries, in a file of records (wal.rs)
+//!                ├── vote_lease.rs     time since a leader was last confirmed, carried in votes
+//!                ├── disk.rs           file access
+//!                ├── alone.rs          recovery from the permanent loss of a quorum
+//!                ├── store.rs          the vote and the entries, in a write-ahead log (wal.rs)
 //!                └── state_machine.rs  Metadata and its snapshots ──► committed
 //! ```
 //!
-//! openraft 0.9 has no check that a leader still has its quorum, and its followers remember a leader they no longer hear; both
-//! are added here ([`Leadership`]). It also waits for its disk before it does anything else, heartbeats included: a disk that
-//! stalls for longer than an election costs its node the lead.
+//! In openraft 0.9, a leader does not check that it still has a quorum, and followers keep reporting a leader that has
+//! gone silent. [`Leadership`] corrects both. openraft also blocks all its work on disk writes, including heartbeats,
+//! so a leader whose disk stalls for longer than an election timeout loses its leadership.
 
 mod alone;
 mod disk;
@@ -62,7 +63,7 @@ type LogMembership = openraft::StoredMembership<RaftId, RaftNode>;
 type LogMetrics = openraft::RaftMetrics<RaftId, RaftNode>;
 type StorageError = openraft::StorageError<RaftId>;
 
-/// A command and when it was proposed, by the leader's wall clock.
+/// A command and the leader's wall-clock time when it was proposed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Stamped {
@@ -71,7 +72,7 @@ pub struct Stamped {
 }
 
 openraft::declare_raft_types!(
-    /// openraft's types as this log uses them.
+    /// The openraft type configuration of the metadata log.
     pub TypeConfig:
         D = Stamped,
         R = Applied,
@@ -82,112 +83,133 @@ openraft::declare_raft_types!(
         AsyncRuntime = runtime::RaftRuntime,
 );
 
-/// What applying an entry gave; none for entries that are the log's own.
+/// The result of applying an entry. `None` for Raft's internal entries, which are blank or change the membership.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Applied(Option<Result<Epoch, ChangeRefused>>);
 
-/// How often a leader says that it leads.
+/// The interval between the leader's heartbeats.
 const HEARTBEAT: Duration = Duration::from_millis(200);
 
-/// Timers end up to 64 ms late.
+/// The amount by which heartbeats are scheduled early, because aligned timers fire up to 64 ms late.
 const BEATS_EARLY: Duration = Duration::from_millis(50);
 
-/// A voter that has not heard its leader for the second and a time between both stands for election: after 1.1 to 1.4 s, within
-/// the lease that a failover waits for anyway. These are the values at the default failure timeout; see `election.rs`.
+/// The bounds of the election timeout's random part. The timeout is the upper bound plus a random value between the
+/// two, so 1.1 to 1.4 s. That is within the lease that a failover must wait for anyway.
+///
+/// These are the values at the default failure timeout; see `election.rs`.
 const ELECTION: (Duration, Duration) = (Duration::from_millis(400), Duration::from_millis(700));
 
-/// Entries that a member which received nearly all of them may lack.
+/// The number of entries by which a member may lag and still count as caught up.
 const NEARLY_ALL: u64 = 100;
 
-/// Entries after which a snapshot is taken. Tests have to write all of them.
+/// The number of entries between snapshots. It is lower in tests, which must write that many.
 const SNAPSHOT_INTERVAL: u64 = if cfg!(test) { 20 } else { 500 };
 
-/// Entries kept before a snapshot: for nodes that lag, and for a restart from the snapshot before it.
+/// The number of entries retained before the newest snapshot, for lagging nodes and for a restart from the previous
+/// snapshot.
 const ENTRIES_KEPT: u64 = 2 * SNAPSHOT_INTERVAL;
 
-/// Largest command; it must fit the frames between nodes. Forming 1000 nodes takes some 400 KB.
+/// Maximum encoded size of a command, which must fit in a peer frame. Forming a cluster of 1000 nodes takes about 400
+/// KB.
 const COMMAND_BYTES_MAX: usize = 4 << 20;
 
-/// Pause before a proposal is tried again.
+/// The delay before a proposal is retried.
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
-/// What a log is opened with.
+/// The options for [`MetadataLog::open`].
 pub struct LogOptions {
+    /// This node's ID.
     pub id: NodeId,
-    /// Of one process at a time.
+    /// The log's storage. Only one process may use it at a time.
     pub disk: Arc<dyn Disk>,
+    /// The transport for messages to other nodes.
     pub transport: Arc<dyn Transport>,
-    /// Milliseconds since 1970.
+    /// A function that returns the current time in Unix milliseconds.
     pub unix_ms: fn() -> u64,
-    /// A write to the log failed before: what can be read of it is to be written anew.
+    /// Whether an earlier write to the log failed. If so, the readable part of the log is rewritten when it is opened.
     pub had_write_failure: bool,
     /// The cluster's failure timeout.
     pub failure_timeout: FailureTimeout,
 }
 
-/// Who leads, as this node knows it.
+/// This node's view of the log's leadership and membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
-    /// None too when it was not heard for the failure timeout.
+    /// The current leader. `None` if there is none or it has been silent for the failure timeout.
     pub leader: Option<NodeId>,
+    /// Whether this node is the leader.
     pub is_me: bool,
+    /// The current Raft term.
     pub term: u64,
+    /// The nodes that vote.
     pub voters: BTreeSet<NodeId>,
-    /// Voters and learners: all that receive the log.
+    /// All nodes that receive the log: voters and learners.
     pub members: BTreeSet<NodeId>,
     quorum: bool,
-    /// While this node leads: for so long before it was elected no earlier leader was confirmed by a majority; none: never.
+    /// On the leader, the minimum time between the last confirmation of an earlier leader by a majority and this node's
+    /// election. `None` if no earlier leader was confirmed.
     pub quiet: Option<Duration>,
-    /// The log of this node stopped for good, for that reason: it takes part in nothing until the node starts again.
+    /// The reason why this node's log stopped, if it did. A stopped log takes no further part in Raft until it is
+    /// reopened.
     pub stopped: Option<String>,
 }
 
 impl Leadership {
-    /// Whether metadata can change, as far as this node can tell: as leader, a quorum answered within the failure timeout;
-    /// else, a leader is heard.
+    /// Returns `true` if metadata can change, as far as this node knows. On the leader, a quorum must have responded
+    /// within the failure timeout. On other nodes, the leader must be in contact.
     pub fn has_quorum(&self) -> bool {
         self.quorum
     }
 }
 
-/// Why a log cannot be opened.
+/// An error from opening the log.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
+    /// A file could not be accessed or is corrupt.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The log begins after what the newest readable snapshot has.
+    /// The log starts after the end of the newest readable snapshot.
     #[error(
         "{}: no snapshot reaches to entry {purged}, where the log begins; move the node's whole data directory away and let it join as a new node",
         dir.display()
     )]
-    NoSnapshot { dir: PathBuf, purged: u64 },
+    NoSnapshot {
+        /// The log's directory.
+        dir: PathBuf,
+        /// The index of the last purged entry.
+        purged: u64,
+    },
+    /// openraft failed to start.
     #[error("{0}")]
     Raft(String),
 }
 
-/// Why a proposal has no result.
+/// The reason why a proposal has no result.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
-    /// Certainly not in the log.
+    /// This node is not the leader. The proposal is not in the log.
     #[error("this node does not lead the metadata log")]
-    NotLeader { leader: Option<NodeId> },
-    /// Certainly not in the log.
+    NotLeader {
+        /// The current leader, if known.
+        leader: Option<NodeId>,
+    },
+    /// This node is the leader but has no quorum. The proposal is not in the log.
     #[error("this node leads the metadata log, but too few of its voters answer")]
     NoQuorum,
-    /// It may still be agreed later.
+    /// The deadline expired. The proposal may still be committed later.
     #[error("no agreement within the deadline; the outcome is unknown")]
     TimedOut,
-    /// It may have been agreed just before.
+    /// The log stopped. The proposal may have been committed just before that.
     #[error("the metadata log stopped: {0}")]
     Stopped(String),
 }
 
-/// Why the set of members cannot change.
+/// An error from a membership change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{0}")]
 pub struct MemberError(String);
 
-/// Handle of one node's log.
+/// A handle to this node's metadata log.
 #[derive(Clone)]
 pub struct MetadataLog {
     id: NodeId,
@@ -197,21 +219,21 @@ pub struct MetadataLog {
     last_contact: Arc<Mutex<LeaderContact>>,
     vote_lease: Arc<VoteLease>,
     last_responses: LastResponses,
-    /// When openraft was last told to say that it leads.
+    /// Time of the last heartbeat triggered by a leadership confirmation.
     beaten_at: Arc<Mutex<Instant>>,
     unix_ms: fn() -> u64,
     failure_timeout: FailureTimeout,
     detector: LeaderDetector,
 }
 
-/// When each member last answered an append of this node's.
+/// Time of each member's last response to an append from this node.
 type LastResponses = Arc<Mutex<BTreeMap<RaftId, Instant>>>;
 
-/// The leader that spoke last, and when.
+/// The last leader that contacted this node, and the time of that contact.
 type LeaderContact = Option<(NodeId, Instant)>;
 
 impl MetadataLog {
-    /// Opens the log; a restart finds what it had. Must be called on the runtime that is to run it.
+    /// Opens the log and restores its state from disk. Must be called on the runtime that will run the log.
     pub async fn open(options: LogOptions) -> Result<MetadataLog, OpenError> {
         let LogOptions { id, disk, transport, unix_ms, had_write_failure, failure_timeout } = options;
         let store = LogStore::open(disk.clone())?.awaiting_snapshots();
@@ -277,13 +299,14 @@ impl MetadataLog {
         })
     }
 
-    /// Whether the log has begun: it has a first entry or voted.
+    /// Returns `true` if the log has an entry or a vote.
     pub async fn is_initialized(&self) -> bool {
         self.raft.is_initialized().await.unwrap_or(false)
     }
 
-    /// Begins a log with these voters. A log that has begun stays as it is. Every node that is asked to begin one log must be
-    /// given the same voters.
+    /// Initialises the log with `voters`. Does nothing if it is already initialised.
+    ///
+    /// All nodes that initialise the same log must be given the same voters.
     pub async fn initialize(&self, voters: &[NodeId]) -> Result<(), MemberError> {
         let voters: BTreeSet<RaftId> = voters.iter().map(|node| node.0).collect();
         match self.raft.initialize(voters).await {
@@ -292,18 +315,20 @@ impl MetadataLog {
         }
     }
 
-    /// Has a node receive the log without voting. Only on the leader; returns when agreed, not when the node caught up.
+    /// Adds `node` as a learner, which receives the log but does not vote. Must be called on the leader.
+    ///
+    /// Returns once the change is committed, without waiting for the node to catch up.
     pub async fn add_learner(&self, node: NodeId) -> Result<(), MemberError> {
         self.change_members(self.raft.add_learner(node.0, RaftNode::new(), false)).await
     }
 
-    /// Has a member that does not vote receive the log no more. Only on the leader.
+    /// Removes a learner, so that it no longer receives the log. Must be called on the leader.
     pub async fn dismiss(&self, node: NodeId) -> Result<(), MemberError> {
         let nodes = BTreeSet::from([node.0]);
         self.change_members(self.raft.change_membership(openraft::ChangeMembers::RemoveNodes(nodes), true)).await
     }
 
-    /// Who takes part, on the leader; none elsewhere.
+    /// Returns the members and their replication status, or `None` if this node is not the leader.
     pub fn members(&self) -> Option<Members> {
         let metrics = self.raft.metrics().borrow().clone();
         let reached = metrics.replication?;
@@ -324,8 +349,9 @@ impl MetadataLog {
         })
     }
 
-    /// Has these members vote, and the voters that are not among them only receive the log. Only on the leader; a node becomes
-    /// a member by [`MetadataLog::add_learner`].
+    /// Replaces the set of voters. Former voters become learners.
+    ///
+    /// Must be called on the leader. New voters must first be added with [`MetadataLog::add_learner`].
     pub async fn set_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), MemberError> {
         let voters: BTreeSet<RaftId> = voters.iter().map(|node| node.0).collect();
         self.change_members(self.raft.change_membership(voters, true)).await
@@ -343,7 +369,9 @@ impl MetadataLog {
         }
     }
 
-    /// Has `command` agreed. Only on the leader; tries again within the deadline while it cannot know yet whether it leads.
+    /// Proposes `command` and waits until it is committed and applied. Must be called on the leader.
+    ///
+    /// Retries until `deadline` while it is unclear whether this node is the leader.
     pub async fn propose(
         &self,
         command: Command,
@@ -354,7 +382,7 @@ impl MetadataLog {
             let why = format!("a change of {bytes} bytes is larger than the metadata log takes ({COMMAND_BYTES_MAX})");
             return Ok(Err(ChangeRefused::Invalid(why)));
         }
-        // It never goes back, so what may be said of what is applied here may be said of all that follows.
+        // The protocol level never decreases, so a command that is allowed now is still allowed when it is applied.
         if let Err(refusal) = self.committed().borrow().check_level(&command) {
             return Ok(Err(refusal));
         }
@@ -374,11 +402,12 @@ impl MetadataLog {
             };
             let known = self.leadership.borrow().clone();
             if !known.is_me {
-                // What openraft says is newer, but it remembers leaders that are gone.
+                // openraft's view is more recent, but it may name a leader that has failed. Use it only if some leader
+                // is in contact.
                 let leader = known.leader.and(forward.leader_id.map(NodeId)).or(known.leader);
                 return Err(ProposeError::NotLeader { leader });
             }
-            // It lost the lead a moment ago, or has not quite got it.
+            // This node has just lost its leadership, or has not fully established it yet.
             if Instant::now() + RETRY_INTERVAL >= until {
                 return Err(ProposeError::NotLeader { leader: None });
             }
@@ -386,7 +415,10 @@ impl MetadataLog {
         }
     }
 
-    /// A proposal to a leader without quorum would wait in its log with an unknown outcome; here it can still fail for certain.
+    /// Waits until this node has a quorum or is not the leader.
+    ///
+    /// Without a quorum, a proposal would sit in the leader's log with an unknown outcome. Failing before it is
+    /// appended gives a definite result.
     async fn await_quorum(&self, until: Instant) -> Result<(), ProposeError> {
         let mut leadership = self.leadership.clone();
         match timeout_at(until, leadership.wait_for(|known| !known.is_me || known.quorum)).await {
@@ -396,34 +428,35 @@ impl MetadataLog {
         }
     }
 
-    /// The newest applied state.
+    /// Returns a receiver for the latest applied metadata.
     pub fn committed(&self) -> watch::Receiver<Arc<Metadata>> {
         self.committed.clone()
     }
 
-    /// Changes only when something in it does. Closes when the log stopped.
+    /// Returns a receiver for the leadership state. It is notified only of actual changes, and closes when the log
+    /// stops.
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.leadership.clone()
     }
 
-    /// Whether this node leads and a quorum answered lately.
+    /// Returns `true` if this node is the leader and a quorum has responded recently.
     pub fn leads_with_quorum(&self) -> bool {
         let known = self.leadership.borrow();
         known.is_me && known.quorum
     }
 
-    /// If a majority of the voters takes this node for the leader still, at some moment after the call: the state that holds
-    /// everything agreed before that.
+    /// Performs a linearizable read: confirms with a quorum that this node is still the leader, then returns metadata
+    /// that includes everything committed before the call. Returns `None` if leadership is not confirmed.
     pub async fn as_confirmed_leader(&self) -> Option<Arc<Metadata>> {
         self.vote_lease.begin_confirmation().await;
-        // Both messages reach the others at once.
+        // Trigger the heartbeat now, so that it reaches the followers together with the confirmation.
         *self.beaten_at.lock() = Instant::now();
         self.raft.trigger().heartbeat().await.ok()?;
         self.raft.ensure_linearizable().await.ok()?;
         Some(self.committed.borrow().clone())
     }
 
-    /// Answers another node's log.
+    /// Handles a Raft message from another node and returns the response.
     pub async fn handle(&self, rpc: &[u8]) -> Vec<u8> {
         let (response, leader) = network::respond(&self.raft, self.id, &self.vote_lease, &self.detector, rpc).await;
         if let Some(leader) = leader {
@@ -432,7 +465,7 @@ impl MetadataLog {
         response
     }
 
-    /// Stops the log; whatever waits for it fails. What was agreed stays on disk.
+    /// Stops the log. Pending calls fail, and committed entries remain on disk.
     pub async fn shutdown(&self) {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!("the metadata log did not stop in order: {error}");
@@ -440,15 +473,17 @@ impl MetadataLog {
     }
 }
 
-/// Has openraft say that it leads, if it does and has not just said so. It tells its metrics each time, also when nothing happens.
+/// Triggers heartbeats periodically, unless a leadership confirmation has just sent one.
+///
+/// Only a leader sends them, but every trigger also makes openraft publish its metrics.
 async fn beat(raft: Raft<TypeConfig>, beaten_at: Arc<Mutex<Instant>>, last_contact: Arc<Mutex<LeaderContact>>) {
     loop {
         let last = *beaten_at.lock();
         let is_led = last_contact.lock().is_some_and(|(_, at)| at.elapsed() < HEARTBEAT);
         let due = match last.elapsed() < HEARTBEAT {
-            // Who confirms does so again and again.
+            // Confirmations recur and carry their own heartbeats, so check again later.
             true => timers::after(last, HEARTBEAT * 2),
-            // It is only for the metrics then.
+            // On a follower, the trigger only refreshes the metrics, so it is not urgent.
             false if is_led => timers::unhurried(Instant::now() + HEARTBEAT),
             false => timers::after(Instant::now(), HEARTBEAT - BEATS_EARLY),
         };
@@ -462,7 +497,8 @@ async fn beat(raft: Raft<TypeConfig>, beaten_at: Arc<Mutex<Instant>>, last_conta
     }
 }
 
-/// Turns openraft's metrics into leadership. They come at every heartbeat, so silence is noticed.
+/// Spawns a task that derives [`Leadership`] from openraft's metrics. They are published at every heartbeat interval,
+/// so a silent leader is detected.
 fn follow(
     raft: &Raft<TypeConfig>,
     me: NodeId,

@@ -1,14 +1,14 @@
-//! The log's messages to other nodes, each with a deadline, and its answers to theirs. What carries them is a [`Transport`].
+//! Raft RPCs: encodes outgoing messages for a [`Transport`] and handles incoming ones.
 //!
 //! ```text
-//! message   JSON of an Envelope: whom it is for, and an append, a vote, a question before one, or a snapshot's description
-//!           snapshots: a line break and the snapshot's own JSON, whole (openraft would send chunks as lists of numbers)
-//! answer    JSON of an Answer
+//! message    `Addressed` as JSON: the recipient, and an append, a vote, a pre-vote or a snapshot's metadata
+//!            a snapshot adds a newline and its whole JSON (openraft would send chunks as arrays of numbers)
+//! response   `LogResponse` as JSON
 //! ```
 //!
-//! A message names the node it is for, because an address is only a hint: behind it there may be a new node by now, whose
-//! empty log must not answer for the one that was there before. An unanswered message without a deadline would wedge
-//! replication to that node for good.
+//! Each message names its recipient, because an address is only a hint. A new node may have taken over the address, and
+//! its empty log must not respond on behalf of the old node. Each message also has a deadline, because a lost response
+//! would otherwise stall replication to that node forever.
 
 use super::election::LeaderDetector;
 use super::state_machine::AppliedState;
@@ -32,18 +32,19 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// Entries in one message at most, and in the first ones to a member.
+/// The maximum and initial number of entries per append message.
 const MAX_BATCH_ENTRIES: usize = 64;
 const INITIAL_BATCH_ENTRIES: usize = 8;
 
-/// Entries sent in one message have at most this many bytes, or are one.
+/// Maximum size of the entries in one append message. A single larger entry is sent on its own.
 const APPEND_BYTES_MAX: usize = 1 << 20;
 
-/// Pause after a node could not be reached.
+/// The delay before retrying an unreachable node.
 const UNREACHABLE_PAUSE: Duration = Duration::from_millis(200);
 
-/// Carries one message to a node and brings its answer back, within a deadline. Messages and answers are UTF-8.
+/// A request-response transport for Raft messages. Messages and responses are UTF-8.
 pub trait Transport: Send + Sync + 'static {
+    /// Sends `rpc` to the node `to` and returns its response. Fails if there is none within `deadline`.
     fn call(
         &self,
         to: NodeId,
@@ -52,10 +53,11 @@ pub trait Transport: Send + Sync + 'static {
     ) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, TransportError>> + Send>>;
 }
 
-/// Why a message has no answer.
+/// An error from a [`Transport`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{why}")]
 pub struct TransportError {
+    /// The reason why there is no response.
     pub why: String,
 }
 
@@ -65,17 +67,18 @@ struct Addressed {
     message: LogMessage,
 }
 
-/// Every message one node's log sends to another's.
+/// A Raft message from one node to another.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) enum LogMessage {
     Append(AppendEntriesRequest<TypeConfig>),
     Vote(VoteRequest<RaftId>),
-    /// Would the node vote for one whose log ends there? It promises nothing.
+    /// A pre-vote: asks whether the recipient would vote for a candidate whose log ends at `last`. The response is not
+    /// binding.
     WouldVote {
         last: Option<LogId>,
     },
-    /// The snapshot itself follows.
+    /// A snapshot's metadata. The snapshot's content follows the message.
     Snapshot {
         vote: Vote,
         meta: SnapshotMeta<RaftId, RaftNode>,
@@ -87,16 +90,16 @@ pub(super) enum LogMessage {
 enum LogResponse<T> {
     #[serde(rename = "answered")]
     Success(T),
-    /// The log there did not take the message.
+    /// The recipient rejected the message.
     Failed(String),
 }
 
-/// The answer to [`LogMessage::Vote`].
+/// The response to [`LogMessage::Vote`].
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Voted {
     response: VoteResponse<RaftId>,
-    /// So long ago the voter last confirmed a leader; none: never.
+    /// Milliseconds since the voter last confirmed a leader, or `None` if it never has.
     quiet_ms: Option<u64>,
 }
 
@@ -111,10 +114,10 @@ pub struct RaftConnection {
     vote_lease: Arc<VoteLease>,
     last_responses: LastResponses,
     target: NodeId,
-    /// Entries that one message takes: what the member cannot take in time, here or there, would be sent again and again. Fewer
-    /// after each message without an answer, more after each with one.
+    /// The current limit on entries per message. It shrinks after each append without a response and grows after each
+    /// response. With a fixed limit, a batch that is too slow to send or apply in time would be retried forever.
     batch_size: usize,
-    /// The last message with entries has no answer; openraft may have given it up.
+    /// Whether the last append with entries is still without a response. openraft may have cancelled it.
     awaits_response: bool,
 }
 
@@ -135,7 +138,8 @@ impl RaftNetworkFactory<TypeConfig> for Network {
     }
 }
 
-/// Sends a message and what follows it. Every failure is the node's being out of reach: openraft pauses, then tries again.
+/// Sends `message` followed by `attached`. Every failure is reported as `Unreachable`, so that openraft backs off and
+/// retries.
 pub(super) async fn call<T: DeserializeOwned>(
     transport: &dyn Transport,
     to: NodeId,
@@ -219,7 +223,7 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
         }
     }
 
-    /// Never called: snapshots go whole, through `full_snapshot`.
+    /// Never called, because snapshots are sent in one piece by `full_snapshot`.
     async fn install_snapshot(
         &mut self,
         _rpc: InstallSnapshotRequest<TypeConfig>,
@@ -235,12 +239,12 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
     }
 }
 
-/// Leaves only as many entries as one message takes; gives the last one left when others were cut off.
+/// Truncates `entries` to fit in one message. If any were removed, returns the ID of the last remaining entry.
 fn cut(entries: &mut Vec<RaftEntry>, most: usize) -> serde_json::Result<Option<LogId>> {
     let is_cut = entries.len() > most;
     entries.truncate(most);
     let mut bytes = 0;
-    // One goes alone, whatever its size; most messages have one or none.
+    // A single entry is sent regardless of its size, so skip measuring it. Most messages have at most one.
     for index in 0..if entries.len() > 1 { entries.len() } else { 0 } {
         bytes += serde_json::to_vec(&entries[index])?.len();
         if index > 0 && bytes > APPEND_BYTES_MAX {
@@ -251,7 +255,8 @@ fn cut(entries: &mut Vec<RaftEntry>, most: usize) -> serde_json::Result<Option<L
     Ok(entries.last().filter(|_| is_cut).map(|entry| entry.log_id))
 }
 
-/// Answers another node's message to `me`. Gives the answer and, when it was the leader who spoke and was heard, who that is.
+/// Handles a message from another node. Returns the response, and the sender's ID if the message was accepted as coming
+/// from the leader.
 pub async fn respond(
     raft: &Raft<TypeConfig>,
     me: NodeId,
@@ -292,7 +297,7 @@ pub async fn respond(
             (encode_response(Ok::<_, Fatal<RaftId>>(would)), None)
         }
         LogMessage::Snapshot { vote, meta } => {
-            // openraft takes a snapshot that cannot be installed for a broken disk, and stops; so it is looked at before.
+            // Validate the snapshot first. openraft treats a failed installation as a disk failure and stops.
             if let Err(why) = AppliedState::read(attached) {
                 return (failed(format!("the snapshot cannot be used: {why}")), None);
             }

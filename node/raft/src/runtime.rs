@@ -1,5 +1,6 @@
-//! openraft on tokio, with dice that can be told where to start: election times are the one thing it leaves to chance, and a
-//! simulated run must come out the same twice.
+//! openraft's tokio runtime, with a seedable random number generator.
+//!
+//! Election timeouts are the only source of randomness in openraft, and simulations must be reproducible.
 
 use dcache_timers as timers;
 use openraft::{AsyncRuntime, OptionalSend, TokioRuntime};
@@ -10,15 +11,16 @@ thread_local! {
     static RNG_STATE: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// From now on this thread's dice follow from `seed`; before, from the system's.
+/// Seeds this thread's random number generator. Without this call, it is seeded from system entropy.
 pub fn seed(seed: u64) {
     RNG_STATE.set(Some(seed));
 }
 
+/// An [`AsyncRuntime`] that delegates to tokio and uses [`ThreadRng`].
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RaftRuntime;
 
-/// SplitMix64, from where this thread's dice are.
+/// A SplitMix64 generator with thread-local state.
 #[derive(Debug)]
 pub struct ThreadRng;
 
@@ -69,7 +71,8 @@ impl AsyncRuntime for RaftRuntime {
         TokioRuntime::sleep(duration)
     }
 
-    /// openraft uses it for a clock alone that neither heartbeats nor elections hang on here.
+    /// openraft uses this only for its tick timer. Heartbeats and elections do not depend on that timer here, so it may
+    /// fire late.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
         TokioRuntime::sleep_until(timers::unhurried(deadline))
     }

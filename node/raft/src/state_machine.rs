@@ -1,8 +1,9 @@
-//! What the log adds up to: applies entries to [`Metadata`], publishes it, and keeps snapshots of it.
+//! The Raft state machine: applies entries to [`Metadata`], publishes the result and stores snapshots.
 //!
-//! The state lives in memory. A snapshot is one file, `snapshot-<index>`: a line with a checksum, then JSON; written beside and
-//! renamed. The newest two are kept, and the log is kept far enough back for the older one, so that a node can do without
-//! the newest. After a restart the newest readable one is the beginning and the log does the rest.
+//! The state is held in memory. A snapshot is one file, `snapshot-<index>`, with a checksum line followed by JSON. It
+//! is written to a temporary file and then renamed. The two newest snapshots are kept, and the log reaches back to the
+//! older one, so a node can survive losing the newest. On restart, the newest readable snapshot is loaded and the log
+//! is replayed on top of it.
 
 use super::disk::{self, Disk};
 use super::wal::{StoreError, crc32};
@@ -18,17 +19,18 @@ use std::io::{self, Cursor};
 use std::sync::Arc;
 use tokio::sync::watch;
 
-/// Snapshot files kept.
+/// The number of snapshot files to retain.
 const SNAPSHOTS_KEPT: usize = 2;
 
-/// More changes than nodes that are gone can have agreed on without this one.
+/// The amount added to the epoch when recovering from a lost quorum. It exceeds the number of changes that the lost
+/// nodes can have committed without this one.
 const EPOCHS_AHEAD: u64 = 1_000_000;
 
 const HEADER: &str = "dcache-snapshot 1 ";
 
 type SnapshotMeta = openraft::SnapshotMeta<RaftId, RaftNode>;
 
-/// The state of one node. Clones share it.
+/// One node's state machine. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct StateMachine {
     inner: Arc<Mutex<Inner>>,
@@ -41,7 +43,7 @@ struct Inner {
     snapshots: Snapshots,
 }
 
-/// Content of a snapshot, on disk and between nodes.
+/// The content of a snapshot, both on disk and on the wire.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct AppliedState {
@@ -51,7 +53,7 @@ pub struct AppliedState {
 }
 
 impl AppliedState {
-    /// Reads a snapshot's JSON, and refuses what could not be acted on.
+    /// Parses a snapshot's JSON and validates its metadata.
     pub fn read(json: &[u8]) -> Result<AppliedState, String> {
         let state: AppliedState = serde_json::from_slice(json).map_err(|error| error.to_string())?;
         state.metadata.check()?;
@@ -65,7 +67,7 @@ impl AppliedState {
 }
 
 impl StateMachine {
-    /// Begins with the newest readable snapshot, or empty.
+    /// Loads the newest readable snapshot, or starts empty if there is none.
     pub fn open(disk: Arc<dyn Disk>) -> Result<StateMachine, StoreError> {
         let empty =
             AppliedState { applied: None, membership: LogMembership::default(), metadata: Arc::new(Metadata::empty()) };
@@ -79,8 +81,8 @@ impl StateMachine {
         self.inner.lock().published.subscribe()
     }
 
-    /// Applies what a log has behind the newest snapshot, and writes the result as the snapshot of `at`, where this node votes
-    /// alone.
+    /// Applies the `entries` that follow the newest snapshot, makes `me` the only voter, and writes the result as a
+    /// snapshot at `at`.
     pub fn write_alone(&self, entries: Vec<RaftEntry>, at: LogId, me: RaftId) -> io::Result<Arc<Metadata>> {
         let mut inner = self.inner.lock();
         for entry in entries {
@@ -90,24 +92,24 @@ impl StateMachine {
         }
         let membership = openraft::Membership::new(vec![BTreeSet::from([me])], None);
         (inner.state.applied, inner.state.membership) = (Some(at), LogMembership::new(Some(at), membership));
-        // Nodes that knew more than this one must not take it for older.
+        // Advance the epoch, so that nodes that had applied more changes do not treat this metadata as stale.
         Arc::make_mut(&mut inner.state.metadata).epoch.0 += EPOCHS_AHEAD;
         let json = serde_json::to_vec(&inner.state)?;
         Snapshots::write(&*inner.snapshots.disk, at.index, &json)?;
         Ok(inner.state.metadata.clone())
     }
 
-    /// Last entry the state has.
+    /// Returns the ID of the last applied entry.
     pub fn applied(&self) -> Option<LogId> {
         self.inner.lock().state.applied
     }
 }
 
-/// Snapshot files.
+/// The snapshot files on disk.
 #[derive(Clone, Debug)]
 pub struct Snapshots {
     disk: Arc<dyn Disk>,
-    /// The newest: what it is of, and its JSON.
+    /// The newest snapshot's metadata and JSON.
     newest: Option<(SnapshotMeta, Arc<Vec<u8>>)>,
 }
 
@@ -135,13 +137,13 @@ impl Snapshots {
         Ok((AppliedState::read(&json)?, json))
     }
 
-    /// The last entry that a snapshot on disk has.
+    /// Returns the index of the last entry covered by the newest snapshot on disk.
     pub fn newest_index(disk: &dyn Disk) -> io::Result<Option<u64>> {
         let newest = Snapshots::names(disk)?.pop();
         Ok(newest.and_then(|name| name.strip_prefix("snapshot-")?.parse().ok()))
     }
 
-    /// Oldest first; names have as many digits as any index.
+    /// Returns the snapshot file names, oldest first. Indexes are zero-padded, so the names sort in numeric order.
     fn names(disk: &dyn Disk) -> io::Result<Vec<String>> {
         let is_snapshot = |name: &String| {
             let digits = name.strip_prefix("snapshot-").unwrap_or_default();
@@ -152,7 +154,7 @@ impl Snapshots {
         Ok(names)
     }
 
-    /// Writes a snapshot and forgets old ones; may block.
+    /// Writes a snapshot and deletes old ones. May block.
     fn write(disk: &dyn Disk, index: u64, json: &[u8]) -> io::Result<()> {
         disk.replace(&format!("snapshot-{index:020}"), &[header(json).as_bytes(), json])?;
         let names = Snapshots::names(disk)?;
@@ -165,7 +167,7 @@ fn header(json: &[u8]) -> String {
 }
 
 impl StateMachine {
-    /// Makes `json`, the snapshot of `meta`, durable and the one that others are sent, unless a newer one is there.
+    /// Writes a snapshot durably. It becomes the one sent to other nodes, unless a newer one exists.
     async fn keep(&self, meta: SnapshotMeta, json: Vec<u8>) -> io::Result<()> {
         let json = Arc::new(json);
         let (disk, content) = (self.inner.lock().snapshots.disk.clone(), json.clone());
@@ -251,7 +253,7 @@ impl AppliedState {
     }
 }
 
-/// Writes the state of one moment as a snapshot while the log goes on.
+/// A snapshot builder. It holds a copy of the state, so entries can still be applied while it writes.
 pub struct Builder {
     state: AppliedState,
     machine: StateMachine,

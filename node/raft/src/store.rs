@@ -1,13 +1,15 @@
-//! Vote and log of one node: all of it in memory (a metadata log is small), and on disk as [`LogRecord`]s of a [`Wal`].
+//! Storage of a node's Raft vote and log entries.
+//!
+//! A metadata log is small, so all of it is held in memory. On disk, it is a [`Wal`] of [`LogRecord`]s.
 //!
 //! ```text
-//! log          what must not be lost: votes, entries, truncations, purges; synced before they are acknowledged
-//! committed    how far the log is agreed, as far as this node knew; a hint, so it is overwritten in place and never synced
+//! log          votes, entries, truncations and purges; synced before they are acknowledged
+//! committed    the last commit position known to this node; only a hint, so it is overwritten in place and never synced
 //! ```
 //!
-//! With the hint a restarted node has its metadata back before it hears from anyone; without it, it would wait for a leader. After
-//! a purge, which follows a snapshot, the log is written anew without what was purged. Files are written on tokio's blocking
-//! threads: a slow disk delays the log, not what else runs on its runtime. Snapshots are in `state_machine.rs`.
+//! The hint lets a restarted node restore its metadata without waiting for a leader. A purge follows a snapshot and
+//! rewrites the log without the purged entries. Files are written on tokio's blocking threads, so a slow disk delays
+//! the log but not other tasks on its runtime. Snapshots are in `state_machine.rs`.
 
 use super::disk::{self, Disk};
 use super::state_machine::Snapshots;
@@ -29,33 +31,34 @@ use tokio::time::Instant;
 const LOG: &str = "log";
 const HINT: &str = "committed";
 
-/// Bytes of the hint's file: a checksum and JSON with spaces behind it.
+/// The size of the hint file, which holds a checksum and JSON padded with spaces.
 const HINT_BYTES: usize = 256;
 
-/// One change of vote or log.
+/// One change to the vote or the log.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 enum LogRecord {
     Vote(Vote),
     Append(Vec<RaftEntry>),
-    /// Everything from this index on is gone.
+    /// Removes all entries from this index onwards.
     Truncate(u64),
-    /// Everything up to this id is gone: a snapshot has it.
+    /// Removes all entries up to and including this ID, because a snapshot covers them.
     Purge(LogId),
 }
 
-/// The log of one node. Clones share it.
+/// One node's log storage. Clones share the same state.
 #[derive(Clone, Debug)]
 pub struct LogStore {
     content: Arc<Mutex<Content>>,
-    /// LOCK: taken on blocking threads only, for one write; never together with `content`.
+    /// LOCK: held for a single write. Once the log is running, it is taken only on blocking threads and never together
+    /// with `content`.
     wal: Arc<Mutex<Wal>>,
     disk: Arc<dyn Disk>,
-    /// Nothing is purged before a snapshot that has it is on disk.
+    /// Whether a purge waits until a snapshot that covers the purged entries is on disk.
     awaits_snapshots: bool,
 }
 
-/// How long a snapshot may take to be written before the log gives up.
+/// Time that a purge waits for its snapshot to be written before it fails.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -69,7 +72,7 @@ struct Content {
 }
 
 impl LogStore {
-    /// Opens or makes the log.
+    /// Opens the log, creating it if necessary.
     pub fn open(disk: Arc<dyn Disk>) -> Result<LogStore, StoreError> {
         let mut content = Content::default();
         let wal = Wal::open(disk.clone(), LOG, |body| {
@@ -82,18 +85,20 @@ impl LogStore {
         Ok(LogStore { content, wal, disk, awaits_snapshots: false })
     }
 
-    /// For a log whose snapshots are in the same place. openraft installs a received snapshot and purges what it has at the same
-    /// time; a crash in between must not leave a log that begins after every snapshot.
+    /// Makes purges wait for their snapshot, which must be stored on the same disk.
+    ///
+    /// openraft installs a received snapshot and purges the entries it covers concurrently. A crash in between must not
+    /// leave a log that starts after the newest snapshot.
     pub fn awaiting_snapshots(self) -> LogStore {
         LogStore { awaits_snapshots: true, ..self }
     }
 
-    /// Writes the whole log anew: after a write that failed, what can be read of the file need not be on disk.
+    /// Rewrites the whole log. After a failed write, data that can be read from the file may not have reached the disk.
     pub fn rewrite(&self) -> io::Result<()> {
         self.replace(&self.content.lock().clone())
     }
 
-    /// Puts a log in the place of this one that has nothing but a vote, and begins behind `purged`.
+    /// Replaces the log with one that contains only `vote` and starts after `purged`.
     pub fn begin_after(&self, purged: LogId, vote: Vote) -> io::Result<()> {
         let content = Content { vote: Some(vote), purged: Some(purged), ..Content::default() };
         self.replace(&content)?;
@@ -106,7 +111,7 @@ impl LogStore {
         self.wal.lock().replace(bodies.iter().map(Vec::as_slice))
     }
 
-    /// All there is, agreed on or not.
+    /// Returns all entries, including uncommitted ones.
     pub fn entries(&self) -> Vec<RaftEntry> {
         self.content.lock().entries.values().cloned().collect()
     }
@@ -126,17 +131,17 @@ impl LogStore {
         Ok(())
     }
 
-    /// Whether it ever voted or heard a leader.
+    /// Returns `true` if this node has ever voted or accepted a leader.
     pub fn has_voted(&self) -> bool {
         self.content.lock().vote.is_some()
     }
 
-    /// What only a snapshot has.
+    /// Returns the ID of the last purged entry. Entries up to it exist only in a snapshot.
     pub fn purged(&self) -> Option<LogId> {
         self.content.lock().purged
     }
 
-    /// Makes a change on disk, then in memory.
+    /// Writes `record` to disk, then applies it in memory.
     async fn change(&self, record: LogRecord) -> io::Result<()> {
         let body = serde_json::to_vec(&record)?;
         self.on_disk(move |store| store.wal.lock().append(&body)).await?;
@@ -174,7 +179,8 @@ impl Content {
     fn append(&mut self, entries: Vec<RaftEntry>) -> Result<(), String> {
         for entry in entries {
             let index = entry.log_id.index;
-            // Invariant: no hole. (A log may begin anywhere and entries may be written again: openraft's own tests do both.)
+            // The log must have no gaps. It may start at any index and entries may be overwritten, because openraft's
+            // test suite does both.
             if self.last_index().is_some_and(|last| index > last + 1) {
                 return Err(format!("entry {index} does not follow entry {:?}", self.last_index()));
             }
@@ -183,7 +189,7 @@ impl Content {
         Ok(())
     }
 
-    /// The records that make this content.
+    /// Returns the records that recreate this content.
     fn records(&self) -> impl Iterator<Item = LogRecord> + '_ {
         let vote = self.vote.map(LogRecord::Vote);
         let purged = self.purged.map(LogRecord::Purge);
@@ -201,7 +207,8 @@ fn write_hint(disk: &dyn Disk, committed: Option<LogId>) -> io::Result<()> {
     disk.overwrite(HINT, &bytes)
 }
 
-/// `None` too when it was not written to its end: the leader will say.
+/// Parses the commit hint. Returns `None` if it is missing or torn, in which case the leader supplies the commit
+/// position.
 fn read_hint(bytes: &[u8]) -> Option<LogId> {
     let (sum, body) = bytes.get(..HINT_BYTES)?.split_first_chunk::<4>()?;
     (crc32(body) == u32::from_le_bytes(*sum)).then(|| serde_json::from_slice(body).ok())??

@@ -1,4 +1,4 @@
-//! The log against openraft's own suite for stores, and whole logs in one process that talk by function calls.
+//! Tests of the metadata log: openraft's storage test suite, and multi-node clusters over an in-process transport.
 
 use super::*;
 use dcache_cluster::placement::{Assignment, Candidate, place};
@@ -28,7 +28,7 @@ fn the_store_passes_openrafts_suite() {
     Suite::test_all(Fresh).expect("conforms");
 }
 
-/// What happens within this is not waited for longer; a busy machine may need much of it.
+/// The timeout for every wait. It is generous because the machine may be busy.
 const DEADLINE: Duration = Duration::from_secs(30);
 
 fn temporary() -> TempDir {
@@ -43,16 +43,16 @@ async fn in_time<T>(what: impl Future<Output = T>) -> T {
     tokio::time::timeout(DEADLINE, what).await.expect("in time")
 }
 
-/// Carries messages by function calls between the nodes that run and are not cut off.
+/// An in-process network that delivers messages between nodes that are running and not partitioned.
 #[derive(Default)]
 struct TestNetwork {
     running: Mutex<BTreeMap<NodeId, MetadataLog>>,
     cut: Mutex<BTreeSet<NodeId>>,
-    /// Who stands still: takes messages and answers none.
+    /// Stalled nodes. Messages to and from them time out.
     stalled: Mutex<BTreeSet<NodeId>>,
-    /// Who answers at a node's address, if not the node.
+    /// Address takeovers: messages for the key node are delivered to the value node.
     moved: Mutex<BTreeMap<NodeId, NodeId>>,
-    /// How long a node takes for each entry of the log.
+    /// The delay per appended entry for each slow node.
     slow: Mutex<BTreeMap<NodeId, Duration>>,
 }
 
@@ -96,7 +96,8 @@ fn files(dir: &Path) -> Arc<dyn Disk> {
     LogDirectory::open(dir).expect("opens")
 }
 
-/// A directory that may be full: nothing can be added then, and the last write is there in part.
+/// A disk that can simulate being full. While it is full, replacing a file fails, and an append writes half its data
+/// and fails.
 #[derive(Debug)]
 struct Full {
     files: Arc<LogDirectory>,
@@ -150,17 +151,17 @@ impl Disk for Full {
     }
 }
 
-/// Some nodes with a directory each.
+/// A test cluster in which each node has its own directory.
 struct Nodes {
     dirs: BTreeMap<NodeId, TempDir>,
     network: Arc<TestNetwork>,
-    /// Whose disks are full.
+    /// Each node's flag for simulating a full disk.
     full: BTreeMap<NodeId, Arc<AtomicBool>>,
     failure_timeout: FailureTimeout,
 }
 
 impl Nodes {
-    /// Nodes 1 to `count`; all vote.
+    /// Starts nodes 1 to `count` as voters.
     async fn voting(count: u64) -> Nodes {
         Nodes::voting_with(count, FailureTimeout::DEFAULT).await
     }
@@ -215,7 +216,7 @@ impl Nodes {
         self.network.running.lock()[&NodeId(id)].clone()
     }
 
-    /// The one that leads with a quorum.
+    /// Waits for a leader with a quorum and returns its ID.
     async fn leader(&self) -> u64 {
         let find = async {
             loop {
@@ -229,7 +230,7 @@ impl Nodes {
         in_time(find).await
     }
 
-    /// Proposes wherever the leader is.
+    /// Proposes `command` on the current leader, retrying until there is a result.
     async fn propose(&self, command: Command) -> Result<Epoch, ChangeRefused> {
         let commit = async {
             loop {
@@ -343,7 +344,7 @@ fn a_node_that_is_left_alone_goes_on_and_those_that_come_back_follow_it() {
         nodes.propose(set("b")).await.expect("it agrees with itself");
         nodes.log(1).add_learner(NodeId(4)).await.expect("agreed");
         nodes.sees(4, "b").await;
-        // It was not lost after all, and has the older log.
+        // Node 2 was not lost after all, and returns with an older log.
         nodes.start(2).await;
         nodes.log(1).add_learner(NodeId(2)).await.expect("agreed");
         nodes.sees(2, "b").await;
@@ -363,7 +364,7 @@ fn a_member_that_is_slow_receives_what_it_lacks_in_parts_that_it_can_take() {
         for number in 0..ENTRIES_KEPT - 5 {
             nodes.propose(set(&format!("a{number}"))).await.expect("two of three agree");
         }
-        // All of it takes longer than any message may.
+        // Sending the whole backlog in one append would exceed the append timeout.
         let each = FailureTimeout::DEFAULT.raft_append() / 10;
         nodes.network.slow.lock().insert(NodeId(slow), each);
         nodes.network.cut.lock().clear();
@@ -411,7 +412,7 @@ fn what_a_cut_off_leader_wrote_gives_way_to_what_the_others_agreed() {
         let nodes = Nodes::voting(3).await;
         let leader = nodes.leader().await;
         nodes.network.cut.lock().insert(NodeId(leader));
-        // Straight to openraft, past the check for a quorum.
+        // Write directly to openraft to bypass the quorum check.
         let raft = nodes.log(leader).raft;
         let lost =
             tokio::spawn(async move { raft.client_write(Stamped { at_unix_ms: 0, command: set("lost") }).await });
@@ -430,7 +431,7 @@ fn what_a_cut_off_leader_wrote_gives_way_to_what_the_others_agreed() {
 fn a_restarted_node_has_what_was_agreed_before_it_hears_from_anyone() {
     run(async {
         let nodes = Nodes::voting(3).await;
-        // Past a snapshot, so that both it and the log after it are needed.
+        // Write past a snapshot, so that recovery needs both the snapshot and the log.
         for number in 0..SNAPSHOT_INTERVAL + 5 {
             nodes.propose(set(&format!("n{number}"))).await.expect("agreed");
         }
@@ -489,7 +490,7 @@ fn a_new_node_does_not_answer_for_the_one_that_had_its_address() {
         nodes.add(9).await;
         nodes.network.moved.lock().insert(NodeId(gone), NodeId(9));
         nodes.network.cut.lock().insert(NodeId(other));
-        // With the newcomer's empty log counted for the lost one's there would be a quorum.
+        // The leader would keep its quorum if the new node responded on behalf of the stopped one.
         nodes.knows(leader, |known| !known.has_quorum()).await;
         assert!(!nodes.log(9).is_initialized().await);
         assert_eq!(nodes.log(9).leadership().borrow().leader, None);
@@ -592,7 +593,7 @@ fn the_largest_clusters_first_entry_reaches_everyone() {
             namespaces: Vec::new(),
             users: Default::default(),
         };
-        // Slow machines may see it agreed only after the first try was given up.
+        // On a slow machine, the first attempt may time out and commit anyway.
         let result = nodes.propose(form).await;
         assert!(matches!(result, Ok(Epoch(1)) | Err(ChangeRefused::AlreadyFormed)), "{result:?}");
         for id in 1..=3 {
@@ -611,7 +612,7 @@ fn a_voter_that_lacks_entries_unseats_no_leader_when_it_comes_back() {
         nodes.network.cut.lock().insert(NodeId(cut));
         nodes.propose(set("b")).await.expect("agreed");
         let term = nodes.log(leader).leadership().borrow().term;
-        // Which is longer than any voter waits before it would stand.
+        // Forgetting the leader takes longer than any election timeout.
         nodes.knows(cut, |known| known.leader.is_none()).await;
         nodes.network.cut.lock().clear();
         nodes.sees(cut, "b").await;

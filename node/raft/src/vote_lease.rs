@@ -1,12 +1,14 @@
-//! When a majority can last have confirmed a leader: what a new leader must know to tell when the leases granted before have
-//! run out, and what a voter must remember to not elect another too soon.
+//! Tracks the last time at which a majority may have confirmed a leader.
 //!
-//! Whoever confirmed an earlier leader to a majority is, by at least one voter, among those who elected the new one. Each of
-//! them says with its vote how long ago it last confirmed any. So the newest of these moments is later than every confirmation
-//! before, and every heartbeat that was answered by it.
+//! A new leader needs this time to know when the leases granted by its predecessors expire. A voter needs it to avoid
+//! electing another leader too soon.
 //!
-//! openraft's followers give no vote for a while after they heard their leader; a leader that was confirmed itself, and a voter
-//! that has started again, do not keep to that there: they do here.
+//! Any majority that confirmed an earlier leader shares at least one voter with the majority that elects a new one.
+//! Each voter reports with its vote how long ago it last confirmed a leader. The most recent of these times is
+//! therefore no earlier than any previous confirmation, or any node heartbeat that such a confirmation acknowledged.
+//!
+//! openraft's followers refuse to vote for a while after contact with their leader. openraft does not apply that rule
+//! to a recently confirmed leader or to a restarted voter, so this module does.
 
 use super::ELECTION;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -15,39 +17,42 @@ use std::time::Duration;
 use tokio::sync::{RwLock, RwLockReadGuard, RwLockWriteGuard};
 use tokio::time::Instant;
 
-/// What two clocks may differ by in a second, with some to spare.
+/// The allowance for clock drift between two nodes, in parts per thousand, including a safety margin.
 const DRIFT_PER_MILLE: u32 = 50;
 
-/// One voter's.
+/// One voter's record of leader confirmations.
 #[derive(Debug, Default)]
 pub struct VoteLease {
-    /// Shared while a leader is heard; alone while a vote is given or a confirmation begins.
+    /// Held for reading while handling an append from the leader, and for writing while voting or starting a
+    /// confirmation.
     lock: RwLock<()>,
     known: Mutex<KnownVotes>,
 }
 
 #[derive(Debug, Default)]
 struct KnownVotes {
-    /// The last time this node confirmed a leader, itself included.
+    /// The last time this node confirmed a leader, including itself.
     confirmed_at: Option<Instant>,
-    /// The term of the last votes for this node, and when the last of these voters had confirmed a leader.
+    /// The term of the latest votes for this node, and the most recent time at which any of those voters confirmed a
+    /// leader.
     votes: Option<(u64, Instant)>,
 }
 
 impl VoteLease {
-    /// A voter that starts again may have confirmed a leader until just now.
+    /// Creates the record. After a restart, it assumes that the voter confirmed a leader just now.
     pub fn new(is_restart: bool) -> VoteLease {
         let known = KnownVotes { confirmed_at: is_restart.then(Instant::now), votes: None };
         VoteLease { lock: RwLock::default(), known: Mutex::new(known) }
     }
 
-    /// This node, as leader, is about to ask whether it still leads.
+    /// Records that this node, as leader, is about to confirm its leadership with a quorum.
     pub async fn begin_confirmation(&self) {
         let _alone = self.lock.write().await;
         self.note_confirmed();
     }
 
-    /// To be held while a leader is heard; say [`VoteLease::note_confirmed`] before it is let go.
+    /// Returns a guard to hold while handling an append from the leader. Call [`VoteLease::note_confirmed`] before
+    /// dropping it.
     pub async fn leader_guard(&self) -> RwLockReadGuard<'_, ()> {
         self.lock.read().await
     }
@@ -61,14 +66,16 @@ impl VoteLease {
         self.known.lock().confirmed_at.is_none_or(|at| at.elapsed() > period)
     }
 
-    /// To be held while a vote is given, with how long ago a leader was confirmed here; none: too short a time ago.
+    /// Returns a guard to hold while voting, and the time since this node last confirmed a leader. Returns `None` if
+    /// that confirmation is too recent to allow a vote.
     pub async fn vote(&self) -> Option<(RwLockWriteGuard<'_, ()>, Option<Duration>)> {
         let alone = self.lock.write().await;
         let quiet = self.known.lock().confirmed_at.map(|at| at.elapsed());
         quiet.is_none_or(|quiet| quiet > ELECTION.1).then_some((alone, quiet))
     }
 
-    /// A voter elected this node, for that term, and last confirmed a leader so long ago; none: never.
+    /// Records a vote for this node in `term`. `quiet` is the time since the voter last confirmed a leader, or `None`
+    /// if it never has.
     pub fn note_vote(&self, term: u64, quiet: Option<Duration>) {
         let Some(quiet) = quiet.filter(|_| !is_broken(Rule::VotesCarryConfirmations)) else { return };
         let now = Instant::now();
@@ -80,8 +87,8 @@ impl VoteLease {
         };
     }
 
-    /// For how long, at least, no leader was confirmed by a majority, this node having just been elected for that term; none: it
-    /// is the first.
+    /// Returns a lower bound on the time since a majority last confirmed a leader, or `None` if none ever was. Call
+    /// this right after this node is elected in `term`.
     pub fn quiet(&self, term: u64) -> Option<Duration> {
         let known = self.known.lock();
         let of_others = known.votes.filter(|(of, _)| *of == term).map(|(_, at)| at);

@@ -1,4 +1,4 @@
-//! A file of records, one behind another, each synced before the next is begun. What a record says is its writer's business.
+//! A write-ahead log of opaque records. Each record is synced before the next one is written.
 //!
 //! ```text
 //! file     header, records
@@ -6,13 +6,14 @@
 //! record   u32 length | u32 crc32 of the length | u32 crc32 of the body | body          little-endian
 //! ```
 //!
-//! Since a record is on disk before the next is begun, a crash can leave at most the last one unfinished, cut off or without some
-//! of its sectors: that one was not acknowledged and is dropped. Damage anywhere else means that something acknowledged is lost, and the file is refused: a
-//! voter with a hole in its log would vote for what it does not know. The length has a checksum of its own because a wrong
-//! length would otherwise make the rest of the file look like one unfinished record.
+//! A crash can only leave the last record incomplete, either truncated or with missing sectors. That record was never
+//! acknowledged and is dropped. Corruption anywhere else means that acknowledged data is lost, so the file is rejected:
+//! a voter must not vote with a gap in its log. The length has its own checksum, because a corrupt length would
+//! otherwise make the rest of the file look like one incomplete record.
 //!
-//! After a write failed nobody knows what is on disk, and a second sync may say well what the first lost (Rebello et al., "Can
-//! Applications Recover from fsync Failures?", USENIX ATC 2020), so the file takes no more writes.
+//! After a failed write, the file rejects all further writes. Its state on disk is unknown, and a second sync may
+//! report success for data that the first one lost (Rebello et al., "Can Applications Recover from fsync Failures?",
+//! USENIX ATC 2020).
 
 use super::disk::Disk;
 use std::io;
@@ -23,28 +24,43 @@ const HEADER: &[u8] = b"dcache-log 1\n";
 
 const HEAD_BYTES: usize = 12;
 
-/// Largest body: the first entry of a cluster of 1000 nodes has some 400 KB.
+/// Maximum size of a record's body. The first entry of a 1000-node cluster is about 400 KB.
 const BODY_BYTES_MAX: usize = 64 << 20;
 
-/// Why a file of the metadata log cannot be read.
+/// An error from accessing a file of the metadata log.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
+    /// An I/O operation failed.
     #[error("{}: {source}", path.display())]
-    Io { path: PathBuf, source: io::Error },
+    Io {
+        /// The file or directory being accessed.
+        path: PathBuf,
+        /// The underlying error.
+        source: io::Error,
+    },
+    /// The file is corrupt.
     #[error(
         "{} is damaged at byte {at} ({why}); a node must not vote with part of its log: move its whole data directory away and let it join as a new node",
         path.display()
     )]
-    Damaged { path: PathBuf, at: usize, why: String },
+    Damaged {
+        /// The corrupt file.
+        path: PathBuf,
+        /// The byte offset of the corrupt record.
+        at: usize,
+        /// A description of the corruption.
+        why: String,
+    },
 }
 
 impl StoreError {
+    /// Returns a function that wraps an I/O error with `path`.
     pub fn io(path: &Path) -> impl Fn(io::Error) -> StoreError + '_ {
         |source| StoreError::Io { path: path.to_path_buf(), source }
     }
 }
 
-/// An open file, at its end.
+/// A write-ahead log that is open for appending.
 #[derive(Debug)]
 pub struct Wal {
     disk: Arc<dyn Disk>,
@@ -53,7 +69,7 @@ pub struct Wal {
 }
 
 impl Wal {
-    /// Opens the file, or makes it, and shows every record's body to `read` in order.
+    /// Opens or creates the file, and calls `read` with each record's body in order.
     pub fn open(
         disk: Arc<dyn Disk>,
         name: &'static str,
@@ -90,7 +106,7 @@ impl Wal {
         Ok(Wal { disk, name, is_broken: false })
     }
 
-    /// Writes one record; it is on disk when this returns.
+    /// Appends one record. It is durable when this returns.
     pub fn append(&mut self, body: &[u8]) -> io::Result<()> {
         self.change(|wal| {
             let mut record = Vec::with_capacity(HEAD_BYTES + body.len());
@@ -99,7 +115,7 @@ impl Wal {
         })
     }
 
-    /// Puts a file with only these records in the old one's place.
+    /// Atomically replaces the file with one that contains only `bodies`.
     pub fn replace<'a>(&mut self, bodies: impl IntoIterator<Item = &'a [u8]>) -> io::Result<()> {
         self.change(|wal| {
             let mut content = HEADER.to_vec();
@@ -131,11 +147,13 @@ fn push(body: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
     Ok(())
 }
 
-/// The least that a disk writes whole.
+/// The smallest unit that a disk writes atomically.
 const SECTOR_BYTES: usize = 512;
 
-/// Whether what begins at `at`, and is no record, is the last one with a sector of it missing: sectors reach the disk in any order, and
-/// one that did not is of zeros. A record that follows would mean that this one was acknowledged.
+/// Returns `true` if the invalid record at `at` is a torn final write.
+///
+/// Sectors can reach the disk in any order, and an unwritten sector reads as zeros. If a valid record follows, this one
+/// was acknowledged, so it is corrupt and not torn.
 fn is_torn(file: &[u8], at: usize) -> bool {
     let head = &file[at..file.len().min(at + HEAD_BYTES)];
     let starts = (at..at + head.len()).filter(|start| *start == at || start % SECTOR_BYTES == 0);
@@ -147,13 +165,13 @@ fn is_torn(file: &[u8], at: usize) -> bool {
     starts.into_iter().any(is_missing) && !(at + 1..file.len()).any(follows)
 }
 
-/// A record's body and what follows the record.
+/// A record's body and the bytes after the record.
 type BodyAndRest<'a> = (&'a [u8], &'a [u8]);
 
-/// The first record; `None` at the end of the file and at an unfinished last record.
+/// Parses the first record in `bytes`. Returns `None` at the end of the file or for an incomplete last record.
 fn next_record(bytes: &[u8]) -> Result<Option<BodyAndRest<'_>>, String> {
     let Some((head, rest)) = bytes.split_at_checked(HEAD_BYTES) else { return Ok(None) };
-    // Some file systems make a file longer before they write what is in it.
+    // Some file systems extend a file before writing its data, which leaves zeros after a crash.
     if bytes.iter().all(|byte| *byte == 0) {
         return Ok(None);
     }
@@ -169,7 +187,7 @@ fn next_record(bytes: &[u8]) -> Result<Option<BodyAndRest<'_>>, String> {
     Ok(Some((body, after)))
 }
 
-/// CRC-32 (IEEE 802.3), as in gzip.
+/// Computes the CRC-32 (IEEE 802.3) of `bytes`, as used by gzip.
 pub fn crc32(bytes: &[u8]) -> u32 {
     crc32fast::hash(bytes)
 }
@@ -195,7 +213,7 @@ mod tests {
         Wal::open(disk, "log", read)
     }
 
-    /// A file of [`BODIES`] and where each record ends.
+    /// Writes a log that contains [`BODIES`]. Returns its content and the end offset of each record.
     fn written(path: &Path) -> (Vec<u8>, Vec<usize>) {
         let mut wal = open(path, |_| Ok(())).expect("opens");
         let ends = BODIES.iter().map(|body| {
@@ -262,7 +280,7 @@ mod tests {
         let dir = dir();
         let path = path(&dir);
         let mut wal = open(&path, |_| Ok(())).expect("opens");
-        // The third record's head is in the second sector, its body goes on into the fourth.
+        // The third record's header is in the second sector, and its body extends into the fourth.
         let bodies_written = [vec![1; 400], vec![2; 200], vec![3; 1000]];
         bodies_written.iter().for_each(|body| wal.append(body).expect("writes"));
         let whole = fs::read(&path).expect("reads");

@@ -1,8 +1,9 @@
-//! The checksum of files and payloads: CRC-64 with Jones's polynomial, reflected, from 0. Eight bytes at a time, each by a table of its own.
+//! The checksum of RDB files and `DUMP` payloads: CRC-64/Jones, reflected, with initial value 0. It is computed with
+//! slicing-by-8.
 
 const POLYNOMIAL: u64 = 0x95ac_9329_ac4b_c9b5;
 
-/// The first is of one byte; each next one is of a byte that one more zero byte follows.
+/// Lookup tables for slicing-by-8. `TABLES[n][b]` is the CRC of byte `b` followed by `n` zero bytes.
 static TABLES: [[u64; 256]; 8] = {
     let mut tables = [[0; 256]; 8];
     let mut index = 0;
@@ -28,7 +29,7 @@ static TABLES: [[u64; 256]; 8] = {
     tables
 };
 
-/// Goes on from the checksum of the bytes before; of none it is 0.
+/// Extends the checksum `before` with `bytes`. Pass 0 to start a new checksum.
 pub fn checksum(before: u64, bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
     let crc = words.iter().fold(before, |crc, word| {

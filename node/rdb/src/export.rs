@@ -1,16 +1,18 @@
-//! Writes a file of all that a cluster answers: requests out, replies in, bytes of the file out. Whoever drives it sends the requests and
-//! keeps the bytes, a command or a node.
+//! Exports a cluster's keys to an RDB file by issuing Redis commands.
+//!
+//! [`Export`] is a state machine that does no I/O. Its driver, either the CLI or a node, sends the requests, passes
+//! back the replies and stores the file's bytes.
 //!
 //! ```text
-//! libraries ─► for each database: SCAN ─► MEMORY USAGE of the page's keys ─► DUMP and PEXPIRETIME of as many as fit ─► file
+//! libraries ─► for each database: SCAN ─► MEMORY USAGE of the page's keys ─► DUMP and PEXPIRETIME in batches ─► file
 //! ```
 //!
-//! Memory is that of a page of names and of one batch of values, or of the largest value. Each value is as it was when it was asked for, but
-//! for large collections, which are read in parts ([`large`]).
+//! Memory use is bounded by one page of key names plus one batch of values, or the largest value. Each value is
+//! captured as of its request, except for large collections, which are read in chunks (see [`large`]).
 //!
-//! Servers end when a file that they load has a key twice. A scan shows one twice while a table of its slot is parted, shortly after the
-//! first time, so names are remembered for a while. It also does when partitions move to other nodes, or shows keys not at all: the driver has
-//! to look whether any did, and then to begin anew.
+//! Redis aborts if it loads a file with a duplicate key. When a slot's table splits, a scan can repeat a key shortly
+//! after first returning it, so recent names are remembered. If partitions move during the scan, keys can also be
+//! repeated or missed. The driver must detect that and restart the export.
 
 mod large;
 
@@ -21,27 +23,31 @@ use super::{Interruption, RdbKind, RdbVersion, types};
 use dcache_protocol::resp::value::{Value, owned_args};
 use std::collections::{BTreeMap, HashSet, VecDeque};
 
-/// Names asked for at once.
+/// The number of key names requested per `SCAN`.
 const PAGE: usize = 1000;
 
-/// Values asked for at once.
+/// The limits on keys and bytes in one batch of `DUMP` requests.
 const BATCH_KEYS: usize = 500;
 const BATCH_BYTES: u64 = 8 << 20;
 
-/// Names that are remembered: several times what a table of a slot has when it is parted.
+/// The number of recent key names remembered for deduplication. It is several times the size at which a slot's table
+/// splits.
 const REMEMBERED: usize = 16 << 10;
 
-/// Libraries of functions, and their bytes.
+/// The limits on the number and total size of function libraries.
 const LIBRARIES_MAX: usize = 1 << 16;
 const LIBRARY_BYTES_MAX: usize = 512 << 20;
 
-/// What goes into a file.
+/// The selection of data to export.
 #[derive(Clone, Debug)]
 pub struct ExportFilter {
+    /// The databases to export, in order.
     pub databases: Vec<u16>,
+    /// A glob pattern that keys must match, or `None` for all keys.
     pub pattern: Option<Vec<u8>>,
+    /// Whether to include function libraries.
     pub has_libraries: bool,
-    /// None: the lowest that holds all there is.
+    /// The RDB version to write. If `None`, Redis 7.0's is used, or Redis 7.4's if the data requires it.
     pub version: Option<RdbVersion>,
 }
 
@@ -55,40 +61,45 @@ enum ExportPhase {
     End,
 }
 
-/// Requests of one database, which are answered in their order.
+/// A pipeline of requests for one database. The replies must be returned in the same order.
 #[derive(Debug, PartialEq, Eq)]
 pub struct RequestBatch {
+    /// The database in which to run the requests.
     pub database: u16,
+    /// The requests, each as a list of arguments.
     pub requests: Vec<Vec<Vec<u8>>>,
 }
 
+/// An export in progress.
 #[derive(Debug)]
 pub struct Export {
     wanted: ExportFilter,
     writer: FileWriter,
     at: ExportPhase,
-    /// Which of the databases.
+    /// The index of the current database in `wanted.databases`.
     index: usize,
-    /// None: the database is through.
+    /// The `SCAN` cursor, or `None` once the current database has been fully scanned.
     cursor: Option<Vec<u8>>,
-    /// Names of the last page whose values are still to be asked for.
+    /// Keys from the last page whose sizes have not been fetched yet.
     page: Vec<Vec<u8>>,
-    /// The same, with about how many bytes they have.
+    /// Keys whose values have not been requested yet, with their approximate sizes in bytes.
     sized: VecDeque<(Vec<u8>, u64)>,
-    /// Those whose values were asked for last.
+    /// The keys in the most recent `DUMP` batch.
     requested: Vec<Vec<u8>>,
-    /// The one that is being read in parts.
+    /// The large collection that is being read in chunks.
     large: Option<LargeExport>,
     seen: HashSet<Vec<u8>>,
     seen_in_order: VecDeque<Vec<u8>>,
+    /// The number of keys written so far.
     pub keys: u64,
-    /// Keys of which something has no place in the version asked for, by what that is.
+    /// The number of keys that were exported incompletely, by the feature that the target version lacks.
     pub partly: BTreeMap<&'static str, u64>,
 }
 
 const FIELD_EXPIRY: &str = "expiry of fields";
 
 impl Export {
+    /// Creates an export of the data that `wanted` selects.
     pub fn new(wanted: ExportFilter) -> Export {
         let writer = match wanted.version {
             Some(version) => FileWriter::new(version),
@@ -111,14 +122,16 @@ impl Export {
         }
     }
 
-    /// All that databases have, for somebody who cannot change the first bytes at the end: they tell the version of Redis 7, whatever comes.
-    /// Redis 7.4 and later read hashes whose fields expire all the same; other servers say that they do not.
+    /// Creates an export of everything in `databases`, for a driver that cannot rewrite the file's header at the end.
+    ///
+    /// The header always declares Redis 7.0's version. Redis 7.4 and later still load hashes with field TTLs from such
+    /// a file, and other servers report an error.
     pub fn streamed(databases: Vec<u16>) -> Export {
         let wanted = ExportFilter { databases, pattern: None, has_libraries: true, version: None };
         Export { writer: FileWriter::new(RdbVersion::REDIS_7), ..Export::new(wanted) }
     }
 
-    /// What is to be asked next; none at the end.
+    /// Returns the next requests to send, or `None` when the export is complete.
     pub fn next_batch(&mut self) -> Option<RequestBatch> {
         if self.at == ExportPhase::Libraries {
             return Some(RequestBatch { database: 0, requests: vec![owned_args(&[b"FUNCTION", b"DUMP"])] });
@@ -182,7 +195,7 @@ impl Export {
             .collect()
     }
 
-    /// Takes the replies to what was asked last. The error says why there can be no whole file.
+    /// Processes the replies to the last batch. An error means that the file cannot be completed.
     pub fn take_replies(&mut self, replies: Vec<Value>) -> Result<(), String> {
         if let Some(Value::Error(text)) = replies.iter().find(|reply| matches!(reply, Value::Error(_))) {
             return Err(text.clone());
@@ -208,7 +221,7 @@ impl Export {
                 }
             }
             ExportPhase::Sizes => {
-                // None: it is gone.
+                // A null reply means that the key no longer exists.
                 let sizes = replies.iter().map(|size| size.as_integer().map(|size| size.unsigned_abs()));
                 let sized = self.page.drain(..).zip(sizes);
                 self.sized.extend(sized.filter_map(|(key, size)| Some((key, size?))));
@@ -220,7 +233,7 @@ impl Export {
                         [Value::Bulk(payload), Value::Integer(at @ -1..)] => {
                             self.put(key, payload, u64::try_from(*at).ok())?;
                         }
-                        // It is gone by now.
+                        // The key no longer exists.
                         [Value::Null, _] | [_, Value::Integer(_)] => {}
                         _ => return Err(strange()),
                     }
@@ -237,7 +250,7 @@ impl Export {
         match large.take_replies(replies)? {
             ExportedPart::More => self.large = Some(large),
             ExportedPart::Gone => {}
-            // It is the only one of its batch.
+            // A size of `BATCH_BYTES` gives the key a batch of its own.
             ExportedPart::ByDump => self.sized.push_front((large.key, BATCH_BYTES)),
             ExportedPart::Whole { written, expires_at_ms } => {
                 let database = u64::from(self.wanted.databases[self.index]);
@@ -250,14 +263,15 @@ impl Export {
         Ok(())
     }
 
-    /// Fields that expire stay for good in files of old versions.
+    /// Counts a key that loses its field TTLs because the target version does not support them.
     fn note_expiries(&mut self, has_expiring_fields: bool) {
         if has_expiring_fields && self.target() < RdbVersion::REDIS_7_4 {
             *self.partly.entry(FIELD_EXPIRY).or_default() += 1;
         }
     }
 
-    /// Leaves out names of the page that came last. Called between two steps.
+    /// Removes the keys that `is_wanted` rejects from the most recent page. Call it between `take_replies` and
+    /// `next_batch`.
     pub fn keep(&mut self, is_wanted: impl Fn(u16, &[u8]) -> bool) {
         let Some(&database) = self.wanted.databases.get(self.index) else { return };
         self.page.retain(|key| is_wanted(database, key));
@@ -300,19 +314,20 @@ impl Export {
         Ok(())
     }
 
-    /// What is to be written behind what was taken before.
+    /// Returns the file's bytes produced since the last call.
     pub fn take_bytes(&mut self) -> Vec<u8> {
         self.writer.take()
     }
 
-    /// The end of the file, and what has to stand at its beginning instead of what was written there, if that has changed.
+    /// Returns the file's final bytes and, if the version had to be raised, a header to write over the start of the
+    /// file.
     pub fn finish(self) -> (Vec<u8>, Option<Vec<u8>>) {
         let head = self.writer.raised_head();
         (self.writer.finish(), head)
     }
 }
 
-/// A value in forms of another version.
+/// Re-encodes a value for the `target` version.
 fn rewritten(body: &[u8], version: RdbVersion, target: RdbVersion) -> Result<EncodedValue, &'static str> {
     let why = |stop| if let Interruption::Bad(why) = stop { why } else { "it ends too soon" };
     let mut reader = PayloadReader::new(body, version)?;

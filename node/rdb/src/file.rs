@@ -1,75 +1,87 @@
-//! Reads a file, or what a server sends its replicas: bytes in, as they come, records out.
+//! An incremental reader for RDB files, including those that a server streams to its replicas.
 //!
-//! A key is told first, then its elements one by one, then its end. Between two keys a reader can be left and taken up again later, by a
-//! [`Bookmark`].
+//! The reader yields each key, then its elements one at a time, then an end marker. Reading can be stopped between two
+//! keys and resumed later from a [`Bookmark`].
 
 use super::bytes::UnreadBytes;
 use super::value::{Element, ReadStep, Templates, ValueReader, skip_of_module};
 use super::{Interruption, Parsed, RdbKind, RdbVersion, checksum, codes};
 use std::fmt;
 
-/// A string comes in parts of this length, if it is longer and not compressed.
+/// The chunk size for uncompressed strings. Longer strings are yielded as several elements.
 const PART_BYTES: u64 = 1 << 20;
 
-/// Most names of fields that hashes of a file share.
+/// Maximum total size of a file's hash templates, which are lists of field names shared between hashes.
 const TEMPLATE_BYTES_MAX: usize = 64 << 20;
 
+/// An item read from an RDB file.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Record {
-    /// Something about the file, by name.
+    /// An auxiliary field with information about the file.
     Note {
+        /// The field's name, such as `redis-ver`.
         name: Vec<u8>,
+        /// The field's value.
         value: Vec<u8>,
     },
-    /// The code of a library of functions.
+    /// The source code of a function library.
     Library(Vec<u8>),
+    /// The start of a key. Its elements follow.
     Key(KeyRecord),
-    /// Of the key before.
+    /// An element of the current key.
     Element(Element),
-    /// The key is whole. What of it has no place in dcache.
+    /// The end of the current key.
     KeyEnd {
+        /// The part of the value that was dropped because dcache does not support it, if any.
         lost: Option<&'static str>,
     },
-    /// The file is whole.
+    /// The end of the file, with the result of verifying its checksum.
     End(Checksum),
 }
 
+/// A key's name and metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyRecord {
+    /// The key's database.
     pub database: u64,
+    /// The key's name.
     pub name: Vec<u8>,
-    /// In Unix ms.
+    /// The expiry time in Unix milliseconds, if any.
     pub expires_at_ms: Option<u64>,
-    /// Told by servers that evict keys by their use.
+    /// Access information, which servers with an LRU or LFU eviction policy write.
     pub used: Option<LastUse>,
-    /// The error names what dcache does not have.
+    /// The value's type, or a description of it if dcache does not support it.
     pub kind: Result<RdbKind, &'static str>,
 }
 
-/// How a key was used last.
+/// A key's access information.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LastUse {
+    /// The key's idle time in seconds.
     SecondsAgo(u64),
-    /// As `OBJECT FREQ` tells.
+    /// The key's access frequency, as returned by `OBJECT FREQ`.
     Frequency(u8),
 }
 
+/// The result of verifying a file's checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Checksum {
+    /// The checksum matches.
     Right,
-    /// What was read is not what was written.
+    /// The checksum does not match, so the file is corrupt.
     Wrong,
-    /// The server was told to write none.
+    /// The file was written without a checksum.
     None,
 }
 
-/// Why a file cannot be read on.
+/// An error that prevents further reading of a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
-    /// From the file's beginning: where the record begins that is wrong.
+    /// The byte offset in the file at which the invalid record starts.
     pub at: u64,
+    /// A description of the problem.
     pub why: String,
-    /// The file may be whole, but is none that can be read.
+    /// Whether the error is in the header, so the file may be intact but in an unsupported format.
     pub is_foreign: bool,
 }
 
@@ -79,13 +91,16 @@ impl fmt::Display for Damage {
     }
 }
 
-/// Where reading can go on.
+/// A position between two keys from which reading can resume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Bookmark {
-    /// From the file's beginning.
+    /// The byte offset in the file.
     pub at: u64,
+    /// The file's RDB version.
     pub version: RdbVersion,
+    /// The database selected at this position.
     pub database: u64,
+    /// The checksum of all bytes before this position.
     pub checksum: u64,
 }
 
@@ -95,29 +110,29 @@ enum ReaderState {
     /// Between two records.
     Between,
     Value(Box<ValueReader>),
-    /// In what a module wrote beside keys.
+    /// Inside a module's auxiliary data.
     Module,
     End,
 }
 
-/// Reads a file.
+/// An incremental RDB file reader.
 #[derive(Debug)]
 pub struct FileReader {
-    /// Bytes that came and are not read yet, from `read` on.
+    /// The input buffer. Bytes from index `read` onwards have not been parsed yet.
     received: Vec<u8>,
     read: usize,
-    /// Where those begin in the file.
+    /// The file offset of the first unparsed byte.
     at: u64,
     checksum: u64,
     version: RdbVersion,
     state: ReaderState,
     database: u64,
-    /// Of the next key.
+    /// The expiry time of the next key.
     expires_at_ms: Option<u64>,
     used: Option<LastUse>,
     templates: Templates,
     template_bytes: usize,
-    /// Where the key begins that is being read.
+    /// The file offset at which the current key starts.
     key_at: u64,
 }
 
@@ -128,6 +143,7 @@ impl Default for FileReader {
 }
 
 impl FileReader {
+    /// Creates a reader positioned at the start of a file.
     pub fn new() -> FileReader {
         FileReader {
             received: Vec::new(),
@@ -145,35 +161,36 @@ impl FileReader {
         }
     }
 
-    /// Goes on at a bookmark: the next bytes are those from there on.
+    /// Creates a reader that resumes at a bookmark. The caller must feed the file's bytes from `from.at` onwards.
     pub fn resume(from: Bookmark) -> FileReader {
         let Bookmark { at, version, database, checksum } = from;
         FileReader { at, version, database, checksum, state: ReaderState::Between, ..FileReader::new() }
     }
 
-    /// Takes the next bytes of the file.
+    /// Appends the next bytes of the file to the input buffer.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.received.drain(..self.read);
         self.read = 0;
         self.received.extend_from_slice(bytes);
     }
 
-    /// How many bytes of the file are read.
+    /// Returns the number of bytes of the file that have been parsed.
     pub fn position(&self) -> u64 {
         self.at
     }
 
-    /// Whether the file's end was read.
+    /// Returns `true` if the end-of-file marker has been read.
     pub fn is_over(&self) -> bool {
         matches!(self.state, ReaderState::End)
     }
 
-    /// Known once the first record came.
+    /// Returns the file's RDB version. Valid only after the first record has been read.
     pub fn version(&self) -> RdbVersion {
         self.version
     }
 
-    /// None inside a key, and where later keys need what stands before them.
+    /// Returns a bookmark for the current position. Returns `None` inside a key, or if later keys may depend on earlier
+    /// hash templates.
     pub fn bookmark(&self) -> Option<Bookmark> {
         let is_between =
             matches!(self.state, ReaderState::Between) && self.expires_at_ms.is_none() && self.used.is_none();
@@ -181,7 +198,7 @@ impl FileReader {
         (is_between && self.templates.is_empty()).then_some(Bookmark { at, version, database, checksum })
     }
 
-    /// The next record; none: more bytes are needed, or the file has ended.
+    /// Returns the next record, or `None` if more input is needed or the file has ended.
     pub fn next_record(&mut self) -> Result<Option<Record>, Damage> {
         while !matches!(self.state, ReaderState::End) {
             let mut received = std::mem::take(&mut self.received);
@@ -204,7 +221,7 @@ impl FileReader {
         Ok(None)
     }
 
-    /// To be asked where the file ends: whether that is its end.
+    /// Checks that the file was complete. Call this when the input ends.
     pub fn finish(&self) -> Result<(), Damage> {
         match self.state {
             ReaderState::End => Ok(()),
@@ -254,7 +271,7 @@ impl FileReader {
         }
     }
 
-    /// What stands between two keys, or the head of a key.
+    /// Reads one opcode record or the start of a key.
     fn record(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<Option<Record>> {
         let is_valkey = self.version.is_valkey();
         match rest.byte()? {
@@ -276,7 +293,7 @@ impl FileReader {
             codes::FREQUENCY => self.used = Some(LastUse::Frequency(rest.byte()?)),
             codes::MODULE => {
                 rest.length()?;
-                // Two numbers, each behind what it is: when it was written.
+                // Skip the `when` field: its type opcode and its value.
                 rest.skip_lengths(2)?;
                 self.state = ReaderState::Module;
             }
@@ -320,7 +337,7 @@ impl FileReader {
     }
 
     fn end(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<Option<Record>> {
-        // Before Redis 2.6 there was none.
+        // Files from before Redis 2.6 have no checksum.
         let written = if self.version.0 < 5 { 0 } else { rest.word()? };
         let computed = checksum(self.checksum, &[codes::END]);
         self.state = ReaderState::End;
@@ -354,7 +371,7 @@ fn magic(rest: &mut UnreadBytes<'_>) -> Parsed<RdbVersion> {
     }
 }
 
-/// Skips what modules noted on the key behind it.
+/// Skips the module metadata that precedes a key.
 pub(super) fn skip_key_notes(rest: &mut UnreadBytes<'_>) -> Parsed<()> {
     for _ in 0..rest.length()? {
         rest.bytes(4)?;

@@ -1,17 +1,17 @@
-//! Redis's own format of data, RDB: files of a whole server, and single values as `DUMP` tells them.
+//! Reader and writer for RDB, the Redis data format: whole-server files and single-value `DUMP` payloads.
 //!
 //! ```text
 //! file      version │ record …, end │ CRC-64                      [`file::FileReader`], [`write::FileWriter`]
-//! record    database │ key with its expiry, type and value │ library │ notes
+//! record    database │ key with its expiry, type and value │ library │ auxiliary fields
 //! payload   type │ value │ version u16 │ CRC-64                   [`payload`]
-//! value     lengths, texts, and packed blocks of them              [`value::ValueReader`], [`write::ValueWriter`]
+//! value     lengths, strings and packed blocks                     [`value::ValueReader`], [`write::ValueWriter`]
 //! ```
 //!
-//! Nothing here does I/O: bytes go in, elements of values come out one at a time, however large a value is. What is read may be
-//! anything: each length is checked against what is there. Read is all that Redis writes from 5 to 8.12, Valkey from 7.2 to 10, and
-//! KeyDB. Written are plain forms, in the lowest version that holds a value.
+//! This crate does no I/O. Readers take bytes and yield one element at a time, regardless of the value's size. Input is
+//! untrusted, so every length is checked against the available data. The readers support Redis 5 to 8.12, Valkey 7.2 to
+//! 10 and KeyDB. The writers use plain encodings and the lowest version that can represent a value.
 //!
-//! Left out: compressing, and what a value becomes in memory.
+//! This crate does not compress data or build in-memory values.
 
 mod bytes;
 mod checksum;
@@ -30,19 +30,25 @@ pub use checksum::checksum;
 
 use std::fmt;
 
-/// What a value is to commands.
+/// The data type of a value, regardless of its encoding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum RdbKind {
+    /// A string.
     String,
+    /// A list.
     List,
+    /// A set.
     Set,
+    /// A sorted set.
     SortedSet,
+    /// A hash.
     Hash,
+    /// A stream.
     Stream,
 }
 
 impl RdbKind {
-    /// As `TYPE` answers.
+    /// Returns the type's name, as `TYPE` reports it.
     pub fn name(self) -> &'static str {
         match self {
             RdbKind::String => "string",
@@ -55,19 +61,22 @@ impl RdbKind {
     }
 }
 
-/// The ID of a stream's entry.
+/// The ID of a stream entry.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Id {
+    /// The timestamp part, in milliseconds.
     pub ms: u64,
+    /// The sequence number within the millisecond.
     pub sequence: u64,
 }
 
 impl Id {
+    /// Creates an ID from its two parts.
     pub fn new(ms: u64, sequence: u64) -> Id {
         Id { ms, sequence }
     }
 
-    /// As it is where IDs are compared as bytes.
+    /// Returns the ID in big-endian form, which sorts correctly as bytes.
     fn raw(self) -> [u8; 16] {
         (u128::from(self.ms) << 64 | u128::from(self.sequence)).to_be_bytes()
     }
@@ -78,27 +87,30 @@ impl Id {
     }
 }
 
-/// The version of a file or payload. Redis and Valkey count apart: what is 80 or more is Valkey's.
+/// The RDB version of a file or payload. Redis and Valkey number their versions separately, and 80 and above are
+/// Valkey's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RdbVersion(pub u16);
 
 impl RdbVersion {
-    /// Of Redis 5 and 6.
+    /// The version written by Redis 5 and 6.
     pub const REDIS_5: RdbVersion = RdbVersion(9);
-    /// Of Redis 7.0. Valkey and all later ones of Redis read it too.
+    /// The version written by Redis 7.0. Valkey and all later Redis releases can read it.
     pub const REDIS_7: RdbVersion = RdbVersion(10);
-    /// Of Redis 7.4, the first whose hashes have fields that expire.
+    /// The version written by Redis 7.4, the first Redis release with hash field TTLs.
     pub const REDIS_7_4: RdbVersion = RdbVersion(12);
-    /// Of Valkey 9, the first whose hashes have such fields.
+    /// The version written by Valkey 9, the first Valkey release with hash field TTLs.
     pub const VALKEY_9: RdbVersion = RdbVersion(80);
-    /// The newest that are known.
+    /// The newest supported versions.
     const REDIS_NEWEST: RdbVersion = RdbVersion(17);
     const VALKEY_NEWEST: RdbVersion = RdbVersion(82);
 
+    /// Returns `true` if this is one of Valkey's version numbers.
     pub fn is_valkey(self) -> bool {
         self >= RdbVersion::VALKEY_9
     }
 
+    /// Returns `true` if this version is not newer than the newest supported one.
     pub fn is_known(self) -> bool {
         self <= if self.is_valkey() { RdbVersion::VALKEY_NEWEST } else { RdbVersion::REDIS_NEWEST }
     }
@@ -111,24 +123,24 @@ impl fmt::Display for RdbVersion {
     }
 }
 
-/// One step of reading.
+/// The result of one parsing step.
 pub(crate) type Parsed<T> = Result<T, Interruption>;
 
-/// Why reading does not go on here.
+/// The reason why parsing stopped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Interruption {
-    /// At least this many bytes more are needed.
+    /// At least this many more bytes are needed.
     More(u64),
-    /// What is there is wrong.
+    /// The input is invalid.
     Bad(&'static str),
 }
 
-/// Bytes that should be whole.
+/// Turns a request for more bytes into the error `why`. Use it for input that must already be complete.
 pub(crate) fn whole<T>(parsed: Parsed<T>, why: &'static str) -> Parsed<T> {
     parsed.map_err(|stop| if let Interruption::More(_) = stop { Interruption::Bad(why) } else { stop })
 }
 
-/// Types of values, by their first byte.
+/// The type bytes of values.
 pub(crate) mod types {
     pub const STRING: u8 = 0;
     pub const LIST: u8 = 1;
@@ -144,21 +156,21 @@ pub(crate) mod types {
     pub const SORTED_SET_ZIPLIST: u8 = 12;
     pub const HASH_ZIPLIST: u8 = 13;
     pub const LIST_OF_ZIPLISTS: u8 = 14;
-    /// Of Redis 5.
+    /// Added in Redis 5.
     pub const STREAM: u8 = 15;
     pub const HASH_PACKED: u8 = 16;
     pub const SORTED_SET_PACKED: u8 = 17;
     pub const LIST_PACKED: u8 = 18;
-    /// Of Redis 7.0.
+    /// Added in Redis 7.0.
     pub const STREAM_WITH_COUNTS: u8 = 19;
     pub const SET_PACKED: u8 = 20;
-    /// Of Redis 7.2.
+    /// Added in Redis 7.2.
     pub const STREAM_WITH_ACTIVITY: u8 = 21;
     pub const HASH_WITH_EXPIRIES: u8 = 24;
     pub const HASH_WITH_EXPIRIES_PACKED: u8 = 25;
-    /// Of Redis 8.6.
+    /// Added in Redis 8.6.
     pub const STREAM_WITH_PRODUCERS: u8 = 26;
-    /// Of Redis 8.8.
+    /// Added in Redis 8.8.
     pub const STREAM_WITH_REFUSED: u8 = 27;
     pub const ARRAY: u8 = 28;
     pub const HASH_TEMPLATE_PACKED: u8 = 29;
@@ -167,17 +179,17 @@ pub(crate) mod types {
     pub const HASH_TEMPLATE_REF: u8 = 32;
     pub const SET_WITH_EXPIRIES_PACKED: u8 = 34;
     pub const SET_WITH_EXPIRIES: u8 = 35;
-    /// Valkey gives three of Redis's numbers to others.
+    /// Valkey reuses some of Redis's type numbers with a different meaning.
     pub const VALKEY_HASH_WITH_EXPIRIES: u8 = 22;
     pub const VALKEY_HASH_OF_PATHS: u8 = 23;
 }
 
-/// What stands before a record that is no key, by its first byte.
+/// The opcodes of records other than keys.
 pub(crate) mod codes {
     pub const NEVER_EVICTED: u8 = 241;
-    /// Of Redis. Valkey's file does not have it.
+    /// Used only by Redis, not by Valkey.
     pub const HASH_TEMPLATE: u8 = 242;
-    /// Of Redis: notes of modules on the next key. Of Valkey: slots that were being moved there.
+    /// In Redis, module metadata for the next key. In Valkey, slots that were being imported.
     pub const KEY_NOTES: u8 = 243;
     pub const SLOT_SIZES: u8 = 244;
     pub const LIBRARY: u8 = 245;

@@ -1,14 +1,15 @@
-//! Blocks in which servers keep small collections, and write them as they are. One is read an element at a time, so it takes no more
-//! memory than it has bytes.
+//! The packed encodings of small collections, which servers write to RDB unchanged.
+//!
+//! A block is decoded one element at a time, so it needs no more memory than its encoded size.
 //!
 //! ```text
 //!   listpack   bytes u32 │ elements u16 │ element … │ 0xff
-//!     element  form, and what of a length or number fits │ the rest │ length of both, for reading backwards
-//!   ziplist    bytes u32 │ tail u32 │ elements u16 │ element … │ 0xff                       of Redis 6 and KeyDB
-//!     element  length of the one before: u8, or 254 and u32 │ form │ the rest
-//!   zipmap     entries u8 │ name, value … │ 0xff                                            of Redis 2
-//!     text     length: u8, or 254 and u32 │ of a value: how many unused bytes follow it │ bytes
-//!   integers   width u32 │ count u32 │ number …
+//!     element  encoding, with the first bits of a length or number │ data │ length of both, for reading backwards
+//!   ziplist    bytes u32 │ tail u32 │ elements u16 │ element … │ 0xff                       Redis 6 and KeyDB
+//!     element  length of the previous element: u8, or 254 and u32 │ encoding │ data
+//!   zipmap     entries u8 │ name, value … │ 0xff                                            Redis 2
+//!     string   length: u8, or 254 and u32 │ for a value: the number of unused bytes after it │ bytes
+//!   intset     width u32 │ count u32 │ number …
 //! ```
 
 use super::bytes::UnreadBytes;
@@ -26,13 +27,13 @@ pub enum PackedFormat {
     Integers,
 }
 
-/// A block that is being read.
+/// A reader for one packed block.
 #[derive(Debug)]
 pub struct Pack {
     form: PackedFormat,
     bytes: Vec<u8>,
     at: usize,
-    /// Elements so far.
+    /// The number of elements read so far.
     count: u64,
 }
 
@@ -47,7 +48,7 @@ impl Pack {
         Pack { form, bytes, at: head, count: 0 }
     }
 
-    /// The next element; none at the end.
+    /// Returns the next element, or `None` at the end of the block.
     pub fn next(&mut self) -> Parsed<Option<Vec<u8>>> {
         let Some(bytes) = self.bytes.get(self.at..) else {
             return Err(Interruption::Bad("a packed block has no head"));
@@ -68,7 +69,7 @@ impl Pack {
         Ok(element)
     }
 
-    /// An element that has to be there.
+    /// Returns the next element. Fails at the end of the block.
     pub fn text(&mut self) -> Parsed<Vec<u8>> {
         self.next()?.ok_or(Interruption::Bad("a packed block has too few elements"))
     }
@@ -108,7 +109,7 @@ fn listpack(rest: &mut UnreadBytes<'_>) -> Parsed<Option<Vec<u8>>> {
     Ok(Some(element))
 }
 
-/// A number of so many bytes, little endian.
+/// Reads a signed little-endian integer of `width` bytes.
 fn signed(rest: &mut UnreadBytes<'_>, width: u64) -> Parsed<i64> {
     let bytes = rest.bytes(width)?;
     let is_negative = bytes.last().is_some_and(|last| last & 0x80 != 0);
@@ -160,7 +161,7 @@ fn integer(rest: &mut UnreadBytes<'_>, width: u8) -> Parsed<Option<Vec<u8>>> {
     }
 }
 
-/// Bytes that the length of an element takes behind it.
+/// Returns the size of the backward length field that follows a listpack element of `length` bytes.
 fn back_bytes(length: usize) -> usize {
     match length {
         0..=127 => 1,
@@ -171,11 +172,11 @@ fn back_bytes(length: usize) -> usize {
     }
 }
 
-/// A listpack that is being written.
+/// A listpack builder.
 #[derive(Debug)]
 pub struct PackWriter {
     bytes: Vec<u8>,
-    /// Elements.
+    /// The number of elements written.
     pub count: usize,
 }
 
@@ -214,7 +215,8 @@ impl PackWriter {
         self.bytes.extend_from_slice(form);
         self.bytes.extend_from_slice(rest);
         let length = form.len() + rest.len();
-        // Seven bits a byte; all but the first say that there is one before them.
+        // The backward length has seven bits per byte. The high bit is set on all but the first, to show that another
+        // byte precedes it.
         let last = back_bytes(length) - 1;
         for index in (0..=last).rev() {
             let more = if index == last { 0 } else { 0x80 };
@@ -223,12 +225,12 @@ impl PackWriter {
         self.count += 1;
     }
 
-    /// So far, with its head.
+    /// Returns the current size in bytes, including the header.
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// Adds the elements of another one.
+    /// Appends all elements of `other`.
     pub fn append(&mut self, other: &PackWriter) {
         self.bytes.extend_from_slice(&other.bytes[HEAD..]);
         self.count += other.count;
@@ -238,7 +240,7 @@ impl PackWriter {
         self.bytes.push(END);
         let length = self.bytes.len() as u32;
         self.bytes[..4].copy_from_slice(&length.to_le_bytes());
-        // Of more elements than the head can say, a reader counts them.
+        // The count saturates at `u16::MAX`, which means that a reader must count the elements itself.
         let count = u16::try_from(self.count).unwrap_or(u16::MAX);
         self.bytes[4..HEAD].copy_from_slice(&count.to_le_bytes());
         self.bytes
@@ -265,7 +267,7 @@ mod tests {
         assert!((0..pack.len()).all(|length| elements(PackedFormat::Listpack, &pack[..length]).is_err()));
     }
 
-    /// By the description of the format: no server at hand writes these two any more.
+    /// The test data is built from the format descriptions, because no available server still writes these encodings.
     #[test]
     fn ziplists_and_zipmaps_are_read() {
         let long = vec![b'x'; 300];

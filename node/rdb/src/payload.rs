@@ -1,21 +1,21 @@
-//! Payloads of `DUMP`: one value by itself, or libraries of functions, with a version and a checksum behind.
+//! `DUMP` payloads: a single value or a set of function libraries, followed by a version and a checksum.
 
 use super::bytes::{UnreadBytes, put_text};
 use super::value::{Element, ReadStep, Templates, ValueReader};
 use super::write::EncodedValue;
 use super::{Interruption, Parsed, RdbKind, RdbVersion, checksum, codes, whole};
 
-/// The version and the checksum.
+/// The size of the footer: a 2-byte version and an 8-byte checksum.
 const FOOT: usize = 10;
 
-/// Puts the foot behind a value or libraries.
+/// Appends the footer, which is the version and the checksum, to the payload body in `out`.
 pub fn seal(out: &mut Vec<u8>, version: RdbVersion) {
     out.extend_from_slice(&version.0.to_le_bytes());
     let crc = checksum(0, out);
     out.extend_from_slice(&crc.to_le_bytes());
 }
 
-/// As Redis 7 reads it, if the value can be told so.
+/// Builds a `DUMP` payload. It uses Redis 7.0's version unless the value requires a newer one.
 pub fn of_value(written: EncodedValue) -> Vec<u8> {
     let EncodedValue { number, mut value, version } = written;
     value.reserve(1 + FOOT);
@@ -24,7 +24,7 @@ pub fn of_value(written: EncodedValue) -> Vec<u8> {
     value
 }
 
-/// What stands before the foot, if that fits it. The error is what is wrong with the foot.
+/// Verifies a payload's checksum and version, and returns its body and version.
 pub fn body_of(payload: &[u8]) -> Result<(&[u8], RdbVersion), String> {
     let wrong = || "DUMP payload version or checksum are wrong".to_string();
     let (body, foot) =
@@ -41,7 +41,7 @@ pub fn body_of(payload: &[u8]) -> Result<(&[u8], RdbVersion), String> {
     }
 }
 
-/// Reads a value that is there as a whole.
+/// A reader for a complete `DUMP` payload.
 #[derive(Debug)]
 pub struct PayloadReader<'a> {
     rest: UnreadBytes<'a>,
@@ -49,7 +49,7 @@ pub struct PayloadReader<'a> {
 }
 
 impl<'a> PayloadReader<'a> {
-    /// Of what [`body_of`] found.
+    /// Creates a reader for a body returned by [`body_of`].
     pub fn new(body: &'a [u8], version: RdbVersion) -> Result<PayloadReader<'a>, &'static str> {
         let (mut number, mut rest) = body.split_first().ok_or("there is no value")?;
         if *number == codes::KEY_NOTES && !version.is_valkey() {
@@ -60,12 +60,12 @@ impl<'a> PayloadReader<'a> {
         Ok(PayloadReader { rest: UnreadBytes(rest), value: ValueReader::new(*number, version, u64::MAX)? })
     }
 
-    /// None: dcache has no such values.
+    /// Returns the value's type, or `None` if dcache does not support it.
     pub fn kind(&self) -> Option<RdbKind> {
         self.value.kind
     }
 
-    /// The next element; none at the end, behind which nothing may stand.
+    /// Returns the next element, or `None` at the end of the value. Fails if data follows the value.
     pub fn next_element(&mut self) -> Parsed<Option<Element>> {
         let templates = Templates::new();
         loop {
@@ -83,7 +83,7 @@ fn why(stop: Interruption) -> &'static str {
     if let Interruption::Bad(why) = stop { why } else { "a value ends too soon" }
 }
 
-/// What `FUNCTION DUMP` answers.
+/// Builds the `FUNCTION DUMP` payload from the source code of each library.
 pub fn of_libraries<'a>(codes_of: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     let mut out = Vec::new();
     for code in codes_of {
@@ -94,8 +94,10 @@ pub fn of_libraries<'a>(codes_of: impl Iterator<Item = &'a [u8]>) -> Vec<u8> {
     out
 }
 
-/// The codes of libraries in what `FUNCTION RESTORE` is given, if there are at most so many libraries and bytes. The error is a
-/// reply's text.
+/// Extracts the source code of each library from a `FUNCTION RESTORE` payload.
+///
+/// Fails if there are more than `libraries_max` libraries or `bytes_max` bytes. The error is the text for the client's
+/// reply.
 pub fn libraries_of(payload: &[u8], libraries_max: usize, bytes_max: usize) -> Result<Vec<Vec<u8>>, String> {
     let (body, _) = body_of(payload)?;
     let (mut rest, mut found, mut bytes) = (UnreadBytes(body), Vec::new(), 0);

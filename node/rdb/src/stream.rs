@@ -1,18 +1,19 @@
-//! Streams, as servers write them: entries in blocks of neighbours, what is known of those that are gone, and groups.
+//! The RDB encoding of streams: blocks of consecutive entries, stream metadata and consumer groups.
 //!
 //! ```text
 //!   stream     count │ block … │ length │ last ID │ first ID │ highest deleted ID │ entries added │ count │ group … │ producers
-//!   block      ID that its entries' count from │ listpack
-//!   listpack   live │ deleted │ count │ name … │ 0 │ entry …
-//!   entry      flags │ ms │ sequence │ values of those names, or count │ name │ value …  │ elements of this entry
-//!   group      name │ last ID │ entries read │ count │ pending … │ count │ consumer … │ count │ ID of whom nobody has it …
+//!   block      base ID for its entries │ listpack
+//!   listpack   live │ deleted │ count │ field name … │ 0 │ entry …
+//!   entry      flags │ ms │ sequence │ values for the block's fields, or count │ name │ value … │ element count of this entry
+//!   group      name │ last ID │ entries read │ count │ pending … │ count │ consumer … │ count │ unassigned pending ID …
 //!   pending    ID │ delivered ms │ deliveries
 //!   consumer   name │ seen ms │ active ms │ count │ pending ID …
-//!   producers  2 settings │ count │ (name │ count │ (its ID │ ID) …) … │ 2 counts
+//!   producers  2 settings │ count │ (name │ count │ (producer's ID │ entry ID) …) … │ 2 counts
 //! ```
 //!
-//! Redis 5 has neither what stands between the last ID and the groups nor entries read; Redis 7.2 and later have when a consumer was active,
-//! 8.6 producers, and 8.8 entries that consumers gave back. Written is what 7.0 writes, or Redis 5 where counts are not known.
+//! Redis 5 lacks the first ID, the highest deleted ID, entries added and entries read. Redis 7.2 added the consumer's
+//! active time, 8.6 added producers, and 8.8 added pending entries that consumers have released. The writer uses the
+//! Redis 7.0 format, or the Redis 5 format if the counts are unknown.
 
 use super::bytes::{UnreadBytes, put_length, put_text};
 use super::pack::{Pack, PackWriter, PackedFormat};
@@ -20,17 +21,18 @@ use super::value::{Element, ReadStep, StreamCounts, lost};
 use super::{Id, Interruption, Parsed, types};
 use std::collections::BTreeMap;
 
-/// Flags of an entry.
+/// Entry flags.
 const DELETED: i64 = 1;
 const SAME_NAMES: i64 = 2;
 
-/// Stands for a number or a moment that is not known.
+/// The marker for an unknown count or timestamp.
 const UNKNOWN: u64 = u64::MAX;
 
-/// Has entries that consumers gave back, in a group that has no consumer. They are pending as before, and can be claimed.
+/// The consumer that is created to own released entries in a group without consumers. The entries stay pending and can
+/// be claimed.
 const PLACEHOLDER_CONSUMER: &[u8] = b"nobody";
 
-/// A block of entries that is being read.
+/// A reader for one block of stream entries.
 #[derive(Debug)]
 struct StreamBlock {
     first: Id,
@@ -39,7 +41,7 @@ struct StreamBlock {
     begins: bool,
 }
 
-/// What comes next.
+/// The part of the stream to read next.
 #[derive(Debug)]
 enum StreamPhase {
     Start,
@@ -63,9 +65,9 @@ pub struct StreamReader {
     number: u8,
     at: StreamPhase,
     block: Option<StreamBlock>,
-    /// Of the group: when, and how often, entries were delivered that no consumer has claimed yet.
+    /// The delivery time and count of the current group's pending entries that have not been matched to a consumer yet.
     deliveries: BTreeMap<Id, (u64, u64)>,
-    /// Whether the group has a consumer.
+    /// Whether the current group has a consumer.
     has_consumer: bool,
     has_producers: bool,
 }
@@ -111,7 +113,8 @@ impl StreamReader {
         })
     }
 
-    /// What comes after this step, and what it tells. Changes nothing before it has all bytes it needs.
+    /// Reads one step and returns the next phase and any element. Changes no state unless all the bytes it needs are
+    /// available.
     fn next(&mut self, rest: &mut UnreadBytes<'_>) -> Parsed<(StreamPhase, Option<Element>)> {
         let number = self.number;
         let next = match self.at {
@@ -263,10 +266,11 @@ fn entry(block: &mut StreamBlock) -> Parsed<ReadStep> {
     Ok(ReadStep::Element(Element::Entry { id, begins, fields }))
 }
 
-/// A block of this many bytes gets no more entries.
+/// The size in bytes at which a block is closed and a new one started.
 const BLOCK_BYTES_MAX: usize = 1 << 20;
 
-/// Entries of one block that is being written. They count from the first, and have its names where theirs are the same.
+/// A builder for one block of entries. IDs are stored relative to the first entry, and field names are omitted if they
+/// match the first entry's.
 #[derive(Debug)]
 struct BlockWriter {
     first: Id,
@@ -306,7 +310,7 @@ impl BlockWriter {
     }
 }
 
-/// A group that is being written. All that is pending stands before its consumers.
+/// A buffered consumer group. RDB stores all of a group's pending entries before its consumers.
 #[derive(Debug)]
 struct GroupWriter {
     head: Vec<u8>,
@@ -314,13 +318,14 @@ struct GroupWriter {
     consumers: Vec<(Vec<u8>, u64, Vec<Id>)>,
 }
 
-/// A stream that is being written: entries, its state, then groups, each with its consumers, each with what is pending for it.
+/// A stream encoder. It must receive the entries, then the state, then each group followed by its consumers, and each
+/// consumer followed by its pending entries.
 #[derive(Debug, Default)]
 pub struct StreamWriter {
     blocks: u64,
     length: u64,
     first_id: Id,
-    /// What stands behind the number of blocks.
+    /// The encoded bytes that follow the block count.
     out: Vec<u8>,
     block: Option<BlockWriter>,
     has_counts: bool,
@@ -328,7 +333,7 @@ pub struct StreamWriter {
 }
 
 impl StreamWriter {
-    /// About how many there are so far.
+    /// Returns the approximate size in bytes so far.
     pub fn bytes(&self) -> usize {
         self.out.len() + self.block.as_ref().map_or(0, |block| block.entries.bytes())
     }
@@ -357,7 +362,8 @@ impl StreamWriter {
         }
     }
 
-    /// Comes once, behind all entries. Without counts it is a stream of Redis 5.
+    /// Writes the stream's metadata. Must be called once, after all entries. Without `counts`, the Redis 5 format is
+    /// used.
     pub fn state(&mut self, last_id: Id, counts: Option<StreamCounts>) {
         self.end_block();
         put_length(self.length, &mut self.out);
@@ -395,7 +401,7 @@ impl StreamWriter {
         }
     }
 
-    /// The type's number and the value.
+    /// Returns the type byte and the encoded value.
     pub fn finish(self) -> (u8, Vec<u8>) {
         let number = if self.has_counts { types::STREAM_WITH_COUNTS } else { types::STREAM };
         let mut out = Vec::with_capacity(self.out.len() + 16);

@@ -1,4 +1,4 @@
-//! What is written is read again, however the bytes come; what is damaged is told and does no harm.
+//! Tests that RDB data round-trips in any chunking, and that corrupt input is reported without a panic.
 
 #![allow(clippy::unwrap_used)]
 
@@ -12,7 +12,7 @@ use dcache_protocol::resp::value::Value;
 use proptest::collection::vec;
 use proptest::prelude::*;
 
-/// All records of a file that comes in pieces, and how it ended.
+/// Feeds a file to a reader in chunks of `chunk` bytes. Returns its records and any error.
 fn records(bytes: &[u8], chunk: usize) -> (Vec<Record>, Result<(), String>) {
     let (mut reader, mut found) = (FileReader::new(), Vec::new());
     for chunk in bytes.chunks(chunk) {
@@ -61,7 +61,7 @@ fn stream() -> impl Strategy<Value = Vec<Element>> {
                 let name = number.to_string().into_bytes();
                 elements.push(Element::Consumer { name, seen_ms, active_ms: Some(seen_ms) });
                 for (index, (ms, delivered_ms, count)) in pending.into_iter().enumerate() {
-                    // An entry is pending for one of them.
+                    // Make the IDs unique, because an entry is pending for only one consumer.
                     let id = Id::new(ms, (10 * number + index) as u64);
                     elements.push(Element::Pending { id, delivered_ms, count });
                 }
@@ -71,7 +71,7 @@ fn stream() -> impl Strategy<Value = Vec<Element>> {
     })
 }
 
-/// A value as a server may have it: its kind and elements.
+/// Generates a valid value as its type and elements.
 fn value() -> impl Strategy<Value = (RdbKind, Vec<Element>)> {
     let expiry = any::<Option<u32>>().prop_map(|at| at.map(u64::from));
     let field = (text(), text(), expiry);
@@ -104,7 +104,7 @@ proptest! {
             read.push(element);
         }
         prop_assert_eq!(read, elements);
-        // Cut, or with a byte changed, it may be another value, but is no end of the program.
+        // Every truncation of the body must fail with an error, not a panic.
         for cut in 0..body.len() {
             let mut reader = PayloadReader::new(&body[..cut], version);
             prop_assert!(reader.as_mut().map_or(true, |reader| loop {
@@ -204,7 +204,7 @@ fn long_strings_come_in_parts() {
     assert!(parts.concat() == long);
 }
 
-/// By the description of the formats: these forms are of servers that are old, or not released yet.
+/// The test data is built from the format descriptions, because these encodings come from old or unreleased servers.
 #[test]
 fn forms_of_other_releases_are_read() {
     let elements = |number: u8, version: RdbVersion, value: &[u8]| {
@@ -241,7 +241,8 @@ fn forms_of_other_releases_are_read() {
     let member = [Element::Member(b"a".to_vec())];
     assert_eq!(elements(types::SET_WITH_EXPIRIES_PACKED, redis, &[&soonest, &listpack[..]].concat()), member);
     assert_eq!(elements(types::SET_WITH_EXPIRIES, redis, &[&soonest, &b"\x01\x01\x01a"[..]].concat()), member);
-    // Names come along in a block or one by one; the block of values begins with the number of the names.
+    // Inline field names are stored as a listpack or individually. The listpack of values starts with the template's
+    // ID.
     let names = b"\x01\x01\x04name";
     let values = b"\x0b\0\0\0\0\0\0\x07\x01\x05\x01\xff";
     assert_eq!(
@@ -254,7 +255,7 @@ fn forms_of_other_releases_are_read() {
 #[test]
 fn what_a_file_says_beside_its_keys_is_passed_over() {
     let mut file = b"REDIS0017\xfa\x03ctm\xc0\x05\xfb\x01\x00\xf4\x01\x01\x00\xf2\x07\x01\x04name".to_vec();
-    // What a module wrote beside keys, then three keys: one whose names of fields were told, one of a module, and an array.
+    // A module's auxiliary data, then two keys: a hash that uses the template, and a module value.
     file.extend(b"\xf7\x81\0\0\0\0\0\0\0\x01\x02\x02\x05\x01x\x02\x03\x00");
     file.extend(b"\xfd\x02\0\0\0\xf8\x09\xf1\xf3\x01meta\x02\x05\x00\x20\x01h\x07\x01v");
     file.extend(b"\xf9\x08\x07\x01m\x09\x04\0\0\0\0\0\0\0\0\x01\x05\x00");
@@ -318,7 +319,7 @@ fn a_file_may_turn_out_to_need_a_higher_version() {
     }
 }
 
-/// A server of a few strings, of which each page shows the last one of the page before again.
+/// Simulates a server with a few strings, where each `SCAN` page repeats the last key of the previous page.
 #[test]
 fn a_file_has_what_was_answered_and_no_key_twice() {
     let payload = |text: &str| of_value(written(RdbKind::String, RdbVersion::REDIS_7, &[Element::Text(text.into())]));
@@ -336,7 +337,7 @@ fn a_file_has_what_was_answered_and_no_key_twice() {
                     let next = if page == 3 { "0".into() } else { (page + 1).to_string() };
                     Value::Array(vec![Value::Bulk(next.into_bytes()), Value::Array(names.into())])
                 }
-                // The first is gone when its size is asked for, the second when its value is.
+                // Key 0 is deleted before its size is fetched, and key 1 before its value is.
                 "MEMORY" if word(2) == "0" => Value::Null,
                 "MEMORY" => Value::Integer(5 << 20),
                 "DUMP" if word(1) == "1" => Value::Null,
@@ -383,7 +384,7 @@ fn large_collections_are_read_in_parts() {
             ["LRANGE", _, "0", "1"] => array(&["a", "a"]),
             ["LRANGE", _, "2", "3"] => array(&["b"]),
             ["LRANGE", ..] => array(&[]),
-            // A scan may show something twice.
+            // A scan may return an element twice.
             ["SSCAN", _, "0", "COUNT", "2"] => page("9", &["a", "b"]),
             ["SSCAN", _, "9", ..] => page("0", &["b", "c"]),
             ["HSCAN", _, "0", ..] => page("5", &["f", "v", "g", "v"]),

@@ -1,9 +1,10 @@
-//! Reads one value, an element at a time, from bytes that may still be coming.
+//! An incremental reader for one RDB value, which yields an element at a time.
 //!
-//! Each step takes the bytes of one thing: a length, an element, or a packed block, of which the next steps take elements. A step that lacks
-//! bytes has taken none, and is done again once there are more. So memory is that of the longest element or block, not of the value.
+//! Each step consumes a length, an element or a packed block. Later steps yield the elements of that block. A step that
+//! needs more input consumes nothing and can be retried. Memory use is therefore bounded by the largest element or
+//! block, not by the whole value.
 //!
-//! Left out: whether a set has a member twice, which only a set can tell; and what is in the values of modules, which are skipped.
+//! The reader does not detect duplicate set members, which would require building the set. Module values are skipped.
 
 use super::bytes::UnreadBytes;
 use super::pack::{Pack, PackedFormat};
@@ -11,69 +12,121 @@ use super::stream::StreamReader;
 use super::{Id, Interruption, Parsed, RdbKind, RdbVersion, types};
 use std::collections::BTreeMap;
 
-/// A part of a value.
+/// One element of a value.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Element {
-    /// A string, or the next part of one.
+    /// A string, or the next chunk of one.
     Text(Vec<u8>),
-    /// Of a list.
+    /// A list item.
     Item(Vec<u8>),
-    /// Of a set.
+    /// A set member.
     Member(Vec<u8>),
-    /// Of a sorted set.
-    Scored { member: Vec<u8>, score: f64 },
-    /// Of a hash; the expiry in Unix ms.
-    Field { field: Vec<u8>, value: Vec<u8>, expires_at_ms: Option<u64> },
-    /// Of a stream. `begins`: the first of a packed block.
-    Entry { id: Id, begins: bool, fields: Vec<(Vec<u8>, Vec<u8>)> },
-    /// What a stream knows beside its entries. Redis 5 has no counts.
-    State { last_id: Id, counts: Option<StreamCounts> },
-    /// Of a stream. None read: not known.
-    Group { name: Vec<u8>, last_delivered: Id, entries_read: Option<u64> },
-    /// Of the group before it. Moments are in Unix ms; none: not known.
-    Consumer { name: Vec<u8>, seen_ms: u64, active_ms: Option<u64> },
-    /// An entry that the consumer before it got and has not confirmed.
-    Pending { id: Id, delivered_ms: u64, count: u64 },
+    /// A sorted set member.
+    Scored {
+        /// The member.
+        member: Vec<u8>,
+        /// The member's score, which is never NaN.
+        score: f64,
+    },
+    /// A hash field.
+    Field {
+        /// The field's name.
+        field: Vec<u8>,
+        /// The field's value.
+        value: Vec<u8>,
+        /// The field's expiry time in Unix milliseconds, if any.
+        expires_at_ms: Option<u64>,
+    },
+    /// A stream entry.
+    Entry {
+        /// The entry's ID.
+        id: Id,
+        /// Whether the entry is the first in a packed block.
+        begins: bool,
+        /// The entry's field names and values.
+        fields: Vec<(Vec<u8>, Vec<u8>)>,
+    },
+    /// A stream's metadata, which follows its entries.
+    State {
+        /// The last ID that the stream generated.
+        last_id: Id,
+        /// The stream's counters. `None` in the Redis 5 format.
+        counts: Option<StreamCounts>,
+    },
+    /// A stream's consumer group.
+    Group {
+        /// The group's name.
+        name: Vec<u8>,
+        /// The ID of the last entry delivered to the group.
+        last_delivered: Id,
+        /// The number of entries that the group has read, or `None` if unknown.
+        entries_read: Option<u64>,
+    },
+    /// A consumer in the preceding group.
+    Consumer {
+        /// The consumer's name.
+        name: Vec<u8>,
+        /// Time of the consumer's last attempted interaction, in Unix milliseconds.
+        seen_ms: u64,
+        /// Time of the consumer's last successful interaction in Unix milliseconds, or `None` if unknown.
+        active_ms: Option<u64>,
+    },
+    /// An entry that was delivered to the preceding consumer and has not been acknowledged.
+    Pending {
+        /// The entry's ID.
+        id: Id,
+        /// Time of the last delivery, in Unix milliseconds.
+        delivered_ms: u64,
+        /// The number of deliveries.
+        count: u64,
+    },
 }
 
+/// The stream counters that Redis 7.0 added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StreamCounts {
+    /// The highest ID deleted from the stream.
     pub max_deleted_id: Id,
+    /// The number of entries ever added to the stream.
     pub entries_added: u64,
 }
 
-/// What a step came to.
+/// The result of one reading step.
 #[derive(Debug, PartialEq)]
 pub enum ReadStep {
+    /// The step produced an element.
     Element(Element),
-    /// Nothing that is told.
+    /// The step made progress but produced no element.
     Silent,
+    /// The value is complete.
     End,
 }
 
-/// Names of fields that hashes of a file share, by number.
+/// A file's hash templates by ID. Each is a list of field names shared between hashes.
 pub type Templates = BTreeMap<u64, Vec<Vec<u8>>>;
 
-/// What of a value cannot come along.
+/// Descriptions of the parts of a value that are dropped because dcache does not support them.
 pub mod lost {
+    /// The TTLs of set members.
     pub const MEMBER_EXPIRY: &str = "expiry of a set's members";
+    /// The IDs with which a stream deduplicates entries from its producers.
     pub const PRODUCERS: &str = "IDs by which a stream tells repeated entries of producers";
 }
 
-/// What the elements of a value are.
+/// The layout of a collection's elements.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ElementKind {
     Item,
     Member,
-    /// In blocks the expiry is behind the member, elsewhere before it.
+    /// A set member with an expiry time. The time follows the member in a packed block and precedes it otherwise.
     MemberExpiring,
     Scored,
-    /// The score as a text with a length of its own.
+    /// A sorted set member whose score is stored as length-prefixed text.
     ScoredText,
     Field,
-    /// The same places as of members.
+    /// A hash field with an expiry time. The time follows the value in a packed block and precedes the field otherwise.
     FieldExpiring,
-    /// The expiry behind the value, as a word.
+    /// A hash field in Valkey's format, with a 64-bit expiry time after the value.
     FieldExpiringOfValkey,
 }
 
@@ -87,19 +140,19 @@ enum ValueLayout {
         left: Option<u64>,
         soonest_ms: u64,
     },
-    /// One block. None: it is still to be read.
+    /// A single packed block. `pack` is `None` until the block has been read.
     Packed {
         of: ElementKind,
         form: PackedFormat,
         pack: Option<Pack>,
     },
-    /// A list in several blocks.
+    /// A list stored as several packed blocks (a quicklist).
     Blocks {
         form: PackedFormat,
         left: Option<u64>,
         pack: Option<Pack>,
     },
-    /// A hash whose names stand elsewhere; values come from a block, or each by itself.
+    /// A hash whose field names come from a template. Its values are stored in a packed block or individually.
     Template {
         of: u8,
         names: Option<std::vec::IntoIter<Vec<u8>>>,
@@ -112,26 +165,26 @@ enum ValueLayout {
     Array {
         left: Option<u64>,
     },
-    /// Fields that are left of a path are before the paths that are left.
+    /// Valkey's path hash. `fields` counts the unread fields of the current path, and `left` counts the paths after it.
     Paths {
         left: Option<u64>,
         fields: u64,
     },
 }
 
-/// Reads a value.
+/// An incremental reader for one value.
 #[derive(Debug)]
 pub struct ValueReader {
-    /// None: dcache has no such values, and the reader only finds their end.
+    /// The value's type. If `None`, dcache does not support the type and the reader only skips the value.
     pub kind: Option<RdbKind>,
     shape: ValueLayout,
-    /// Strings that are longer come in parts of this length.
+    /// The chunk size for strings. Longer strings are yielded as several elements.
     part_bytes: u64,
     lost: Option<&'static str>,
 }
 
 impl ValueReader {
-    /// By the type's number. The error says what cannot be read, nor skipped.
+    /// Creates a reader for the type byte `number`. Fails if the type can be neither read nor skipped.
     pub fn new(number: u8, version: RdbVersion, part_bytes: u64) -> Result<ValueReader, &'static str> {
         let plain = |kind| ValueLayout::Plain { of: kind, left: None, soonest_ms: 0 };
         let packed = |kind, form| ValueLayout::Packed { of: kind, form, pack: None };
@@ -188,7 +241,7 @@ impl ValueReader {
         ValueReader { kind: None, shape, part_bytes: 0, lost: None }
     }
 
-    /// What a value is that dcache has no like of.
+    /// Returns a description of the value's type, for types that dcache does not support.
     pub fn foreign_name(&self) -> &'static str {
         match self.shape {
             ValueLayout::Module { .. } => "a value of a module",
@@ -198,7 +251,7 @@ impl ValueReader {
         }
     }
 
-    /// What of the value so far has no place in dcache.
+    /// Returns a description of any data dropped so far because dcache does not support it.
     pub fn lost(&self) -> Option<&'static str> {
         match &self.shape {
             ValueLayout::Stream(stream) => stream.lost(),
@@ -206,7 +259,8 @@ impl ValueReader {
         }
     }
 
-    /// Takes the next step. `templates`: those that came before it in its file.
+    /// Performs one reading step. `templates` are the hash templates defined earlier in the file. On error, `rest` is
+    /// unchanged.
     pub fn step(&mut self, rest: &mut UnreadBytes<'_>, templates: &Templates) -> Parsed<ReadStep> {
         let before = *rest;
         let step = self.stepped(rest, templates);
@@ -248,7 +302,7 @@ impl ValueReader {
             ValueLayout::Stream(stream) => stream.step(rest),
             ValueLayout::Module { is_begun } => {
                 if !*is_begun {
-                    // The module's name and version.
+                    // Skip the module ID, which encodes its name and version.
                     rest.length()?;
                     *is_begun = true;
                     return Ok(ReadStep::Silent);
@@ -298,7 +352,7 @@ fn plain(
     rest: &mut UnreadBytes<'_>,
     lost: &mut Option<&'static str>,
 ) -> Parsed<Element> {
-    // Moments are told as 1 more than how long they are after the first; 0 is never.
+    // An expiry time is stored as its offset from `soonest_ms` plus one. Zero means no expiry.
     let expiry = |rest: &mut UnreadBytes<'_>| match rest.length()? {
         0 => Ok(None),
         after => soonest_ms.checked_add(after - 1).map(Some).ok_or(Interruption::Bad("an expiry is out of range")),
@@ -379,7 +433,7 @@ fn blocks(
     if *count == 0 {
         return Ok(ReadStep::End);
     }
-    // Of listpacks it says first whether it is one, or a long item by itself.
+    // Each node of a listpack quicklist starts with its container type: 1 for a single large item, 2 for a listpack.
     let is_item = match form {
         PackedFormat::Listpack => match rest.length()? {
             1 => true,
@@ -441,7 +495,7 @@ fn template(
     Ok(ReadStep::Silent)
 }
 
-/// Names of a hash that brings them along, as a block or each by itself.
+/// Reads a hash's inline field names, which are stored as a listpack or individually.
 fn names_of(rest: &mut UnreadBytes<'_>) -> Parsed<Vec<Vec<u8>>> {
     let mut names = Vec::new();
     match rest.length()? {
@@ -461,7 +515,7 @@ fn names_of(rest: &mut UnreadBytes<'_>) -> Parsed<Vec<Vec<u8>>> {
     Ok(names)
 }
 
-/// Skips one thing of what a module wrote; whether that was the end.
+/// Skips one item of module data. Returns `true` if it was the end marker.
 pub(crate) fn skip_of_module(rest: &mut UnreadBytes<'_>) -> Parsed<bool> {
     match rest.length()? {
         0 => return Ok(true),

@@ -1,28 +1,34 @@
-//! Bodies of the control API by which a cluster is formed. The first is also the content of `cluster.yaml`.
+//! Control API bodies for forming a cluster. [`ClusterSpec`] is also the format of `cluster.yaml`.
 
 use super::*;
 
-/// `POST /v1/cluster/init`, and the content of `cluster.yaml`. Kind `Cluster` in a file.
+/// The specification of a new cluster, as sent to `POST /v1/cluster/init` and stored in `cluster.yaml` (kind
+/// `Cluster`).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct ClusterSpec {
+    /// The cluster's name.
     pub name: String,
-    /// A power of two, 1 to 16384; fixed for the cluster's life.
+    /// The number of partitions: a power of two from 1 to 16384. Fixed for the cluster's life.
     #[serde(default = "partitions_default")]
     pub partitions: u16,
-    /// Further copies of each partition beside its primary's, as far as there are nodes for them; 0 to 4.
+    /// The number of replicas per partition, from 0 to 4, not counting the primary. Fewer are created if there are too
+    /// few nodes.
     #[serde(rename = "copies", default = "default_replicas")]
     pub replicas: u8,
-    /// How long a node may be down before its copies are built on other nodes, in milliseconds; 1 s to 7 days.
+    /// Time a node may be down before its replicas are rebuilt on other nodes, in milliseconds. From 1 second to 7
+    /// days.
     #[serde(default = "rebuild_after_default")]
     pub rebuild_after_ms: u64,
     /// The time a node may be unresponsive before it loses its partitions. Fixed for the cluster's life.
     #[serde(default, rename = "failure-timeout-ms", skip_serializing_if = "FailureTimeout::is_default")]
     pub failure_timeout: FailureTimeout,
-    /// Whether nodes that join get their share by themselves.
+    /// Whether partitions are automatically assigned to nodes that join.
     #[serde(default, skip_serializing_if = "is_false")]
     pub auto_rebalance: bool,
+    /// The initial nodes.
     pub nodes: Vec<ClusterSpecNode>,
+    /// Namespaces to create with the cluster.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub namespaces: Vec<NamespaceSpec>,
 }
@@ -31,78 +37,89 @@ fn is_false(is_so: &bool) -> bool {
     !is_so
 }
 
-/// Partitions of a cluster whose creator does not say.
+/// Returns the default number of partitions.
 pub fn partitions_default() -> u16 {
     1024
 }
 
-/// Further copies in a cluster whose creator does not say.
+/// Returns the default number of replicas per partition.
 pub fn default_replicas() -> u8 {
     1
 }
 
-/// Five minutes: longer than a restart or a short maintenance takes.
+/// Returns the default for `rebuild-after`: five minutes, which outlasts a restart or brief maintenance.
 pub fn rebuild_after_default() -> u64 {
     300_000
 }
 
+/// One of the initial nodes in a [`ClusterSpec`].
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
 pub struct ClusterSpecNode {
-    /// The node's peers door, `host:port`.
+    /// The address of the node's peer port, as `host:port`.
     pub peers: String,
-    /// Checked against the node's own name when given.
+    /// The node's expected name. If set, it must match the node's actual name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub name: Option<String>,
-    /// Overrides the node's own weight when given, 1 to 10000.
+    /// A weight from 1 to 10000 that overrides the node's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub weight: Option<u32>,
-    /// Overrides the node's own zone when given.
+    /// A zone that overrides the node's own.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub zone: Option<String>,
 }
 
-/// Options of `POST /v1/cluster/init` beside the spec.
+/// The body of `POST /v1/cluster/init`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct InitRequest {
+    /// The cluster to form.
     pub spec: ClusterSpec,
-    /// Check and plan only.
+    /// Whether to validate and plan only, without forming the cluster.
     #[serde(default)]
     pub dry_run: bool,
-    /// Go on although a node already holds keys that its new slots will not cover.
+    /// Whether to proceed even if a node already holds keys outside its new slots.
     #[serde(default)]
     pub drop_keys: bool,
 }
 
-/// Answer of `POST /v1/cluster/init`. Kind `InitResult`.
+/// The response to `POST /v1/cluster/init`. Kind `InitResult`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct InitResult {
+    /// The outcome of the request.
     pub outcome: InitOutcome,
+    /// The cluster's ID.
     pub cluster_id: String,
-    /// Name and number of partitions each node gets, in the spec's order.
+    /// The partitions assigned to each node, in the order of the spec.
     pub plan: Vec<InitShare>,
 }
 
+/// The outcome of `cluster init`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum InitOutcome {
+    /// The cluster was formed by this request.
     Formed,
-    /// The cluster was formed with this spec before; nothing was done.
+    /// The cluster had already been formed with this spec, so nothing changed.
     AlreadyFormed,
-    /// Dry run: this is what would be done.
+    /// The request was a dry run and only produced a plan.
     Planned,
 }
 
+/// One node's assigned partitions in a new cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct InitShare {
+    /// The node's name.
     pub node: String,
+    /// The node's availability zone.
     pub zone: String,
+    /// The node's address.
     pub address: String,
+    /// The number of partitions for which the node is primary.
     pub partitions: u16,
-    /// Further copies of other nodes' partitions.
+    /// The number of partitions for which the node holds a replica.
     #[serde(default)]
     pub backups: u16,
 }

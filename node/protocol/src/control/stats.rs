@@ -1,232 +1,290 @@
-//! Bodies of the control API with what a node and its namespaces do: counters since the node's start, and rates over recent time.
+//! Control API bodies for node and namespace statistics: counters since the node started, and recent rates.
 
 use super::*;
 
-/// One node's own figures. Kind `NodeReport` at `GET /v1/report` of that node.
+/// One node's statistics, returned by `GET /v1/report` on that node. Kind `NodeReport`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NodeReport {
+    /// The node's ID.
     pub id: NodeId,
-    /// Of the process that reports; 0: it does not say.
+    /// The incarnation of the reporting process, or 0 if the node does not report it.
     pub incarnation: Incarnation,
+    /// The node's name.
     pub name: String,
+    /// Time of the report by the cluster's clock, in Unix milliseconds.
     pub at_unix_ms: u64,
-    /// How far the node's own wall clock is ahead of the cluster's time, by which `at_unix_ms` is told; negative: behind it.
+    /// The offset of the node's wall clock from the cluster's clock, in milliseconds. Negative if the node is behind.
     pub clock_ahead_ms: i64,
+    /// Time since the node started, in milliseconds.
     pub uptime_ms: u64,
-    /// It was started with `--insecure`.
+    /// Whether the node was started with `--insecure`.
     pub insecure: bool,
-    /// Newest metadata epoch this node acts on.
+    /// The latest metadata epoch that the node has applied.
     pub epoch: Epoch,
-    /// Its part of the metadata log failed, as when its disk is full: it serves on, but does not vote.
+    /// The reason why the node's metadata log stopped, such as a full disk. The node keeps serving but does not vote.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub log_stopped: Option<String>,
+    /// Cache memory in use.
     pub memory_used_bytes: u64,
+    /// The cache memory limit.
     pub memory_limit_bytes: u64,
+    /// The resident set size of the process.
     pub resident_bytes: u64,
-    /// Entries the node serves; copies that it keeps for others are not counted.
+    /// The number of entries that the node serves as primary. Replicas are not counted.
     pub items: u64,
+    /// The number of open client connections.
     pub connections: u64,
+    /// Client connections accepted since the node started.
     pub connections_total: u64,
+    /// Client connections rejected since the node started.
     pub connections_rejected: u64,
-    /// Clients that were closed because they left replies unread, or stood still in a large request.
+    /// Clients disconnected because they did not read their replies or stalled during a large request.
     pub connections_cut: u64,
-    /// Client buffers held now.
+    /// Memory currently held by client buffers.
     pub buffer_bytes: u64,
+    /// Request and byte counters.
     pub traffic: Traffic,
-    /// Latency of requests over the last 10 seconds.
+    /// Request latency over the last 10 seconds.
     pub latency: Latency,
-    /// Per command, those called at least once, most called first.
+    /// Statistics for each command that has been called, most frequent first.
     pub commands: Vec<CommandSummary>,
+    /// Statistics for each namespace.
     pub namespaces: Vec<NamespaceStats>,
+    /// Replication statistics.
     pub replication: ReplicationStats,
+    /// The encryption state of the node's peer connections.
     pub links: LinkStats,
+    /// Statistics of the node's host.
     pub host: HostStats,
-    /// None: no keys are to be on its disk.
+    /// Persistence statistics, or `None` if the node is not configured to persist any keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskStats>,
-    /// Partitions it serves that are on their way to other nodes.
+    /// Progress of this node's primary partitions that are being moved to other nodes.
     pub moves: Vec<MoveProgress>,
-    /// Rates over recent time: `now` (last 5 s), `1m`, `1h`, `24h`; a window longer than the uptime is left out, save `now`.
+    /// Recent rates for the windows `now` (the last 5 s), `1m`, `1h` and `24h`. Except for `now`, a window longer than
+    /// the uptime is omitted.
     pub windows: Vec<Window>,
 }
 
-/// Of the machine that a node runs on; none: the system does not tell.
+/// Statistics of the machine that a node runs on. A field is `None` if the OS does not report it.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct HostStats {
-    /// Of the node's own memory.
+    /// The amount of the node's memory that is swapped out.
     pub swapped_bytes: Option<u64>,
-    /// Of all processor time, what the hypervisor gave to others: between the last two reports that were a minute or more apart.
+    /// The fraction of CPU time stolen by the hypervisor, measured between the last two reports that were at least a
+    /// minute apart.
     pub stolen_share: Option<f64>,
-    /// On the disk of the data directory, and what is to stay free there for the metadata log.
+    /// Free space on the disk that holds the data directory.
     pub disk_free_bytes: Option<u64>,
+    /// Space that must stay free on the data directory's disk for the metadata log.
     pub disk_reserve_bytes: Option<u64>,
 }
 
-/// Keys on a node's disk.
+/// Statistics of the keys persisted on a node's disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct DiskStats {
-    /// Partitions that have a file.
+    /// The number of partitions that have a file.
     pub partitions: u64,
+    /// The total size of the partition files.
     pub bytes: u64,
-    /// How long ago the oldest file was written.
+    /// The age of the oldest file, in milliseconds.
     pub oldest_ms: u64,
-    /// Partitions that this process read after its start, and bytes of their files.
+    /// The number of partitions loaded from disk since the process started.
     pub partitions_read: u64,
+    /// The total size of the files loaded since the process started.
     pub bytes_read: u64,
-    /// Totals since the node's start.
+    /// Bytes written since the node started.
     pub bytes_written: u64,
+    /// Disk errors since the node started.
     pub errors: u64,
-    /// Why its files are neither read nor written: they are sealed with a key that the node was not given.
+    /// The reason why the node neither reads nor writes its files: they are encrypted with a key that it was not given.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub locked: Option<String>,
 }
 
-/// Totals since the node's start.
+/// Request and byte counters, as totals since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Traffic {
-    /// Commands that came in from clients (at the node they were sent to).
+    /// Commands received from clients. Each is counted at the node that the client sent it to.
     pub commands: u64,
-    /// Of these, answered with an error.
+    /// Client commands that received an error reply.
     pub errors: u64,
+    /// Key lookups: the sum of `hits` and `misses`.
     pub gets: u64,
+    /// Entries written.
     pub sets: u64,
+    /// Entries deleted.
     pub deletes: u64,
+    /// Lookups that found a value.
     pub hits: u64,
+    /// Lookups that found no value.
     pub misses: u64,
+    /// Entries evicted.
     pub evictions: u64,
+    /// Entries that expired.
     pub expirations: u64,
+    /// Bytes received.
     pub bytes_in: u64,
+    /// Bytes sent.
     pub bytes_out: u64,
-    /// Requests this node passed on to their owner.
+    /// Requests that this node forwarded to the key's primary.
     pub forwarded: u64,
+    /// Forwarded requests that failed.
     pub forward_errors: u64,
-    /// Requests of other nodes this one answered.
+    /// Requests that this node served for other nodes.
     pub served_for_peers: u64,
-    /// Reads that a copy on this node answered of what another node serves.
+    /// Reads that this node served from one of its replicas.
     #[serde(rename = "copyReads", default)]
     pub replica_reads: u64,
 }
 
-/// Copies, as a node sees them of the partitions it serves; totals since its start.
+/// Replication statistics of one node. Counters are totals since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ReplicationStats {
-    /// Each other node that holds or builds copies of partitions served here.
+    /// The lag of each other node that holds or is building replicas of this node's primary partitions.
     pub links: Vec<LinkLag>,
-    /// Bytes of log kept for copies.
+    /// The size of the replication log retained for replicas.
     pub log_bytes: u64,
-    /// Partitions taken over from another node.
+    /// The number of partitions for which this node replaced another node as primary.
     pub taken_over: u64,
-    /// Entries that only this node had when another one took over, and that were thrown away. Of strong namespaces none of
-    /// them was confirmed to a client.
+    /// Entries discarded because only this node had them when another node was promoted. In strong namespaces, none of
+    /// them had been acknowledged to a client.
     pub discarded: u64,
-    /// Messages to other nodes that found too many waiting; they are sent again.
+    /// Messages to other nodes that were dropped because the send queue was full. They are retransmitted.
     pub overflowed: u64,
-    /// Copies on this node that were read from disk and got only what differed, and those that got everything.
+    /// Replicas on this node that were loaded from disk and received only the differences from their primary.
     pub compared: u64,
+    /// Replicas on this node that received a full sync.
     pub copied: u64,
-    /// Bytes that went over the network for both.
+    /// Bytes transferred for the syncs counted in `compared` and `copied`.
     pub sync_bytes: u64,
-    /// Copies of partitions served here that lack something, the furthest behind first, [`ReplicaLag::MAX`] at most.
+    /// Lagging replicas of this node's primary partitions, furthest behind first. Limited to [`ReplicaLag::MAX`].
     pub behind: Vec<ReplicaLag>,
 }
 
-/// One copy of one partition that lacks something its primary has.
+/// A replica of one partition that lags behind its primary.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ReplicaLag {
+    /// The partition number.
     pub partition: u16,
-    /// Where the copy is.
+    /// Name of the node that holds the replica.
     pub node: String,
-    /// It counts as in sync; else it is being built.
+    /// Whether the replica is in the in-sync set. If not, it is being built.
     pub in_sync: bool,
-    /// Entries of the log that it has not acknowledged; all there are, while nothing was heard of it.
+    /// The number of log entries that the replica has not acknowledged. Until its first acknowledgement, all entries
+    /// are counted.
     pub entries: u64,
-    /// Age of the oldest of them, in milliseconds, to about 10 ms; 0 of a copy that is being built.
+    /// The age of the oldest unacknowledged entry in milliseconds, accurate to about 10 ms. 0 for a replica that is
+    /// being built.
     pub lag_ms: u64,
 }
 
 impl ReplicaLag {
+    /// Maximum number of lagging replicas listed in a report.
     pub const MAX: usize = 32;
 }
 
-/// How far one node's copies are behind.
+/// The replication lag of one other node, over all replicas that it holds of the reporting node's partitions.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct LinkLag {
+    /// Name of the node that holds the replicas.
     pub node: String,
-    /// Partitions of which it holds a copy in sync.
+    /// The number of in-sync replicas on that node.
     pub in_sync: u16,
-    /// Partitions of which it is building a copy.
+    /// The number of replicas being built on that node.
     pub building: u16,
-    /// Entries that its copies in sync have not acknowledged, of all partitions together: what would be lost of eventual
-    /// namespaces if this node were gone now.
+    /// The total number of entries that the in-sync replicas have not acknowledged. In eventual namespaces, these would
+    /// be lost if the reporting node failed now.
     pub entries: u64,
-    /// Age of the oldest of them, in milliseconds, to about 10 ms.
+    /// The age of the oldest unacknowledged entry in milliseconds, accurate to about 10 ms.
     pub lag_ms: u64,
 }
 
-/// Latency in microseconds, from a request's bytes at hand to its reply encoded.
+/// A latency summary in microseconds, measured from the receipt of a request until its reply is encoded.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Latency {
+    /// The number of measurements.
     pub count: u64,
+    /// The median.
     pub p50_us: f64,
+    /// The 90th percentile.
     pub p90_us: f64,
+    /// The 99th percentile.
     pub p99_us: f64,
+    /// The 99.9th percentile.
     pub p999_us: f64,
+    /// The maximum.
     pub max_us: f64,
 }
 
+/// Statistics of one command.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct CommandSummary {
+    /// The command's name.
     pub name: String,
+    /// Calls since the node started.
     pub calls: u64,
+    /// Calls that returned an error.
     pub errors: u64,
-    /// Over the last 10 seconds.
+    /// The command's latency over the last 10 seconds.
     pub latency: Latency,
 }
 
+/// Statistics of one namespace. Counters are totals since the node started.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct NamespaceStats {
+    /// The namespace's name.
     pub name: String,
-    /// Its policy.
+    /// The namespace's eviction policy.
     pub eviction: Eviction,
-    /// Entries in memory: each copy of an entry counts.
+    /// The number of entries in memory. Each replica of an entry is counted separately.
     pub items: u64,
-    /// Bytes of its keys and values.
+    /// The total size of the keys and values.
     pub stored_bytes: u64,
-    /// Bytes of the pages they take.
+    /// The total size of the memory pages that the entries occupy.
     pub memory_used_bytes: u64,
+    /// The configured memory maximum, if any.
     pub memory_max_bytes: Option<u64>,
+    /// The configured memory minimum, if any.
     pub memory_min_bytes: Option<u64>,
+    /// Lookups that found a value.
     pub hits: u64,
+    /// Lookups that found no value.
     pub misses: u64,
+    /// Entries written.
     pub sets: u64,
+    /// Entries deleted.
     pub deletes: u64,
+    /// Entries evicted.
     pub evictions: u64,
+    /// Entries that expired.
     pub expirations: u64,
-    /// Entries ended since a tag or a beginning of keys was invalidated; those that nobody looked for yet are not counted.
+    /// Entries removed because their tag or key prefix was invalidated. Removal is lazy, so entries that have not been
+    /// accessed since are not counted.
     pub invalidations: u64,
-    /// Writes refused for lack of space.
+    /// Writes rejected for lack of memory.
     pub refused: u64,
-    /// Hits whose value was past its time.
+    /// Hits that returned a stale value.
     pub stale_hits: u64,
-    /// Readers that were to make a value anew.
+    /// Refresh leases granted: reads that made the client responsible for recomputing the value.
     pub leases: u64,
-    /// Where the eviction policy is `auto`: what it chose, node by node.
+    /// The policy selected on each node, if the eviction policy is `auto`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub chosen: Vec<PolicyChoice>,
 }
 
 impl NamespaceStats {
-    /// Adds another node's figures; the policy and the bounds stay.
+    /// Adds another node's statistics, leaving the eviction policy and the memory limits unchanged.
     pub fn add(&mut self, other: &NamespaceStats) {
         self.items += other.items;
         self.stored_bytes += other.stored_bytes;
@@ -245,55 +303,70 @@ impl NamespaceStats {
     }
 }
 
-/// What `auto` chose for a namespace on one node, and why.
+/// The eviction policy that `auto` selected for a namespace on one node, and the reason.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PolicyChoice {
+    /// The node's name.
     pub node: String,
+    /// The selected policy.
     pub policy: Eviction,
-    /// Unix milliseconds of the change to it; none: from the start.
+    /// Time of the switch to this policy, in Unix milliseconds. `None` if it has been in use since the start.
     pub since_ms: Option<u64>,
-    /// Changes since the node's start.
+    /// The number of policy switches since the node started.
     pub changes: u32,
-    /// Entries in the sample the candidates are tried on.
+    /// The number of entries in the sample on which the candidates are simulated.
     pub sampled_entries: u64,
-    /// Part of the keys that is sampled, up to 1.
+    /// The fraction of keys that are sampled, up to 1.
     pub sample_rate: f64,
+    /// The simulated policies and their results.
     pub candidates: Vec<PolicyCandidate>,
-    /// A sentence.
+    /// A sentence that explains the selection.
     pub reason: String,
 }
 
-/// A policy that is tried on the sample.
+/// An eviction policy that is simulated on the sample.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct PolicyCandidate {
+    /// The simulated policy.
     pub policy: Eviction,
-    /// Misses of the sampled requests, 0 to 1; older ones count less.
+    /// The miss ratio of the sampled requests, from 0 to 1. Older requests have less weight.
     pub miss_ratio: f64,
 }
 
+/// Average rates over a recent time window.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Window {
+    /// The window's name: `now`, `1m`, `1h` or `24h`.
     pub name: String,
+    /// The window's length in seconds.
     pub seconds: f64,
-    /// Of the node's own clients.
+    /// Requests per second from the node's own clients.
     pub ops_per_second: f64,
-    /// Requests that the node answered itself, its clients' or those that others passed on to it; none: it does not say.
+    /// Requests per second that the node served itself, from its own clients or forwarded by other nodes. `None` if the
+    /// node does not report it.
     #[serde(rename = "answeredPerSecond", skip_serializing_if = "Option::is_none")]
     pub served_per_second: Option<f64>,
+    /// Hits per second.
     pub hits_per_second: f64,
+    /// Misses per second.
     pub misses_per_second: f64,
+    /// Error replies per second.
     pub errors_per_second: f64,
+    /// Evictions per second.
     pub evictions_per_second: f64,
+    /// Expirations per second.
     pub expirations_per_second: f64,
+    /// Bytes received per second.
     pub bytes_in_per_second: f64,
+    /// Bytes sent per second.
     pub bytes_out_per_second: f64,
 }
 
 impl Window {
-    /// Hits over lookups, 0 to 1; none without lookups.
+    /// Returns the fraction of lookups that were hits, or `None` if there were no lookups.
     pub fn hit_ratio(&self) -> Option<f64> {
         let lookups = self.hits_per_second + self.misses_per_second;
         (lookups > 0.0).then(|| self.hits_per_second / lookups)

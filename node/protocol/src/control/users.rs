@@ -1,89 +1,100 @@
-//! Bodies of the control API about users. Rules are Redis's words ([`crate::user`]); hashes of passwords go in, and come out in
-//! [`UserExport`] alone.
+//! Control API bodies for user management.
+//!
+//! Rules use the Redis ACL syntax (see [`crate::user`]). Requests may contain password hashes, but only [`UserExport`]
+//! returns them.
 
 use crate::Role;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// `GET /v1/users/{name}`. Kind `User`.
+/// The response to `GET /v1/users/{name}`. Kind `User`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UserStatus {
+    /// The user's name.
     pub name: String,
-    /// May log in.
+    /// Whether the user may log in.
     pub enabled: bool,
-    /// Any password will do.
+    /// Whether any password is accepted (`nopass`).
     pub any_password: bool,
-    /// How many passwords there are.
+    /// The number of passwords that the user has.
     pub passwords: usize,
-    /// All rules but passwords.
+    /// The user's ACL rules, excluding passwords.
     pub rules: String,
-    /// What it may do by the control API.
+    /// The user's role in the control API.
     #[serde(default)]
     pub role: Role,
 }
 
-/// `POST /v1/users`: rules for users, all of them or none. Kind `UserList`.
+/// The body of `POST /v1/users`: changes to one or more users, applied atomically. The response has kind `UserList`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UserChange {
-    /// In the order in which they are applied, by the name of the user.
+    /// The ACL rules to apply, keyed by user name. Each user's rules are applied in order.
     pub users: BTreeMap<String, Vec<String>>,
-    /// New roles of some of these users.
+    /// New roles for some of the users in `users`.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub roles: BTreeMap<String, Role>,
 }
 
-/// `GET /v1/whoami`: who a node takes the caller for. Kind `Caller`.
+/// The response to `GET /v1/whoami`: the caller's identity as the node sees it. Kind `Caller`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct CallerStatus {
-    /// None: nobody had to say who he is.
+    /// The authenticated user, or `None` if authentication was not required.
     pub user: Option<String>,
+    /// The caller's role.
     pub role: Role,
-    /// Whether a login is asked for: there is a password.
+    /// Whether the node requires authentication, because a password is set.
     pub needs_login: bool,
 }
 
-/// `GET /v1/user-export`: lines of a Redis server's ACL file, with hashes of passwords. Kind `UserExport`.
+/// The response to `GET /v1/user-export`: all users in Redis ACL file format, including password hashes. Kind
+/// `UserExport`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UserExport {
+    /// The lines of the ACL file.
     pub lines: Vec<String>,
 }
 
-/// `POST /v1/users/{name}/can`: a request that is not run.
+/// The body of `POST /v1/users/{name}/can`: a command to check against the user's permissions without running it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UserCheckRequest {
+    /// The command's name and arguments.
     pub command: Vec<String>,
 }
 
-/// Its answer. Kind `UserCheckResult`.
+/// The response to a [`UserCheckRequest`]. Kind `UserCheckResult`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UserCheckResult {
+    /// Whether the user may run the command.
     pub allowed: bool,
+    /// The reason why the command is denied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub why: Option<String>,
 }
 
-/// `GET /v1/user-log`: what a node refused, the newest first. Kind `UserLog`.
+/// An ACL log entry: an attempt that a node denied. `GET /v1/user-log` lists these newest first. Kind `UserLog`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct UserRefusal {
-    /// The node's name.
+    /// Name of the node that denied the attempt.
     pub node: String,
-    /// Of the last time.
+    /// Time of the most recent occurrence, in Unix milliseconds.
     pub at_unix_ms: u64,
+    /// The number of occurrences.
     pub count: u64,
+    /// The user's name.
     pub user: String,
-    /// `auth`, `command`, `key` or `channel`.
+    /// The check that failed: `auth`, `command`, `key` or `channel`.
     pub reason: String,
-    /// `toplevel`, `multi` or `lua`.
+    /// The context of the command: `toplevel`, `multi` or `lua`.
     pub context: String,
-    /// The command, the key or the channel.
+    /// The command, key or channel that was denied.
     pub object: String,
-    /// The client's line of `CLIENT LIST`; empty for a script of another node's client.
+    /// The client's `CLIENT LIST` line. Empty for a script that ran on behalf of another node's client.
     pub client: String,
 }

@@ -1,12 +1,12 @@
-//! Requests as clients send them: RESP arrays of bulk strings, and inline commands, read in place.
+//! An incremental, zero-copy parser for client requests: RESP arrays of bulk strings, and inline commands.
 //!
-//! [`Parser::parse`] is given the bytes not consumed yet and either completes one request, or says how many more bytes it
-//! needs. It remembers how far it came, so a request that arrives in a thousand pieces is scanned once. What it completes
-//! is a list of ranges into the caller's bytes ([`Args`]); a warm parser allocates nothing. Inline commands may be quoted,
-//! which changes their bytes, so their arguments are copied into a buffer of the parser's own.
+//! [`Parser::parse`] takes the unconsumed input and either completes one request or reports how many more bytes it
+//! needs. It remembers its position, so a request that arrives in many chunks is scanned only once. A completed request
+//! is a list of ranges into the caller's buffer ([`Args`]), and the parser does not allocate once its buffers have
+//! grown. Inline commands may contain quotes and escapes, so their arguments are copied into an internal buffer.
 //!
-//! Requests can also be read one behind another before any of them runs: [`Parser::parse_more`] keeps what earlier calls
-//! completed, up to the next [`Parser::forget`], and [`Parser::last`] says where each is kept.
+//! Several pipelined requests can be parsed before any of them runs. [`Parser::parse_more`] retains earlier requests
+//! until the next [`Parser::forget`], and [`Parser::last`] returns the location of each one.
 //!
 //! ```text
 //!   * 2 \r \n  $ 3 \r \n  G E T \r \n  $ 1 \r \n  k \r \n  * 1 ...
@@ -15,23 +15,25 @@
 //!   |- first byte: `*` is an array, anything else an inline command            |- consumed
 //! ```
 //!
-//! The texts of the errors are Redis's (`src/networking.c`). Two things are stricter than there: the bytes after a bulk
-//! string must be CR LF (otherwise a wrong length would turn the rest of a value into commands), and a limit is a limit
-//! whether the bytes came in one piece or in many. Nothing is ever allocated by a declared length.
-//! Replies are not read here: that is the client's side, [`super::value`].
+//! Error messages match those in Redis's `src/networking.c`. The parser is stricter than Redis in two ways. A bulk
+//! string must be followed by CR LF, because a wrong length would otherwise turn the rest of a value into commands.
+//! Limits apply equally whether the input arrives in one chunk or many. Memory is never allocated based on a declared
+//! length.
+//!
+//! Replies are parsed in [`super::value`].
 
 use std::ops::{Index, Range};
 
-/// Bounds on what one request may make the parser hold.
+/// Size limits for a single request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Most bytes of one argument (`proto-max-bulk-len`).
+    /// Maximum size of one argument, in bytes (`proto-max-bulk-len`).
     pub bulk_bytes_max: usize,
-    /// Most arguments of one request, the command's name included.
+    /// Maximum number of arguments, including the command name.
     pub args_max: usize,
-    /// Most bytes of one line: an inline command, or the header of an array or a bulk string.
+    /// Maximum length in bytes of an inline command, an array header or a bulk string header.
     pub inline_bytes_max: usize,
-    /// Most bytes of one whole request on the wire; at most 4 GiB − 1 is honoured.
+    /// Maximum encoded size of a request, in bytes. Values above 4 GiB − 1 are capped.
     pub request_bytes_max: usize,
 }
 
@@ -46,80 +48,107 @@ impl Default for Limits {
     }
 }
 
-/// What is wrong with the bytes; nothing after them can be understood, so the connection ends. `Display` is Redis's text.
+/// A protocol violation. The rest of the input cannot be parsed, so the connection must be closed. `Display` uses
+/// Redis's text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProtocolError {
+    /// An array's length is malformed or too large.
     #[error("Protocol error: invalid multibulk length")]
     InvalidMultibulkLength,
+    /// A bulk string's length is malformed or too large.
     #[error("Protocol error: invalid bulk length")]
     InvalidBulkLength,
+    /// An element of a request is not a bulk string.
     #[error("Protocol error: expected '$', got '{}'", char::from(*got).escape_default())]
-    ExpectedBulk { got: u8 },
+    ExpectedBulk {
+        /// The byte found instead of `$`.
+        got: u8,
+    },
+    /// An inline command or reply line exceeds the limits.
     #[error("Protocol error: too big inline request")]
     TooBigInline,
+    /// An array header exceeds [`Limits::inline_bytes_max`].
     #[error("Protocol error: too big mbulk count string")]
     TooBigMultibulkCount,
+    /// A bulk string header exceeds [`Limits::inline_bytes_max`].
     #[error("Protocol error: too big bulk count string")]
     TooBigBulkCount,
+    /// An inline command has an unterminated quote, or text directly after a closing quote.
     #[error("Protocol error: unbalanced quotes in request")]
     UnbalancedQuotes,
-    /// The whole request would pass [`Limits::request_bytes_max`].
+    /// The request exceeds [`Limits::request_bytes_max`].
     #[error("Protocol error: too big request")]
     TooBigRequest,
-    /// A bulk string is not followed by CR LF: its length was wrong.
+    /// A bulk string is not followed by CR LF, so its declared length is wrong.
     #[error("Protocol error: expected CRLF after bulk string")]
     UnterminatedBulk,
-    /// A reply starts with a byte that names no type.
+    /// A reply starts with an unknown type byte.
     #[error("Protocol error: unknown reply type '{}'", char::from(*got).escape_default())]
-    UnknownType { got: u8 },
-    /// A reply's number, boolean, double or line is malformed.
+    UnknownType {
+        /// The unknown type byte.
+        got: u8,
+    },
+    /// A number, boolean, double or line in a reply is malformed.
     #[error("Protocol error: malformed reply")]
     MalformedReply,
-    /// A reply nests deeper than [`super::value::DEPTH_MAX`].
+    /// A reply is nested deeper than [`super::value::DEPTH_MAX`].
     #[error("Protocol error: reply nested too deeply")]
     TooDeep,
 }
 
-/// What one call of [`Parser::parse`] found at the beginning of its input.
+/// The result of one call to [`Parser::parse`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    /// One whole request of at least one argument; [`Parser::args`] has them.
-    Request { consumed: usize },
-    /// Bytes that ask nothing (an empty line, `*0`, `*-1`): skip them, answer nothing.
-    Empty { consumed: usize },
-    /// At least `wanted` (≥ 1) more bytes are needed; a hint for the size of the next read.
-    Incomplete { wanted: usize },
+    /// A complete request with at least one argument. [`Parser::args`] returns the arguments.
+    Request {
+        /// The request's length in bytes.
+        consumed: usize,
+    },
+    /// An empty request (a blank line, `*0` or `*-1`), which must be skipped without a reply.
+    Empty {
+        /// The number of bytes to skip.
+        consumed: usize,
+    },
+    /// The request is incomplete.
+    Incomplete {
+        /// The minimum number of additional bytes needed, at least 1. It is a hint for the size of the next read.
+        wanted: usize,
+    },
 }
 
-/// An incremental request parser; one per connection. After an error it stays at the faulty byte.
+/// An incremental request parser. Each connection has its own. After an error, it does not advance past the invalid
+/// byte.
 #[derive(Debug)]
 pub struct Parser {
     limits: Limits,
     phase: Phase,
-    /// Bytes of the request understood so far; the beginning of the current line or bulk string.
+    /// The number of bytes of the request parsed so far, which is the offset of the current line or bulk string.
     position: usize,
-    /// Up to here the current line is known to hold no terminator.
+    /// The offset up to which the current line has been searched for a terminator.
     searched: usize,
-    /// Arguments of the requests kept, then those of the current one from `first` on; each counts from the first byte of
-    /// its own request.
+    /// Argument ranges of the retained requests, followed by those of the current request from index `first`. Each
+    /// range is relative to the start of its own request.
     ranges: Vec<Range<u32>>,
     first: usize,
-    /// Unquoted arguments of an inline command; `ranges` point here when `is_inline`.
+    /// The unquoted arguments of inline commands. If `is_inline` is set, `ranges` point into this buffer.
     unquoted: Vec<u8>,
     is_inline: bool,
     prefix: RequestPrefix,
-    /// The last request began as the one before it.
+    /// Whether the last request had the same prefix as the one before it.
     is_alike: bool,
-    /// No limit can stop a request of short headers and bulk strings ([`SHORT_ARGS_MAX`], [`short_header`]).
+    /// Whether the fast path is enabled: no limit can reject a request within the bounds of [`SHORT_ARGS_MAX`] and
+    /// [`short_header`].
     takes_short: bool,
 }
 
-/// How the last request began, up to the end of its name, and how many arguments it had. Requests of one kind come in rows, and begin
-/// with the same bytes, which need not be understood again.
+/// The last request's bytes up to the end of the command name, and its argument count.
+///
+/// Clients often send runs of the same command. Those requests start with the same bytes, which need not be parsed
+/// again.
 #[derive(Clone, Copy, Debug)]
 struct RequestPrefix {
     bytes: u128,
-    /// Of the bytes that are compared; none is like a request that cannot be.
+    /// Selects the bytes to compare. `NONE` has a zero mask and nonzero `bytes`, so it never matches.
     mask: u128,
     length: usize,
     name: (u32, u32),
@@ -129,7 +158,8 @@ struct RequestPrefix {
 impl RequestPrefix {
     const NONE: RequestPrefix = RequestPrefix { bytes: 1, mask: 0, length: 0, name: (0, 0), args: 0 };
 
-    /// Of a request of so many arguments, the first of which stands at `name`.
+    /// Captures the prefix of a request that has `args` arguments and its command name at `name`. Returns `NONE` if the
+    /// prefix is longer than 16 bytes or `input` is shorter than that.
     fn new(input: &[u8], name: Range<u32>, args: usize) -> RequestPrefix {
         let length = name.end as usize + 2;
         let (Some(first), 1..=16) = (input.first_chunk(), length) else { return RequestPrefix::NONE };
@@ -143,13 +173,14 @@ impl RequestPrefix {
     }
 }
 
-/// Where a parser keeps the arguments of one request.
+/// The location of one request's arguments inside a [`Parser`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ArgsLocation {
     first: u32,
     count: u32,
     is_inline: bool,
-    /// It has the name of the request before it, in the same case, and as many arguments.
+    /// Whether the request is known to have the same command name, in the same case, and argument count as the previous
+    /// one.
     pub is_alike: bool,
 }
 
@@ -157,17 +188,18 @@ pub struct ArgsLocation {
 enum Phase {
     /// At the first byte of a request.
     Start,
-    /// At the header of a bulk string; this many arguments are still to come.
+    /// At the header of a bulk string, with `remaining` arguments left to read.
     BulkHeader { remaining: usize },
-    /// At the bytes of a bulk string.
+    /// At the contents of a bulk string.
     BulkBytes { remaining: usize, length: usize },
 }
 
-/// A warm parser keeps this much for the next request; what a larger one needed is given back.
+/// The number of ranges for which capacity is retained between requests. Any excess from a larger request is released.
 const KEPT_RANGES: usize = 128;
 const KEPT_BYTES: usize = 4096;
 
 impl Parser {
+    /// Creates a parser that enforces `limits`.
     pub fn new(limits: Limits) -> Parser {
         let limits = Limits { request_bytes_max: limits.request_bytes_max.min(u32::MAX as usize), ..limits };
         Parser {
@@ -188,19 +220,22 @@ impl Parser {
         }
     }
 
-    /// Reads one request. `input` begins at the first byte not consumed yet, and between calls it may only grow, until
-    /// a call completes a request or an empty one: then the caller drops `consumed` bytes from its front.
+    /// Parses one request.
+    ///
+    /// `input` must start at the first unconsumed byte and may only grow between calls. When a call returns `Request`
+    /// or `Empty`, the caller must drop `consumed` bytes from the front.
     pub fn parse(&mut self, input: &[u8]) -> Result<Progress, ProtocolError> {
         self.forget();
         self.parse_more(input)
     }
 
-    /// The arguments of the request the last call completed; `input` is the slice that call was given.
+    /// Returns the arguments of the request that the last call completed. `input` must be the slice passed to that
+    /// call.
     pub fn args<'a>(&'a self, input: &'a [u8]) -> Args<'a> {
         self.args_of(self.last(), input)
     }
 
-    /// As [`Parser::parse`], but keeps the requests of earlier calls.
+    /// Parses one request like [`Parser::parse`], but retains the requests from earlier calls.
     pub fn parse_more(&mut self, input: &[u8]) -> Result<Progress, ProtocolError> {
         if self.phase == Phase::Start {
             self.first = self.ranges.len();
@@ -235,13 +270,14 @@ impl Parser {
         self.bulks(input)
     }
 
-    /// Where the request that the last call completed is kept.
+    /// Returns the location of the request that the last call completed.
     pub fn last(&self) -> ArgsLocation {
         let count = (self.ranges.len() - self.first) as u32;
         ArgsLocation { first: self.first as u32, count, is_inline: self.is_inline, is_alike: self.is_alike }
     }
 
-    /// The arguments of a request completed since [`Parser::forget`]; `input` is the slice that call was given.
+    /// Returns the arguments of a request completed since the last [`Parser::forget`]. `input` must be the slice passed
+    /// to the call that completed it.
     pub fn args_of<'a>(&'a self, kept: ArgsLocation, input: &'a [u8]) -> Args<'a> {
         let first = kept.first as usize;
         Args {
@@ -250,18 +286,19 @@ impl Parser {
         }
     }
 
-    /// How many arguments are kept, those of an incomplete request included.
+    /// Returns the number of retained arguments, including those of an incomplete request.
     pub fn args_kept(&self) -> usize {
         self.ranges.len()
     }
 
-    /// Whether [`Parser::forget`] would give no memory back.
+    /// Returns `true` if the buffers are so small that [`Parser::forget`] would release no memory.
     #[inline]
     pub fn keeps_little(&self) -> bool {
         self.ranges.capacity() <= KEPT_RANGES && self.unquoted.capacity() <= KEPT_BYTES
     }
 
-    /// Keeps nothing but what is known of an incomplete request. A warm parser keeps some memory too.
+    /// Discards all completed requests, keeping the state of an incomplete one. Some buffer capacity is retained for
+    /// reuse.
     pub fn forget(&mut self) {
         if self.phase == Phase::Start {
             self.ranges.clear();
@@ -278,8 +315,9 @@ impl Parser {
         self.first = 0;
     }
 
-    /// A whole request of few and short arguments, at one go: the usual one. `None` for any other, which is then read the
-    /// general way, from its start.
+    /// Fast path: parses a complete request with a few short arguments and returns its length.
+    ///
+    /// Returns `None` for any other input, which the general path then parses from the start.
     fn short(&mut self, input: &[u8]) -> Option<usize> {
         self.is_alike = self.prefix.is_of(input);
         let RequestPrefix { name, mut args, length: mut at, .. } = self.prefix;
@@ -322,7 +360,8 @@ impl Parser {
                     (remaining, length)
                 }
                 Phase::BulkBytes { remaining, length } => (remaining, length),
-                // `parse` leaves `Start` before it calls here, and the last argument returns below.
+                // Unreachable: `parse_more` leaves `Start` before calling this function, and the last argument returns
+                // below.
                 Phase::Start => return Ok(Progress::Incomplete { wanted: 1 }),
             };
             let end = self.position + length;
@@ -342,7 +381,7 @@ impl Parser {
         }
     }
 
-    /// The length in the bulk header at `position`, and moves behind it; `None` when the header is not all there.
+    /// Consumes the bulk header at `position` and returns its declared length, or `None` if the header is incomplete.
     fn bulk_header(&mut self, input: &[u8]) -> Result<Option<usize>, ProtocolError> {
         match input.get(self.position) {
             None => return Ok(None),
@@ -360,7 +399,8 @@ impl Parser {
         Ok(Some(length))
     }
 
-    /// The header line at `position` without its CR LF, and moves behind it; `None` when it is not all there.
+    /// Consumes the header line at `position` and returns its range without the CR LF, or `None` if the line is
+    /// incomplete.
     fn line(&mut self, input: &[u8], too_big: ProtocolError) -> Result<Option<Range<usize>>, ProtocolError> {
         let start = self.position;
         let end = input[self.searched..].iter().position(|&b| b == b'\r').map_or(input.len(), |n| self.searched + n);
@@ -411,15 +451,15 @@ impl Parser {
     }
 }
 
-/// Arguments of a request that [`Parser::short`] reads, bytes of one of them, and bytes of one header.
+/// Bounds of the fast path, [`Parser::short`]: arguments per request, bytes per argument and bytes per header.
 const SHORT_ARGS_MAX: usize = 9;
 const SHORT_BYTES_MAX: usize = 9999;
 const SHORT_HEADER_BYTES: usize = 7;
 
-/// Number and length of a header of one to four digits that is all there.
+/// Parses a complete header of one to four digits. Returns its value and its length in bytes.
 fn short_header(input: &[u8], kind: u8) -> Option<(usize, usize)> {
     let digit = |byte: u8| (byte.is_ascii_digit()).then(|| usize::from(byte - b'0'));
-    // The first of several digits is never 0.
+    // Reject leading zeros.
     let first = |byte: u8| digit(byte).filter(|&value| value > 0);
     match *input {
         [k, a, b'\r', b'\n', ..] if k == kind => Some((digit(a)?, 4)),
@@ -432,7 +472,7 @@ fn short_header(input: &[u8], kind: u8) -> Option<(usize, usize)> {
     }
 }
 
-/// The arguments of one request; the first is the command's name.
+/// The arguments of one request. The first is the command name.
 #[derive(Clone, Copy, Debug)]
 pub struct Args<'a> {
     bytes: &'a [u8],
@@ -440,25 +480,29 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
+    /// Returns the number of arguments.
     pub fn len(&self) -> usize {
         self.ranges.len()
     }
 
+    /// Returns `true` if there are no arguments.
     pub fn is_empty(&self) -> bool {
         self.ranges.is_empty()
     }
 
+    /// Returns the argument at `index`, or `None` if it is out of bounds.
     #[inline]
     pub fn get(&self, index: usize) -> Option<&'a [u8]> {
         self.ranges.get(index).map(|range| &self.bytes[range.start as usize..range.end as usize])
     }
 
+    /// Returns an iterator over the arguments.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone + use<'a> {
         let bytes = self.bytes;
         self.ranges.iter().map(move |range| &bytes[range.start as usize..range.end as usize])
     }
 
-    /// The arguments from `first` on; empty when there are not so many.
+    /// Returns the arguments from index `first` onwards. The result is empty if `first` is out of bounds.
     pub fn from(&self, first: usize) -> Args<'a> {
         Args { bytes: self.bytes, ranges: self.ranges.get(first..).unwrap_or(&[]) }
     }
@@ -467,14 +511,15 @@ impl<'a> Args<'a> {
 impl Index<usize> for Args<'_> {
     type Output = [u8];
 
-    /// Panics when `index` is not below [`Args::len`]; commands check their arity first.
+    /// Panics if `index` is out of bounds. Commands check their arity before indexing.
     fn index(&self, index: usize) -> &[u8] {
         let range = &self.ranges[index];
         &self.bytes[range.start as usize..range.end as usize]
     }
 }
 
-/// A decimal integer exactly as Redis writes one: no plus sign, no leading zero, no `-0`, nothing around it (`string2ll`).
+/// Parses a decimal integer as strictly as Redis's `string2ll`: no plus sign, leading zeros, `-0` or surrounding
+/// whitespace.
 pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
     let (is_negative, digits) = match bytes {
         [b'-', digits @ ..] => (true, digits),
@@ -490,14 +535,16 @@ pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
         if !digit.is_ascii_digit() {
             return None;
         }
-        // 19 digits are below 10^19, which a u64 holds.
+        // This cannot overflow: 19 digits are below 10^19, which fits in a `u64`.
         magnitude = magnitude * 10 + u64::from(digit - b'0');
     }
     if is_negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
-/// Splits a line as Redis's `sdssplitargs`: blanks separate; `"…"` knows `\xHH \n \r \t \b \a \" \\`; `'…'` knows `\'`;
-/// a closing quote must be followed by a blank or the end.
+/// Splits an inline command into arguments, like Redis's `sdssplitargs`.
+///
+/// Whitespace separates arguments. Double quotes support the escapes `\xHH \n \r \t \b \a \" \\`, and single quotes
+/// support `\'`. A closing quote must be followed by whitespace or the end of the line.
 fn split_inline(line: &[u8], unquoted: &mut Vec<u8>, ranges: &mut Vec<Range<u32>>) -> Result<(), ProtocolError> {
     let mut rest = line;
     loop {
@@ -563,7 +610,7 @@ fn single_quoted<'a>(mut rest: &'a [u8], unquoted: &mut Vec<u8>) -> Result<&'a [
     }
 }
 
-/// C's `isspace`, which is one byte (vertical tab) more than Rust's.
+/// Matches C's `isspace`, which unlike `is_ascii_whitespace` includes the vertical tab.
 fn is_blank(byte: u8) -> bool {
     byte.is_ascii_whitespace() || byte == 0x0b
 }

@@ -1,22 +1,25 @@
-//! Replies as clients read them, RESP2 and RESP3 from one set of calls.
+//! Reply encoding for RESP2 and RESP3 through a single API.
 //!
-//! A command says what it means (`null`, `map`, `double`) and [`Reply`] writes it in the version the client chose with
-//! `HELLO`: what RESP2 lacks becomes its nearest older form, as in Redis. Bytes go straight into the client's output
-//! buffer; nothing is built up first. Aggregates are written as their header, then their parts by further calls.
+//! A command calls the method for the type it means, such as `null`, `map` or `double`, and [`Reply`] encodes it in the
+//! version that the client selected with `HELLO`. As in Redis, types that RESP2 lacks are written in their closest
+//! RESP2 form. Bytes go directly into the client's output buffer. To write an aggregate, write its header and then each
+//! element.
 
 use std::fmt::{self, Display, Write as _};
 use std::io::Write as _;
 
-/// The protocol version of one client.
+/// The RESP version used by a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Version {
+    /// RESP2, the default.
     #[default]
     Resp2,
+    /// RESP3, selected with `HELLO 3`.
     Resp3,
 }
 
 impl Version {
-    /// `None` unless `number` is 2 or 3.
+    /// Returns the version with this number, or `None` if `number` is not 2 or 3.
     pub fn from_number(number: u8) -> Option<Version> {
         match number {
             2 => Some(Version::Resp2),
@@ -25,7 +28,7 @@ impl Version {
         }
     }
 
-    /// 2 or 3.
+    /// Returns the version number: 2 or 3.
     pub fn number(self) -> u8 {
         match self {
             Version::Resp2 => 2,
@@ -34,7 +37,7 @@ impl Version {
     }
 }
 
-/// An encoder that appends to an output buffer.
+/// A reply encoder that appends to an output buffer.
 #[derive(Debug)]
 pub struct Reply<'a> {
     out: &'a mut Vec<u8>,
@@ -42,52 +45,57 @@ pub struct Reply<'a> {
 }
 
 impl<'a> Reply<'a> {
+    /// Creates an encoder that appends to `out` in the given version.
     pub fn new(out: &'a mut Vec<u8>, version: Version) -> Reply<'a> {
         Reply { out, version }
     }
 
+    /// Returns the RESP version being written.
     pub fn version(&self) -> Version {
         self.version
     }
 
-    /// What follows is in another version; for `HELLO`, whose own answer is in the new one.
+    /// Changes the version for subsequent output. Used by `HELLO`, which replies in the new version.
     pub fn set_version(&mut self, version: Version) {
         self.version = version;
     }
 
-    /// The same encoder for a callee, which may not outlive this borrow.
+    /// Returns an encoder with a shorter lifetime that writes to the same buffer.
     pub fn reborrow(&mut self) -> Reply<'_> {
         Reply { out: self.out, version: self.version }
     }
 
-    /// Bytes in the buffer, those of earlier replies included.
+    /// Returns the length of the output buffer, including earlier replies.
     pub fn buffered(&self) -> usize {
         self.out.len()
     }
 
-    /// Takes back everything after the first `buffered` bytes.
+    /// Discards all output after the first `buffered` bytes.
     pub fn truncate(&mut self, buffered: usize) {
         self.out.truncate(buffered);
     }
 
-    /// A status line. CR and LF in `text` become blanks, since they would end it.
+    /// Writes a simple string. CR and LF in `text` are replaced with spaces, because they would end the line.
     pub fn simple(&mut self, text: &str) {
         self.line(b'+', &text);
     }
 
+    /// Writes `+OK`.
     pub fn ok(&mut self) {
         self.out.extend_from_slice(b"+OK\r\n");
     }
 
-    /// An error line; `error` displays its code word first (`ERR …`, `MOVED …`). CR and LF become blanks.
+    /// Writes an error. `error` must start with its code, such as `ERR` or `MOVED`. CR and LF are replaced with spaces.
     pub fn error(&mut self, error: &impl Display) {
         self.line(b'-', error);
     }
 
+    /// Writes an integer.
     pub fn integer(&mut self, value: i64) {
         self.header(b':', value);
     }
 
+    /// Writes a bulk string.
     pub fn bulk(&mut self, bytes: impl AsRef<[u8]>) {
         let bytes = bytes.as_ref();
         self.out.reserve(bytes.len() + 16);
@@ -96,12 +104,12 @@ impl<'a> Reply<'a> {
         self.out.extend_from_slice(b"\r\n");
     }
 
-    /// A bulk string of what `value` displays.
+    /// Writes the `Display` output of `value` as a bulk string.
     pub fn bulk_display(&mut self, value: &impl Display) {
         self.bulk(value.to_string());
     }
 
-    /// No value where a bulk string could be.
+    /// Writes a null. In RESP2, this is a null bulk string.
     pub fn null(&mut self) {
         self.out.extend_from_slice(match self.version {
             Version::Resp2 => b"$-1\r\n",
@@ -109,7 +117,7 @@ impl<'a> Reply<'a> {
         });
     }
 
-    /// No value where an array could be.
+    /// Writes a null. In RESP2, this is a null array.
     pub fn null_array(&mut self) {
         self.out.extend_from_slice(match self.version {
             Version::Resp2 => b"*-1\r\n",
@@ -117,12 +125,13 @@ impl<'a> Reply<'a> {
         });
     }
 
-    /// The header of an array; `length` values follow.
+    /// Writes an array header. The caller must then write `length` values.
     pub fn array(&mut self, length: usize) {
         self.length(b'*', length);
     }
 
-    /// The header of a map; `pairs` keys and values follow alternately. In RESP2 a flat array.
+    /// Writes a map header, or a flat array header in RESP2. The caller must then write `pairs` alternating keys and
+    /// values.
     pub fn map(&mut self, pairs: usize) {
         match self.version {
             Version::Resp2 => self.length(b'*', pairs * 2),
@@ -130,17 +139,17 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// The header of a set; `length` values follow. In RESP2 an array.
+    /// Writes a set header, or an array header in RESP2. The caller must then write `length` values.
     pub fn set(&mut self, length: usize) {
         self.length(if self.version == Version::Resp3 { b'~' } else { b'*' }, length);
     }
 
-    /// The header of an out-of-band message; `length` values follow. In RESP2 an array.
+    /// Writes a push message header, or an array header in RESP2. The caller must then write `length` values.
     pub fn push(&mut self, length: usize) {
         self.length(if self.version == Version::Resp3 { b'>' } else { b'*' }, length);
     }
 
-    /// A floating-point number in its shortest exact form; in RESP2 a bulk string.
+    /// Writes a double in its shortest exact form. In RESP2, this is a bulk string.
     pub fn double(&mut self, value: f64) {
         let mut text = Vec::with_capacity(32);
         write_double(value, &mut text);
@@ -150,7 +159,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// In RESP2 the integer 1 or 0.
+    /// Writes a boolean. In RESP2, this is the integer 1 or 0.
     pub fn boolean(&mut self, value: bool) {
         self.out.extend_from_slice(match (self.version, value) {
             (Version::Resp2, false) => b":0\r\n",
@@ -160,7 +169,7 @@ impl<'a> Reply<'a> {
         });
     }
 
-    /// Text for people, `format` being `txt` or `mkd`; in RESP2 a bulk string.
+    /// Writes a verbatim string, where `format` is `txt` or `mkd`. In RESP2, this is a bulk string.
     pub fn verbatim(&mut self, format: &'static str, text: &str) {
         match self.version {
             Version::Resp2 => self.bulk(text),
@@ -174,7 +183,7 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// An integer of any size in decimal; in RESP2 a bulk string.
+    /// Writes an arbitrarily large decimal integer. In RESP2, this is a bulk string.
     pub fn big_number(&mut self, digits: &str) {
         match self.version {
             Version::Resp2 => self.bulk(digits),
@@ -182,14 +191,14 @@ impl<'a> Reply<'a> {
         }
     }
 
-    /// Bytes that are replies already, in this client's version.
+    /// Appends bytes that are already encoded in this client's RESP version.
     pub fn raw(&mut self, bytes: &[u8]) {
         self.out.extend_from_slice(bytes);
     }
 
     fn line(&mut self, kind: u8, text: &impl Display) {
         self.out.push(kind);
-        // A `Vec` takes everything; only the `Display` itself could fail, and then its line is cut short.
+        // Writing to a `Vec` cannot fail. If the `Display` implementation fails, the line is truncated.
         let _ = write!(OneLine(self.out), "{text}");
         self.out.extend_from_slice(b"\r\n");
     }
@@ -206,7 +215,7 @@ impl<'a> Reply<'a> {
 
     #[inline]
     fn header(&mut self, kind: u8, value: i64) {
-        // The usual short ones as one word, of which what is too much is cut off again.
+        // Fast path for up to three digits: append a fixed-size array, then truncate the padding.
         let (line, length) = match u16::try_from(value) {
             Ok(value @ 0..=9) => ([kind, digit(value), b'\r', b'\n', 0, 0], 4),
             Ok(value @ 10..=99) => ([kind, digit(value / 10), digit(value % 10), b'\r', b'\n', 0], 5),
@@ -221,7 +230,7 @@ impl<'a> Reply<'a> {
     }
 
     fn long_header(&mut self, kind: u8, value: i64) {
-        // Written from its end, and appended at once.
+        // Build the line backwards on the stack, then append it in one call.
         let mut line = [0; 1 + INTEGER_BYTES_MAX + 2];
         let end = line.len() - 2;
         line[end..].copy_from_slice(b"\r\n");
@@ -231,12 +240,12 @@ impl<'a> Reply<'a> {
     }
 }
 
-/// A digit's character.
+/// Returns the ASCII character of a decimal digit.
 fn digit(value: u16) -> u8 {
     b'0' + value as u8
 }
 
-/// Digits and sign of the longest `i64`.
+/// Maximum length of an `i64` in decimal, including the sign.
 const INTEGER_BYTES_MAX: usize = 20;
 
 /// Appends `value` in decimal.
@@ -246,7 +255,7 @@ pub fn push_integer(value: i64, out: &mut Vec<u8>) {
     out.extend_from_slice(&digits[first..]);
 }
 
-/// Writes `value` in decimal at the end of `line`; answers where it begins.
+/// Writes `value` in decimal at the end of `line` and returns the offset of its first byte.
 fn write_integer(value: i64, line: &mut [u8]) -> usize {
     let mut first = line.len();
     let mut rest = value.unsigned_abs();
@@ -265,11 +274,14 @@ fn write_integer(value: i64, line: &mut [u8]) -> usize {
     first
 }
 
-/// Whole numbers up to here are written as integers (redis `double2ll`); the next double above is far from it.
+/// The largest whole number that is formatted as an integer, as in Redis's `double2ll`.
 const WHOLE_MAX: f64 = (i64::MAX / 2) as f64;
 
-/// Appends `value` as Redis 7.2 prints a double: whole numbers as integers, `inf`, `-inf`, `nan`, and else the shortest digits that
-/// read back the same, with an exponent only far from one (redis `d2string`, and `fpconv_dtoa` in `deps/fpconv`).
+/// Appends `value` in the format that Redis 7.2 uses for doubles.
+///
+/// Whole numbers are written as integers, and non-finite values as `inf`, `-inf` or `nan`. Other values use the
+/// shortest digits that round-trip, with an exponent only if they are very large or very small. See `d2string` and
+/// `fpconv_dtoa` in the Redis source.
 pub fn write_double(value: f64, out: &mut Vec<u8>) {
     if value.is_nan() {
         return out.extend_from_slice(b"nan");
@@ -318,11 +330,12 @@ pub fn write_double(value: f64, out: &mut Vec<u8>) {
     }
 }
 
-/// The shortest significant digits of a positive finite number, and the decimal exponent of the first.
+/// Returns the shortest significant digits of a positive finite number, their count, and the decimal exponent of the
+/// first digit.
 fn shortest_digits(value: f64) -> ([u8; 24], usize, i32) {
     let mut text = [0u8; 40];
     let mut rest = &mut text[..];
-    // At most 17 digits, a point, `e-` and three digits.
+    // The output has at most 17 digits, a point, `e-` and three exponent digits.
     write!(rest, "{value:e}").expect("the shortest form of a double fits 40 bytes");
     let free = rest.len();
     let text = &text[..40 - free];
@@ -337,7 +350,7 @@ fn shortest_digits(value: f64) -> ([u8; 24], usize, i32) {
     (digits, count, exponent as i32)
 }
 
-/// Writes into a line: CR and LF become blanks.
+/// A writer that replaces CR and LF with spaces.
 struct OneLine<'a>(&'a mut Vec<u8>);
 
 impl fmt::Write for OneLine<'_> {

@@ -1,41 +1,54 @@
-//! The client's side of RESP: replies as values, and requests as bytes.
+//! The client side of RESP: parses replies into values and encodes requests.
 //!
-//! [`skip_value`] finds where one whole reply ends, without building it; [`parse_value`] builds it once it is whole, so a
-//! reply that arrives in pieces costs no allocation before its last byte. Attributes (RESP3 `|`) are read over. Streamed
-//! aggregates and strings (`$?`, `*?`) are not understood: no server sends them.
+//! [`skip_value`] finds the end of a reply without building it. [`parse_value`] builds a reply only once it is
+//! complete, so a reply that arrives in chunks causes no allocation until its last byte. RESP3 attributes (`|`) are
+//! skipped. Streamed strings and aggregates (`$?`, `*?`) are not supported, because no server sends them.
 
 use super::parse::{Args, Limits, ProtocolError, parse_integer};
 use super::reply::push_integer;
 
-/// Deepest nesting of aggregates that is followed; `COMMAND DOCS` needs 8.
+/// Maximum nesting depth of aggregates in a reply. `COMMAND DOCS` needs 8.
 pub const DEPTH_MAX: usize = 32;
 
-/// One reply.
+/// A parsed reply.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
+    /// A simple string.
     Simple(String),
-    /// The text after `-` (or of a bulk error), its code word first.
+    /// A simple or bulk error. The text starts with the error code and excludes the `-`.
     Error(String),
+    /// An integer.
     Integer(i64),
+    /// A bulk string.
     Bulk(Vec<u8>),
-    /// `_`, or RESP2's `$-1` and `*-1`.
+    /// A null: `_` in RESP3, or `$-1` or `*-1` in RESP2.
     Null,
+    /// An array.
     Array(Vec<Value>),
+    /// A map, as key-value pairs in the order received.
     Map(Vec<(Value, Value)>),
+    /// A set, in the order received.
     Set(Vec<Value>),
+    /// A floating-point number.
     Double(f64),
+    /// A boolean.
     Boolean(bool),
-    /// `format` is three letters, `txt` or `mkd`.
+    /// A verbatim string.
     Verbatim {
+        /// The three-letter format: `txt` or `mkd`.
         format: String,
+        /// The content.
         text: Vec<u8>,
     },
+    /// An arbitrarily large integer, in decimal.
     BigNumber(String),
+    /// An out-of-band push message.
     Push(Vec<Value>),
 }
 
 impl Value {
-    /// The bytes of a string of any kind; `None` for everything else, errors included.
+    /// Returns the bytes of a simple, bulk or verbatim string or a big number. Returns `None` for other values,
+    /// including errors.
     pub fn as_bytes(&self) -> Option<&[u8]> {
         match self {
             Value::Simple(text) | Value::BigNumber(text) => Some(text.as_bytes()),
@@ -44,6 +57,7 @@ impl Value {
         }
     }
 
+    /// Returns the integer, or `None` if the value has another type.
     pub fn as_integer(&self) -> Option<i64> {
         match self {
             Value::Integer(value) => Some(*value),
@@ -51,7 +65,7 @@ impl Value {
         }
     }
 
-    /// The parts of an array, set or push.
+    /// Returns the elements of an array, set or push message, or `None` if the value has another type.
     pub fn as_slice(&self) -> Option<&[Value]> {
         match self {
             Value::Array(values) | Value::Set(values) | Value::Push(values) => Some(values),
@@ -60,8 +74,11 @@ impl Value {
     }
 }
 
-/// One reply and the bytes it took; `None` when `input` does not hold all of it yet. `limits.bulk_bytes_max` bounds each
-/// string and `limits.request_bytes_max` the whole; the number of parts is bounded by the bytes they take.
+/// Parses one reply and returns it with its length in bytes. Returns `None` if `input` does not contain a complete
+/// reply yet.
+///
+/// `limits.bulk_bytes_max` limits each string. `limits.request_bytes_max` limits the whole reply, and thereby its
+/// number of elements.
 pub fn parse_value(input: &[u8], limits: &Limits) -> Result<Option<(Value, usize)>, ProtocolError> {
     let Some(end) = skip(input, limits)? else { return Ok(None) };
     let mut rest = &input[..end];
@@ -69,24 +86,24 @@ pub fn parse_value(input: &[u8], limits: &Limits) -> Result<Option<(Value, usize
     Ok(Some((value, end)))
 }
 
-/// The length of the one whole reply at the beginning of `input`; `None` when it is not all there. Allocates nothing.
-/// The bounds are those of [`Limits::default`].
+/// Returns the length of the reply at the start of `input`, or `None` if it is incomplete. Uses [`Limits::default`] and
+/// does not allocate.
 pub fn skip_value(input: &[u8]) -> Result<Option<usize>, ProtocolError> {
     skip(input, &Limits::default())
 }
 
-/// Words of a request as a client owns them.
+/// Copies a request's arguments into owned vectors.
 pub fn owned_args(args: &[&[u8]]) -> Vec<Vec<u8>> {
     args.iter().map(|arg| arg.to_vec()).collect()
 }
 
-/// Appends a request: an array of bulk strings.
+/// Appends a request to `out`, encoded as an array of bulk strings.
 pub fn encode_request<A: AsRef<[u8]>>(args: &[A], out: &mut Vec<u8>) {
     encode_args(args.iter().map(AsRef::as_ref), out);
 }
 
 impl Args<'_> {
-    /// The request, encoded anew.
+    /// Encodes the arguments as a RESP request.
     pub fn encoded(&self) -> Vec<u8> {
         let mut request = Vec::new();
         encode_args(self.iter(), &mut request);
@@ -108,21 +125,21 @@ fn encode_args<'a>(args: impl ExactSizeIterator<Item = &'a [u8]> + Clone, out: &
     }
 }
 
-/// The first line of a value, and what follows it.
+/// The meaning of a value's first line.
 enum FirstLine {
-    /// The line is the value.
+    /// The line is the entire value.
     Line,
-    /// This many bytes and CR LF follow.
+    /// This many bytes follow, then CR LF.
     Bytes(usize),
-    /// This many values follow.
+    /// This many nested values follow.
     Values(u64),
-    /// This many values follow, and then the value they describe.
+    /// This many attribute keys and values follow, then the value that they annotate.
     Attribute(u64),
 }
 
 fn skip(input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
     let mut position = 0;
-    // Values still to come at each level; level 0 is the reply itself.
+    // The number of values left to read at each nesting level. Level 0 is the reply itself.
     let mut pending = [0u64; DEPTH_MAX + 1];
     pending[0] = 1;
     let mut depth = 0;
@@ -163,12 +180,12 @@ fn skip(input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
     }
 }
 
-/// What an incomplete reply answers: more is wanted, unless it already is more than a reply may be.
+/// Returns the result for an incomplete reply: `None`, or an error if `input` already exceeds the size limit.
 fn bounded(input: &[u8], limits: &Limits) -> Result<Option<usize>, ProtocolError> {
     if input.len() > limits.request_bytes_max { Err(ProtocolError::TooBigRequest) } else { Ok(None) }
 }
 
-/// What the line at the beginning of `input` announces, and the length of the line with its CR LF.
+/// Parses the first line of `input`. Returns its meaning and its length including CR LF, or `None` if it is incomplete.
 fn head(input: &[u8], limits: &Limits) -> Result<Option<(FirstLine, usize)>, ProtocolError> {
     let Some(&kind) = input.first() else { return Ok(None) };
     if !b"+-:$*_#,(!=%~>|".contains(&kind) {
@@ -205,7 +222,8 @@ fn length_of(text: &[u8]) -> Option<u64> {
     parse_integer(text).and_then(|length| u64::try_from(length).ok())
 }
 
-/// Builds the value at the beginning of `rest`, which is known to be whole and not too deep, and moves behind it.
+/// Builds the value at the start of `rest` and advances past it. The caller must have checked that it is complete and
+/// within the depth limit.
 fn build(rest: &mut &[u8]) -> Result<Value, ProtocolError> {
     let kind = rest[0];
     let line = take_line(rest);
@@ -240,7 +258,7 @@ fn build(rest: &mut &[u8]) -> Result<Value, ProtocolError> {
     })
 }
 
-/// The value after an attribute; further attributes in front of it are read over in a loop, not by recursion.
+/// Builds the value that follows an attribute. Further attributes are skipped in a loop to avoid unbounded recursion.
 fn build_described(rest: &mut &[u8]) -> Result<Value, ProtocolError> {
     while rest[0] == b'|' {
         let line = take_line(rest);
@@ -251,7 +269,7 @@ fn build_described(rest: &mut &[u8]) -> Result<Value, ProtocolError> {
 
 fn build_many(rest: &mut &[u8], line: &[u8]) -> Result<Vec<Value>, ProtocolError> {
     let count = length_of(line).ok_or(ProtocolError::InvalidMultibulkLength)?;
-    // The parts are all there, and each takes at least three bytes, so this is bounded by what was received.
+    // Each element takes at least three bytes, so the allocation is bounded by the input size.
     let mut values = Vec::with_capacity((count as usize).min(rest.len() / 3));
     for _ in 0..count {
         values.push(build(rest)?);
@@ -268,7 +286,7 @@ fn build_pairs(rest: &mut &[u8], line: &[u8]) -> Result<Vec<(Value, Value)>, Pro
     Ok(pairs)
 }
 
-/// The line at the beginning of `rest` without its type byte and CR LF.
+/// Consumes the line at the start of `rest` and returns it without its type byte and CR LF.
 fn take_line<'a>(rest: &mut &'a [u8]) -> &'a [u8] {
     let end = rest.iter().position(|&b| b == b'\r').unwrap_or(rest.len());
     let line = &rest[1..end];
@@ -287,7 +305,7 @@ fn text_of(bytes: &[u8]) -> String {
     String::from_utf8_lossy(bytes).into_owned()
 }
 
-/// Replies may carry a plus sign, which requests may not.
+/// Parses an integer reply. Unlike integers in requests, it may have a plus sign.
 fn parse_reply_integer(line: &[u8]) -> Result<i64, ProtocolError> {
     parse_integer(line.strip_prefix(b"+").unwrap_or(line)).ok_or(ProtocolError::MalformedReply)
 }

@@ -1,7 +1,8 @@
-//! Reads a large collection in parts: told as a whole it would hold up the node that has it, and be longer than a reply may be.
+//! Exports a large collection in chunks. A single `DUMP` would stall its node and could exceed the maximum reply size.
 //!
-//! What is done to it meanwhile may be in it or not, and a list from which items go may lack some others. How many elements there are
-//! stands before them, so they are kept until all came. Strings and streams are told as a whole.
+//! The result is not a point-in-time copy. Concurrent changes may or may not be included, and removing items from a
+//! list may cause others to be skipped. RDB stores the element count first, so all elements are buffered until the last
+//! one arrives. Strings and streams always use `DUMP`.
 
 use crate::RdbKind;
 use crate::write::{EncodedValue, ValueWriter};
@@ -10,7 +11,7 @@ use dcache_protocol::resp::value::{Value, owned_args};
 use std::collections::HashSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-/// About how many bytes, and how many elements at most, are asked for at once.
+/// The approximate size and the maximum element count of one chunk.
 const PART_BYTES: u64 = 1 << 20;
 const PART_ELEMENTS: u64 = 5000;
 
@@ -19,36 +20,37 @@ enum LargePhase {
     Kind,
     Length,
     Part,
-    /// When the fields of the last part expire; each with its value.
+    /// Fetching the expiry times of the last chunk's hash fields, which are held here with their values.
     Expiries(Vec<(Vec<u8>, Vec<u8>)>),
 }
 
 #[derive(Debug)]
 pub struct LargeExport {
     pub key: Vec<u8>,
-    /// About how many it has.
+    /// The approximate size of the value.
     bytes: u64,
     version: RdbVersion,
     at: LargePhase,
     kind: RdbKind,
     writer: ValueWriter,
     part_elements: u64,
-    /// Items of a list so far.
+    /// The number of list items read so far.
     items: u64,
     cursor: Vec<u8>,
-    /// Digests of members and fields so far: a scan may show one again, and servers end at one that is there twice.
+    /// Digests of the members and fields read so far. A scan may repeat one, and Redis aborts when it loads a
+    /// duplicate.
     seen: HashSet<(u64, u64)>,
     expires_at_ms: Option<u64>,
     pub has_expiring_fields: bool,
 }
 
-/// What came of a step.
+/// The outcome of one step of a chunked export.
 #[derive(Debug)]
 pub enum ExportedPart {
     More,
-    /// There is no such key any more.
+    /// The key no longer exists.
     Gone,
-    /// It is to be asked for by DUMP.
+    /// The value's type cannot be read in chunks and must be fetched with `DUMP`.
     ByDump,
     Whole {
         written: EncodedValue,
@@ -66,7 +68,7 @@ fn text(value: &Value) -> Result<&[u8], String> {
 
 type FieldAndValue<'a> = (&'a [u8], &'a [u8]);
 
-/// Neighbours, two by two.
+/// Groups a flat reply into consecutive pairs.
 fn pairs(values: &[Value]) -> Result<Vec<FieldAndValue<'_>>, String> {
     values.as_chunks::<2>().0.iter().map(|[one, other]| Ok((text(one)?, text(other)?))).collect()
 }
@@ -187,7 +189,7 @@ impl LargeExport {
                 }
             }
             LargePhase::Expiries(fields) => {
-                // Of a key that is gone there are none.
+                // The reply has no expiry times if the key no longer exists.
                 let expiries = reply.as_slice().unwrap_or_default();
                 for ((field, value), expiry) in fields.iter().zip(expiries) {
                     match expiry.as_integer().ok_or_else(strange)? {
@@ -216,7 +218,7 @@ impl LargeExport {
     fn finish(&mut self) -> ExportedPart {
         let writer = std::mem::replace(&mut self.writer, ValueWriter::new(self.kind, self.version));
         match writer.bytes() {
-            // No key has an empty collection.
+            // Collections are never empty, so the key was deleted.
             0 => ExportedPart::Gone,
             _ => ExportedPart::Whole { written: writer.finish(), expires_at_ms: self.expires_at_ms },
         }

@@ -1,4 +1,4 @@
-//! Tests of the request parser: texts and limits as units; splitting at every byte, and garbage, as properties.
+//! Tests of the request parser: unit tests for errors and limits, and property tests for split and random input.
 
 #![allow(clippy::unwrap_used)]
 
@@ -7,8 +7,8 @@ use proptest::prelude::*;
 
 type Request = Vec<Vec<u8>>;
 
-/// Feeds `input` in pieces that end at `cuts` and collects what comes out, as a connection would: the buffer grows by a
-/// piece, whole requests leave its front.
+/// Feeds `input` to a parser in chunks that end at `cuts`, as a connection would. Returns the parsed requests and any
+/// error.
 fn feed(limits: Limits, input: &[u8], cuts: &[usize]) -> (Vec<Request>, Result<(), ProtocolError>) {
     let mut parser = Parser::new(limits);
     let mut requests = Vec::new();
@@ -142,7 +142,8 @@ fn args_can_be_taken_apart() {
     assert!(args.from(4).is_empty());
 }
 
-/// Reads all there is before looking at any of it, twice: what the first round could not complete, the second does.
+/// Parses all available requests before reading any of their arguments. The first pass stops at `cut`, and the second
+/// covers the rest.
 fn read_ahead(input: &[u8], cut: usize) -> Vec<Request> {
     let mut parser = Parser::new(Limits::default());
     let mut requests = Vec::new();
@@ -221,7 +222,7 @@ fn encode_array(args: &Request) -> Vec<u8> {
     out
 }
 
-/// Every byte escaped, so any argument survives.
+/// Encodes an inline command with every byte hex-escaped, so that any argument round-trips.
 fn encode_inline(args: &Request) -> Vec<u8> {
     let quoted =
         args.iter().map(|arg| format!("\"{}\"", arg.iter().map(|b| format!("\\x{b:02x}")).collect::<String>()));
@@ -229,7 +230,7 @@ fn encode_inline(args: &Request) -> Vec<u8> {
 }
 
 fn request() -> impl Strategy<Value = Request> {
-    // Arguments full of what the grammar itself is made of.
+    // Favour bytes that have a meaning in RESP.
     let byte = prop_oneof![Just(b'\r'), Just(b'\n'), Just(b'$'), Just(b'*'), Just(b'1'), any::<u8>()];
     prop::collection::vec(prop::collection::vec(byte, 0..12), 1..5)
 }
