@@ -67,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_part_that_is_left_out_is_the_usual_one() {
+    fn missing_host_or_port_uses_default() {
         let address = |text: &str| parse_address(text, "127.0.0.1", 6379);
         for (text, expected) in [
             ("cache-a1:7000", "cache-a1:7000"),
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_are_names_or_whole_addresses() {
+    fn host_must_be_name_or_complete_address() {
         assert_eq!(parse_host("::1").as_deref(), Ok("[::1]"));
         assert_eq!(parse_host("[2001:db8::7]").as_deref(), Ok("[2001:db8::7]"));
         for wrong in ["10.0.0", "10.0.0.300", "a/b", "host name", "-x", "ä", "[10.0.0.1]", "fe80::1%"] {

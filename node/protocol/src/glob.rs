@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn elements() {
+    fn each_pattern_element_matches_correctly() {
         for (pattern, text) in [
             ("", ""),
             ("*", ""),
@@ -165,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn hostile_patterns_end() {
+    fn pathological_patterns_terminate() {
         let text = "a".repeat(100_000);
         assert!(!is_match(&"*a".repeat(5_000), "b"));
         assert!(!is_match(&format!("{}b", "a*".repeat(1_000)), &text));
@@ -188,12 +188,12 @@ mod tests {
 
     proptest! {
         #[test]
-        fn agrees_with_trying_everything(pattern in "[*?ab\\[\\]^\\\\-]{0,10}", text in "[ab\\[-]{0,10}") {
+        fn matches_naive_implementation(pattern in "[*?ab\\[\\]^\\\\-]{0,10}", text in "[ab\\[-]{0,10}") {
             prop_assert_eq!(is_match(&pattern, &text), naive(pattern.as_bytes(), text.as_bytes()));
         }
 
         #[test]
-        fn any_bytes_are_answered(pattern in prop::collection::vec(any::<u8>(), 0..40), text in prop::collection::vec(any::<u8>(), 0..40)) {
+        fn arbitrary_bytes_do_not_panic(pattern in prop::collection::vec(any::<u8>(), 0..40), text in prop::collection::vec(any::<u8>(), 0..40)) {
             matches(&pattern, &text, Case::Insensitive);
         }
     }

@@ -553,7 +553,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn json_is_what_the_operator_writes() {
+    fn spec_parses_from_json_and_rejects_unknown_fields() {
         let spec: NamespaceSpec = serde_json::from_str(
             r#"{"name":"sessions","match":{"prefix":"session:"},"eviction":"lfu","memoryMaxBytes":1048576,"defaultTtlMs":60000}"#,
         )
@@ -564,14 +564,14 @@ mod tests {
     }
 
     #[test]
-    fn policies_are_written_as_they_are_shown() {
+    fn eviction_policy_serialises_as_display_name() {
         for policy in Eviction::ALL {
             assert_eq!(serde_json::to_value(policy).expect("a string"), policy.to_string());
         }
     }
 
     #[test]
-    fn wrong_specs_say_why() {
+    fn invalid_specs_are_rejected() {
         let spec = NamespaceSpec::default_namespace();
         assert!(NamespaceSpec { name: "a b".into(), ..spec.clone() }.check().is_err());
         assert!(NamespaceSpec { name: "x".into(), ..spec.clone() }.check().is_err());

@@ -183,14 +183,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redis_ids_have_forty_hex_digits_and_differ() {
+    fn redis_ids_are_distinct_and_forty_hex_digits() {
         let ids: std::collections::BTreeSet<String> = (0..1000).map(|n| NodeId(n).redis_id()).collect();
         assert_eq!(ids.len(), 1000);
         assert!(ids.iter().all(|id| id.len() == 40 && id.bytes().all(|b| b.is_ascii_hexdigit())));
     }
 
     #[test]
-    fn ids_read_back_from_their_text() {
+    fn node_id_round_trips_through_text() {
         let id = NodeId(0x00ab_cdef_0123_4567);
         assert_eq!(id.to_string().parse::<NodeId>(), Ok(id));
         assert_eq!(serde_json::from_str::<NodeId>("\"00abcdef01234567\"").expect("hex"), id);

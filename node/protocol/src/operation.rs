@@ -570,7 +570,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_are_numbered_in_hex() {
+    fn operation_id_is_formatted_as_hex() {
         assert_eq!(OperationId(0xb57).to_string(), "0b57");
         assert_eq!("0b57".parse(), Ok(OperationId(0xb57)));
         assert_eq!(serde_json::to_string(&OperationId(0x12345)).expect("writes"), "\"12345\"");
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_answered_reads_back_from_its_envelope() {
+    fn responses_round_trip_through_envelope() {
         let plan = crate::control::Envelope::new("Plan", a_plan());
         let text = serde_json::to_string(&plan).expect("writes");
         assert_eq!(serde_json::from_str::<crate::control::Envelope<Plan>>(&text).expect("reads"), plan);
@@ -630,7 +630,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_with_a_field_that_nobody_knows_is_not_a_plan() {
+    fn plan_with_unknown_field_is_rejected() {
         let whole = a_plan();
         let mut json = serde_json::to_value(&whole).expect("writes");
         assert_eq!(serde_json::from_value::<Plan>(json.clone()).expect("reads"), whole);

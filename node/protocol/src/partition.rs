@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partitions_tile_the_slots() {
+    fn partitions_cover_every_slot_once() {
         for partitions in [1u16, 2, 1024, 16384] {
             for slot in Slot::all() {
                 assert!(PartitionId::of(slot, partitions).slots(partitions).contains(slot));

@@ -456,7 +456,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn hello_reads_back_and_refuses_others() {
+    fn hello_round_trips_and_rejects_invalid_bytes() {
         for kind in [LinkKind::Control, LinkKind::Data, LinkKind::Heartbeat, LinkKind::Replication] {
             for is_addressed in [false, true] {
                 let hello = Hello { kind, is_addressed };
@@ -471,19 +471,19 @@ mod tests {
     }
 
     #[test]
-    fn whom_a_link_is_for_reads_back() {
+    fn addressee_round_trips() {
         let addressee = Addressee { cluster: NodeId(u64::MAX - 1), node: NodeId(7) };
         assert_eq!(Addressee::decode(addressee.encode()), addressee);
     }
 
     #[test]
-    fn who_sends_copies_reads_back() {
+    fn replication_hello_round_trips() {
         let hello = ReplicationHello { node: NodeId(u64::MAX - 1), incarnation: Incarnation(7) };
         assert_eq!(ReplicationHello::decode(hello.encode()), hello);
     }
 
     #[test]
-    fn commands_of_nodes_are_known_by_words_that_earlier_releases_say() {
+    fn peer_command_names_match_earlier_releases() {
         let of_level = |level: u16| {
             let words = PeerCommand::ALL.into_iter().filter(|command| command.since() == level);
             words.map(|command| String::from_utf8_lossy(command.word()).into_owned()).collect::<Vec<_>>().join(" ")
@@ -501,7 +501,7 @@ mod tests {
     }
 
     #[test]
-    fn data_frames_read_back() {
+    fn data_frames_round_trip() {
         for [user, epoch, host, writer] in
             [[0; 4], [1 << 40, 0, 0, 0], [0, 9, 0, 0], [0, 0, 5, 0], [0, 0, 0, 8], [1, 1 << 50, u64::MAX, 1 << 63]]
         {

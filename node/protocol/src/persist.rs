@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_reads_back() {
+    fn persistence_mode_round_trips() {
         for (text, persist) in [
             ("off", Persist::Off),
             ("stop", Persist::Stop),

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_rolled_back_is_as_it_was_then() {
+    fn rollback_restores_earlier_values() {
         let revisions = [
             revision(4, "timeout", None, Some("10")),
             revision(5, "timeout", Some("10"), Some("20")),

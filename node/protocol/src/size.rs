@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes() {
+    fn sizes_parse_and_format() {
         assert_eq!(parse_size("256MiB"), Ok(268_435_456));
         assert_eq!(parse_size("1.5 GiB"), Ok(1_610_612_736));
         assert_eq!(parse_size("100k"), Ok(100_000));
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn durations() {
+    fn durations_parse_and_format() {
         assert_eq!(parse_duration_ms("1h30m"), Ok(5_400_000));
         assert_eq!(parse_duration_ms("250ms"), Ok(250));
         assert_eq!(parse_duration_ms("30"), Ok(30_000));
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn counts() {
+    fn counts_format_with_si_prefixes() {
         assert_eq!(format_count(0.0), "0");
         assert_eq!(format_count(31_240.0), "31.2k");
         assert_eq!(format_count(1_612_000.0), "1.61M");

@@ -200,14 +200,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn crc16_is_the_one_of_the_specification() {
+    fn crc16_matches_specification() {
         assert_eq!(crc16(b"123456789"), 0x31C3);
         assert_eq!(slot_of(b"foo").number(), 12182);
         assert_eq!(slot_of(b"").number(), 0);
     }
 
     #[test]
-    fn crc16_is_that_of_bit_by_bit_at_every_length() {
+    fn crc16_matches_bitwise_reference_at_every_length() {
         let bytes: Vec<u8> = (0..100u8).map(|n| n.wrapping_mul(151) ^ 0x5a).collect();
         for length in 0..bytes.len() {
             let expected = bytes[..length].iter().fold(0u16, |crc, &byte| {
@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_non_empty_hash_tag_is_hashed() {
+    fn only_non_empty_hash_tag_is_hashed() {
         assert_eq!(slot_of(b"{user1000}.following"), slot_of(b"{user1000}.followers"));
         assert_eq!(slot_of(b"foo{bar}{zap}"), slot_of(b"bar"));
         assert_eq!(slot_of(b"foo{{bar}}zap"), slot_of(b"{bar"));
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn ranges_join_what_touches() {
+    fn join_merges_adjacent_slots() {
         let slots = [0, 1, 2, 5, 7, 8].map(Slot);
         let text: Vec<String> = SlotRange::join(slots).iter().map(ToString::to_string).collect();
         assert_eq!(text, ["0-2", "5", "7-8"]);

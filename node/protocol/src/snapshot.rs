@@ -174,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_schedule_is_what_people_say() {
+    fn schedule_round_trips_and_rejects_invalid_text() {
         let schedule: Schedule = "6h 28 /backup/my caches/".parse().expect("one");
         assert_eq!(schedule, Schedule { every_ms: 6 * 3_600_000, keep: 28, to: "/backup/my caches".into() });
         assert_eq!(schedule.to_string().parse(), Ok(schedule));

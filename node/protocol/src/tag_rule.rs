@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_follow_from_names() {
+    fn tag_is_derived_from_key_name() {
         let rule = "page:product:{id}:*=product:{id}";
         assert_eq!(tag(rule, "page:product:42:nl").as_deref(), Some("product:42"));
         assert_eq!(tag(rule, "page:product:42:").as_deref(), Some("product:42"));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_rule_is_said() {
+    fn invalid_rule_error_explains_the_problem() {
         for (rule, why) in [
             ("page", "it is a pattern of keys"),
             ("=a", "nothing on one side"),

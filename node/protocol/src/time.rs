@@ -28,7 +28,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times() {
+    fn timestamps_format_as_rfc3339() {
         assert_eq!(rfc3339(0), "1970-01-01T00:00:00.000Z");
         assert_eq!(rfc3339(951_782_400_000), "2000-02-29T00:00:00.000Z");
         assert_eq!(rfc3339(1_795_442_531_250), "2026-11-23T14:02:11.250Z");

@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_names_itself_without_its_secret() {
+    fn id_is_extracted_only_from_valid_tokens() {
         let text = text_of(&std::array::from_fn(|index| index as u8));
         assert_eq!(text, "dct_00010203_0405060708090a0b0c0d0e0f1011121314151617");
         assert_eq!(id_in(text.as_bytes()), Some("00010203"));
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn names_are_short_lines() {
+    fn token_name_must_be_one_short_line() {
         assert!(check_name("deploy of shop").is_ok());
         for wrong in ["", "a\nb", &"x".repeat(65)] {
             assert!(check_name(wrong).is_err(), "{wrong:?}");

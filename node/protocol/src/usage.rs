@@ -343,7 +343,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_text_of_bounded_length() {
+    fn names_are_escaped_and_truncated() {
         assert_eq!((&*name_text(b"a\xffb"), &*name_text("ключ".as_bytes())), ("a\\xffb", "ключ"));
         let long = name_text("ü".repeat(100).as_bytes());
         assert_eq!(long.chars().count(), NAME_BYTES_MAX / 2 + 1);

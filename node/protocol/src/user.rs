@@ -514,7 +514,7 @@ mod tests {
     }
 
     #[test]
-    fn the_text_of_a_user_makes_the_same_user() {
+    fn user_round_trips_through_text() {
         for rules in [
             "off sanitize-payload resetchannels -@all",
             "on nopass sanitize-payload ~* &* +@all",
@@ -533,7 +533,7 @@ mod tests {
     }
 
     #[test]
-    fn later_rules_replace_earlier_ones_of_the_same_words() {
+    fn later_rules_replace_earlier_ones() {
         for (rules, text) in [
             ("+@all -@hash -@slow +hget -@hash", "+@all -@slow +hget -@hash"),
             ("+client|list +client|list +config|get +config +acl|list -acl", "-@all +client|list +config -acl"),
@@ -551,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn wrong_rules_change_nothing_and_say_why() {
+    fn invalid_rules_fail_without_changing_user() {
         let all = "'allkeys' flag) is not valid";
         for (rules, why) in [
             (&["on", "foo"][..], "Error in ACL SETUSER modifier 'foo': Syntax error"),
@@ -581,7 +581,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_may_stand_in_several_words() {
+    fn selector_may_span_several_arguments() {
         let words = ["on", "(~key5", "+get", ")", "(", "~key6", "+get", ")", "( ~key7 +get)"];
         let rules = joined_rules(&words).expect("closed");
         assert_eq!(rules, ["on", "(~key5 +get )", "( ~key6 +get )", "( ~key7 +get)"]);
@@ -596,7 +596,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_is_the_one_line_of_its_file() {
+    fn password_file_must_have_one_line() {
         for file in ["pass word", "pass word\n", "pass word\r\n", "\u{feff}pass word\r\n"] {
             assert_eq!(password_in(file.as_bytes()), Ok(&b"pass word"[..]), "{file:?}");
         }
@@ -607,7 +607,7 @@ mod tests {
     }
 
     #[test]
-    fn passwords_are_hashes_and_any_of_them_will_do() {
+    fn any_stored_password_hash_authenticates() {
         let mut one = user("on");
         assert!(!one.accepts(b"secret"));
         for rule in [">secret", ">other"] {

@@ -336,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_cut_to_size_but_one_entry_always_goes() {
+    fn batch_is_truncated_but_keeps_one_entry() {
         let cut_to = |sizes: &[usize]| {
             let mut entries: Vec<RaftEntry> =
                 sizes.iter().zip(1..).map(|(bytes, index)| entry(index, *bytes)).collect();

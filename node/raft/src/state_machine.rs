@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn two_snapshots_are_kept_and_the_older_one_serves_when_the_newer_is_damaged() {
+    fn corrupt_snapshot_falls_back_to_older_one() {
         run(async {
             let dir = tempfile::tempdir().expect("temporary directory");
             snapshots(dir.path(), 4).await;
@@ -341,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_of_an_earlier_moment_does_not_replace_a_newer_one() {
+    fn older_snapshot_does_not_replace_newer_one() {
         run(async {
             let dir = tempfile::tempdir().expect("temporary directory");
             let mut machine = snapshots(dir.path(), 1).await;
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_that_could_not_be_acted_on_is_refused() {
+    fn invalid_snapshot_is_rejected() {
         run(async {
             let dir = tempfile::tempdir().expect("temporary directory");
             let mut machine = snapshots(dir.path(), 1).await;

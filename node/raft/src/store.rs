@@ -316,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_acknowledged_is_there_after_a_restart() {
+    fn acknowledged_writes_survive_restart() {
         run(async {
             let dir = tempfile::tempdir().expect("temporary directory");
             let mut store = open(&dir);
@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_purged_before_its_snapshot_is_on_disk() {
+    fn purge_waits_for_snapshot_on_disk() {
         run(async {
             let dir = tempfile::tempdir().expect("temporary directory");
             let mut store = open(&dir).awaiting_snapshots();
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hint_that_is_torn_or_ahead_of_the_log_is_not_taken() {
+    fn torn_or_out_of_range_hint_is_ignored() {
         run(async {
             let dir = tempfile::tempdir().expect("temporary directory");
             let mut store = open(&dir);
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_with_a_hole_is_refused() {
+    fn log_with_gap_is_rejected() {
         run(async {
             let dir = tempfile::tempdir().expect("temporary directory");
             let store = open(&dir);

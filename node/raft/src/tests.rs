@@ -24,7 +24,7 @@ impl StoreBuilder<TypeConfig, LogStore, StateMachine, TempDir> for Fresh {
 }
 
 #[test]
-fn the_store_passes_openrafts_suite() {
+fn store_passes_openraft_test_suite() {
     Suite::test_all(Fresh).expect("conforms");
 }
 
@@ -268,7 +268,7 @@ fn others(leader: u64) -> [u64; 2] {
 }
 
 #[test]
-fn three_nodes_agree_and_go_on_without_their_leader() {
+fn three_nodes_commit_and_survive_leader_failure() {
     run(async {
         let nodes = Nodes::voting(3).await;
         nodes.log(1).initialize(&[NodeId(1), NodeId(2), NodeId(3)]).await.expect("a repeat changes nothing");
@@ -291,7 +291,7 @@ fn three_nodes_agree_and_go_on_without_their_leader() {
 }
 
 #[test]
-fn a_log_whose_disk_is_full_stops_and_says_so_and_goes_on_when_it_is_started_again() {
+fn log_stops_on_full_disk_and_resumes_after_restart() {
     for is_leader in [false, true] {
         run(async {
             let nodes = Nodes::voting(3).await;
@@ -327,7 +327,7 @@ fn a_log_whose_disk_is_full_stops_and_says_so_and_goes_on_when_it_is_started_aga
 }
 
 #[test]
-fn a_node_that_is_left_alone_goes_on_and_those_that_come_back_follow_it() {
+fn sole_survivor_recovers_and_returning_nodes_follow() {
     run(async {
         let mut nodes = Nodes::voting(3).await;
         nodes.add(4).await;
@@ -355,7 +355,7 @@ fn a_node_that_is_left_alone_goes_on_and_those_that_come_back_follow_it() {
 }
 
 #[test]
-fn a_member_that_is_slow_receives_what_it_lacks_in_parts_that_it_can_take() {
+fn slow_member_catches_up_in_small_batches() {
     run(async {
         let nodes = Nodes::voting(3).await;
         let leader = nodes.leader().await;
@@ -373,7 +373,7 @@ fn a_member_that_is_slow_receives_what_it_lacks_in_parts_that_it_can_take() {
 }
 
 #[test]
-fn followers_name_the_leader_to_who_proposes() {
+fn follower_rejects_proposal_and_names_leader() {
     run(async {
         let nodes = Nodes::voting(3).await;
         let leader = nodes.leader().await;
@@ -385,7 +385,7 @@ fn followers_name_the_leader_to_who_proposes() {
 }
 
 #[test]
-fn a_leader_without_its_voters_notices_and_refuses_for_certain() {
+fn leader_without_quorum_rejects_proposals() {
     run(async {
         let nodes = Nodes::voting(3).await;
         let leader = nodes.leader().await;
@@ -407,7 +407,7 @@ fn a_leader_without_its_voters_notices_and_refuses_for_certain() {
 }
 
 #[test]
-fn what_a_cut_off_leader_wrote_gives_way_to_what_the_others_agreed() {
+fn partitioned_leader_discards_uncommitted_entries() {
     run(async {
         let nodes = Nodes::voting(3).await;
         let leader = nodes.leader().await;
@@ -428,7 +428,7 @@ fn what_a_cut_off_leader_wrote_gives_way_to_what_the_others_agreed() {
 }
 
 #[test]
-fn a_restarted_node_has_what_was_agreed_before_it_hears_from_anyone() {
+fn restart_restores_committed_state_without_leader() {
     run(async {
         let nodes = Nodes::voting(3).await;
         // Write past a snapshot, so that recovery needs both the snapshot and the log.
@@ -453,7 +453,7 @@ fn a_restarted_node_has_what_was_agreed_before_it_hears_from_anyone() {
 }
 
 #[test]
-fn a_learner_catches_up_by_snapshot_and_comes_to_vote() {
+fn learner_catches_up_by_snapshot_and_becomes_voter() {
     run(async {
         let mut nodes = Nodes::voting(1).await;
         let count = SNAPSHOT_INTERVAL + ENTRIES_KEPT + 5;
@@ -480,7 +480,7 @@ fn a_learner_catches_up_by_snapshot_and_comes_to_vote() {
 }
 
 #[test]
-fn a_new_node_does_not_answer_for_the_one_that_had_its_address() {
+fn new_node_at_reused_address_rejects_messages() {
     run(async {
         let mut nodes = Nodes::voting(3).await;
         nodes.propose(set("a")).await.expect("agreed");
@@ -498,7 +498,7 @@ fn a_new_node_does_not_answer_for_the_one_that_had_its_address() {
 }
 
 #[test]
-fn what_is_no_message_is_answered_with_why() {
+fn invalid_messages_get_error_responses() {
     run(async {
         let nodes = Nodes::voting(1).await;
         nodes.propose(set("a")).await.expect("agreed");
@@ -523,7 +523,7 @@ fn what_is_no_message_is_answered_with_why() {
 }
 
 #[test]
-fn a_change_too_large_for_a_message_is_refused() {
+fn oversized_command_is_rejected() {
     run(async {
         let nodes = Nodes::voting(1).await;
         nodes.leader().await;
@@ -534,7 +534,7 @@ fn a_change_too_large_for_a_message_is_refused() {
 }
 
 #[test]
-fn a_log_that_begins_after_every_snapshot_is_not_opened() {
+fn log_without_covering_snapshot_fails_to_open() {
     run(async {
         let nodes = Nodes::voting(1).await;
         for number in 0..SNAPSHOT_INTERVAL + ENTRIES_KEPT + 5 {
@@ -562,7 +562,7 @@ fn a_log_that_begins_after_every_snapshot_is_not_opened() {
 }
 
 #[test]
-fn the_largest_clusters_first_entry_reaches_everyone() {
+fn large_form_command_replicates_to_all_nodes() {
     run(async {
         let nodes = Nodes::voting(3).await;
         let record = |id: u64| NodeRecord {
@@ -603,7 +603,7 @@ fn the_largest_clusters_first_entry_reaches_everyone() {
 }
 
 #[test]
-fn a_voter_that_lacks_entries_unseats_no_leader_when_it_comes_back() {
+fn returning_stale_voter_does_not_depose_leader() {
     run(async {
         let nodes = Nodes::voting(3).await;
         nodes.propose(set("a")).await.expect("agreed");
@@ -680,7 +680,7 @@ async fn raised_timeout_does_not_delay_election_after_restart() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_leader_that_stands_still_is_replaced_by_one_that_is_not_unseated() {
+async fn stalled_leader_is_replaced_in_one_election() {
     for seed in 0..20 {
         runtime::seed(seed);
         let nodes = Nodes::voting(3).await;

@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_voter_that_confirmed_a_leader_elects_no_other_for_a_while() {
+    async fn voter_refuses_votes_after_recent_confirmation() {
         for is_restart in [true, false] {
             let vote_lease = VoteLease::new(is_restart);
             if !is_restart {
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_leader_counts_from_the_last_voter_that_confirmed_any() {
+    async fn quiet_period_starts_at_latest_voter_confirmation() {
         let vote_lease = VoteLease::default();
         assert_eq!(vote_lease.quiet(7), None, "the first election of all");
         vote_lease.note_confirmed();

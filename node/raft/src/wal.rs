@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unfinished_last_record_is_dropped_wherever_it_ends_and_the_file_goes_on() {
+    fn truncated_last_record_is_dropped_and_appends_resume() {
         let dir = dir();
         let path = path(&dir);
         let (bytes, ends) = written(&path);
@@ -249,7 +249,7 @@ mod tests {
     }
 
     #[test]
-    fn every_flipped_bit_before_the_last_record_is_refused_and_nothing_is_lost() {
+    fn bit_flip_before_last_record_is_rejected() {
         let dir = dir();
         let path = path(&dir);
         let (bytes, ends) = written(&path);
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn a_last_record_with_a_wrong_checksum_or_of_zeros_is_unfinished() {
+    fn corrupt_or_zeroed_last_record_is_dropped() {
         let dir = dir();
         let path = path(&dir);
         let (mut bytes, ends) = written(&path);
@@ -276,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_last_record_without_one_of_its_sectors_is_unfinished_and_any_other_is_damage() {
+    fn missing_sector_is_tolerated_only_in_last_record() {
         let dir = dir();
         let path = path(&dir);
         let mut wal = open(&path, |_| Ok(())).expect("opens");
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_replaced_file_has_only_the_new_records_and_takes_more() {
+    fn replace_discards_old_records_and_allows_appends() {
         let dir = dir();
         let path = path(&dir);
         written(&path);
@@ -310,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failed_write_nothing_more_is_written() {
+    fn failed_write_blocks_further_writes() {
         let dir = dir();
         let path = path(&dir);
         let mut wal = open(&path, |_| Ok(())).expect("opens");
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn crc32_is_the_known_one() {
+    fn crc32_matches_check_value() {
         assert_eq!(crc32(b"123456789"), 0xCBF4_3926);
     }
 }

@@ -44,7 +44,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_is_that_of_redis_however_the_bytes_are_cut() {
+    fn checksum_matches_redis_and_is_incremental() {
         let text = b"123456789";
         assert_eq!(checksum(0, text), 0xe9c6_d914_c4b8_d9ca);
         let long: Vec<u8> = (0..100).collect();

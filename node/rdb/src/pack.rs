@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn elements_come_out() {
+    fn listpack_decodes_and_rejects_truncation() {
         let pack = b"\0\0\0\0\0\0\x05\x01\x83abc\x04\xdf\xff\x02\xf1\x00\x80\x03\xff";
         let texts: Vec<Vec<u8>> = [&b"5"[..], b"abc", b"-1", b"-32768"].map(<[u8]>::to_vec).into();
         assert_eq!(elements(PackedFormat::Listpack, pack), Ok(texts));
@@ -269,7 +269,7 @@ mod tests {
 
     /// The test data is built from the format descriptions, because no available server still writes these encodings.
     #[test]
-    fn ziplists_and_zipmaps_are_read() {
+    fn ziplist_and_zipmap_decode_and_reject_truncation() {
         let long = vec![b'x'; 300];
         let mut list =
             b"\0\0\0\0\0\0\0\0\0\0\x00\x02ab\x04\xf1\x02\xfd\x02\xfe\x80\x03\xc0\x00\x80\x04\xf0\xff\xff\xff".to_vec();
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read() {
+    fn listpack_round_trips() {
         let numbers = (0..64).flat_map(|bits| [i64::MAX >> bits, i64::MIN >> bits, 1 << bits >> 1, !(1 << bits >> 1)]);
         let mut texts: Vec<Vec<u8>> = numbers.map(|number| number.to_string().into_bytes()).collect();
         let lengths = [0, 1, 63, 64, 125, 126, 127, 4095, 4096, 16377, 16378, 16379, 2_097_145, 2_097_146];

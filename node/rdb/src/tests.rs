@@ -93,7 +93,7 @@ fn value() -> impl Strategy<Value = (RdbKind, Vec<Element>)> {
 
 proptest! {
     #[test]
-    fn payloads_are_read_as_they_were_written((kind, elements) in value(), is_valkey: bool) {
+    fn payloads_round_trip((kind, elements) in value(), is_valkey: bool) {
         let version = if is_valkey { RdbVersion::VALKEY_9 } else { RdbVersion::REDIS_7_4 };
         let payload = of_value(written(kind, version, &elements));
         let (body, version) = body_of(&payload).unwrap();
@@ -118,7 +118,7 @@ proptest! {
     }
 
     #[test]
-    fn files_are_read_as_they_were_written(
+    fn files_round_trip(
         keys in vec((0..3u64, text(), any::<Option<u32>>(), value()), 0..12),
         chunk in 1..200usize,
     ) {
@@ -148,7 +148,7 @@ proptest! {
     }
 
     #[test]
-    fn any_bytes_are_answered(bytes in vec(any::<u8>(), 0..300), number in 0..40u8, version in 0..90u16) {
+    fn arbitrary_bytes_do_not_panic(bytes in vec(any::<u8>(), 0..300), number in 0..40u8, version in 0..90u16) {
         let mut file = format!("REDIS{:04}", version.min(17)).into_bytes();
         file.extend([number, 1, b'k']);
         file.extend(&bytes);
@@ -161,7 +161,7 @@ proptest! {
 }
 
 #[test]
-fn reading_goes_on_at_a_bookmark() {
+fn reading_resumes_at_bookmark() {
     let mut writer = FileWriter::new(RdbVersion::REDIS_7);
     for number in 0..20u64 {
         let key = number.to_string();
@@ -190,7 +190,7 @@ fn reading_goes_on_at_a_bookmark() {
 }
 
 #[test]
-fn long_strings_come_in_parts() {
+fn long_strings_are_yielded_in_chunks() {
     let long = vec![b'x'; 5 << 20];
     let mut writer = FileWriter::new(RdbVersion::REDIS_7);
     writer.key(0, b"k", None, &written(RdbKind::String, RdbVersion::REDIS_7, &[Element::Text(long.clone())]));
@@ -206,7 +206,7 @@ fn long_strings_come_in_parts() {
 
 /// The test data is built from the format descriptions, because these encodings come from old or unreleased servers.
 #[test]
-fn forms_of_other_releases_are_read() {
+fn encodings_of_other_releases_are_decoded() {
     let elements = |number: u8, version: RdbVersion, value: &[u8]| {
         let body = [&[number][..], value].concat();
         let mut reader = PayloadReader::new(&body, version).unwrap();
@@ -253,7 +253,7 @@ fn forms_of_other_releases_are_read() {
 }
 
 #[test]
-fn what_a_file_says_beside_its_keys_is_passed_over() {
+fn auxiliary_records_are_skipped() {
     let mut file = b"REDIS0017\xfa\x03ctm\xc0\x05\xfb\x01\x00\xf4\x01\x01\x00\xf2\x07\x01\x04name".to_vec();
     // A module's auxiliary data, then two keys: a hash that uses the template, and a module value.
     file.extend(b"\xf7\x81\0\0\0\0\0\0\0\x01\x02\x02\x05\x01x\x02\x03\x00");
@@ -280,7 +280,7 @@ fn what_a_file_says_beside_its_keys_is_passed_over() {
 }
 
 #[test]
-fn what_is_no_file_of_this_kind_is_told_at_once() {
+fn unsupported_files_are_rejected_immediately() {
     let why = |bytes: &[u8]| records(bytes, 9).1.expect_err("no file");
     assert_eq!(why(b""), "the file is empty, at byte 0");
     assert_eq!(why(b"GIF89a......"), "the file is no RDB file, at byte 0");
@@ -296,7 +296,7 @@ fn what_is_no_file_of_this_kind_is_told_at_once() {
 }
 
 #[test]
-fn a_file_may_turn_out_to_need_a_higher_version() {
+fn file_version_is_raised_when_required() {
     let hash = |expires_at_ms| {
         let field = Element::Field { field: b"f".to_vec(), value: b"v".to_vec(), expires_at_ms };
         written(RdbKind::Hash, RdbVersion::REDIS_7_4, &[field])
@@ -321,7 +321,7 @@ fn a_file_may_turn_out_to_need_a_higher_version() {
 
 /// Simulates a server with a few strings, where each `SCAN` page repeats the last key of the previous page.
 #[test]
-fn a_file_has_what_was_answered_and_no_key_twice() {
+fn export_skips_duplicate_and_deleted_keys() {
     let payload = |text: &str| of_value(written(RdbKind::String, RdbVersion::REDIS_7, &[Element::Text(text.into())]));
     let mut export =
         Export::new(ExportFilter { databases: vec![0, 3], pattern: None, has_libraries: true, version: None });
@@ -368,7 +368,7 @@ fn a_file_has_what_was_answered_and_no_key_twice() {
 }
 
 #[test]
-fn large_collections_are_read_in_parts() {
+fn large_collections_are_exported_in_chunks() {
     let bulk = |text: &str| Value::Bulk(text.as_bytes().to_vec());
     let array = |texts: &[&str]| Value::Array(texts.iter().map(|text| bulk(text)).collect());
     let page = |next: &str, texts: &[&str]| Value::Array(vec![bulk(next), array(texts)]);

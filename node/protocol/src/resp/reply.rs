@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_in_both_versions() {
+    fn encodes_every_type_in_both_versions() {
         check(|r| r.simple("PONG"), "+PONG\r\n", "+PONG\r\n");
         check(|r| r.ok(), "+OK\r\n", "+OK\r\n");
         check(|r| r.error(&"ERR no\r\nsuch"), "-ERR no  such\r\n", "-ERR no  such\r\n");
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_can_be_taken_back() {
+    fn truncate_discards_partial_reply() {
         let mut out = b"+OK\r\n".to_vec();
         let mut reply = Reply::new(&mut out, Version::Resp2);
         let before = reply.buffered();
@@ -413,7 +413,7 @@ mod tests {
     }
 
     #[test]
-    fn doubles_are_laid_out_as_redis_does() {
+    fn double_format_matches_redis() {
         let text = |value| {
             let mut out = Vec::new();
             write_double(value, &mut out);
@@ -450,7 +450,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn doubles_read_back_exactly(bits in any::<u64>()) {
+        fn doubles_round_trip_exactly(bits in any::<u64>()) {
             let value = f64::from_bits(bits);
             let mut out = Vec::new();
             write_double(value, &mut out);
@@ -459,7 +459,7 @@ mod tests {
         }
 
         #[test]
-        fn integers_are_decimal(value in any::<i64>()) {
+        fn integer_format_matches_to_string(value in any::<i64>()) {
             let mut out = Vec::new();
             push_integer(value, &mut out);
             prop_assert_eq!(out, value.to_string().into_bytes());

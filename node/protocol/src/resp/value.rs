@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_is_read() {
+    fn parses_every_reply_type() {
         assert_eq!(parsed(b"+OK\r\n"), Value::Simple("OK".into()));
         assert_eq!(parsed(b"-ERR no\r\n"), Value::Error("ERR no".into()));
         assert_eq!(parsed(b"!5\r\nERR x\r\n"), Value::Error("ERR x".into()));
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_a_reply_is_refused() {
+    fn malformed_replies_are_rejected() {
         let refusal = |input: &[u8]| parse_value(input, &Limits::default()).unwrap_err();
         assert_eq!(refusal(b"hello"), ProtocolError::UnknownType { got: b'h' });
         assert_eq!(refusal(b"$-2\r\n"), ProtocolError::InvalidBulkLength);
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_written_here_is_read_by_the_parser() {
+    fn encoded_request_round_trips_through_parser() {
         let mut out = Vec::new();
         encode_request(&[&b"SET"[..], b"k", b"\r\n"], &mut out);
         let mut parser = Parser::new(Limits::default());
@@ -425,7 +425,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn what_is_replied_is_read_back_and_every_prefix_is_incomplete(value in value()) {
+        fn replies_round_trip_and_prefixes_are_incomplete(value in value()) {
             let mut bytes = Vec::new();
             write(&value, &mut Reply::new(&mut bytes, Version::Resp3));
             for cut in 0..bytes.len() {

@@ -52,7 +52,7 @@ fn refused(input: &[u8]) -> String {
 }
 
 #[test]
-fn arrays_of_bulk_strings() {
+fn parses_arrays_of_bulk_strings() {
     assert_eq!(one(b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n"), [b"GET".to_vec(), b"k".to_vec()]);
     assert_eq!(
         one(b"*3\r\n$3\r\nSET\r\n$0\r\n\r\n$4\r\n\r\n\r\n\r\n"),
@@ -61,7 +61,7 @@ fn arrays_of_bulk_strings() {
 }
 
 #[test]
-fn inline_commands_are_split_as_redis_splits_them() {
+fn inline_commands_are_split_like_redis() {
     let cases: &[(&[u8], &[&[u8]])] = &[
         (b"PING\r\n", &[b"PING"]),
         (b"PING\n", &[b"PING"]),
@@ -79,12 +79,12 @@ fn inline_commands_are_split_as_redis_splits_them() {
 }
 
 #[test]
-fn what_asks_nothing_is_skipped() {
+fn empty_requests_are_skipped() {
     assert_eq!(whole(b"\r\n\n*0\r\n*-1\r\n   \r\n*1\r\n$4\r\nPING\r\n").0, [[b"PING".to_vec()]]);
 }
 
 #[test]
-fn faults_have_the_texts_of_redis() {
+fn error_messages_match_redis() {
     assert_eq!(refused(b"*a\r\n"), "Protocol error: invalid multibulk length");
     assert_eq!(refused(b"*\r\n"), "Protocol error: invalid multibulk length");
     assert_eq!(refused(b"*1048577\r\n"), "Protocol error: invalid multibulk length");
@@ -106,7 +106,7 @@ fn faults_have_the_texts_of_redis() {
 }
 
 #[test]
-fn a_request_may_not_pass_its_bound_as_a_whole() {
+fn request_over_total_size_limit_is_rejected() {
     let limits = Limits { request_bytes_max: 37, ..Limits::default() };
     let (requests, end) = feed(limits, b"*2\r\n$10\r\n0123456789\r\n$10\r\n0123456789\r\n", &[]);
     assert_eq!((requests.len(), end), (0, Err(ProtocolError::TooBigRequest)));
@@ -122,7 +122,7 @@ fn declared_lengths_allocate_nothing() {
 }
 
 #[test]
-fn a_warm_parser_gives_back_what_a_huge_request_needed() {
+fn parser_releases_memory_after_huge_request() {
     let huge = [b"*100000\r\n".to_vec(), b"$1\r\na\r\n".repeat(100_000)].concat();
     let mut parser = Parser::new(Limits::default());
     assert_eq!(parser.parse(&huge).unwrap(), Progress::Request { consumed: huge.len() });
@@ -132,7 +132,7 @@ fn a_warm_parser_gives_back_what_a_huge_request_needed() {
 }
 
 #[test]
-fn args_can_be_taken_apart() {
+fn args_support_indexing_and_slicing() {
     let input = b"*3\r\n$1\r\na\r\n$1\r\nb\r\n$1\r\nc\r\n";
     let mut parser = Parser::new(Limits::default());
     parser.parse(input).unwrap();
@@ -169,7 +169,7 @@ fn read_ahead(input: &[u8], cut: usize) -> Vec<Request> {
 }
 
 #[test]
-fn short_headers_are_as_strict_as_others() {
+fn fast_path_rejects_invalid_headers() {
     for (input, header) in [
         (&b"$0\r\n"[..], Some((0, 4))),
         (b"$9\r\nx", Some((9, 4))),
@@ -191,7 +191,7 @@ fn short_headers_are_as_strict_as_others() {
 }
 
 #[test]
-fn integers_are_strict() {
+fn integer_parsing_is_strict() {
     for (text, expected) in [
         ("0", Some(0)),
         ("-1", Some(-1)),
@@ -251,7 +251,7 @@ fn pipeline() -> impl Strategy<Value = (Vec<Request>, Vec<u8>)> {
 
 proptest! {
     #[test]
-    fn split_at_every_byte((requests, bytes) in pipeline()) {
+    fn pipeline_parses_when_split_at_any_byte((requests, bytes) in pipeline()) {
         let expected = (requests, Ok(()));
         prop_assert_eq!(&whole(&bytes), &expected);
         for cut in 0..=bytes.len() {
@@ -263,7 +263,7 @@ proptest! {
     }
 
     #[test]
-    fn a_faulty_stream_is_refused_alike_however_it_is_split(
+    fn corrupt_input_result_is_independent_of_splitting(
         (_, mut bytes) in pipeline(), at in any::<prop::sample::Index>(), fault in any::<u8>()
     ) {
         let at = at.index(bytes.len());
