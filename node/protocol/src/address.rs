@@ -12,20 +12,20 @@ pub fn parse_address(text: &str, host: &str, port: u16) -> Result<String, String
     let text = text.trim();
     let is_port = !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit());
     let (given_host, given_port) = match text.rsplit_once(':') {
-        _ if text.is_empty() => return Err("it is empty".into()),
+        _ if text.is_empty() => return Err("the address is empty".into()),
         _ if is_port => ("", text),
         _ if text.starts_with('[') && text.ends_with(']') => (text, ""),
         None => (text, ""),
         Some((host, port)) if host.contains(':') && !host.starts_with('[') => {
-            return Err(format!("an IPv6 address stands in brackets: [{host}]:{port}, or [{text}]"));
+            return Err(format!("an IPv6 address must be in brackets: [{host}]:{port} or [{text}]"));
         }
-        Some((_, "")) => return Err("there is no port behind the colon".into()),
+        Some((_, "")) => return Err("missing port after the colon".into()),
         Some(parts) => parts,
     };
     let host = if given_host.is_empty() { host.to_string() } else { parse_host(given_host)? };
     let port = match given_port {
         "" => port,
-        given => given.parse().map_err(|_| format!("{given:?} is no port: it is a number from 0 to 65535"))?,
+        given => given.parse().map_err(|_| format!("invalid port {given:?}: expected a number from 0 to 65535"))?,
     };
     Ok(format!("{host}:{port}"))
 }
@@ -45,19 +45,19 @@ pub fn parse_host(text: &str) -> Result<String, String> {
             Ok(address) if zone.is_none_or(is_zone) => {
                 Ok(zone.map_or_else(|| format!("[{address}]"), |zone| format!("[{address}%{zone}]")))
             }
-            _ => Err(format!("{text:?} is no IPv6 address")),
+            _ => Err(format!("invalid IPv6 address {text:?}")),
         };
     }
     let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     if let Some(odd) = text.chars().find(|c| !is_plain(*c)) {
-        return Err(format!("{odd:?} cannot be in the name of a host"));
+        return Err(format!("invalid character {odd:?} in host name"));
     }
     if text.is_empty() || text.len() > NAME_MAX || text.starts_with('-') || text.starts_with('.') {
-        return Err(format!("{text:?} is no name of a host"));
+        return Err(format!("invalid host name {text:?}"));
     }
     let is_number = text.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     if is_number && text.parse::<Ipv4Addr>().is_err() {
-        return Err(format!("{text:?} is no IPv4 address"));
+        return Err(format!("invalid IPv4 address {text:?}"));
     }
     Ok(text.into())
 }

@@ -343,8 +343,8 @@ impl NodeStatus {
     pub fn absence(&self) -> &'static str {
         match self.state {
             NodeState::Down => "is down",
-            NodeState::Up if self.restarted => "started again and has not taken its place yet",
-            NodeState::Up => "does not answer",
+            NodeState::Up if self.restarted => "restarted and has not rejoined yet",
+            NodeState::Up => "is unreachable",
         }
     }
 }
@@ -473,30 +473,30 @@ impl ClusterEvent {
         match self.kind {
             EventKind::ClusterFormed => format!("cluster formed: {detail}"),
             EventKind::NodeJoined => "joined".into(),
-            EventKind::NodeReplaced => "takes the place of the node of its name, whose data directory is gone".into(),
-            EventKind::NodeRestarted if detail.is_empty() => "started again, empty".into(),
-            EventKind::NodeRestarted => format!("started again; {detail}"),
+            EventKind::NodeReplaced => "replaced a node of the same name whose data directory was lost".into(),
+            EventKind::NodeRestarted if detail.is_empty() => "restarted empty".into(),
+            EventKind::NodeRestarted => format!("restarted; {detail}"),
             EventKind::NodeUp => "is up again".into(),
             EventKind::NodeDown if *of == 0 => "is down; it served nothing".into(),
-            EventKind::NodeDown => format!("is down; {count} of its {of} partitions are served by other copies"),
-            EventKind::NodeMoved => format!("is reached at {detail} now"),
+            EventKind::NodeDown => format!("is down; {count} of its {of} partitions failed over to replicas"),
+            EventKind::NodeMoved => format!("is now at {detail}"),
             EventKind::NodeChanged => format!("changed: {detail}"),
-            EventKind::ReplicasInSync => format!("has its copies of {partitions} in sync"),
-            EventKind::ReplicasLate => format!("fell behind with its copies of {partitions}, which are not waited for"),
-            EventKind::ReplicasRebuilt => format!("copies of {partitions} are built on other nodes"),
+            EventKind::ReplicasInSync => format!("has replicas of {partitions} in sync"),
+            EventKind::ReplicasLate => format!("fell behind on {partitions} and left the in-sync set"),
+            EventKind::ReplicasRebuilt => format!("rebuilding replicas of {partitions} elsewhere"),
             EventKind::HandedOver => format!("took over {partitions} from {detail}"),
             EventKind::NamespaceSet => format!("namespace {detail} set"),
             EventKind::NamespaceDeleted => format!("namespace {detail} deleted"),
             EventKind::SettingsChanged => format!("settings changed: {detail}"),
             EventKind::OperationStarted | EventKind::OperationChanged => detail.clone(),
-            EventKind::NodeDrained => "is to hold nothing".into(),
-            EventKind::NodeUndrained => "may hold its share again".into(),
+            EventKind::NodeDrained => "is being drained".into(),
+            EventKind::NodeUndrained => "is no longer drained".into(),
             EventKind::NodeRemoved => "has left the cluster".into(),
-            EventKind::MaintenanceOn => "is being worked on".into(),
-            EventKind::NodeStopping => "is about to stop, and hands over what it serves".into(),
-            EventKind::RecoveredFromDisk => format!("reads {partitions} from its disk, {detail}"),
-            EventKind::BegunEmpty => format!("{count} partitions begin anew, empty: no node has them on its disk"),
-            EventKind::MaintenanceOff => "is not being worked on any more".into(),
+            EventKind::MaintenanceOn => "is in maintenance".into(),
+            EventKind::NodeStopping => "is stopping and switching over its partitions".into(),
+            EventKind::RecoveredFromDisk => format!("is loading {partitions} from disk, {detail}"),
+            EventKind::BegunEmpty => format!("{count} partitions were reset to empty: no node has them on disk"),
+            EventKind::MaintenanceOff => "is no longer in maintenance".into(),
         }
     }
 }

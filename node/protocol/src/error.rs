@@ -130,10 +130,11 @@ impl fmt::Display for WireError {
             TooFewReplicas => f.write_str("NOREPLICAS Not enough good replicas to write."),
             NotServing => f.write_str("TRYAGAIN Hash slot is changing hands: this node did not run the request"),
             NoLease => f.write_str(
-                "CLUSTERDOWN Hash slot not served: this node lost touch with the cluster's majority, and did not run the request",
+                "CLUSTERDOWN Hash slot not served: this node lost contact with the cluster's majority and \
+                     did not run the request",
             ),
             NotConfirmed { reason } => write!(f, "TIMEOUT the write is not confirmed: {reason}"),
-            UseVerb { what, verb } => write!(f, "ERR {what} is not a client's business in dcache; use: {verb}"),
+            UseVerb { what, verb } => write!(f, "ERR {what} is not available to clients in dcache; use: {verb}"),
             ValueTooLarge => f.write_str("ERR string exceeds maximum allowed size (proto-max-bulk-len)"),
             InvalidCursor => f.write_str("ERR invalid cursor"),
             InvalidDatabase => f.write_str("ERR DB index is out of range"),

@@ -400,66 +400,72 @@ impl NamespaceSpec {
         }
         match (&self.matches, self.name == DEFAULT) {
             (Some(_), true) => {
-                return Err("namespace `default` takes every key nothing else matches; it has no match".into());
+                return Err(
+                    "namespace `default` cannot have a match: it holds all keys that no other namespace matches".into(),
+                );
             }
-            (None, false) => return Err(format!("namespace `{}` needs a match: a prefix or a database", self.name)),
+            (None, false) => return Err(format!("namespace `{}` must match a prefix or a database", self.name)),
             (Some(Match::Prefix(p)), _) if p.is_empty() || p.len() > 256 => {
-                return Err("a prefix has 1 to 256 bytes".into());
+                return Err("the prefix must be 1 to 256 bytes long".into());
             }
             (Some(Match::Database(n)), _) if !(1..DATABASES).contains(n) => {
-                return Err(format!("database {n} is not in 1 to {} (0 belongs to `default`)", DATABASES - 1));
+                return Err(format!(
+                    "database {n} is out of range: expected 1 to {} (0 belongs to `default`)",
+                    DATABASES - 1
+                ));
             }
             _ => {}
         }
         if self.placement == Placement::Pinned && !matches!(self.matches, Some(Match::Database(_))) {
-            return Err("only a namespace that is a database can be pinned: match a database".into());
+            return Err("only a namespace that matches a database can be pinned".into());
         }
         if self.memory_max_bytes == Some(0) {
-            return Err("memory maximum must be above 0; leave it out for no maximum".into());
+            return Err("memory maximum must be greater than 0; omit it for no maximum".into());
         }
         if let (Some(min), Some(max)) = (self.memory_min_bytes, self.memory_max_bytes)
             && min > max
         {
-            return Err(format!("memory minimum {min} is above the maximum {max}"));
+            return Err(format!("memory minimum {min} exceeds the maximum {max}"));
         }
         if self.ttl_jitter_percent.is_some_and(|percent| !(1..=TTL_JITTER_PERCENT_MAX).contains(&percent)) {
-            return Err(format!("a jitter has 1 to {TTL_JITTER_PERCENT_MAX} percent; leave it out for none"));
+            return Err(format!("TTL jitter must be 1 to {TTL_JITTER_PERCENT_MAX} percent; omit it for no jitter"));
         }
         if self.replicas.is_some_and(|replicas| replicas > REPLICAS_MAX) {
-            return Err(format!("a namespace has at most {REPLICAS_MAX} replicas"));
+            return Err(format!("a namespace can have at most {REPLICAS_MAX} replicas"));
         }
         let replicas = self.replicas.unwrap_or(REPLICAS_MAX) + 1;
         if self.min_in_sync.is_some_and(|least| !(1..=replicas).contains(&least)) {
-            return Err(format!("copies that must be in sync are 1 to {replicas}, as many as there are"));
+            return Err(format!("min-in-sync must be 1 to {replicas}: it counts in-sync nodes, including the primary"));
         }
         if self.max_staleness_ms.is_some_and(|most| !MAX_STALENESS_MS.contains(&most)) {
             let (least, most) = (MAX_STALENESS_MS.start(), MAX_STALENESS_MS.end());
             return Err(format!(
-                "a copy may be {least} to {most} ms behind; leave it out for {MAX_STALENESS_MS_DEFAULT}"
+                "maximum staleness must be {least} to {most} ms; omit it for the default of \
+                     {MAX_STALENESS_MS_DEFAULT} ms"
             ));
         }
         match self.consistency {
             Consistency::Strong if self.reads == Reads::Any || self.max_staleness_ms.is_some() => {
-                return Err("reads of a strong namespace are never stale: its primary alone answers them".into());
+                return Err("a strong namespace cannot allow stale reads: only the primary serves its reads".into());
             }
             Consistency::Strong if self.minority_writes => {
-                return Err("a strong namespace takes no writes in a minority: they could not survive".into());
+                return Err("a strong namespace cannot allow minority writes, because they could be lost".into());
             }
             Consistency::Eventual if self.strong_read == StrongRead::Confirm => {
-                return Err("reads are confirmed only in a strong namespace".into());
+                return Err("confirmed reads require a strong namespace".into());
             }
             _ => {}
         }
         if self.default_ttl_ms == Some(0) || self.max_ttl_ms == Some(0) {
-            return Err("a time to live must be above 0; leave it out for none".into());
+            return Err("a TTL must be greater than 0; omit it for no TTL".into());
         }
         if let (Some(default), Some(max)) = (self.default_ttl_ms, self.max_ttl_ms)
             && default > max
         {
-            return Err(format!("default TTL {default} ms is above the maximum TTL {max} ms"));
+            return Err(format!("default TTL {default} ms exceeds the maximum TTL {max} ms"));
         }
         if self.tags.len() > TAG_RULES_MAX {
-            return Err(format!("a namespace has at most {TAG_RULES_MAX} tag rules"));
+            return Err(format!("a namespace can have at most {TAG_RULES_MAX} tag rules"));
         }
         self.tags.iter().try_for_each(|rule| rule.parse::<TagRule>().map(|_| ()))?;
         self.check_fills()?;
@@ -467,13 +473,14 @@ impl NamespaceSpec {
     }
 
     fn check_fills(&self) -> Result<(), String> {
-        for (name, ms) in [("fills", self.fills_ms), ("settle", self.settle_ms)] {
+        for (name, ms) in [("fill-guard", self.fills_ms), ("source-lag", self.settle_ms)] {
             if ms.is_some_and(|ms| !LOOKBACK_RANGE_MS.contains(&ms)) {
-                return Err(format!("`{name}` is 100 ms to 10 minutes; leave it out for none"));
+                return Err(format!("`{name}` must be 100 ms to 10 minutes; omit it to disable it"));
             }
             if ms.is_some() && self.eviction == Eviction::None {
                 return Err(format!(
-                    "`{name}` drops values early, which eviction `none` forbids: choose another policy"
+                    "`{name}` may drop values early, which eviction policy `none` forbids; choose another \
+                         policy"
                 ));
             }
         }
@@ -489,32 +496,41 @@ impl NamespaceSpec {
         let Some(grace_ms) = self.grace_ms else {
             return match (self.lease_ms, self.ahead_ms) {
                 (None, None) => Ok(()),
-                _ => Err("a lease and a time ahead are for a namespace with a grace: say how long it is".into()),
+                _ => Err("`lease` and `refresh-ahead` require a stale-while-revalidate window; set \
+                     `stale-while-revalidate`"
+                    .into()),
             };
         };
         if !GRACE_MS.contains(&grace_ms) {
-            return Err("a grace is 1 second to 7 days: old values are read for that long".into());
+            return Err("the stale-while-revalidate window must be 1 second to 7 days".into());
         }
         if self.lease_ms.is_some_and(|lease_ms| !(LEASE_MS_MIN..=grace_ms).contains(&lease_ms)) {
             return Err(format!(
-                "a lease is {LEASE_MS_MIN} ms or more and no longer than the grace, or nobody would follow it"
+                "the lease must be at least {LEASE_MS_MIN} ms and no longer than the \
+                     stale-while-revalidate window"
             ));
         }
         if self.ahead_ms.is_some_and(|ahead_ms| ahead_ms == 0 || ahead_ms > grace_ms) {
-            return Err("a time ahead is above 0 and no longer than the grace; leave it out for none".into());
+            return Err(
+                "`refresh-ahead` must be greater than 0 and no longer than the stale-while-revalidate window; \
+                 omit it to disable it"
+                    .into(),
+            );
         }
         if let (Some(ahead_ms), Some(ttl_ms)) = (self.ahead_ms, self.max_ttl_ms.or(self.default_ttl_ms))
             && ahead_ms >= ttl_ms
         {
-            return Err(format!("values that live {ttl_ms} ms cannot be made anew {ahead_ms} ms before their end"));
+            return Err(format!("`refresh-ahead` ({ahead_ms} ms) must be shorter than the TTL ({ttl_ms} ms)"));
         }
         if self.consistency == Consistency::Strong {
-            return Err("reads of a strong namespace are never stale: it has no grace".into());
+            return Err(
+                "a strong namespace cannot use stale-while-revalidate, because its reads are never stale".into()
+            );
         }
         if self.eviction == Eviction::None {
-            return Err(
-                "what has expired must be able to give way to new values: a grace needs an eviction policy".into()
-            );
+            return Err("stale-while-revalidate requires an eviction policy, so that stale values can be evicted \
+                     to make room"
+                .into());
         }
         Ok(())
     }

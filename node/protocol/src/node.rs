@@ -54,7 +54,8 @@ macro_rules! hex_u64 {
         impl<'de> Deserialize<'de> for $name {
             fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<$name, D::Error> {
                 let text = String::deserialize(deserializer)?;
-                text.parse().map_err(|e| serde::de::Error::custom(format!("{text:?} is not 16 hex digits: {e}")))
+                text.parse()
+                    .map_err(|e| serde::de::Error::custom(format!("invalid ID {text:?}: expected 16 hex digits: {e}")))
             }
         }
     };

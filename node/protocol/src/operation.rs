@@ -41,7 +41,7 @@ impl Serialize for OperationId {
 impl<'de> Deserialize<'de> for OperationId {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<OperationId, D::Error> {
         let text = String::deserialize(deserializer)?;
-        text.parse().map_err(|e| serde::de::Error::custom(format!("{text:?} is no operation's number: {e}")))
+        text.parse().map_err(|e| serde::de::Error::custom(format!("invalid operation ID {text:?}: {e}")))
     }
 }
 

@@ -26,7 +26,7 @@ impl PartitionId {
     /// Returns the slots of this partition in a cluster with `partitions` partitions.
     pub fn slots(self, partitions: u16) -> SlotRange {
         let width = SLOTS / partitions;
-        let slot = |number| Slot::new(number).expect("a partition below the count has slots below SLOTS");
+        let slot = |number| Slot::new(number).expect("partition number is below the partition count");
         SlotRange { first: slot(self.0 * width), last: slot(self.0 * width + (width - 1)) }
     }
 }

@@ -118,10 +118,10 @@ impl ReplicationHello {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
     /// The connection does not start with `DCPEER`.
-    #[error("not a dcache peer: the first bytes are not the peer magic")]
+    #[error("not a dcache peer: invalid magic bytes")]
     Magic,
     /// The peer's wire version is too old.
-    #[error("peer speaks wire version {0}, this node {WIRE_OLDEST} to {WIRE_VERSION}")]
+    #[error("peer uses wire version {0}, but this node supports {WIRE_OLDEST} to {WIRE_VERSION}")]
     Version(u8),
     /// The link kind is unknown.
     #[error("unknown link kind {0}")]
@@ -466,7 +466,7 @@ mod tests {
         let plain = Hello { kind: LinkKind::Control, is_addressed: false };
         assert_eq!(Hello::decode(*b"GET / HT"), Err(HelloError::Magic));
         assert_eq!(Hello::decode(*b"DCPEER\x00\x01"), Err(HelloError::Version(0)), "too old");
-        assert_eq!(Hello::decode(*b"DCPEER\x09\x01"), Ok(plain), "newer, and knows us");
+        assert_eq!(Hello::decode(*b"DCPEER\x09\x01"), Ok(plain), "newer versions are accepted");
         assert_eq!(Hello::decode(*b"DCPEER\x01\x09"), Err(HelloError::Kind(9)));
     }
 
@@ -525,6 +525,6 @@ mod tests {
         close_timed_reply(start, times, &mut out);
         let timed = DataReply { status: DataStatus::Replied, times: Some(times), ..reply };
         assert_eq!(decode_data_reply(&out[start + 4..]), Some(timed));
-        assert_eq!(decode_data_reply(&out[start + 4..start + 20]), None, "too short for its times");
+        assert_eq!(decode_data_reply(&out[start + 4..start + 20]), None, "frame is too short to hold the times");
     }
 }

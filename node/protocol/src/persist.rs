@@ -55,8 +55,8 @@ impl FromStr for Persist {
             "stop" => Ok(Persist::Stop),
             _ => match parse_duration_ms(text) {
                 Ok(ms) if INTERVAL_RANGE_MS.contains(&ms) => Ok(Persist::Every(ms)),
-                Ok(_) => Err("keys are written to disk every 1s to 30d, or use stop or off".into()),
-                Err(_) => Err(format!("{text:?} does not say when keys are written to disk; use 15m, stop or off")),
+                Ok(_) => Err("the persistence interval must be 1s to 30d; otherwise use stop or off".into()),
+                Err(_) => Err(format!("invalid persistence mode {text:?}; use a duration such as 15m, stop or off")),
             },
         }
     }

@@ -9,7 +9,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     let digits = text.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);
     let number: f64 =
-        number.parse().map_err(|_| format!("{text:?} is not a size; write for example 256MiB or 2GiB"))?;
+        number.parse().map_err(|_| format!("invalid size {text:?}; expected a value such as 256MiB or 2GiB"))?;
     let factor: f64 = match unit.trim().to_ascii_lowercase().as_str() {
         "" | "b" => 1.0,
         "k" | "kb" => 1e3,
@@ -34,7 +34,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
 /// The text is one or more numbers with units, optionally separated by spaces, such as `1h 30m`, `1.5h`, `10 min` or `2
 /// weeks`. A bare number means seconds.
 pub fn parse_duration_ms(text: &str) -> Result<u64, String> {
-    let wrong = || format!("{text:?} is not a duration; write for example 250ms, 30s, 10m, 2h, 1h30m or 7d");
+    let wrong = || format!("invalid duration {text:?}; expected a value such as 250ms, 30s, 10m, 2h, 1h30m or 7d");
     let mut rest = text.trim();
     if rest.is_empty() {
         return Err(wrong());

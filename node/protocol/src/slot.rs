@@ -47,7 +47,8 @@ impl fmt::Display for Slot {
 impl<'de> Deserialize<'de> for Slot {
     fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Slot, D::Error> {
         let number = u16::deserialize(deserializer)?;
-        Slot::new(number).ok_or_else(|| serde::de::Error::custom(format!("slot {number} is not below {SLOTS}")))
+        Slot::new(number)
+            .ok_or_else(|| serde::de::Error::custom(format!("slot {number} is out of range: must be below {SLOTS}")))
     }
 }
 
@@ -214,7 +215,7 @@ mod tests {
                 let step = |crc: u16, _| if crc & 0x8000 != 0 { (crc << 1) ^ 0x1021 } else { crc << 1 };
                 (0..8).fold(crc ^ u16::from(byte) << 8, step)
             });
-            assert_eq!(crc16(&bytes[..length]), expected, "of {length} bytes");
+            assert_eq!(crc16(&bytes[..length]), expected, "length {length}");
         }
     }
 

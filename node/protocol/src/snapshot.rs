@@ -135,13 +135,15 @@ impl FromStr for Schedule {
     fn from_str(text: &str) -> Result<Schedule, String> {
         let mut words = text.splitn(3, ' ');
         let (Some(interval), Some(keep), Some(to)) = (words.next(), words.next(), words.next()) else {
-            return Err("it says how often, how many stay and where to, as 6h 28 /backup/dcache".into());
+            return Err("expected an interval, a number of snapshots to keep and a directory, such as 6h 28 \
+                 /backup/dcache"
+                .into());
         };
         let every_ms = parse_duration_ms(interval).ok().filter(|ms| Schedule::INTERVAL_RANGE_MS.contains(ms));
         let keep = keep.parse().ok().filter(|keep| (1..=Schedule::KEEP_MAX).contains(keep));
         Ok(Schedule {
-            every_ms: every_ms.ok_or("snapshots are made every 1m to 365d")?,
-            keep: keep.ok_or_else(|| format!("1 to {} snapshots stay", Schedule::KEEP_MAX))?,
+            every_ms: every_ms.ok_or("the snapshot interval must be 1m to 365d")?,
+            keep: keep.ok_or_else(|| format!("the number of snapshots to keep must be 1 to {}", Schedule::KEEP_MAX))?,
             to: check_dir(to)?.into(),
         })
     }
@@ -158,13 +160,13 @@ impl fmt::Display for Schedule {
 pub fn check_dir(path: &str) -> Result<&str, String> {
     let trimmed = path.trim_end_matches('/');
     if !trimmed.starts_with('/') {
-        return Err(format!("{path:?} is no folder on the nodes: its path begins with /, and is not / itself"));
+        return Err(format!("invalid directory {path:?}: must be an absolute path on the nodes, other than /"));
     }
     if trimmed.len() > DIR_BYTES_MAX {
-        return Err(format!("the path of a folder has at most {DIR_BYTES_MAX} bytes"));
+        return Err(format!("the directory path must not exceed {DIR_BYTES_MAX} bytes"));
     }
     if trimmed.split('/').any(|part| part == "..") || trimmed.chars().any(char::is_control) {
-        return Err(format!("{path:?} goes through .. or has signs that no path should have"));
+        return Err(format!("invalid directory {path:?}: must not contain .. or control characters"));
     }
     Ok(trimmed)
 }
@@ -175,7 +177,7 @@ mod tests {
 
     #[test]
     fn schedule_round_trips_and_rejects_invalid_text() {
-        let schedule: Schedule = "6h 28 /backup/my caches/".parse().expect("one");
+        let schedule: Schedule = "6h 28 /backup/my caches/".parse().expect("valid schedule");
         assert_eq!(schedule, Schedule { every_ms: 6 * 3_600_000, keep: 28, to: "/backup/my caches".into() });
         assert_eq!(schedule.to_string().parse(), Ok(schedule));
         for wrong in ["", "6h", "6h 28", "1s 28 /b", "6h 0 /b", "6h 28 b", "6h 28 /", "6h 28 /a/../b", "x 28 /b"] {

@@ -48,22 +48,22 @@ fn pieces(text: &str, names: &mut Vec<String>, is_pattern: bool) -> Result<Vec<T
         let field = special.strip_prefix('{').and_then(|field| field.split_once('}'));
         let Some((name, after)) = field.filter(|(name, _)| !name.is_empty() && !name.contains(['{', '*'])) else {
             return Err(match special.starts_with('*') {
-                true => "`*` stands at the end of the part before the `=` alone".into(),
-                false => "a field is written as {name}".into(),
+                true => "`*` is only allowed at the end of the key pattern".into(),
+                false => "a field must be written as {name}".into(),
             });
         };
         let known = names.iter().position(|known| known == name);
         match (is_pattern, known) {
             (true, None) => {
                 if matches!(pieces.last(), Some(TemplatePart::Field(_))) {
-                    return Err("two fields need something between them".into());
+                    return Err("fields must be separated by literal text".into());
                 }
                 names.push(name.into());
                 pieces.push(TemplatePart::Field(names.len() - 1));
             }
-            (true, Some(_)) => return Err(format!("{{{name}}} is there twice before the `=`")),
+            (true, Some(_)) => return Err(format!("{{{name}}} appears twice in the key pattern")),
             (false, Some(place)) => pieces.push(TemplatePart::Field(place)),
-            (false, None) => return Err(format!("{{{name}}} is not in the part before the `=`")),
+            (false, None) => return Err(format!("{{{name}}} does not appear in the key pattern")),
         }
         rest = after;
     }
@@ -77,15 +77,15 @@ impl FromStr for TagRule {
     type Err = String;
 
     fn from_str(text: &str) -> Result<TagRule, String> {
-        let wrong = |why: &str| format!("the tag rule {text:?} cannot be read: {why}");
+        let wrong = |why: &str| format!("invalid tag rule {text:?}: {why}");
         if text.len() > RULE_BYTES_MAX {
-            return Err(format!("a tag rule has at most {RULE_BYTES_MAX} bytes"));
+            return Err(format!("a tag rule must not exceed {RULE_BYTES_MAX} bytes"));
         }
         let Some((pattern, tag)) = text.split_once('=') else {
-            return Err(wrong("it is a pattern of keys, `=`, and a tag, as page:{id}:*=product:{id}"));
+            return Err(wrong("expected a key pattern, `=` and a tag, such as page:{id}:*=product:{id}"));
         };
         if pattern.is_empty() || tag.is_empty() {
-            return Err(wrong("there is nothing on one side of the `=`"));
+            return Err(wrong("the key pattern and the tag must not be empty"));
         }
         let mut names = Vec::new();
         let pattern = pieces(pattern, &mut names, true).map_err(|why| wrong(&why))?;
@@ -154,17 +154,17 @@ mod tests {
     #[test]
     fn invalid_rule_error_explains_the_problem() {
         for (rule, why) in [
-            ("page", "it is a pattern of keys"),
-            ("=a", "nothing on one side"),
-            ("a=", "nothing on one side"),
+            ("page", "expected a key pattern"),
+            ("=a", "must not be empty"),
+            ("a=", "must not be empty"),
             ("a{x=b", "written as {name}"),
             ("a{}=b", "written as {name}"),
             ("a}=b", "written as {name}"),
             ("a*b=c", "at the end"),
             ("a=b*", "at the end"),
-            ("{a}{b}=c", "something between them"),
+            ("{a}{b}=c", "separated by literal text"),
             ("{a}-{a}=c", "twice"),
-            ("a{x}=b{y}", "{y} is not in the part before"),
+            ("a{x}=b{y}", "{y} does not appear in the key pattern"),
         ] {
             let error = rule.parse::<TagRule>().expect_err(rule);
             assert!(error.contains(why), "{rule}: {error}");

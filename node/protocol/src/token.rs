@@ -74,7 +74,7 @@ pub fn is_hash_of(hash: &str, text: &[u8]) -> bool {
 /// Checks that `name` is a valid token name.
 pub fn check_name(name: &str) -> Result<(), String> {
     match name.is_empty() || name.len() > NAME_BYTES_MAX || name.contains(char::is_control) {
-        true => Err(format!("a token's name has 1 to {NAME_BYTES_MAX} bytes and no control characters")),
+        true => Err(format!("a token name must be 1 to {NAME_BYTES_MAX} bytes long and contain no control characters")),
         false => Ok(()),
     }
 }

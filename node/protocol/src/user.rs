@@ -450,7 +450,7 @@ pub fn check_user_name(name: &str) -> Result<(), String> {
     match name {
         _ if name.contains([' ', '\0']) => Err("Usernames can't contain spaces or null characters".into()),
         _ if name.is_empty() || name.len() > USER_NAME_BYTES_MAX || name.contains(char::is_control) => {
-            Err(format!("a user's name has 1 to {USER_NAME_BYTES_MAX} bytes and no control characters"))
+            Err(format!("a user name must be 1 to {USER_NAME_BYTES_MAX} bytes long and contain no control characters"))
         }
         _ => Ok(()),
     }
@@ -470,9 +470,9 @@ pub fn password_in(file: &[u8]) -> Result<&[u8], String> {
     let line = line.strip_suffix(b"\n").unwrap_or(line);
     let line = line.strip_suffix(b"\r").unwrap_or(line);
     match line.len() {
-        0 => Err("it is empty".into()),
-        _ if line.contains(&b'\n') => Err("it has more than one line".into()),
-        length if length > PASSWORD_BYTES_MAX => Err(format!("it is longer than {PASSWORD_BYTES_MAX} bytes")),
+        0 => Err("the file is empty".into()),
+        _ if line.contains(&b'\n') => Err("the file has more than one line".into()),
+        length if length > PASSWORD_BYTES_MAX => Err(format!("the password is longer than {PASSWORD_BYTES_MAX} bytes")),
         _ => Ok(line),
     }
 }
@@ -615,14 +615,14 @@ mod tests {
         }
         assert_eq!(one.passwords[0], SECRET);
         assert!(one.accepts(b"secret") && one.accepts(b"other") && !one.accepts(b"Secret") && !one.accepts(b""));
-        one.apply("<secret", &any_command).expect("it is there");
+        one.apply("<secret", &any_command).expect("password exists");
         assert!(!one.accepts(b"secret"));
         one.apply("nopass", &any_command).expect("a rule");
         assert!(one.accepts(b"whatever") && one.passwords.is_empty());
         one.apply("off", &any_command).expect("a rule");
         assert!(!one.accepts(b"whatever"));
         assert_eq!(hash_rule(b">secret"), Ok(format!("#{SECRET}")));
-        assert_eq!(hash_rule(b">\xff").map(|rule| rule.len()), Ok(65), "a password may be any bytes");
+        assert_eq!(hash_rule(b">\xff").map(|rule| rule.len()), Ok(65), "a password may contain any bytes");
         assert_eq!(hash_rule(b"~\xff"), Err(RuleError::Syntax));
     }
 }

@@ -170,7 +170,8 @@ pub enum OpenError {
     Store(#[from] StoreError),
     /// The log starts after the end of the newest readable snapshot.
     #[error(
-        "{}: no snapshot reaches to entry {purged}, where the log begins; move the node's whole data directory away and let it join as a new node",
+        "{}: no snapshot covers the entries up to {purged}, where the log starts; move the node's whole \
+             data directory away and let it join as a new node",
         dir.display()
     )]
     NoSnapshot {
@@ -188,16 +189,16 @@ pub enum OpenError {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProposeError {
     /// This node is not the leader. The proposal is not in the log.
-    #[error("this node does not lead the metadata log")]
+    #[error("this node is not the metadata leader")]
     NotLeader {
         /// The current leader, if known.
         leader: Option<NodeId>,
     },
     /// This node is the leader but has no quorum. The proposal is not in the log.
-    #[error("this node leads the metadata log, but too few of its voters answer")]
+    #[error("this node is the metadata leader but has no quorum")]
     NoQuorum,
     /// The deadline expired. The proposal may still be committed later.
-    #[error("no agreement within the deadline; the outcome is unknown")]
+    #[error("the change was not committed before the deadline; the outcome is unknown")]
     TimedOut,
     /// The log stopped. The proposal may have been committed just before that.
     #[error("the metadata log stopped: {0}")]
@@ -365,7 +366,9 @@ impl MetadataLog {
         match tokio::time::timeout(timeout, change).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(MemberError(error.to_string())),
-            Err(_) => Err(MemberError(format!("no agreement within {timeout:?}; the outcome is unknown"))),
+            Err(_) => Err(MemberError(format!(
+                "the membership change was not committed within {timeout:?}; the outcome is unknown"
+            ))),
         }
     }
 
@@ -379,7 +382,8 @@ impl MetadataLog {
     ) -> Result<Result<Epoch, ChangeRefused>, ProposeError> {
         let bytes = serde_json::to_vec(&command).map_err(|error| ProposeError::Stopped(error.to_string()))?.len();
         if bytes > COMMAND_BYTES_MAX {
-            let why = format!("a change of {bytes} bytes is larger than the metadata log takes ({COMMAND_BYTES_MAX})");
+            let why =
+                format!("the change is {bytes} bytes, larger than the metadata log's limit of {COMMAND_BYTES_MAX}");
             return Ok(Err(ChangeRefused::Invalid(why)));
         }
         // The protocol level never decreases, so a command that is allowed now is still allowed when it is applied.
@@ -468,7 +472,7 @@ impl MetadataLog {
     /// Stops the log. Pending calls fail, and committed entries remain on disk.
     pub async fn shutdown(&self) {
         if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!("the metadata log did not stop in order: {error}");
+            tracing::warn!("the metadata log did not shut down cleanly: {error}");
         }
     }
 }
@@ -531,7 +535,7 @@ fn follow(
         let stopped = why.clone();
         if let Some(why) = why {
             tracing::error!(
-                "the metadata log stopped; this node serves on without it, and votes again once its data directory can be written: {why}"
+                "the metadata log stopped; this node keeps serving and will vote again once its data directory is writable: {why}"
             );
         }
         sender.send_modify(|last| *last = Leadership { voters: last.voters.clone(), stopped, ..Leadership::default() });

@@ -157,7 +157,7 @@ pub(super) async fn call<T: DeserializeOwned>(
     match serde_json::from_slice(&response) {
         Ok(LogResponse::Success(response)) => Ok(response),
         Ok(LogResponse::Failed(why)) => Err(unreachable(why)),
-        Err(error) => Err(unreachable(format!("the answer cannot be read: {error}"))),
+        Err(error) => Err(unreachable(format!("invalid response: {error}"))),
     }
 }
 
@@ -271,7 +271,7 @@ pub async fn respond(
     let message = match serde_json::from_slice(head) {
         Ok(Addressed { to, message }) if to == me => message,
         Ok(Addressed { to, .. }) => return (failed(format!("this is node {me}, not {to}")), None),
-        Err(error) => return (failed(format!("not a message of the metadata log: {error}")), None),
+        Err(error) => return (failed(format!("invalid metadata log message: {error}")), None),
     };
     match message {
         LogMessage::Append(rpc) => {
@@ -287,7 +287,7 @@ pub async fn respond(
         }
         LogMessage::Vote(rpc) => {
             let Some((_alone, quiet)) = vote_lease.vote().await else {
-                return (failed("a leader was confirmed too short a time ago".into()), None);
+                return (failed("vote rejected: a leader was confirmed too recently".into()), None);
             };
             let quiet_ms = quiet.map(|quiet| quiet.as_millis() as u64);
             (encode_response(raft.vote(rpc).await.map(|response| Voted { response, quiet_ms })), None)
@@ -299,7 +299,7 @@ pub async fn respond(
         LogMessage::Snapshot { vote, meta } => {
             // Validate the snapshot first. openraft treats a failed installation as a disk failure and stops.
             if let Err(why) = AppliedState::read(attached) {
-                return (failed(format!("the snapshot cannot be used: {why}")), None);
+                return (failed(format!("invalid snapshot: {why}")), None);
             }
             let leader = vote.leader_id().voted_for().map(NodeId);
             let snapshot = Snapshot { meta, snapshot: Box::new(Cursor::new(attached.to_vec())) };
@@ -312,13 +312,13 @@ pub async fn respond(
 
 fn encode_response<T: Serialize>(response: Result<T, impl std::fmt::Display>) -> Vec<u8> {
     match response {
-        Ok(response) => serde_json::to_vec(&LogResponse::Success(response)).expect("answers have only string keys"),
+        Ok(response) => serde_json::to_vec(&LogResponse::Success(response)).expect("responses have only string keys"),
         Err(error) => failed(error.to_string()),
     }
 }
 
 fn failed(why: String) -> Vec<u8> {
-    serde_json::to_vec(&LogResponse::<()>::Failed(why)).expect("a string is JSON")
+    serde_json::to_vec(&LogResponse::<()>::Failed(why)).expect("a string serialises to JSON")
 }
 
 #[cfg(test)]
@@ -340,7 +340,7 @@ mod tests {
         let cut_to = |sizes: &[usize]| {
             let mut entries: Vec<RaftEntry> =
                 sizes.iter().zip(1..).map(|(bytes, index)| entry(index, *bytes)).collect();
-            let last = cut(&mut entries, 3).expect("entries are JSON");
+            let last = cut(&mut entries, 3).expect("entries serialise to JSON");
             (entries.len(), last.map(|id| id.index))
         };
         assert_eq!(cut_to(&[]), (0, None));

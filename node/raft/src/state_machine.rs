@@ -121,18 +121,18 @@ impl Snapshots {
                     let newest = Some((state.meta(), Arc::new(json)));
                     return Ok((Snapshots { disk, newest }, Some(state)));
                 }
-                Err(why) => tracing::error!(path = %disk.path(&name).display(), "snapshot cannot be read: {why}"),
+                Err(why) => tracing::error!(path = %disk.path(&name).display(), "cannot read snapshot: {why}"),
             }
         }
         Ok((Snapshots { disk, newest: None }, None))
     }
 
     fn read(disk: &dyn Disk, name: &str) -> Result<(AppliedState, Vec<u8>), String> {
-        let mut bytes = disk.read(name).map_err(|error| error.to_string())?.ok_or("it is gone")?;
-        let end = bytes.iter().position(|byte| *byte == b'\n').ok_or("it has no first line")?;
+        let mut bytes = disk.read(name).map_err(|error| error.to_string())?.ok_or("the file no longer exists")?;
+        let end = bytes.iter().position(|byte| *byte == b'\n').ok_or("missing header line")?;
         let json = bytes.split_off(end + 1);
         if bytes != header(&json).as_bytes() {
-            return Err("wrong checksum".into());
+            return Err("checksum mismatch".into());
         }
         Ok((AppliedState::read(&json)?, json))
     }
@@ -221,7 +221,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         let failed = |why: String| StorageIOError::read_snapshot(Some(meta.signature()), AnyError::error(why));
         let state = AppliedState::read(&json).map_err(failed)?;
         if (state.applied, &state.membership) != (meta.last_log_id, &meta.last_membership) {
-            return Err(failed("it is not of the entry it was announced for".into()).into());
+            return Err(failed("the snapshot's content does not match its metadata".into()).into());
         }
         let kept = self.keep(meta.clone(), json).await;
         kept.map_err(|error| StorageIOError::write_snapshot(Some(meta.signature()), &error))?;
@@ -349,7 +349,7 @@ mod tests {
             machine.apply([entry(2)]).await.expect("applies");
             machine.get_snapshot_builder().await.build_snapshot().await.expect("builds");
             earlier.build_snapshot().await.expect("builds");
-            let current = machine.get_current_snapshot().await.expect("reads").expect("there is one");
+            let current = machine.get_current_snapshot().await.expect("reads").expect("snapshot exists");
             assert_eq!(current.meta.last_log_id.map(|id| id.index), Some(2));
         });
     }
@@ -359,13 +359,14 @@ mod tests {
         run(async {
             let dir = tempfile::tempdir().expect("temporary directory");
             let mut machine = snapshots(dir.path(), 1).await;
-            let good = machine.get_current_snapshot().await.expect("reads").expect("there is one");
+            let good = machine.get_current_snapshot().await.expect("reads").expect("snapshot exists");
             let text = String::from_utf8(good.snapshot.into_inner()).expect("JSON");
-            AppliedState::read(text.as_bytes()).expect("is good");
+            AppliedState::read(text.as_bytes()).expect("valid snapshot");
             AppliedState::read(text.replace("\"partitions\":1,", "\"partitions\":2,").as_bytes())
-                .expect_err("no such table");
-            AppliedState::read(text.replace("\"format\":2,", "\"format\":9,").as_bytes()).expect_err("another format");
-            AppliedState::read(&text.as_bytes()[1..]).expect_err("no JSON");
+                .expect_err("partition count does not match the table");
+            AppliedState::read(text.replace("\"format\":2,", "\"format\":9,").as_bytes())
+                .expect_err("unsupported format");
+            AppliedState::read(&text.as_bytes()[1..]).expect_err("invalid JSON");
         });
     }
 }

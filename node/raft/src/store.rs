@@ -124,7 +124,7 @@ impl LogStore {
         let until = Instant::now() + SNAPSHOT_TIMEOUT;
         while self.on_disk(|store| Snapshots::newest_index(&*store.disk)).await? < Some(index) {
             if Instant::now() >= until {
-                return Err(io::Error::other(format!("no snapshot that reaches to entry {index} was written")));
+                return Err(io::Error::other(format!("timed out waiting for a snapshot that covers entry {index}")));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -349,7 +349,7 @@ mod tests {
             let pending =
                 std::future::poll_fn(|context| std::task::Poll::Ready(purging.as_mut().poll(context).is_pending()));
             assert!(pending.await);
-            assert_eq!(open(&dir).purged(), None, "a crash now costs nothing");
+            assert_eq!(open(&dir).purged(), None, "a crash at this point loses nothing");
             std::fs::write(dir.path().join(format!("snapshot-{:020}", 4)), "").expect("writes");
             purging.await.expect("purges");
             assert_eq!(open(&dir).purged(), Some(id(4)));
@@ -365,7 +365,7 @@ mod tests {
             store.save_committed(Some(id(5))).await.expect("saves");
             assert_eq!(open(&dir).read_committed().await.expect("reads"), None);
             store.save_committed(Some(id(1))).await.expect("saves");
-            let mut torn = store.disk.read(HINT).expect("reads").expect("is there");
+            let mut torn = store.disk.read(HINT).expect("reads").expect("hint exists");
             torn[40] = b'9';
             store.disk.overwrite(HINT, &torn).expect("writes");
             assert_eq!(open(&dir).read_committed().await.expect("reads"), None);
@@ -382,7 +382,7 @@ mod tests {
                 store.wal.lock().append(&body).expect("writes");
             }
             let error =
-                LogStore::open(LogDirectory::open(dir.path()).expect("opens")).expect_err("has a hole").to_string();
+                LogStore::open(LogDirectory::open(dir.path()).expect("opens")).expect_err("log has a gap").to_string();
             assert!(error.contains("entry 4 does not follow entry Some(2)"), "{error}");
         });
     }

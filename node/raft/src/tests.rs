@@ -40,7 +40,7 @@ fn run(test: impl Future<Output = ()>) {
 }
 
 async fn in_time<T>(what: impl Future<Output = T>) -> T {
-    tokio::time::timeout(DEADLINE, what).await.expect("in time")
+    tokio::time::timeout(DEADLINE, what).await.expect("finishes before the deadline")
 }
 
 /// An in-process network that delivers messages between nodes that are running and not partitioned.
@@ -70,8 +70,8 @@ impl Transport for TestTransport {
     ) -> Pin<Box<dyn Future<Output = Result<Vec<u8>, TransportError>> + Send>> {
         let (from, network) = (self.from, self.network.clone());
         Box::pin(async move {
-            let unreachable = || TransportError { why: "cut off".into() };
-            assert!(std::str::from_utf8(&rpc).is_ok(), "messages are text");
+            let unreachable = || TransportError { why: "unreachable".into() };
+            assert!(std::str::from_utf8(&rpc).is_ok(), "messages must be UTF-8");
             let to = network.moved.lock().get(&to).copied().unwrap_or(to);
             let is_cut = [from, to].iter().any(|node| network.cut.lock().contains(node));
             if [from, to].iter().any(|node| network.stalled.lock().contains(node)) {
@@ -125,7 +125,7 @@ impl Disk for Full {
 
     fn append(&self, name: &str, bytes: &[u8]) -> io::Result<()> {
         self.check()
-            .inspect_err(|_| self.files.append(name, &bytes[..bytes.len() / 2]).expect("has a little space"))?;
+            .inspect_err(|_| self.files.append(name, &bytes[..bytes.len() / 2]).expect("partial write succeeds"))?;
         self.files.append(name, bytes)
     }
 
@@ -173,7 +173,7 @@ impl Nodes {
             nodes.add(id).await;
         }
         let voters: Vec<NodeId> = nodes.dirs.keys().copied().collect();
-        nodes.log(1).initialize(&voters).await.expect("begins");
+        nodes.log(1).initialize(&voters).await.expect("initialises");
         nodes
     }
 
@@ -204,7 +204,7 @@ impl Nodes {
     }
 
     async fn stop(&self, id: u64) {
-        let log = self.network.running.lock().remove(&NodeId(id)).expect("it runs");
+        let log = self.network.running.lock().remove(&NodeId(id)).expect("node is running");
         log.shutdown().await;
     }
 
@@ -245,11 +245,13 @@ impl Nodes {
 
     async fn sees(&self, id: u64, namespace: &str) {
         let mut committed = self.log(id).committed();
-        in_time(committed.wait_for(|metadata| metadata.namespaces.contains_key(namespace))).await.expect("it runs");
+        in_time(committed.wait_for(|metadata| metadata.namespaces.contains_key(namespace)))
+            .await
+            .expect("node is running");
     }
 
     async fn knows(&self, id: u64, is_so: impl FnMut(&Leadership) -> bool) -> Leadership {
-        in_time(self.log(id).leadership().wait_for(is_so)).await.expect("it runs").clone()
+        in_time(self.log(id).leadership().wait_for(is_so)).await.expect("node is running").clone()
     }
 }
 
@@ -271,7 +273,7 @@ fn others(leader: u64) -> [u64; 2] {
 fn three_nodes_commit_and_survive_leader_failure() {
     run(async {
         let nodes = Nodes::voting(3).await;
-        nodes.log(1).initialize(&[NodeId(1), NodeId(2), NodeId(3)]).await.expect("a repeat changes nothing");
+        nodes.log(1).initialize(&[NodeId(1), NodeId(2), NodeId(3)]).await.expect("initialising again is a no-op");
         assert_eq!(nodes.propose(set("a")).await, Ok(Epoch(1)));
         assert_eq!(nodes.propose(set("a")).await, Err(ChangeRefused::NoChange));
         for id in 1..=3 {
@@ -279,7 +281,7 @@ fn three_nodes_commit_and_survive_leader_failure() {
         }
         let first = nodes.leader().await;
         nodes.stop(first).await;
-        nodes.propose(set("b")).await.expect("two of three agree");
+        nodes.propose(set("b")).await.expect("two of three form a quorum");
         assert_ne!(nodes.leader().await, first);
 
         nodes.start(first).await;
@@ -295,16 +297,17 @@ fn log_stops_on_full_disk_and_resumes_after_restart() {
     for is_leader in [false, true] {
         run(async {
             let nodes = Nodes::voting(3).await;
-            nodes.propose(set("a")).await.expect("agreed");
+            nodes.propose(set("a")).await.expect("commits");
             let leader = nodes.leader().await;
             let victim = if is_leader { leader } else { others(leader)[0] };
             nodes.sees(victim, "a").await;
             nodes.full[&NodeId(victim)].store(true, Relaxed);
-            nodes.propose(set("b")).await.expect("two of three agree");
+            nodes.propose(set("b")).await.expect("two of three form a quorum");
             let mut known = nodes.log(victim).leadership();
-            let stopped = in_time(known.wait_for(|known| known.stopped.is_some())).await.expect("it said so").clone();
+            let stopped =
+                in_time(known.wait_for(|known| known.stopped.is_some())).await.expect("the stop is reported").clone();
             assert!(stopped.stopped.is_some_and(|why| why.contains("no storage space")) && stopped.leader.is_none());
-            assert_eq!(stopped.voters.len(), 3, "it is still known who votes");
+            assert_eq!(stopped.voters.len(), 3, "the voters are still known");
             let silent = async {
                 loop {
                     let members = nodes.log(nodes.leader().await).members();
@@ -321,7 +324,7 @@ fn log_stops_on_full_disk_and_resumes_after_restart() {
             nodes.start(victim).await;
             nodes.sees(victim, "b").await;
             nodes.stop(others(victim)[0]).await;
-            nodes.propose(set("c")).await.expect("it votes again");
+            nodes.propose(set("c")).await.expect("the restarted node votes again");
         });
     }
 }
@@ -331,25 +334,25 @@ fn sole_survivor_recovers_and_returning_nodes_follow() {
     run(async {
         let mut nodes = Nodes::voting(3).await;
         nodes.add(4).await;
-        nodes.propose(set("a")).await.expect("agreed");
-        nodes.log(nodes.leader().await).add_learner(NodeId(4)).await.expect("agreed");
+        nodes.propose(set("a")).await.expect("commits");
+        nodes.log(nodes.leader().await).add_learner(NodeId(4)).await.expect("commits");
         nodes.sees(4, "a").await;
         nodes.sees(1, "a").await;
         for lost in [1, 2, 3] {
             nodes.stop(lost).await;
         }
-        let metadata = vote_alone(files(nodes.dir(1)), NodeId(1)).expect("its log is whole");
+        let metadata = vote_alone(files(nodes.dir(1)), NodeId(1)).expect("the log is intact");
         assert!(metadata.namespaces.contains_key("a"));
         nodes.start(1).await;
-        nodes.propose(set("b")).await.expect("it agrees with itself");
-        nodes.log(1).add_learner(NodeId(4)).await.expect("agreed");
+        nodes.propose(set("b")).await.expect("the only voter commits");
+        nodes.log(1).add_learner(NodeId(4)).await.expect("commits");
         nodes.sees(4, "b").await;
         // Node 2 was not lost after all, and returns with an older log.
         nodes.start(2).await;
-        nodes.log(1).add_learner(NodeId(2)).await.expect("agreed");
+        nodes.log(1).add_learner(NodeId(2)).await.expect("commits");
         nodes.sees(2, "b").await;
-        nodes.log(1).set_voters(&[1, 2, 4].map(NodeId).into()).await.expect("agreed");
-        nodes.propose(set("c")).await.expect("three agree again");
+        nodes.log(1).set_voters(&[1, 2, 4].map(NodeId).into()).await.expect("commits");
+        nodes.propose(set("c")).await.expect("three voters commit again");
         nodes.sees(2, "c").await;
     });
 }
@@ -362,7 +365,7 @@ fn slow_member_catches_up_in_small_batches() {
         let [slow, _] = others(leader);
         nodes.network.cut.lock().insert(NodeId(slow));
         for number in 0..ENTRIES_KEPT - 5 {
-            nodes.propose(set(&format!("a{number}"))).await.expect("two of three agree");
+            nodes.propose(set(&format!("a{number}"))).await.expect("two of three form a quorum");
         }
         // Sending the whole backlog in one append would exceed the append timeout.
         let each = FailureTimeout::DEFAULT.raft_append() / 10;
@@ -393,16 +396,19 @@ fn leader_without_quorum_rejects_proposals() {
         nodes.knows(follower, |known| known.leader.is_some()).await;
         nodes.network.cut.lock().extend([1, 2, 3].map(NodeId));
         let known = nodes.knows(leader, |known| !known.has_quorum()).await;
-        assert!(known.is_me, "openraft's leader stays one until it hears of another");
+        assert!(known.is_me, "an openraft leader does not step down until it learns of a new one");
         let result = nodes.log(leader).propose(set("a"), Duration::from_millis(200)).await;
         assert_eq!(result, Err(ProposeError::NoQuorum));
         let known = nodes.knows(follower, |known| known.leader.is_none()).await;
         assert!(!known.has_quorum() && !known.is_me);
 
         nodes.network.cut.lock().clear();
-        nodes.propose(set("b")).await.expect("all three agree");
+        nodes.propose(set("b")).await.expect("all three are connected");
         nodes.sees(follower, "b").await;
-        assert!(!nodes.log(follower).committed().borrow().namespaces.contains_key("a"), "it was never in the log");
+        assert!(
+            !nodes.log(follower).committed().borrow().namespaces.contains_key("a"),
+            "the rejected proposal was never in the log"
+        );
     });
 }
 
@@ -417,11 +423,11 @@ fn partitioned_leader_discards_uncommitted_entries() {
         let lost =
             tokio::spawn(async move { raft.client_write(Stamped { at_unix_ms: 0, command: set("lost") }).await });
         nodes.knows(leader, |known| !known.has_quorum()).await;
-        nodes.propose(set("kept")).await.expect("two of three agree");
+        nodes.propose(set("kept")).await.expect("two of three form a quorum");
         nodes.network.cut.lock().clear();
         nodes.sees(leader, "kept").await;
-        let response = in_time(lost).await.expect("it ran");
-        let forward = response.expect_err("it was not agreed");
+        let response = in_time(lost).await.expect("task completes");
+        let forward = response.expect_err("the write was not committed");
         assert!(forward.forward_to_leader::<RaftNode>().is_some(), "{forward}");
         assert!(!nodes.log(leader).committed().borrow().namespaces.contains_key("lost"));
     });
@@ -433,7 +439,7 @@ fn restart_restores_committed_state_without_leader() {
         let nodes = Nodes::voting(3).await;
         // Write past a snapshot, so that recovery needs both the snapshot and the log.
         for number in 0..SNAPSHOT_INTERVAL + 5 {
-            nodes.propose(set(&format!("n{number}"))).await.expect("agreed");
+            nodes.propose(set(&format!("n{number}"))).await.expect("commits");
         }
         let last = format!("n{}", SNAPSHOT_INTERVAL + 4);
         for id in 1..=3 {
@@ -446,9 +452,9 @@ fn restart_restores_committed_state_without_leader() {
         nodes.start(2).await;
         assert!(nodes.log(2).is_initialized().await);
         assert_eq!(*nodes.log(2).committed().borrow(), before);
-        assert_eq!(nodes.log(2).leadership().borrow().leader, None, "the leader it remembers is not there");
+        assert_eq!(nodes.log(2).leadership().borrow().leader, None, "the previous leader is not running");
         nodes.start(3).await;
-        nodes.propose(set("again")).await.expect("two of three agree");
+        nodes.propose(set("again")).await.expect("two of three form a quorum");
     });
 }
 
@@ -458,7 +464,7 @@ fn learner_catches_up_by_snapshot_and_becomes_voter() {
         let mut nodes = Nodes::voting(1).await;
         let count = SNAPSHOT_INTERVAL + ENTRIES_KEPT + 5;
         for number in 0..count {
-            nodes.propose(set(&format!("n{number}"))).await.expect("agreed");
+            nodes.propose(set(&format!("n{number}"))).await.expect("commits");
         }
         nodes.add(2).await;
         assert!(!nodes.log(2).is_initialized().await);
@@ -469,12 +475,12 @@ fn learner_catches_up_by_snapshot_and_becomes_voter() {
         let known = nodes.knows(2, |known| known.leader == Some(NodeId(1))).await;
         assert_eq!((known.voters.len(), known.members.len()), (1, 2));
 
-        nodes.log(1).set_voters(&[NodeId(1), NodeId(2)].into()).await.expect("agreed");
+        nodes.log(1).set_voters(&[NodeId(1), NodeId(2)].into()).await.expect("commits");
         nodes.knows(2, |known| known.voters.len() == 2).await;
-        nodes.log(1).set_voters(&[NodeId(2)].into()).await.expect("agreed");
+        nodes.log(1).set_voters(&[NodeId(2)].into()).await.expect("commits");
         let known = nodes.knows(2, |known| known.is_me && known.has_quorum()).await;
-        assert_eq!((known.voters.len(), known.members.len()), (1, 2), "who votes no more still receives the log");
-        nodes.propose(set("after")).await.expect("agreed");
+        assert_eq!((known.voters.len(), known.members.len()), (1, 2), "a demoted voter remains a learner");
+        nodes.propose(set("after")).await.expect("commits");
         nodes.sees(1, "after").await;
     });
 }
@@ -483,7 +489,7 @@ fn learner_catches_up_by_snapshot_and_becomes_voter() {
 fn new_node_at_reused_address_rejects_messages() {
     run(async {
         let mut nodes = Nodes::voting(3).await;
-        nodes.propose(set("a")).await.expect("agreed");
+        nodes.propose(set("a")).await.expect("commits");
         let leader = nodes.leader().await;
         let [gone, other] = others(leader);
         nodes.stop(gone).await;
@@ -501,24 +507,24 @@ fn new_node_at_reused_address_rejects_messages() {
 fn invalid_messages_get_error_responses() {
     run(async {
         let nodes = Nodes::voting(1).await;
-        nodes.propose(set("a")).await.expect("agreed");
+        nodes.propose(set("a")).await.expect("commits");
         let vote = r#"{"leader_id":{"term":9,"node_id":7},"committed":true}"#;
         let meta = r#"{"last_log_id":null,"last_membership":{"log_id":null,"membership":{"configs":[],"nodes":{}}},"snapshot_id":""}"#;
         let snapshot = format!(r#"{{"vote":{vote},"meta":{meta}}}"#);
         let to_me = |message: &str| format!(r#"{{"to":"0000000000000001","message":{{{message}}}}}"#);
         for (rpc, why) in [
-            (String::new(), "not a message"),
-            ("\n\n".into(), "not a message"),
-            ("[".repeat(10_000), "not a message"),
-            (to_me(r#""vote":{"vote":1}"#), "not a message"),
-            (to_me(&format!(r#""snapshot":{snapshot}"#)), "the snapshot cannot be used"),
-            (to_me(&format!(r#""snapshot":{snapshot}"#)) + "\n{\"applied\":null}", "the snapshot cannot be used"),
+            (String::new(), "invalid metadata log message"),
+            ("\n\n".into(), "invalid metadata log message"),
+            ("[".repeat(10_000), "invalid metadata log message"),
+            (to_me(r#""vote":{"vote":1}"#), "invalid metadata log message"),
+            (to_me(&format!(r#""snapshot":{snapshot}"#)), "invalid snapshot"),
+            (to_me(&format!(r#""snapshot":{snapshot}"#)) + "\n{\"applied\":null}", "invalid snapshot"),
             (to_me(&format!(r#""snapshot":{snapshot}"#)).replace("01\"", "02\""), "this is node 0000000000000001"),
         ] {
             let response = String::from_utf8(nodes.log(1).handle(rpc.as_bytes()).await).expect("text");
             assert!(response.contains("\"failed\":") && response.contains(why), "{rpc:.200} got {response}");
         }
-        nodes.propose(set("b")).await.expect("it still leads");
+        nodes.propose(set("b")).await.expect("node is still the leader");
     });
 }
 
@@ -538,7 +544,7 @@ fn log_without_covering_snapshot_fails_to_open() {
     run(async {
         let nodes = Nodes::voting(1).await;
         for number in 0..SNAPSHOT_INTERVAL + ENTRIES_KEPT + 5 {
-            nodes.propose(set(&format!("n{number}"))).await.expect("agreed");
+            nodes.propose(set(&format!("n{number}"))).await.expect("commits");
         }
         let purged = async {
             while nodes.log(1).raft.metrics().borrow().purged.is_none() {
@@ -556,7 +562,7 @@ fn log_without_covering_snapshot_fails_to_open() {
         let log = nodes.open(1).await.expect("the older snapshot and the log are enough");
         log.shutdown().await;
         std::fs::write(snapshots[0], "damaged").expect("writes");
-        let error = nodes.open(1).await.err().expect("nothing reaches to where the log begins");
+        let error = nodes.open(1).await.err().expect("no snapshot covers the purged entries");
         assert!(matches!(error, OpenError::NoSnapshot { .. }), "{error}");
     });
 }
@@ -597,7 +603,9 @@ fn large_form_command_replicates_to_all_nodes() {
         let result = nodes.propose(form).await;
         assert!(matches!(result, Ok(Epoch(1)) | Err(ChangeRefused::AlreadyFormed)), "{result:?}");
         for id in 1..=3 {
-            in_time(nodes.log(id).committed().wait_for(|metadata| metadata.is_formed())).await.expect("it runs");
+            in_time(nodes.log(id).committed().wait_for(|metadata| metadata.is_formed()))
+                .await
+                .expect("node is running");
         }
     });
 }
@@ -606,18 +614,18 @@ fn large_form_command_replicates_to_all_nodes() {
 fn returning_stale_voter_does_not_depose_leader() {
     run(async {
         let nodes = Nodes::voting(3).await;
-        nodes.propose(set("a")).await.expect("agreed");
+        nodes.propose(set("a")).await.expect("commits");
         let leader = nodes.leader().await;
         let [cut, _] = others(leader);
         nodes.network.cut.lock().insert(NodeId(cut));
-        nodes.propose(set("b")).await.expect("agreed");
+        nodes.propose(set("b")).await.expect("commits");
         let term = nodes.log(leader).leadership().borrow().term;
         // Forgetting the leader takes longer than any election timeout.
         nodes.knows(cut, |known| known.leader.is_none()).await;
         nodes.network.cut.lock().clear();
         nodes.sees(cut, "b").await;
         let known = nodes.knows(cut, |known| known.leader.is_some()).await;
-        assert_eq!((known.leader, known.term), (Some(NodeId(leader)), term), "nobody was elected meanwhile");
+        assert_eq!((known.leader, known.term), (Some(NodeId(leader)), term), "no election took place");
     });
 }
 
@@ -630,7 +638,9 @@ async fn patient_voters() -> (Nodes, u64) {
     }
     let leader = nodes.leader().await;
     for id in others(leader) {
-        in_time(nodes.log(id).committed().wait_for(|metadata| metadata.nodes.len() == 3)).await.expect("it runs");
+        in_time(nodes.log(id).committed().wait_for(|metadata| metadata.nodes.len() == 3))
+            .await
+            .expect("node is running");
     }
     (nodes, leader)
 }
@@ -658,7 +668,7 @@ async fn raised_timeout_does_not_delay_replacing_a_stopping_leader() {
     let stopping = Command::SetStopping { node: NodeId(leader), incarnation: Incarnation(leader) };
     let epoch = nodes.propose(stopping).await.expect("commits");
     for id in others(leader) {
-        in_time(nodes.log(id).committed().wait_for(|metadata| metadata.epoch >= epoch)).await.expect("it runs");
+        in_time(nodes.log(id).committed().wait_for(|metadata| metadata.epoch >= epoch)).await.expect("node is running");
     }
     let took = election_time(&nodes, leader).await;
     assert!(took < Duration::from_secs(3), "{took:?}");
@@ -693,9 +703,16 @@ async fn stalled_leader_is_replaced_in_one_election() {
         nodes.network.running.lock().remove(&NodeId(old));
         let new = nodes.leader().await;
         let took = since.elapsed();
-        assert!(took <= FailureTimeout::DEFAULT.lease(), "seed {seed}: {took:?}, a lease may not be waited for twice");
+        assert!(
+            took <= FailureTimeout::DEFAULT.lease(),
+            "seed {seed}: the election took {took:?}, longer than one lease"
+        );
         tokio::time::sleep(Duration::from_secs(3)).await;
         let known = nodes.log(new).leadership().borrow().clone();
-        assert_eq!((known.leader, known.term), (Some(NodeId(new)), term + 1), "seed {seed}: unseated");
+        assert_eq!(
+            (known.leader, known.term),
+            (Some(NodeId(new)), term + 1),
+            "seed {seed}: the new leader was deposed"
+        );
     }
 }

@@ -109,17 +109,20 @@ mod tests {
         for is_restart in [true, false] {
             let vote_lease = VoteLease::new(is_restart);
             if !is_restart {
-                assert!(vote_lease.vote().await.is_some_and(|(_, quiet)| quiet.is_none()), "never confirmed any");
+                assert!(
+                    vote_lease.vote().await.is_some_and(|(_, quiet)| quiet.is_none()),
+                    "no leader was ever confirmed"
+                );
                 vote_lease.begin_confirmation().await;
             }
             assert!(vote_lease.vote().await.is_none());
             tokio::time::advance(ELECTION.1).await;
             assert!(vote_lease.vote().await.is_none());
             tokio::time::advance(ms(1)).await;
-            let (turn, quiet) = vote_lease.vote().await.expect("long enough ago");
+            let (turn, quiet) = vote_lease.vote().await.expect("the last confirmation is old enough");
             assert_eq!(quiet, Some(ELECTION.1 + ms(1)));
             let confirms = tokio::time::timeout(ms(1), vote_lease.begin_confirmation());
-            assert!(confirms.await.is_err(), "no confirmation begins while a vote is given");
+            assert!(confirms.await.is_err(), "a confirmation must not start during a vote");
             drop(turn);
         }
     }
@@ -127,14 +130,14 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn quiet_period_starts_at_latest_voter_confirmation() {
         let vote_lease = VoteLease::default();
-        assert_eq!(vote_lease.quiet(7), None, "the first election of all");
+        assert_eq!(vote_lease.quiet(7), None, "first election");
         vote_lease.note_confirmed();
         tokio::time::advance(ms(1000)).await;
         assert_eq!(vote_lease.quiet(7), Some(ms(1000)));
         vote_lease.note_vote(6, Some(ms(1)));
         vote_lease.note_vote(7, Some(ms(900)));
         vote_lease.note_vote(7, None);
-        assert_eq!(vote_lease.quiet(7), Some(ms(855)), "a clock may be wrong");
+        assert_eq!(vote_lease.quiet(7), Some(ms(855)), "allows for clock drift");
         vote_lease.note_vote(7, Some(ms(800)));
         vote_lease.note_vote(7, Some(ms(990)));
         assert_eq!(vote_lease.quiet(7), Some(ms(760)));

@@ -40,7 +40,8 @@ pub enum StoreError {
     },
     /// The file is corrupt.
     #[error(
-        "{} is damaged at byte {at} ({why}); a node must not vote with part of its log: move its whole data directory away and let it join as a new node",
+        "{} is damaged at byte {at} ({why}); a node must not vote with an incomplete log: move its whole \
+             data directory away and let it join as a new node",
         path.display()
     )]
     Damaged {
@@ -85,7 +86,7 @@ impl Wal {
         };
         let damaged = |at: usize, why: String| StoreError::Damaged { path: path.clone(), at, why };
         let Some(mut rest) = bytes.strip_prefix(HEADER) else {
-            return Err(damaged(0, "it does not begin as a log this version can read".into()));
+            return Err(damaged(0, "missing or unsupported log header".into()));
         };
         let mut at = HEADER.len();
         loop {
@@ -100,7 +101,7 @@ impl Wal {
             rest = after;
         }
         if !rest.is_empty() {
-            tracing::warn!(path = %path.display(), bytes = rest.len(), "dropped a record that was not written to its end");
+            tracing::warn!(path = %path.display(), bytes = rest.len(), "dropped an incomplete record at the end of the log");
             disk.truncate(name, at as u64).map_err(StoreError::io(&path))?;
         }
         Ok(Wal { disk, name, is_broken: false })
@@ -136,7 +137,7 @@ impl Wal {
 
 fn push(body: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
     if body.is_empty() || body.len() > BODY_BYTES_MAX {
-        let why = format!("a record of {} bytes is not within 1 and {BODY_BYTES_MAX}", body.len());
+        let why = format!("record size {} is out of range: expected 1 to {BODY_BYTES_MAX} bytes", body.len());
         return Err(io::Error::new(io::ErrorKind::InvalidInput, why));
     }
     let length = (body.len() as u32).to_le_bytes();
@@ -178,11 +179,11 @@ fn next_record(bytes: &[u8]) -> Result<Option<BodyAndRest<'_>>, String> {
     let word = |at: usize| u32::from_le_bytes([head[at], head[at + 1], head[at + 2], head[at + 3]]);
     let length = word(0) as usize;
     if crc32(&head[..4]) != word(4) || !(1..=BODY_BYTES_MAX).contains(&length) {
-        return Err("what should be a record's length is something else".into());
+        return Err("invalid record length".into());
     }
     let Some((body, after)) = rest.split_at_checked(length) else { return Ok(None) };
     if crc32(body) != word(8) {
-        return if after.is_empty() { Ok(None) } else { Err("wrong checksum".into()) };
+        return if after.is_empty() { Ok(None) } else { Err("checksum mismatch".into()) };
     }
     Ok(Some((body, after)))
 }
@@ -209,7 +210,7 @@ mod tests {
     }
 
     fn open(path: &Path, read: impl FnMut(&[u8]) -> Result<(), String>) -> Result<Wal, StoreError> {
-        let disk = LogDirectory::open(path.parent().expect("in a directory")).expect("opens");
+        let disk = LogDirectory::open(path.parent().expect("path has a parent")).expect("opens");
         Wal::open(disk, "log", read)
     }
 
@@ -257,7 +258,7 @@ mod tests {
             let mut damaged = bytes.clone();
             damaged[bit / 8] ^= 1 << (bit % 8);
             fs::write(&path, &damaged).expect("writes");
-            let error = bodies(&path).expect_err("is damaged").to_string();
+            let error = bodies(&path).expect_err("file is corrupt").to_string();
             assert!(error.contains("is damaged at byte") && error.contains("join as a new node"), "{error}");
             assert_eq!(fs::read(&path).expect("reads"), damaged);
         }
@@ -270,7 +271,7 @@ mod tests {
         let (mut bytes, ends) = written(&path);
         fs::write(&path, [&bytes[..ends[1]], &[0; 40][..]].concat()).expect("writes");
         assert_eq!(bodies(&path).expect("opens"), BODIES[..2]);
-        *bytes.last_mut().expect("has bytes") ^= 1;
+        *bytes.last_mut().expect("file is not empty") ^= 1;
         fs::write(&path, &bytes).expect("writes");
         assert_eq!(bodies(&path).expect("opens"), BODIES[..2]);
     }
@@ -295,7 +296,7 @@ mod tests {
         let mut damaged = whole.clone();
         damaged[HEADER.len()..SECTOR_BYTES].fill(0);
         fs::write(&path, &damaged).expect("writes");
-        bodies(&path).expect_err("records follow: it was acknowledged");
+        bodies(&path).expect_err("later records prove that this one was acknowledged");
     }
 
     #[test]
@@ -314,8 +315,8 @@ mod tests {
         let dir = dir();
         let path = path(&dir);
         let mut wal = open(&path, |_| Ok(())).expect("opens");
-        wal.append(b"").expect_err("no record is empty");
-        wal.append(b"next").expect_err("the file is broken");
+        wal.append(b"").expect_err("empty records are rejected");
+        wal.append(b"next").expect_err("an earlier write failed");
         assert_eq!(fs::read(&path).expect("reads"), HEADER);
     }
 

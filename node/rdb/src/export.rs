@@ -200,7 +200,7 @@ impl Export {
         if let Some(Value::Error(text)) = replies.iter().find(|reply| matches!(reply, Value::Error(_))) {
             return Err(text.clone());
         }
-        let strange = || "a node gave an answer that does not fit".to_string();
+        let strange = || "unexpected reply from a node".to_string();
         match self.at {
             ExportPhase::Libraries => {
                 let payload = replies.first().and_then(Value::as_bytes).ok_or_else(strange)?;
@@ -292,7 +292,7 @@ impl Export {
 
     fn put(&mut self, key: &[u8], payload: &[u8], expires_at_ms: Option<u64>) -> Result<(), String> {
         let (body, version) = body_of(payload)?;
-        let (&number, value) = body.split_first().ok_or("a value is empty")?;
+        let (&number, value) = body.split_first().ok_or("empty DUMP payload")?;
         let has_expiring_fields = number == types::HASH_WITH_EXPIRIES;
         let lowest = match number {
             types::STREAM_WITH_COUNTS => RdbVersion::REDIS_7,
@@ -306,7 +306,7 @@ impl Export {
             self.writer.raise_to(lowest);
             self.writer.key_of(database, key, expires_at_ms, number, value);
         } else {
-            let written = rewritten(body, version, target).map_err(|why| format!("a value cannot be read: {why}"))?;
+            let written = rewritten(body, version, target).map_err(|why| format!("cannot read a value: {why}"))?;
             self.note_expiries(has_expiring_fields);
             self.writer.key(database, key, expires_at_ms, &written);
         }
@@ -329,7 +329,7 @@ impl Export {
 
 /// Re-encodes a value for the `target` version.
 fn rewritten(body: &[u8], version: RdbVersion, target: RdbVersion) -> Result<EncodedValue, &'static str> {
-    let why = |stop| if let Interruption::Bad(why) = stop { why } else { "it ends too soon" };
+    let why = |stop| if let Interruption::Bad(why) = stop { why } else { "truncated value" };
     let mut reader = PayloadReader::new(body, version)?;
     let mut writer = ValueWriter::new(reader.kind().unwrap_or(RdbKind::String), target);
     while let Some(element) = reader.next_element().map_err(why)? {

@@ -87,7 +87,7 @@ pub struct Damage {
 
 impl fmt::Display for Damage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}, at byte {}", self.why, self.at)
+        write!(f, "{} (at byte {})", self.why, self.at)
     }
 }
 
@@ -228,7 +228,7 @@ impl FileReader {
             ReaderState::Magic if self.received.is_empty() => Err(self.damage("the file is empty")),
             _ => {
                 let at = self.at + (self.received.len() - self.read) as u64;
-                Err(Damage { at, ..self.damage("the file ends in the middle") })
+                Err(Damage { at, ..self.damage("the file is truncated") })
             }
         }
     }
@@ -282,7 +282,7 @@ impl FileReader {
             codes::NOTE => return Ok(Some(Record::Note { name: rest.text()?, value: rest.text()? })),
             codes::LIBRARY => return Ok(Some(Record::Library(rest.text()?))),
             codes::LIBRARY_OLD => {
-                return Err(Interruption::Bad("a library of functions, as Redis 7 wrote them before its release"));
+                return Err(Interruption::Bad("unsupported function library format from a Redis 7 prerelease"));
             }
             codes::EXPIRES_MS => self.expires_at_ms = Some(rest.word()?),
             codes::EXPIRES_S => {
@@ -307,7 +307,9 @@ impl FileReader {
             codes::HASH_TEMPLATE if !is_valkey => self.template(rest)?,
             codes::NEVER_EVICTED if !is_valkey => {}
             200..=220 => {
-                return Err(Interruption::Bad("a record of Dragonfly's own format: save the file there with SAVE RDB"));
+                return Err(Interruption::Bad(
+                    "unsupported Dragonfly-specific record; save the file in Dragonfly with SAVE RDB",
+                ));
             }
             number => return self.key(number, rest).map(Some),
         }
@@ -329,7 +331,7 @@ impl FileReader {
         }
         let bytes = names.iter().map(|name: &Vec<u8>| name.len() + 48).sum::<usize>() + 48;
         if self.template_bytes + bytes > TEMPLATE_BYTES_MAX {
-            return Err(Interruption::Bad("names that hashes share take more than 64 MiB"));
+            return Err(Interruption::Bad("hash templates exceed 64 MiB"));
         }
         self.template_bytes += bytes;
         self.templates.insert(number, names);
@@ -353,21 +355,21 @@ fn magic(rest: &mut UnreadBytes<'_>) -> Parsed<RdbVersion> {
     let start: [u8; 9] = rest.array()?;
     if start.starts_with(b"VCS\x01") {
         return Err(Interruption::Bad(
-            "the file is compressed as a whole, by Valkey 9.2 or later: save it without that",
+            "whole-file compression (Valkey 9.2 or later) is not supported; save the file without it",
         ));
     }
     if start[0] == b'*' {
-        return Err(Interruption::Bad("the file is a log of commands (AOF), no RDB file"));
+        return Err(Interruption::Bad("the file is an append-only file (AOF), not an RDB file"));
     }
     let digits = start.strip_prefix(b"REDIS").or(start.strip_prefix(b"VALKEY"));
     let number = digits.and_then(|digits| std::str::from_utf8(digits).ok()).and_then(|digits| digits.parse().ok());
-    let version = number.map(RdbVersion).ok_or(Interruption::Bad("the file is no RDB file"))?;
+    let version = number.map(RdbVersion).ok_or(Interruption::Bad("the file is not an RDB file"))?;
     if version.is_valkey() != start.starts_with(b"VALKEY") || version.0 == 0 {
-        return Err(Interruption::Bad("the file is no RDB file"));
+        return Err(Interruption::Bad("the file is not an RDB file"));
     }
     match version.is_known() {
         true => Ok(version),
-        false => Err(Interruption::Bad("the file is of a later version than this release knows: take a newer dcache")),
+        false => Err(Interruption::Bad("the file's RDB version is newer than this release supports; upgrade dcache")),
     }
 }
 

@@ -119,7 +119,7 @@ impl RdbVersion {
 impl fmt::Display for RdbVersion {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let family = if self.is_valkey() { "Valkey" } else { "Redis" };
-        write!(f, "version {} of {family}'s RDB", self.0)
+        write!(f, "{family} RDB version {}", self.0)
     }
 }
 

@@ -51,7 +51,7 @@ impl Pack {
     /// Returns the next element, or `None` at the end of the block.
     pub fn next(&mut self) -> Parsed<Option<Vec<u8>>> {
         let Some(bytes) = self.bytes.get(self.at..) else {
-            return Err(Interruption::Bad("a packed block has no head"));
+            return Err(Interruption::Bad("packed block has a truncated header"));
         };
         let mut rest = UnreadBytes(bytes);
         let element = match self.form {
@@ -60,9 +60,9 @@ impl Pack {
             PackedFormat::Zipmap => zipmap(&mut rest, self.count % 2 == 1),
             PackedFormat::Integers => integer(&mut rest, self.bytes[0]),
         };
-        let element = whole(element, "a packed block has no end")?;
+        let element = whole(element, "packed block is truncated")?;
         if element.is_none() && !rest.0.is_empty() {
-            return Err(Interruption::Bad("a packed block goes on behind its end"));
+            return Err(Interruption::Bad("packed block has trailing data"));
         }
         self.at = self.bytes.len() - rest.0.len();
         self.count += 1;
@@ -71,11 +71,11 @@ impl Pack {
 
     /// Returns the next element. Fails at the end of the block.
     pub fn text(&mut self) -> Parsed<Vec<u8>> {
-        self.next()?.ok_or(Interruption::Bad("a packed block has too few elements"))
+        self.next()?.ok_or(Interruption::Bad("packed block has too few elements"))
     }
 
     pub fn number(&mut self) -> Parsed<i64> {
-        parse_integer(&self.text()?).ok_or(Interruption::Bad("a packed block has a text where a number should be"))
+        parse_integer(&self.text()?).ok_or(Interruption::Bad("expected an integer in a packed block, found a string"))
     }
 }
 
@@ -103,7 +103,7 @@ fn listpack(rest: &mut UnreadBytes<'_>) -> Parsed<Option<Vec<u8>>> {
             rest.bytes(u64::from(length))?.to_vec()
         }
         0xf1..=0xf4 => decimal(signed(rest, [2, 3, 4, 8][usize::from(first - 0xf1)])?),
-        _ => return Err(Interruption::Bad("an element of a packed block has a form that is not known")),
+        _ => return Err(Interruption::Bad("unknown listpack element encoding")),
     };
     rest.bytes(back_bytes(before - rest.0.len()) as u64)?;
     Ok(Some(element))
@@ -135,14 +135,14 @@ fn ziplist(rest: &mut UnreadBytes<'_>) -> Parsed<Option<Vec<u8>>> {
         0xf0 => return signed(rest, 3).map(decimal).map(Some),
         0xfe => return signed(rest, 1).map(decimal).map(Some),
         0xf1..=0xfd => return Ok(Some(decimal(i64::from(form & 15) - 1))),
-        _ => return Err(Interruption::Bad("an element of a ziplist has a form that is not known")),
+        _ => return Err(Interruption::Bad("unknown ziplist element encoding")),
     };
     rest.bytes(length).map(|text| Some(text.to_vec()))
 }
 
 fn zipmap(rest: &mut UnreadBytes<'_>, is_value: bool) -> Parsed<Option<Vec<u8>>> {
     let length = match rest.byte()? {
-        END if is_value => return Err(Interruption::Bad("a zipmap has a name without a value")),
+        END if is_value => return Err(Interruption::Bad("zipmap field has no value")),
         END => return Ok(None),
         254 => u64::from(u32::from_le_bytes(rest.array()?)),
         length => u64::from(length),
@@ -157,7 +157,7 @@ fn integer(rest: &mut UnreadBytes<'_>, width: u8) -> Parsed<Option<Vec<u8>>> {
     match width {
         _ if rest.0.is_empty() => Ok(None),
         2 | 4 | 8 => signed(rest, u64::from(width)).map(decimal).map(Some),
-        _ => Err(Interruption::Bad("a set of integers has a width that is not known")),
+        _ => Err(Interruption::Bad("invalid intset width")),
     }
 }
 

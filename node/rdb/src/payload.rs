@@ -35,7 +35,7 @@ pub fn body_of(payload: &[u8]) -> Result<(&[u8], RdbVersion), String> {
     match (is_right, version.is_known()) {
         (false, _) => Err(wrong()),
         (true, false) => {
-            Err(format!("DUMP payload version or checksum are wrong: {version} is newer than this release"))
+            Err(format!("DUMP payload version or checksum are wrong: {version} is newer than this release supports"))
         }
         (true, true) => Ok((body, version)),
     }
@@ -51,11 +51,11 @@ pub struct PayloadReader<'a> {
 impl<'a> PayloadReader<'a> {
     /// Creates a reader for a body returned by [`body_of`].
     pub fn new(body: &'a [u8], version: RdbVersion) -> Result<PayloadReader<'a>, &'static str> {
-        let (mut number, mut rest) = body.split_first().ok_or("there is no value")?;
+        let (mut number, mut rest) = body.split_first().ok_or("the payload has no value")?;
         if *number == codes::KEY_NOTES && !version.is_valkey() {
             let mut notes = UnreadBytes(rest);
-            whole(super::file::skip_key_notes(&mut notes), "a value ends too soon").map_err(why)?;
-            (number, rest) = notes.0.split_first().ok_or("there is no value")?;
+            whole(super::file::skip_key_notes(&mut notes), "truncated value").map_err(why)?;
+            (number, rest) = notes.0.split_first().ok_or("the payload has no value")?;
         }
         Ok(PayloadReader { rest: UnreadBytes(rest), value: ValueReader::new(*number, version, u64::MAX)? })
     }
@@ -69,18 +69,18 @@ impl<'a> PayloadReader<'a> {
     pub fn next_element(&mut self) -> Parsed<Option<Element>> {
         let templates = Templates::new();
         loop {
-            match whole(self.value.step(&mut self.rest, &templates), "a value ends too soon")? {
+            match whole(self.value.step(&mut self.rest, &templates), "truncated value")? {
                 ReadStep::Element(element) => return Ok(Some(element)),
                 ReadStep::Silent => {}
                 ReadStep::End if self.rest.0.is_empty() => return Ok(None),
-                ReadStep::End => return Err(Interruption::Bad("a value goes on behind its end")),
+                ReadStep::End => return Err(Interruption::Bad("trailing data after the value")),
             }
         }
     }
 }
 
 fn why(stop: Interruption) -> &'static str {
-    if let Interruption::Bad(why) = stop { why } else { "a value ends too soon" }
+    if let Interruption::Bad(why) = stop { why } else { "truncated value" }
 }
 
 /// Builds the `FUNCTION DUMP` payload from the source code of each library.
@@ -109,7 +109,7 @@ pub fn libraries_of(payload: &[u8], libraries_max: usize, bytes_max: usize) -> R
         bytes += code.len();
         found.push(code);
         if bytes > bytes_max || found.len() > libraries_max {
-            return Err(format!("more than {libraries_max} libraries, or {bytes_max} bytes"));
+            return Err(format!("the payload exceeds the limit of {libraries_max} libraries or {bytes_max} bytes"));
         }
     }
     Ok(found)

@@ -121,7 +121,8 @@ impl StreamReader {
             StreamPhase::Start => StreamPhase::Blocks { left: rest.length()? },
             StreamPhase::Blocks { left: 0 } => StreamPhase::State,
             StreamPhase::Blocks { left } => {
-                let first = rest.text()?.try_into().map_err(|_| Interruption::Bad("a stream's block has no ID"))?;
+                let first =
+                    rest.text()?.try_into().map_err(|_| Interruption::Bad("stream block has an invalid base ID"))?;
                 self.block = Some(block(Id::from_raw(first), rest.text()?)?);
                 StreamPhase::Blocks { left: left - 1 }
             }
@@ -152,7 +153,7 @@ impl StreamReader {
                 let id = Id::from_raw(rest.array()?);
                 let delivery = (rest.word()?, rest.length()?);
                 if self.deliveries.insert(id, delivery).is_some() {
-                    return Err(Interruption::Bad("a stream's entry is pending twice"));
+                    return Err(Interruption::Bad("duplicate pending stream entry"));
                 }
                 StreamPhase::Pending { left: left - 1, groups }
             }
@@ -162,7 +163,7 @@ impl StreamReader {
             }
             StreamPhase::Consumer { left: 0, groups } => {
                 if !self.deliveries.is_empty() {
-                    return Err(Interruption::Bad("a stream's entry is pending for nobody"));
+                    return Err(Interruption::Bad("pending stream entry has no consumer"));
                 }
                 StreamPhase::Group { left: groups }
             }
@@ -183,7 +184,7 @@ impl StreamReader {
             }
             StreamPhase::Unassigned { left: Some(0), groups } => {
                 if !self.deliveries.is_empty() {
-                    return Err(Interruption::Bad("a stream's entry is pending for nobody"));
+                    return Err(Interruption::Bad("pending stream entry has no consumer"));
                 }
                 StreamPhase::Group { left: groups }
             }
@@ -225,13 +226,13 @@ impl StreamReader {
     fn claimed(&mut self, id: Id) -> Parsed<Element> {
         let delivery = self.deliveries.remove(&id);
         let (delivered_ms, count) =
-            delivery.ok_or(Interruption::Bad("a stream's consumer has an entry that is not pending"))?;
+            delivery.ok_or(Interruption::Bad("stream consumer owns an entry that is not pending"))?;
         Ok(Element::Pending { id, delivered_ms, count })
     }
 }
 
 fn count(pack: &mut Pack) -> Parsed<u64> {
-    u64::try_from(pack.number()?).map_err(|_| Interruption::Bad("a stream's block has a negative count"))
+    u64::try_from(pack.number()?).map_err(|_| Interruption::Bad("stream block has a negative count"))
 }
 
 fn block(first: Id, bytes: Vec<u8>) -> Parsed<StreamBlock> {
@@ -239,7 +240,7 @@ fn block(first: Id, bytes: Vec<u8>) -> Parsed<StreamBlock> {
     let (_live, _deleted, count) = (pack.number()?, pack.number()?, count(&mut pack)?);
     let names = (0..count).map(|_| pack.text()).collect::<Parsed<_>>()?;
     if pack.number()? != 0 {
-        return Err(Interruption::Bad("a stream's block has no end of its names"));
+        return Err(Interruption::Bad("stream block has an unterminated field list"));
     }
     Ok(StreamBlock { first, pack, names, begins: true })
 }
@@ -247,7 +248,7 @@ fn block(first: Id, bytes: Vec<u8>) -> Parsed<StreamBlock> {
 fn entry(block: &mut StreamBlock) -> Parsed<ReadStep> {
     let Some(flags) = block.pack.next()? else { return Ok(ReadStep::End) };
     let flags = dcache_protocol::resp::parse::parse_integer(&flags)
-        .ok_or(Interruption::Bad("a stream's entry has no flags"))?;
+        .ok_or(Interruption::Bad("stream entry has invalid flags"))?;
     let pack = &mut block.pack;
     let ms = block.first.ms.wrapping_add_signed(pack.number()?);
     let id = Id::new(ms, block.first.sequence.wrapping_add_signed(pack.number()?));
@@ -260,7 +261,7 @@ fn entry(block: &mut StreamBlock) -> Parsed<ReadStep> {
         return Ok(ReadStep::Silent);
     }
     if fields.is_empty() {
-        return Err(Interruption::Bad("a stream's entry has no fields"));
+        return Err(Interruption::Bad("stream entry has no fields"));
     }
     let begins = std::mem::replace(&mut block.begins, false);
     Ok(ReadStep::Element(Element::Entry { id, begins, fields }))

@@ -113,7 +113,7 @@ proptest! {
                     Ok(None) => break false,
                     Err(_) => break true,
                 }
-            }), "{} of {} bytes are a value", cut, body.len());
+            }), "{} of {} bytes parsed as a complete value", cut, body.len());
         }
     }
 
@@ -144,7 +144,7 @@ proptest! {
         prop_assert_eq!(end, Ok(()));
         prop_assert_eq!(read, expected);
         let cut = records(&bytes[..bytes.len() - 1], chunk);
-        prop_assert_eq!(cut.1, Err(format!("the file ends in the middle, at byte {}", bytes.len() - 1)));
+        prop_assert_eq!(cut.1, Err(format!("the file is truncated (at byte {})", bytes.len() - 1)));
     }
 
     #[test]
@@ -269,7 +269,7 @@ fn auxiliary_records_are_skipped() {
         key(b"h", Some(2000), LastUse::SecondsAgo(9), Ok(RdbKind::Hash)),
         Record::Element(Element::Field { field: b"name".to_vec(), value: b"v".to_vec(), expires_at_ms: None }),
         end.clone(),
-        key(b"m", None, LastUse::Frequency(8), Err("a value of a module")),
+        key(b"m", None, LastUse::Frequency(8), Err("a module value")),
         end,
         Record::End(Checksum::None),
     ];
@@ -281,18 +281,18 @@ fn auxiliary_records_are_skipped() {
 
 #[test]
 fn unsupported_files_are_rejected_immediately() {
-    let why = |bytes: &[u8]| records(bytes, 9).1.expect_err("no file");
-    assert_eq!(why(b""), "the file is empty, at byte 0");
-    assert_eq!(why(b"GIF89a......"), "the file is no RDB file, at byte 0");
-    assert_eq!(why(b"*2\r\n$6\r\nSELECT"), "the file is a log of commands (AOF), no RDB file, at byte 0");
+    let why = |bytes: &[u8]| records(bytes, 9).1.expect_err("not a supported RDB file");
+    assert_eq!(why(b""), "the file is empty (at byte 0)");
+    assert_eq!(why(b"GIF89a......"), "the file is not an RDB file (at byte 0)");
+    assert_eq!(why(b"*2\r\n$6\r\nSELECT"), "the file is an append-only file (AOF), not an RDB file (at byte 0)");
     assert_eq!(
         why(b"VCS\x01\x01\0\x01......"),
-        "the file is compressed as a whole, by Valkey 9.2 or later: save it without that, at byte 0"
+        "whole-file compression (Valkey 9.2 or later) is not supported; save the file without it (at byte 0)"
     );
-    assert!(why(b"REDIS0018\xff").contains("later version than this release knows"));
-    assert!(why(b"VALKEY083\xff").contains("later version than this release knows"));
+    assert!(why(b"REDIS0018\xff").contains("newer than this release supports"));
+    assert!(why(b"VALKEY083\xff").contains("newer than this release supports"));
     assert!(why(b"REDIS0009\xc8").contains("SAVE RDB"));
-    assert_eq!(why(b"REDIS0011\x06\x01k"), "a value of a module, as Redis 4 wrote them before its release, at byte 9");
+    assert_eq!(why(b"REDIS0011\x06\x01k"), "unsupported module value format from a Redis 4 prerelease (at byte 9)");
 }
 
 #[test]
@@ -346,7 +346,7 @@ fn export_skips_duplicate_and_deleted_keys() {
                 other => panic!("{other}"),
             }
         };
-        assert!(requests.len() <= 2, "large values come one by one: {database} {requests:?}");
+        assert!(requests.len() <= 2, "large values must be fetched one at a time: {database} {requests:?}");
         export.take_replies(requests.iter().map(reply).collect()).unwrap();
         export.keep(|database, name| database == 0 || name == b"4");
         file.extend(export.take_bytes());

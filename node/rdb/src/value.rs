@@ -108,9 +108,9 @@ pub type Templates = BTreeMap<u64, Vec<Vec<u8>>>;
 /// Descriptions of the parts of a value that are dropped because dcache does not support them.
 pub mod lost {
     /// The TTLs of set members.
-    pub const MEMBER_EXPIRY: &str = "expiry of a set's members";
+    pub const MEMBER_EXPIRY: &str = "expiry of set members";
     /// The IDs with which a stream deduplicates entries from its producers.
-    pub const PRODUCERS: &str = "IDs by which a stream tells repeated entries of producers";
+    pub const PRODUCERS: &str = "stream producer deduplication IDs";
 }
 
 /// The layout of a collection's elements.
@@ -196,7 +196,7 @@ impl ValueReader {
             types::VALKEY_HASH_OF_PATHS if version.is_valkey() => {
                 return Ok(ValueReader::skipping(ValueLayout::Paths { left: None, fields: 0 }));
             }
-            24.. if version.is_valkey() => return Err("a value of a type that is not known"),
+            24.. if version.is_valkey() => return Err("unknown value type"),
             types::STRING => (RdbKind::String, ValueLayout::Text { left: None }),
             types::LIST => (RdbKind::List, plain(ElementKind::Item)),
             types::SET => (RdbKind::Set, plain(ElementKind::Member)),
@@ -231,8 +231,8 @@ impl ValueReader {
             }
             types::MODULE => return Ok(ValueReader::skipping(ValueLayout::Module { is_begun: false })),
             types::ARRAY => return Ok(ValueReader::skipping(ValueLayout::Array { left: None })),
-            types::MODULE_OLD => return Err("a value of a module, as Redis 4 wrote them before its release"),
-            _ => return Err("a value of a type that is not known"),
+            types::MODULE_OLD => return Err("unsupported module value format from a Redis 4 prerelease"),
+            _ => return Err("unknown value type"),
         };
         Ok(ValueReader { kind: Some(kind), shape, part_bytes, lost: None })
     }
@@ -244,9 +244,9 @@ impl ValueReader {
     /// Returns a description of the value's type, for types that dcache does not support.
     pub fn foreign_name(&self) -> &'static str {
         match self.shape {
-            ValueLayout::Module { .. } => "a value of a module",
+            ValueLayout::Module { .. } => "a module value",
             ValueLayout::Array { .. } => "an array",
-            ValueLayout::Paths { .. } => "a hash of paths",
+            ValueLayout::Paths { .. } => "a path hash",
             _ => "a value",
         }
     }
@@ -338,12 +338,12 @@ fn text(left: &mut Option<u64>, part_bytes: u64, rest: &mut UnreadBytes<'_>) -> 
 }
 
 fn scored(member: Vec<u8>, score: f64) -> Parsed<Element> {
-    if score.is_nan() { Err(Interruption::Bad("a score is no number")) } else { Ok(Element::Scored { member, score }) }
+    if score.is_nan() { Err(Interruption::Bad("score is not a number")) } else { Ok(Element::Scored { member, score }) }
 }
 
 fn score_of(text: &[u8]) -> Parsed<f64> {
     let score = std::str::from_utf8(text).ok().and_then(|text| text.parse().ok());
-    score.ok_or(Interruption::Bad("a score is no number"))
+    score.ok_or(Interruption::Bad("score is not a number"))
 }
 
 fn plain(
@@ -355,7 +355,7 @@ fn plain(
     // An expiry time is stored as its offset from `soonest_ms` plus one. Zero means no expiry.
     let expiry = |rest: &mut UnreadBytes<'_>| match rest.length()? {
         0 => Ok(None),
-        after => soonest_ms.checked_add(after - 1).map(Some).ok_or(Interruption::Bad("an expiry is out of range")),
+        after => soonest_ms.checked_add(after - 1).map(Some).ok_or(Interruption::Bad("expiry time is out of range")),
     };
     Ok(match kind {
         ElementKind::Item => Element::Item(rest.text()?),
@@ -396,7 +396,7 @@ fn packed(kind: ElementKind, pack: &mut Pack, lost: &mut Option<&'static str>) -
     let Some(first) = pack.next()? else { return Ok(ReadStep::End) };
     let expiry = |pack: &mut Pack| match pack.number()? {
         0 => Ok(None),
-        at => u64::try_from(at).map(Some).map_err(|_| Interruption::Bad("an expiry is before 1970")),
+        at => u64::try_from(at).map(Some).map_err(|_| Interruption::Bad("expiry time is negative")),
     };
     Ok(ReadStep::Element(match kind {
         ElementKind::Item => Element::Item(first),
@@ -438,7 +438,7 @@ fn blocks(
         PackedFormat::Listpack => match rest.length()? {
             1 => true,
             2 => false,
-            _ => return Err(Interruption::Bad("a list has a block of a form that is not known")),
+            _ => return Err(Interruption::Bad("unknown quicklist node type")),
         },
         _ => false,
     };
@@ -461,7 +461,7 @@ fn template(
     if let Some(names) = names {
         let Some(field) = names.as_slice().first() else {
             return match pack.as_mut().map(Pack::next).transpose()?.flatten() {
-                Some(_) => Err(Interruption::Bad("a hash has more values than names")),
+                Some(_) => Err(Interruption::Bad("hash has more values than its template has fields")),
                 None => Ok(ReadStep::End),
             };
         };
@@ -473,9 +473,8 @@ fn template(
         names.next();
         return Ok(ReadStep::Element(element));
     }
-    let known = |number: u64| {
-        templates.get(&number).cloned().ok_or(Interruption::Bad("a hash's names are nowhere in the file"))
-    };
+    let known =
+        |number: u64| templates.get(&number).cloned().ok_or(Interruption::Bad("hash refers to an undefined template"));
     let own = match kind {
         types::HASH_TEMPLATE_PACKED | types::HASH_TEMPLATE => Some(names_of(rest)?),
         _ => None,
@@ -510,7 +509,7 @@ fn names_of(rest: &mut UnreadBytes<'_>) -> Parsed<Vec<Vec<u8>>> {
                 names.push(rest.text()?);
             }
         }
-        _ => return Err(Interruption::Bad("a hash's names have a form that is not known")),
+        _ => return Err(Interruption::Bad("unknown encoding of hash field names")),
     }
     Ok(names)
 }
@@ -523,7 +522,7 @@ pub(crate) fn skip_of_module(rest: &mut UnreadBytes<'_>) -> Parsed<bool> {
         3 => _ = rest.bytes(4)?,
         4 => _ = rest.bytes(8)?,
         5 => _ = rest.text()?,
-        _ => return Err(Interruption::Bad("a module's value has a part that is not known")),
+        _ => return Err(Interruption::Bad("unknown opcode in a module value")),
     }
     Ok(false)
 }
@@ -543,7 +542,7 @@ fn array(left: &mut Option<u64>, rest: &mut UnreadBytes<'_>) -> Parsed<ReadStep>
             match rest.length()? {
                 0 | 3 => _ = rest.text()?,
                 1 | 2 => _ = rest.word()?,
-                _ => return Err(Interruption::Bad("an array has an element of a form that is not known")),
+                _ => return Err(Interruption::Bad("unknown array element encoding")),
             }
             *count -= 1;
         }

@@ -369,7 +369,7 @@ mod tests {
         let encode = |version| {
             let mut out = Vec::new();
             write(&mut Reply::new(&mut out, version));
-            String::from_utf8(out).expect("the replies of these tests are text")
+            String::from_utf8(out).expect("test replies are UTF-8")
         };
         (encode(Version::Resp2), encode(Version::Resp3))
     }
@@ -454,7 +454,7 @@ mod tests {
             let value = f64::from_bits(bits);
             let mut out = Vec::new();
             write_double(value, &mut out);
-            let back: f64 = String::from_utf8(out).expect("digits are ASCII").parse().expect("a double's text is one");
+            let back: f64 = String::from_utf8(out).expect("digits are ASCII").parse().expect("output parses as a double");
             prop_assert!(back == value || (back.is_nan() && value.is_nan()));
         }
 

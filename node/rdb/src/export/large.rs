@@ -59,7 +59,7 @@ pub enum ExportedPart {
 }
 
 fn strange() -> String {
-    "a node gave an answer that does not fit".into()
+    "unexpected reply from a node".into()
 }
 
 fn text(value: &Value) -> Result<&[u8], String> {
