@@ -1,4 +1,4 @@
-//! The verbs that bring data from a Redis server's file and write one: `import` and `export`.
+//! Command-line arguments of `dcache import` and `dcache export`.
 
 use crate::import::text::FileFormat;
 use clap::{ArgGroup, Args, ValueEnum, ValueHint};
@@ -7,90 +7,97 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
+/// Arguments of `dcache import`.
 #[derive(Debug, Args)]
 pub struct Import {
-    /// The file that Redis, Valkey or KeyDB saved (RDB), or rows of text; `-` reads stdin; or such a server, as redis://HOST:PORT
+    /// Source to import: an RDB file from Redis, Valkey or KeyDB, an NDJSON or CSV file, `-` for stdin, or a running
+    /// server as redis://HOST:PORT
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
 
-    /// What the file is [default: by its first bytes; of stdin rdb]
+    /// Format of the file [default: detected from its first bytes and name; rdb for stdin]
     #[arg(long, value_name = "FORMAT")]
     pub format: Option<FileFormat>,
 
-    /// Only these databases of the file, and where their keys go, as 0=0,3=1; 3 alone is 3=3 [default: all, each to its own]
+    /// Import only these source databases, and map each to a target database, such as 0=0,3=1; 3 alone means 3=3
+    /// [default: all, with unchanged numbers]
     #[arg(long, value_name = "FROM=TO", value_delimiter = ',', value_parser = database)]
     pub database: Vec<(u64, u16)>,
 
-    /// Only keys that match, as `user:*`
+    /// Import only keys that match this pattern, such as `user:*`
     #[arg(long = "match", value_name = "PATTERN")]
     pub pattern: Option<OsString>,
 
-    /// What becomes of a key that is in the cluster already
+    /// Action to take if a key already exists in the cluster
     #[arg(long, value_name = "WHAT", default_value = "replace")]
     pub on_conflict: OnConflict,
 
-    /// Read the whole file and tell what is in it; change nothing
+    /// Read the whole file and report its contents without changing anything
     #[arg(long)]
     pub dry_run: bool,
 
-    /// Begin anew, even if an import of this file was interrupted
+    /// Start from the beginning instead of resuming an interrupted import of this file
     #[arg(long)]
     pub from_start: bool,
 
-    /// Follow a server's writes until Ctrl-C, instead of ending once all it has is there
+    /// Keep replicating the server's writes until Ctrl-C, instead of exiting after the initial sync
     #[arg(long)]
     pub live: bool,
 
-    /// Have a server take no writes for so long, and wait until its live import has them all: now move the clients
+    /// Pause writes on the source server for this long and wait for its live import to catch up, so that clients can
+    /// switch over
     #[arg(long, value_name = "DUR", num_args = 0..=1, require_equals = true, default_missing_value = "60s", value_parser = dcache_app::flags::value::duration, conflicts_with = "live")]
     pub switch: Option<Duration>,
 
-    /// File with the server's password in one line
+    /// File that contains the source server's password on one line
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub source_password_file: Option<PathBuf>,
 
-    /// Authorities that signed the server's certificate (rediss://), instead of this machine's
+    /// CA certificates that verify the source server (rediss://), instead of the system's
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub source_cacert: Option<PathBuf>,
 
-    /// Folder for what the server sent and the cluster does not have yet [default: the one for temporary files]
+    /// Directory that buffers data received from the source server until it is imported [default: the system's
+    /// temporary directory]
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub spool: Option<PathBuf>,
 }
 
+/// The action to take if an imported key already exists in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum OnConflict {
-    /// The file's value takes its place
+    /// Overwrite the existing key
     Replace,
-    /// It stays as it is
+    /// Keep the existing key
     Keep,
 }
 
+/// Arguments of `dcache export`.
 #[derive(Debug, Args)]
 #[command(group = ArgGroup::new("what").required(true).args(["rdb", "ndjson", "csv"]))]
 pub struct ExportArgs {
-    /// Write a file that Redis and Valkey load (RDB); it takes the place of one that is there
+    /// Write an RDB file that Redis and Valkey can load, replacing any existing file
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub rdb: Option<PathBuf>,
 
-    /// Write one JSON object a line; `-` writes to stdout
+    /// Write one JSON object per line; `-` writes to stdout
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub ndjson: Option<PathBuf>,
 
-    /// Write a table; `-` writes to stdout
+    /// Write a CSV file; `-` writes to stdout
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub csv: Option<PathBuf>,
 
-    /// Only keys of this namespace
+    /// Export only the keys of this namespace
     #[arg(long)]
     pub namespace: Option<String>,
 
-    /// Only keys that match, as `user:*`
+    /// Export only keys that match this pattern, such as `user:*`
     #[arg(long = "match", value_name = "PATTERN")]
     pub pattern: Option<OsString>,
 
-    /// The format's version: 9 for Redis 5 and 6, 10 for Redis 7 and later and Valkey, 12 for Redis 7.4 and later, 80 for Valkey 9 and later
-    /// [default: 10, or 12 if fields of hashes expire]
+    /// RDB format version: 9 for Redis 5 and 6, 10 for Redis 7 and later and Valkey, 12 for Redis 7.4 and later, 80 for
+    /// Valkey 9 and later [default: 10, or 12 if any hash field has a TTL]
     #[arg(long, requires = "rdb", value_parser = version)]
     pub version: Option<RdbVersion>,
 }
@@ -101,7 +108,7 @@ fn version(text: &str) -> Result<RdbVersion, String> {
     version.ok_or_else(|| "it can be 9, 10, 12 or 80".into())
 }
 
-/// `3=1`, or `3` for `3=3`.
+/// Parses a database mapping such as `3=1`. A single number maps to itself.
 fn database(text: &str) -> Result<(u64, u16), String> {
     let (from, to) = text.split_once('=').unwrap_or((text, text));
     let from = from.parse().map_err(|_| format!("{from:?} is no number of a database"))?;

@@ -1,12 +1,11 @@
-//! `dcache bench`: load for a cluster, and how long clients waited.
+//! `dcache bench`: a load generator that measures a cluster's throughput and latency.
 //!
 //! ```text
-//! keys are written ─► threads connect their clients ─► all begin at one moment ─► tallies are added up ─► report
-//!                                                                                 keys are removed ──────┘
+//! write keys ─► threads connect their clients ─► all start together ─► merge tallies ─► remove keys ─► report
 //! ```
 //!
-//! Each thread (`worker`) has a share of the clients and of the schedule, and nothing that it would have to wait for. The command itself only
-//! listens: to what they counted, and to Ctrl-C.
+//! Each `worker` thread owns a subset of the clients and of the request schedule, so threads never wait for each other.
+//! The main task only collects their counts and handles Ctrl-C.
 
 pub mod args;
 mod client;
@@ -41,12 +40,12 @@ use tally::Tally;
 use tokio::sync::{mpsc, watch};
 use worker::{BenchWorker, WorkerOrder, WorkerReport};
 
-/// What all clients together may have on its way, in values.
+/// Maximum total size of the values that all clients may have in flight, in bytes.
 const SENT_BYTES_MAX: usize = 1 << 30;
 
 const THREADS_MAX: usize = 16;
 
-/// What threads are to do.
+/// The parameters of a benchmark run, shared by all worker threads.
 #[derive(Debug)]
 pub struct BenchPlan {
     workload: Workload,
@@ -54,9 +53,9 @@ pub struct BenchPlan {
     clients: u32,
     pipeline: usize,
     duration: Duration,
-    /// Requests a second; none: as many as clients get through.
+    /// Target requests per second. `None` runs a closed loop at the highest rate that the clients reach.
     rate: Option<u32>,
-    /// Zipf's; 0: all keys are asked for equally often.
+    /// The exponent of the Zipf key distribution. 0 selects a uniform distribution.
     exponent: f64,
     data: Arc<Dataset>,
 }
@@ -141,13 +140,13 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
     })
 }
 
-/// Half of the processors: nodes may be on this machine too.
+/// Returns the number of worker threads. Uses at most half of the CPUs, because nodes may run on the same machine.
 fn threads(clients: u16) -> u32 {
     let cpus = std::thread::available_parallelism().map_or(1, usize::from);
     cpus.div_ceil(2).min(THREADS_MAX).min(clients.into()) as u32
 }
 
-/// Asks before keys are written where others are, which may have to go for them.
+/// Asks for confirmation unless the cluster is empty, because the benchmark's keys may evict existing ones.
 async fn confirm(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Result<()> {
     let mut requests = Vec::new();
     for database in 0..DATABASES {
@@ -156,7 +155,7 @@ async fn confirm(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Resu
     }
     requests.push(vec![b"SELECT".to_vec(), gateway.database().to_string().into_bytes()]);
     let replies = gateway.pipeline(&requests).await?;
-    // Where SELECT is refused, the size is another database's.
+    // If `SELECT` failed, the following `DBSIZE` describes the wrong database.
     let sizes = replies.chunks_exact(2).map(|pair| match pair {
         [Value::Error(_), _] => None,
         [_, size] => size.as_integer(),
@@ -166,7 +165,6 @@ async fn confirm(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Resu
     let there = match sizes.map(|sizes| sizes.iter().sum::<i64>()) {
         Some(0) => return Ok(()),
         Some(keys) => keys.to_string(),
-        // This user may not count them.
         None => "this user may not count them".into(),
     };
     let target = app.target()?;
@@ -184,16 +182,16 @@ fn print_leftover_keys(app: &App, plan: &BenchPlan) {
     app.out.status(&format!("keys that begin with {} are not removed; they expire within {time}", plan.data.prefix));
 }
 
-/// What was counted.
+/// The raw results of a benchmark run.
 #[derive(Debug, Default)]
 pub struct BenchCounts {
     tally: Tally,
-    /// None: it was interrupted before.
+    /// The start of the measurement. `None` if the run was interrupted before it started.
     begun: Option<Instant>,
     took: Duration,
-    /// Of the busiest thread.
+    /// The CPU load of the busiest worker thread.
     load: CpuLoad,
-    /// The signal that ended it early.
+    /// The exit code of the signal that stopped the run early, if any.
     ended: Option<Exit>,
 }
 
@@ -239,7 +237,7 @@ async fn measure(
                 None => return Err(CliError::new(Exit::Bug, "a thread ended early")),
             },
             signal = signals.next() => {
-                // The second one, or one before the beginning, has nothing to wait for.
+                // Exit immediately on a second signal, or if the measurement has not started.
                 if measured.ended.replace(signal).is_some() || measured.begun.is_none() {
                     break;
                 }

@@ -2,14 +2,17 @@
 
 use dcache_protocol::encoding::{from_base64, from_hex, to_base64, trim_base64_padding};
 
-/// Bytes in JSON: text where they are UTF-8, base64 otherwise.
+/// A byte string prepared for JSON: text if it is valid UTF-8, and base64 otherwise.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Encoded {
+    /// The text or its base64 encoding.
     pub text: String,
+    /// Either `utf8` or `base64`.
     pub encoding: &'static str,
 }
 
 impl Encoded {
+    /// Encodes `bytes`, using base64 only if they are not valid UTF-8.
     pub fn new(bytes: &[u8]) -> Encoded {
         match std::str::from_utf8(bytes) {
             Ok(text) => Encoded { text: text.into(), encoding: "utf8" },
@@ -17,24 +20,26 @@ impl Encoded {
         }
     }
 
-    /// For keys, which are nearly always text: named only when they are not.
+    /// Returns the encoding unless it is `utf8`. Keys are nearly always text, so their encoding is usually omitted.
     pub fn unusual(&self) -> Option<&'static str> {
         (self.encoding != "utf8").then_some(self.encoding)
     }
 }
 
-/// How a key is written on the command line.
+/// The encoding of a key on the command line.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, clap::ValueEnum)]
 pub enum KeyEncoding {
-    /// The argument's own bytes.
+    /// Use the argument's bytes unchanged
     #[default]
     Plain,
+    /// Decode the argument as base64
     Base64,
+    /// Decode the argument as hexadecimal
     Hex,
 }
 
 impl KeyEncoding {
-    /// The key's bytes, or what is wrong with the text.
+    /// Decodes `text` into the key's bytes, or returns an error message.
     pub fn decode(self, text: &[u8]) -> Result<Vec<u8>, String> {
         let shown = || String::from_utf8_lossy(text).into_owned();
         match self {

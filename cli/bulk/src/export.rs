@@ -1,5 +1,6 @@
-//! `dcache export`: the keys of the cluster, or of a namespace, in a file that Redis and Valkey load, or as rows of text. The file is there as a
-//! whole or not at all.
+//! `dcache export`: writes the keys of the cluster or of one namespace to an RDB, NDJSON or CSV file.
+//!
+//! The file is written atomically, so it is either complete or absent.
 
 mod rows;
 
@@ -23,7 +24,7 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::ffi::OsStrExt;
 use std::path::{Path, PathBuf};
 
-/// How often a file is begun when partitions move to other nodes meanwhile.
+/// Maximum number of attempts. The export restarts if a partition's primary changes while it runs.
 const TRIES: u32 = 3;
 
 #[derive(Debug, Serialize)]
@@ -32,7 +33,7 @@ struct ExportReport<'a> {
     file: String,
     keys: u64,
     bytes: u64,
-    /// Keys of which something was left out, by what that is.
+    /// Number of keys that were exported incompletely, by the kind of data that was omitted.
     partly: BTreeMap<&'a str, u64>,
 }
 
@@ -48,13 +49,13 @@ async fn run_export(app: &App, args: &Args) -> Result<Exit> {
     }
     let mut signals = CliSignals::listen()?;
     tokio::select! {
-        // Dropping the other future removes what it wrote.
+        // Dropping the `write` future removes the partial file.
         signal = signals.next() => Ok(signal),
         done = write(app, args) => done,
     }
 }
 
-/// Where the keys go, and as what; none: as a Redis server's file.
+/// Returns the output path and the text format. `None` means RDB.
 fn target(args: &Args) -> (&Path, Option<TextFormat>) {
     match (&args.rdb, &args.ndjson, &args.csv) {
         (Some(path), ..) => (path, None),
@@ -66,7 +67,7 @@ fn target(args: &Args) -> (&Path, Option<TextFormat>) {
 async fn write(app: &App, args: &Args) -> Result<Exit> {
     let (path, _) = target(args);
     if path.as_os_str() == "-" {
-        // What was shown cannot be begun anew.
+        // Buffer in a temporary file, because the export may restart and stdout cannot be rewound.
         let whole =
             tempfile::NamedTempFile::new().map_err(|error| unwritable(Path::new("a temporary file"), &error))?;
         let exit = write_to(app, args, whole.path()).await?;
@@ -110,7 +111,7 @@ async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mu
     let mut export = Export::new(ExportFilter {
         databases: gateway.databases(),
         pattern: own_pattern.or_else(|| gateway.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes()))),
-        // Redis 5 and 6 have none, and end where a file has one.
+        // Redis 5 and 6 do not support functions, and abort when a file contains a library.
         has_libraries: format.is_none()
             && args.namespace.is_none()
             && args.pattern.is_none()
@@ -163,7 +164,7 @@ fn unwritable(path: &Path, error: &io::Error) -> CliError {
     CliError::failed(format!("cannot write {}", path.display())).why(error)
 }
 
-/// A file under another name until it is whole. What is not finished is removed.
+/// An output file that keeps a temporary name until it is complete. An unfinished file is removed on drop.
 struct NewFile {
     path: PathBuf,
     temporary: PathBuf,
@@ -204,7 +205,7 @@ impl NewFile {
 
 impl Drop for NewFile {
     fn drop(&mut self) {
-        // Once it has its name, there is none.
+        // The temporary file no longer exists if `finish` has renamed it.
         let _ = fs::remove_file(&self.temporary);
     }
 }

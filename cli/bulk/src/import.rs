@@ -1,11 +1,11 @@
-//! `dcache import`: the keys of a file, which a Redis server saved or anybody wrote as text, into the cluster.
+//! `dcache import`: loads the keys of an RDB, NDJSON or CSV file into the cluster.
 //!
 //! ```text
-//! file ─► source: thread that reads ─► requests: batches ─► here: sent, answered, counted ─► report
+//! file ─► source: reader thread ─► requests: batches ─► this module: send, check replies, count ─► report
 //! ```
 //!
-//! Once a batch is answered, reading can go on behind it: after a node has failed, or when the same command runs again. Doing some keys again
-//! does no harm.
+//! Each completed batch is a checkpoint. The import resumes from there after a node failure, or when the same command
+//! is run again. Importing some keys twice is harmless.
 
 mod live;
 mod report;
@@ -33,16 +33,16 @@ use source::{ImportProgress, ProgressFile};
 use std::os::unix::ffi::OsStrExt;
 use std::time::{Duration, Instant};
 
-/// Errors in a row after which the import ends: the next keys will have them too.
+/// Number of consecutive errors after which the import aborts, because the remaining keys would probably fail too.
 const ERRORS_MAX: u32 = 1000;
 
-/// How long the cluster may be gone, and how often it is looked for.
+/// Time limit for retrying while the cluster is unreachable.
 const GONE_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 const SAVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// What is told of an import.
+/// Prints the columns and fields of the import report.
 pub fn describe(app: &App) -> Result<Exit> {
     let fields = [
         "imported (by type)",
@@ -85,7 +85,10 @@ async fn run_import(app: &App, args: &Import) -> Result<Exit> {
     run(app, source, wanted, (args.dry_run, args.from_start), ["imported", "would import"]).await
 }
 
-/// Brings what is in the source into the cluster. `is_dry`: it is only told; `args`: what was done with it, and what would be.
+/// Imports `source` into the cluster and prints a report.
+///
+/// `modes` holds the `--dry-run` and `--from-start` flags. `args` holds the verb of the summary line for a real run and
+/// for a dry run, such as "imported" and "would import".
 pub fn run<'a>(
     app: &'a App,
     source: ImportSource,
@@ -133,7 +136,7 @@ async fn load(
             Ok(if report.is_whole() { Exit::Ok } else { Exit::Partial })
         }
         Err(error) => {
-            // Of a file that is no such file there is nothing to tell.
+            // Skip the report if the file could not be read at all.
             if report.bytes > 0 {
                 report.print(&app.out, done)?;
             }
@@ -147,11 +150,11 @@ struct ImportRun<'a> {
     source: ImportSource,
     wanted: ImportFilter,
     kept: ProgressFile,
-    /// None: nothing is changed.
+    /// The connection to the cluster. `None` for a dry run.
     gateway: Option<GatewayClient>,
-    /// Where reading can go on, and what was done up to there.
+    /// The last checkpoint, with the report up to that point.
     progress: ImportProgress,
-    /// What was done up to the last answer.
+    /// The report up to the most recent reply.
     report: ImportReport,
     shown: TransferProgress,
     errors: u32,
@@ -169,7 +172,7 @@ impl ImportRun<'_> {
         Ok(signal)
     }
 
-    /// Goes on after the cluster was gone for a while.
+    /// Runs the import to completion, resuming from the last checkpoint if the cluster is temporarily unreachable.
     async fn finish(&mut self) -> Result<()> {
         let mut gone_since: Option<Instant> = None;
         loop {
@@ -185,7 +188,7 @@ impl ImportRun<'_> {
             let is_gone = matches!(error.exit, Exit::Unreachable | Exit::Timeout);
             if !is_gone || !self.source.can_resume() || since.elapsed() > GONE_MAX {
                 if error.exit == Exit::Partial {
-                    // Of a damaged file nothing more will come.
+                    // The rest of a corrupt file cannot be read, so there is nothing to resume.
                     self.kept.forget();
                 } else if self.gateway.is_some() && self.progress.at > 0 && self.source.can_resume() {
                     self.kept.save(&self.progress)?;
@@ -203,7 +206,7 @@ impl ImportRun<'_> {
         }
     }
 
-    /// Reads from the bookmark on.
+    /// Makes one attempt to import everything after the last checkpoint.
     async fn once(&mut self) -> Result<()> {
         let wanted = ImportFilter { begun: self.progress.begun.clone(), ..self.wanted.clone() };
         let mut batches = self.source.read(wanted, self.progress.bookmark());
@@ -238,7 +241,8 @@ impl ImportRun<'_> {
             }
             return Ok(());
         };
-        // What decides whether a large value is written is the last request of its batch, so its reply is known by now.
+        // The request that decides whether a large value is written always ends its batch, so its reply is already
+        // known.
         let is_part = |purpose| matches!(purpose, Purpose::First | Purpose::Next | Purpose::Last(..));
         requests.retain(|request| !large.is_refused || !is_part(request.purpose));
         let (args, purposes): (Vec<_>, Vec<_>) =
@@ -255,7 +259,7 @@ impl ImportRun<'_> {
                     }
                     continue;
                 }
-                // Libraries that are there stay, unless they are to be replaced.
+                // Existing libraries are kept unless the import replaces them.
                 Value::Error(text) if purpose == Purpose::Library && text.contains("already exists") => continue,
                 Value::Error(text) => CliError::from_reply(text),
                 _ => {
@@ -312,14 +316,15 @@ impl ImportRun<'_> {
     }
 }
 
-/// A value that goes over in parts.
+/// The state of a large value that is being imported in parts.
 #[derive(Default)]
 struct LargeImport {
-    /// The key stays as it is, or the first part was not taken.
+    /// Whether to skip the remaining parts, because the existing key is kept or the first part was rejected.
     is_refused: bool,
-    /// Why a later part was not.
+    /// The error of a later part that was rejected.
     error: Option<String>,
-    /// Set while the key may have only some parts, where a value that was there before would have stayed.
+    /// The source database and key of a value that may be only partly written. Set only if existing keys are kept, so
+    /// that a resumed import replaces this one.
     begun: Option<(u64, Vec<u8>)>,
 }
 

@@ -1,13 +1,13 @@
-//! Keys with their values as rows of text: lines of JSON, and tables (CSV). For people and their programs; Redis's own format is RDB.
+//! The row format of NDJSON and CSV files, which is meant for people and scripts. Each row holds one key and its value.
 //!
 //! ```text
 //! {"key":"user:1","type":"hash","value":{"name":"Ada"},"expiresAtMs":1767225600000}
-//! string  a text         hash  {"field": "value"}      list, set  ["a", "b"]
+//! string  "text"         hash  {"field": "value"}      list, set  ["a", "b"]
 //! zset    {"member": 1}  stream  [{"id": "1-1", "fields": ["name", "value"]}]
 //! ```
 //!
-//! What is no UTF-8 is base64, and `keyEncoding` and `encoding` say so. A value is in memory as a whole. Left out: groups of streams, and
-//! when fields of hashes expire.
+//! Data that is not valid UTF-8 is base64-encoded, as indicated by `keyEncoding` and `encoding`. Each value is held in
+//! memory in full. Rows cannot represent consumer groups or the TTLs of hash fields.
 
 use crate::encoding::{Encoded, KeyEncoding};
 use dcache_protocol::encoding::to_base64;
@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 
 const BASE64: &str = "base64";
 
-/// One key. What people write by hand may say less, and give a time to live.
+/// One key with its value. Hand-written rows may omit most fields, and may give a TTL instead of an expiry time.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct Row {
@@ -39,12 +39,12 @@ pub struct Row {
     pub expires_at_ms: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl_ms: Option<u64>,
-    /// As `10m`; a number is seconds.
+    /// The TTL, as a duration such as `10m` or a number of seconds.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ttl: Option<Value>,
     #[serde(default, skip_serializing_if = "is_first")]
     pub database: u16,
-    /// `dcache get` and `scan` tell these too.
+    /// This field and the next are ignored, so that the output of `dcache get` and `dcache scan` can be imported.
     #[serde(default, rename = "node", skip_serializing)]
     _node: IgnoredAny,
     #[serde(default, rename = "sizeBytes", skip_serializing)]
@@ -60,7 +60,7 @@ const KINDS: [RdbKind; 6] =
     [RdbKind::String, RdbKind::List, RdbKind::Set, RdbKind::SortedSet, RdbKind::Hash, RdbKind::Stream];
 
 impl Row {
-    /// The records that say the same in Redis's format. The error is for a person.
+    /// Converts the row into the equivalent RDB records. The error is a message for the user.
     pub fn records(self, now_ms: u64) -> Result<Vec<Record>, String> {
         let kind = match &self.kind {
             Some(name) => KINDS.into_iter().find(|kind| kind.name().eq_ignore_ascii_case(name)),
@@ -101,7 +101,7 @@ fn bytes_of(text: &str, encoding: Option<&str>) -> Result<Vec<u8>, String> {
     }
 }
 
-/// A text, or what JSON has for numbers and truth.
+/// Returns the bytes of a JSON string, or the JSON text of a number or boolean.
 fn text_of(value: &Value, encoding: Option<&str>) -> Result<Vec<u8>, String> {
     match value {
         Value::String(text) => bytes_of(text, encoding),
@@ -168,17 +168,17 @@ fn id_in(text: &str) -> Option<Id> {
     Some(Id::new(ms.parse().ok()?, sequence.parse().ok()?))
 }
 
-/// Makes rows of records, as they come.
+/// An incremental converter from RDB records to rows.
 #[derive(Default)]
 pub struct RowMaker {
     key: Option<KeyRecord>,
     elements: Vec<Element>,
-    /// Keys of which something has no place in a row, by what that is.
+    /// Number of keys with data that a row cannot represent, by the kind of data.
     pub partly: BTreeMap<&'static str, u64>,
 }
 
 impl RowMaker {
-    /// The row that a record completes.
+    /// Consumes a record. Returns a row if the record completes a key.
     pub fn take(&mut self, record: Record) -> Option<Row> {
         match record {
             Record::Key(key) => {
@@ -209,7 +209,7 @@ impl RowMaker {
         let value = match kind {
             RdbKind::String => {
                 let parts: Vec<u8> = elements.iter().flat_map(texts).flatten().copied().collect();
-                // Parts of one text may end within a letter.
+                // Check the whole string for UTF-8, because a part may end in the middle of a character.
                 let whole = Encoded::new(&parts);
                 let encoding = (whole.encoding != "utf8").then(|| whole.encoding.to_owned());
                 return self.finished(key, kind, Value::String(whole.text), encoding, lost);
@@ -285,7 +285,7 @@ impl RowMaker {
     }
 }
 
-/// JSON has no number for infinity.
+/// Converts a score to JSON. Infinity becomes a string, because JSON has no number for it.
 fn score_text(score: f64) -> Value {
     match serde_json::Number::from_f64(score) {
         Some(number) => Value::Number(number),
@@ -293,7 +293,7 @@ fn score_text(score: f64) -> Value {
     }
 }
 
-/// Texts of a client's that an element has.
+/// Returns the user-supplied byte strings in `element`.
 fn texts(element: &Element) -> Box<dyn Iterator<Item = &[u8]> + '_> {
     match element {
         Element::Text(text) | Element::Item(text) | Element::Member(text) | Element::Scored { member: text, .. } => {

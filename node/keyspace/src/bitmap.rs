@@ -1,4 +1,4 @@
-//! Commands on strings as arrays of bits, the first of a byte its highest.
+//! Bitmap commands, which treat a string as an array of bits. Bit 0 is the most significant bit of the first byte.
 
 use super::collection::{SlotLock, error, is};
 use super::string::{STRING_BYTES_MAX, splice};
@@ -9,7 +9,7 @@ use dcache_engine::ValueRef;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 
-/// Bits a string can have.
+/// Maximum length of a string, in bits.
 const BITS_MAX: u64 = STRING_BYTES_MAX as u64 * 8;
 
 fn bit_offset(text: &[u8], width: Option<u64>) -> Result<u64, WireError> {
@@ -26,8 +26,10 @@ fn bit_at(bytes: &[u8], offset: u64) -> bool {
     bytes.get((offset / 8) as usize).is_some_and(|byte| byte & (0x80 >> (offset % 8)) != 0)
 }
 
-/// Changes bytes of a string, or of an empty one where there is none, once it has at least so many. `change` gets those from
-/// `first` on, at least up to there, and up to `last` if it has them.
+/// Applies `change` to part of the string at `key`, creating the string or zero-padding it to `bytes` bytes if
+/// necessary.
+///
+/// `change` receives the bytes from offset `first` up to `bytes`, or up to `last` as far as the string already extends.
 fn change<R>(
     context: &Context<'_>,
     key: &[u8],
@@ -70,6 +72,7 @@ fn change<R>(
     Ok(result)
 }
 
+/// Implements `SETBIT key offset value`.
 pub fn setbit(context: &mut Context<'_>) -> Result<(), WireError> {
     let offset = bit_offset(context.arg(2), None)?;
     let bit = match context.arg(3) {
@@ -88,6 +91,7 @@ pub fn setbit(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `GETBIT key offset`.
 pub fn getbit(context: &mut Context<'_>) -> Result<(), WireError> {
     let offset = bit_offset(context.arg(2), None)?;
     let key = context.arg(1);
@@ -100,7 +104,7 @@ pub fn getbit(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// A range as BITCOUNT and BITPOS are asked for it, in bytes or bits.
+/// The range argument of `BITCOUNT` and `BITPOS`, in bytes or bits.
 struct Range {
     first: i64,
     last: i64,
@@ -109,7 +113,7 @@ struct Range {
 }
 
 impl Range {
-    /// `unit_first`: it is looked at before the end is.
+    /// Parses `[start [end [BYTE|BIT]]]`. If `unit_first` is set, an invalid unit is reported before an invalid end.
     fn parse(args: Args<'_>, unit_first: bool) -> Result<Range, WireError> {
         if args.len() > 3 {
             return Err(WireError::Syntax);
@@ -135,7 +139,7 @@ impl Range {
         Ok(range)
     }
 
-    /// The bits it names of a string of so many bytes.
+    /// Returns the bit offsets that this range covers in a string of length `bytes`.
     fn bits(&self, bytes: usize) -> std::ops::Range<u64> {
         let total = bytes as i64 * if self.is_in_bits { 8 } else { 1 };
         let from_end = |index: i64| if index < 0 { index.saturating_add(total).max(0) } else { index };
@@ -148,13 +152,14 @@ impl Range {
     }
 }
 
+/// Implements `BITCOUNT key [start end [BYTE|BIT]]`.
 pub fn bitcount(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     if context.args.len() == 3 {
         return Err(WireError::Syntax);
     }
     let range = Range::parse(context.args.from(2), false)?;
-    // Only here is that nothing; BITPOS looks at the first byte then.
+    // Only `BITCOUNT` treats a reversed negative range as empty. `BITPOS` may clamp it to the first byte.
     let is_nothing = range.first < 0 && range.last < 0 && range.first > range.last;
     let mut guard = context.lock(key);
     let bytes = match context.value(&mut guard, key) {
@@ -164,13 +169,14 @@ pub fn bitcount(context: &mut Context<'_>) -> Result<(), WireError> {
     let bits = if is_nothing { 0..0 } else { range.bits(bytes.len()) };
     let (first, end) = ((bits.start / 8) as usize, (bits.end.div_ceil(8)) as usize);
     let mut count: u64 = bytes[first..end.max(first)].iter().map(|byte| u64::from(byte.count_ones())).sum();
-    // Those of the outermost bytes that are outside.
+    // Subtract the bits of the first and last byte that lie outside the range.
     let outside = (bits.start / 8 * 8..bits.start).chain(bits.end..bits.end.next_multiple_of(8));
     count -= outside.filter(|offset| bit_at(bytes, *offset)).count() as u64;
     context.reply.integer(if bits.is_empty() { 0 } else { count as i64 });
     Ok(())
 }
 
+/// Implements `BITPOS key bit [start [end [BYTE|BIT]]]`.
 pub fn bitpos(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let wanted = match parse_integer(context.arg(2)).ok_or(WireError::NotInteger)? {
@@ -199,13 +205,14 @@ pub fn bitpos(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     context.reply.integer(match found {
         Some(offset) => offset as i64,
-        // Behind the end, where nobody said where to stop, are zeros.
+        // Without an explicit end, the string is treated as padded with zeros on the right.
         None if !wanted && !range.has_last && !bits.is_empty() => bits.end as i64,
         None => -1,
     });
     Ok(())
 }
 
+/// Implements `BITOP AND|OR|XOR|NOT destkey key [key ...]`.
 pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
     let (operation, target) = (context.arg(1), context.arg(2));
     let operations = ["and", "or", "xor", "not"];
@@ -252,7 +259,7 @@ pub fn bitop(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// What becomes of a sum that does not fit.
+/// The `OVERFLOW` mode of `BITFIELD`, applied when a value does not fit its field.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Overflow {
     Wrap,
@@ -260,7 +267,7 @@ enum Overflow {
     Fail,
 }
 
-/// A number of some bits in a string.
+/// An integer field at a bit offset within a string.
 #[derive(Clone, Copy)]
 struct Field {
     offset: u64,
@@ -299,7 +306,7 @@ impl Field {
         }
     }
 
-    /// A value that fits, as `overflow` has it; none if it is to fail.
+    /// Fits `value` into this field according to `overflow`. Returns `None` if it overflows in `Fail` mode.
     fn fitted(&self, value: i128, overflow: Overflow) -> Option<i128> {
         let (least, most) = match self.is_signed {
             true => (-(1i128 << (self.width - 1)), (1i128 << (self.width - 1)) - 1),
@@ -335,10 +342,12 @@ enum Act {
     Add(i64),
 }
 
+/// Implements `BITFIELD`, with its `GET`, `SET`, `INCRBY` and `OVERFLOW` subcommands.
 pub fn bitfield(context: &mut Context<'_>) -> Result<(), WireError> {
     act_on_fields(context, false)
 }
 
+/// Implements `BITFIELD_RO`, the read-only variant of `BITFIELD`.
 pub fn bitfield_ro(context: &mut Context<'_>) -> Result<(), WireError> {
     act_on_fields(context, true)
 }
@@ -395,7 +404,7 @@ fn act_on_fields(context: &mut Context<'_>, only_gets: bool) -> Result<(), WireE
                     let before = field.get(bytes);
                     let (value, returns_previous) = match act {
                         Act::Get => return Some(before),
-                        // What is unsigned takes a negative number for the large one of the same bits.
+                        // An unsigned field reinterprets a negative number as the `u64` with the same bits.
                         Act::Set(number) if !field.is_signed => (i128::from(*number as u64), true),
                         Act::Set(number) => (i128::from(*number), true),
                         Act::Add(by) => (before + i128::from(*by), false),

@@ -1,6 +1,8 @@
-//! Commands that wait when there is nothing: each does what its like without a `B` does, and says what it would wait for.
+//! Blocking list and sorted set commands, such as `BLPOP` and `BZPOPMIN`.
 //!
-//! Left out: whether the client may wait, and how it is served later. The reply written here is the one for a client that may not.
+//! Each command behaves like its non-blocking counterpart. If there is nothing to pop, it also records the keys to wait
+//! for. The caller decides whether the client may block, and serves it later. The reply written here is sent only if
+//! the client does not block.
 
 use super::collection::{error, parse_double, when};
 use super::list::{self, ListEnd};
@@ -10,10 +12,10 @@ use dcache_engine::Kind;
 use dcache_protocol::error::WireError;
 use std::time::Duration;
 
-/// What a timeout in milliseconds may not reach.
+/// Exclusive upper bound of a timeout, in milliseconds.
 const MS_MAX: f64 = 9_223_372_036_854_775_807.0;
 
-/// A timeout in seconds, as Redis reads it. None: for ever.
+/// Parses a timeout in seconds, as Redis does. Returns `None` for 0, which means no timeout.
 pub(super) fn timeout_of(text: &[u8]) -> Result<Option<Duration>, WireError> {
     let seconds = parse_double(text).ok_or_else(|| error("timeout is not a float or out of range"))?;
     let ms = (seconds * 1000.0).ceil();
@@ -27,29 +29,30 @@ pub(super) fn timeout_of(text: &[u8]) -> Result<Option<Duration>, WireError> {
 }
 
 impl Context<'_> {
-    /// Until when a request waits whose timeout this is.
+    /// Parses a timeout in seconds and returns its deadline on the monotonic clock, or `None` to block indefinitely.
     pub fn until(&self, text: &[u8]) -> Result<Option<Duration>, WireError> {
         let Some(timeout) = timeout_of(text)? else { return Ok(None) };
-        // The end of Redis's clock, which counts from 1970.
+        // Redis rejects a deadline that overflows `i64` Unix milliseconds.
         let ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let ends = self.now_ms.checked_add(ms).and_then(|end| i64::try_from(end).ok());
         ends.ok_or_else(|| error("timeout is out of range"))?;
         Ok((self.keyspace.monotonic)().checked_add(timeout))
     }
 
-    /// Whether what is at a key is for clients that have waited longer.
+    /// Returns whether the elements at `key` are reserved for clients that blocked earlier.
     pub fn is_promised(&self, key: &[u8]) -> bool {
         self.promised.iter().any(|promised| **promised == *key)
     }
 
-    /// There is nothing at these keys: the client waits, if it may, for values of this kind.
+    /// Records that the client should block, if allowed, until one of `keys` holds a value of type `kind`.
     pub fn wait_for(&mut self, kind: Kind, keys: &[&[u8]], until: Option<Duration>) {
         let keys = keys.iter().map(|key| Box::from(*key)).collect();
         *self.waits_for = Some(Box::new(WaitsFor { kind, keys, until, when_gone: false, request: None }));
     }
 }
 
-/// `key [key ...] timeout`: pops from the first key that has anything, or waits for them. `pop` says whether it answered.
+/// Pops from the first non-empty key of a `key [key ...] timeout` request, or blocks on all the keys. `pop` returns
+/// whether it wrote a reply.
 fn pop_first(
     context: &mut Context<'_>,
     kind: Kind,
@@ -79,10 +82,12 @@ fn pop(context: &mut Context<'_>, end: ListEnd) -> Result<(), WireError> {
     })
 }
 
+/// Implements `BLPOP key [key ...] timeout`.
 pub fn blpop(context: &mut Context<'_>) -> Result<(), WireError> {
     pop(context, ListEnd::Left)
 }
 
+/// Implements `BRPOP key [key ...] timeout`.
 pub fn brpop(context: &mut Context<'_>) -> Result<(), WireError> {
     pop(context, ListEnd::Right)
 }
@@ -98,17 +103,20 @@ fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd, until: Optio
     Ok(())
 }
 
+/// Implements `BLMOVE source destination LEFT|RIGHT LEFT|RIGHT timeout`.
 pub fn blmove(context: &mut Context<'_>) -> Result<(), WireError> {
     let (from, to) = (ListEnd::parse(context.arg(3))?, ListEnd::parse(context.arg(4))?);
     let until = context.until(context.arg(5))?;
     move_item(context, from, to, until)
 }
 
+/// Implements `BRPOPLPUSH source destination timeout`.
 pub fn brpoplpush(context: &mut Context<'_>) -> Result<(), WireError> {
     let until = context.until(context.arg(3))?;
     move_item(context, ListEnd::Right, ListEnd::Left, until)
 }
 
+/// Implements `BLMPOP timeout numkeys key [key ...] LEFT|RIGHT [COUNT count]`.
 pub fn blmpop(context: &mut Context<'_>) -> Result<(), WireError> {
     let until = context.until(context.arg(1))?;
     if let Some(keys) = list::pop_first(context, 2)? {
@@ -129,14 +137,17 @@ fn pop_scored(context: &mut Context<'_>, is_highest: bool) -> Result<(), WireErr
     })
 }
 
+/// Implements `BZPOPMIN key [key ...] timeout`.
 pub fn bzpopmin(context: &mut Context<'_>) -> Result<(), WireError> {
     pop_scored(context, false)
 }
 
+/// Implements `BZPOPMAX key [key ...] timeout`.
 pub fn bzpopmax(context: &mut Context<'_>) -> Result<(), WireError> {
     pop_scored(context, true)
 }
 
+/// Implements `BZMPOP timeout numkeys key [key ...] MIN|MAX [COUNT count]`.
 pub fn bzmpop(context: &mut Context<'_>) -> Result<(), WireError> {
     let until = context.until(context.arg(1))?;
     if let Some(keys) = sorted_set::pop_first(context, 2)? {

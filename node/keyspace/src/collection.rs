@@ -1,11 +1,11 @@
-//! What commands on hashes, lists, sets and sorted sets share: how they look at a collection and change one, and what of their
-//! arguments is alike.
+//! Helpers shared by the hash, list, set and sorted set commands: reading, editing and argument parsing.
 //!
-//! A change asks for the room of what it may add, then changes the collection under its lock; refused, it changed nothing. A new
-//! collection has its namespace's default expiry, and one that is changed keeps its own. Commands on several keys look at one
-//! after the other: with all keys in one slot under one lock, otherwise another client may come between.
+//! An edit first reserves memory for everything it may add, and then modifies the collection under its slot lock, so a
+//! rejected edit changes nothing. A new collection gets its namespace's default TTL, and an existing one keeps its TTL.
+//! Multi-key commands visit their keys in order. If all keys are in one slot they share one lock; otherwise another
+//! client's command may run in between.
 //!
-//! Each change says by which events it is told, once it is made; that the key is new or gone is told here.
+//! Each edit names the keyspace events to emit once it is applied. This module adds the `new` and `del` events.
 
 use crate::events::EventClass;
 use crate::glob::{self, Case};
@@ -20,41 +20,46 @@ use dcache_protocol::level::COLLECTIONS;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 
-/// Most elements that one step of a walk shows, whatever COUNT asks for: a hint to Redis too.
+/// Upper limit on the `COUNT` of one scan step. Redis also treats `COUNT` as a hint.
 const COUNT_MAX: usize = 10_000;
 
-/// Room beyond what is added for a small collection that moves as a whole.
+/// Extra bytes reserved for each edit, because a small collection may be reallocated as a whole.
 const BLOCK_HEADROOM: usize = 1024;
 
-/// Room for one element beside its bytes.
+/// Bytes reserved per element in addition to its contents.
 const ELEMENT_OVERHEAD: usize = 64;
 
-/// Most elements drawn with repetition at a time, so that a reply stays within bounds.
+/// Maximum number of random elements drawn with repetition, which bounds the size of the reply.
 const DRAWN_MAX: i64 = 1 << 24;
 
-/// Events of a change, in their order; none where it changed nothing.
+/// The keyspace events of an edit, in order. Empty if the edit changed nothing.
 pub(super) type EventNames = &'static [&'static str];
 
-/// These events if something changed.
+/// Returns `names` if `is_changed`, and no events otherwise.
 #[inline]
 pub(super) fn when(is_changed: bool, names: EventNames) -> EventNames {
     if is_changed { names } else { &[] }
 }
 
-/// How several sets, or several sorted sets, become one.
+/// An operation that combines several sets or sorted sets.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum SetOperation {
+    /// Members of any input.
     Union,
+    /// Members of every input.
     Intersection,
+    /// Members of the first input that are in none of the others.
     Difference,
 }
 
-/// What a change made of a key.
+/// The effect of an edit on the existence of its key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum KeyChange {
-    /// There before and after, or neither.
+    /// The key was neither created nor deleted.
     Same,
+    /// The key was created.
     New,
+    /// The key was deleted because its collection became empty.
     Gone,
 }
 
@@ -73,19 +78,20 @@ pub(super) fn error(text: impl AsRef<str>) -> WireError {
     WireError::Other(format!("ERR {}", text.as_ref()))
 }
 
-/// Whether an argument is this word, in any case.
+/// Returns whether `arg` equals the keyword `argument`, ignoring ASCII case.
 #[inline]
 pub(super) fn is(arg: &[u8], argument: &str) -> bool {
     arg.eq_ignore_ascii_case(argument.as_bytes())
 }
 
-/// Room for elements that are added.
+/// Returns the number of bytes to reserve for adding `elements`.
 #[inline]
 pub(super) fn bytes_needed<'a>(elements: impl Iterator<Item = &'a [u8]>) -> usize {
     elements.map(|element| element.len() + ELEMENT_OVERHEAD).sum()
 }
 
-/// As Redis reads a score: infinities that are said, no NaN, and nothing before or behind it.
+/// Parses a score as Redis does. Accepts explicit infinities, and rejects NaN, overflow, underflow and surrounding
+/// whitespace.
 pub(super) fn parse_double(text: &[u8]) -> Option<f64> {
     if text.is_empty() || text.len() >= TEXT_BYTES_MAX || text[0].is_ascii_whitespace() {
         return None;
@@ -99,7 +105,7 @@ pub(super) fn parse_double(text: &[u8]) -> Option<f64> {
     (!is_too_large && !is_too_small).then_some(value)
 }
 
-/// As Redis reads the bound of a range: what C's `strtod` makes of it.
+/// Parses a range bound as Redis does, following C's `strtod`.
 pub(super) fn parse_bound(text: &[u8]) -> Option<f64> {
     let text = text.trim_ascii_start();
     if text.len() >= TEXT_BYTES_MAX {
@@ -117,40 +123,48 @@ fn number_of(text: &[u8]) -> Option<f64> {
     if unsigned.starts_with("0x") || unsigned.starts_with("0X") {
         return Extended::parse(text.as_bytes()).map(Extended::to_f64);
     }
-    // Rust knows `inf`, `infinity` and `nan` too, in any case.
+    // Rust's parser also accepts `inf`, `infinity` and `nan`, case-insensitively.
     text.parse::<f64>().ok().filter(|value| !value.is_nan())
 }
 
 impl<'a> Context<'a> {
-    /// A key's value for a command that answers from it, if it is of the command's type.
+    /// Returns the value of `key` for a command that reads it, counting a hit or a miss.
     #[inline]
     pub fn value<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8]) -> Option<ValueRef<'g>> {
         self.read(guard, key, self.namespace_of(key)).map(|entry| entry.value())
     }
 
-    /// The same where it is no read of the key: it is to be changed, or is read later.
+    /// Returns the value of `key` without counting a read. Use this if the key is about to be modified or is read
+    /// elsewhere.
     pub fn value_unread<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8]) -> Option<ValueRef<'g>> {
         guard.peek(self.database, key, self.now_ms).map(|entry| entry.value())
     }
 
+    /// Reads the hash at `key`. Fails with `WRONGTYPE` if the key holds another type.
     pub fn hash<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8]) -> Result<Option<HashRef<'g>>, WireError> {
         let now_ms = self.now_ms;
         self.value(guard, key).map(|value| value.as_hash(now_ms).ok_or(WireError::WrongType)).transpose()
     }
 
+    /// Reads the list at `key`. Fails with `WRONGTYPE` if the key holds another type.
     pub fn list<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8]) -> Result<Option<ListRef<'g>>, WireError> {
         self.value(guard, key).map(|value| value.as_list().ok_or(WireError::WrongType)).transpose()
     }
 
+    /// Reads the set at `key`. Fails with `WRONGTYPE` if the key holds another type.
     pub fn set<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8]) -> Result<Option<SetRef<'g>>, WireError> {
         self.value(guard, key).map(|value| value.as_set().ok_or(WireError::WrongType)).transpose()
     }
 
+    /// Reads the sorted set at `key`. Fails with `WRONGTYPE` if the key holds another type.
     pub fn sorted_set<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8]) -> Result<Option<SortedSetRef<'g>>, WireError> {
         self.value(guard, key).map(|value| value.as_sorted_set().ok_or(WireError::WrongType)).transpose()
     }
 
-    /// Changes a collection, or makes one. `reserve`: see [`reserve`]. `events`: the events of what it did.
+    /// Applies `change` to the collection at `key`, creating it if necessary.
+    ///
+    /// `reserve` is the number of bytes that the change may add (see `bytes_needed`). `events` maps the result of
+    /// `change` to the keyspace events to emit.
     #[inline]
     pub fn edit<R>(
         &self,
@@ -165,14 +179,14 @@ impl<'a> Context<'a> {
         self.edit_in(&mut guard, key, kind, reserve, events, change)
     }
 
-    /// Locks a key's slot with room for what a change adds.
+    /// Reserves memory for an edit that adds `reserve` bytes, and locks the slot of `key`.
     #[inline]
     pub fn lock_for(&self, key: &[u8], namespace: NamespaceId, reserve: usize) -> Result<Guard<'a>, WireError> {
         self.may_have_collections()?;
         self.reserve_and_lock(key, namespace, reserve + BLOCK_HEADROOM)
     }
 
-    /// Takes elements out of a collection, which needs no room.
+    /// Applies a `change` that only removes elements, so no memory is reserved.
     pub fn shrink<R>(
         &self,
         key: &[u8],
@@ -183,7 +197,7 @@ impl<'a> Context<'a> {
         self.edit_in(&mut self.lock(key), key, kind, 0, events, change)
     }
 
-    /// Takes out each element that the arguments behind the key name, and answers how many there were.
+    /// Removes each element listed after the key, and replies with the number removed.
     pub fn remove_each(
         &mut self,
         kind: Kind,
@@ -201,7 +215,7 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
-    /// The same as [`Context::edit`] under a lock that is held.
+    /// Like [`Context::edit`], but uses a lock that the caller already holds.
     #[inline]
     pub fn edit_in<R>(
         &self,
@@ -219,7 +233,7 @@ impl<'a> Context<'a> {
         Ok(result)
     }
 
-    /// The same without telling what it did, which [`Context::notify_change`] does then.
+    /// Like [`Context::edit_in`], but emits no events. The caller must emit them with [`Context::notify_change`].
     #[inline]
     pub fn edit_without_events<R>(
         &self,
@@ -253,7 +267,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Tells the events of a change, and that the key is new or gone.
+    /// Emits the keyspace events of an edit, plus `new` or `del` if it created or deleted the key.
     #[cold]
     pub fn notify_change(&self, key: &[u8], kind: Kind, names: EventNames, key_change: KeyChange) {
         if key_change == KeyChange::New {
@@ -265,7 +279,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Nodes of a release before do not know what copies of collections are told.
+    /// Fails if the protocol level is too low for collections, because older nodes cannot replicate them.
     fn may_have_collections(&self) -> Result<(), WireError> {
         match self.level >= COLLECTIONS {
             true => Ok(()),
@@ -273,11 +287,11 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Stores a collection that a command made of others, or deletes the key if it is empty. `event`: of storing it.
+    /// Stores a computed collection at `key` and emits `event`. Deletes the key if `value` is `None`.
     pub fn store_collection(&self, key: &[u8], value: Option<Value>, event: &'static str) -> Result<(), WireError> {
         let Some(value) = value else { return self.delete_for_nothing(key) };
         let class = class_of(value.kind());
-        // Told under the lock.
+        // Hold the lock while emitting the events.
         let (_guard, is_new) = self.put_collection(key, value, None, NewTags::default())?;
         if is_new {
             self.notify(EventClass::NEW, "new", key);
@@ -286,7 +300,7 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
-    /// Deletes a key since what was to be stored there is empty.
+    /// Deletes the destination `key` of a command whose result is empty.
     pub fn delete_for_nothing(&self, key: &[u8]) -> Result<(), WireError> {
         let mut guard = self.lock(key);
         if self.remove(&mut guard, key)? {
@@ -295,7 +309,8 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
-    /// Puts a collection in the place of whatever there was; the lock, and whether the key is new.
+    /// Stores a collection at `key`, replacing any existing value. Returns the lock and, if events are being watched,
+    /// whether the key is new.
     pub(crate) fn put_collection(
         &self,
         key: &[u8],
@@ -315,19 +330,19 @@ impl<'a> Context<'a> {
         Ok((guard, is_new))
     }
 
-    /// A collection of its own, made of nothing.
+    /// Builds a collection that is not stored under any key. Returns `None` if `change` leaves it empty.
     pub fn build(&self, kind: Kind, change: impl FnOnce(&mut Edit)) -> Option<Value> {
         self.keyspace.engine.build(kind, self.now_ms, change)
     }
 
-    /// Numbers of the node's dice.
+    /// Returns a closure that draws from the node's random number generator.
     pub fn rng(&self) -> impl FnMut() -> u64 + use<'a> {
         let random = &self.keyspace.random;
         move || random.draw()
     }
 }
 
-/// A lock that is kept as long as keys are of its slot.
+/// A slot lock that is reused while consecutive keys are in the same slot.
 pub(super) struct SlotLock<'a> {
     held: Option<(u16, Guard<'a>)>,
 }
@@ -337,18 +352,18 @@ impl<'a> SlotLock<'a> {
         SlotLock { held: None }
     }
 
-    /// The lock of a key's slot.
+    /// Returns the lock for the slot of `key`, acquiring it if necessary.
     pub fn of<'g>(&'g mut self, context: &Context<'a>, key: &[u8]) -> &'g mut Guard<'a> {
         let slot = context.slot_of(key).number();
         if self.held.as_ref().is_none_or(|held| held.0 != slot) {
-            // One lock at a time: the one before is let go first.
+            // Release the previous lock first, so that only one is held at a time.
             self.held = None;
         }
         &mut self.held.get_or_insert_with(|| (slot, context.keyspace.engine.lock(slot))).1
     }
 }
 
-/// What a walk over one collection is told: cursor, COUNT, MATCH and NOVALUES.
+/// The arguments of `HSCAN`, `SSCAN` and `ZSCAN`: the cursor, `COUNT`, `MATCH` and `NOVALUES`.
 pub(super) struct ScanOptions<'a> {
     pub cursor: u64,
     pub count: usize,
@@ -357,7 +372,7 @@ pub(super) struct ScanOptions<'a> {
 }
 
 impl<'a> ScanOptions<'a> {
-    /// The cursor alone; nobody looks at the rest where there is no collection.
+    /// Parses only the cursor. The other options are not validated if the key does not exist.
     pub fn from(args: Args<'a>) -> Result<ScanOptions<'a>, WireError> {
         let cursor = super::key::parse_cursor(args.get(2).unwrap_or_default()).ok_or(WireError::InvalidCursor)?;
         Ok(ScanOptions { cursor, count: 10, pattern: None, has_no_values: false })
@@ -386,7 +401,7 @@ impl<'a> ScanOptions<'a> {
         Ok(self)
     }
 
-    /// Answers the next cursor and what was met.
+    /// Runs one scan `step`, and replies with the next cursor and the matching elements.
     pub fn reply(
         &self,
         reply: &mut Reply<'_>,
@@ -422,7 +437,8 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-/// How many elements a drawing command is asked for: so many different ones, or, below 0, so many with repetition.
+/// Parses the count of a random-element command. A positive count requests distinct elements, and a negative count
+/// allows repeats.
 pub(super) fn parse_draws(text: &[u8], are_pairs: bool) -> Result<i64, WireError> {
     let count = parse_integer(text).ok_or(WireError::NotInteger)?;
     if count == i64::MIN {
@@ -434,7 +450,7 @@ pub(super) fn parse_draws(text: &[u8], are_pairs: bool) -> Result<i64, WireError
     Ok(count.max(-DRAWN_MAX))
 }
 
-/// So many different numbers below `below`, in the order in which dice gave them.
+/// Returns up to `count` distinct random numbers less than `below`, in random order.
 pub(super) fn distinct(count: usize, below: usize, rng: &mut dyn FnMut() -> u64) -> Vec<usize> {
     let mut all: Vec<usize> = (0..below).collect();
     for place in 0..count.min(below) {

@@ -1,7 +1,8 @@
-//! What a command on keys runs with, and what all of them do alike: lock a key, read it, put a value there, tell what happened to it.
+//! The execution context of a key command, and the operations that all commands share: locking, reading, writing and
+//! notifying.
 //!
-//! A GET or SET allocates nothing here and makes no dynamic call. [`Slots`] is the only one: for commands that walk over all keys or
-//! look beyond the slot of their own.
+//! `GET` and `SET` neither allocate nor use dynamic dispatch here. [`Slots`] is called only by commands that scan all
+//! keys or access keys outside their own slot.
 
 use super::{KeyPlace, Keyspace};
 use crate::events::{EventClass, KeyEvent};
@@ -14,87 +15,99 @@ use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::{NamespaceSpec, Slot, slot_in};
 use std::time::Duration;
 
-/// Which slots this node serves. It may still hold entries of slots that it lost.
+/// The set of slots that this node serves. The engine may still hold entries of slots that the node has lost.
 pub trait Slots {
+    /// Returns whether this node serves `slot`.
     fn is_mine(&self, slot: Slot) -> bool;
 
+    /// Returns whether this node serves every slot.
     fn are_all_mine(&self) -> bool;
 }
 
-/// What the rules of a client's user leave of a whole database.
+/// The ACL restrictions of a client on database-wide commands.
 pub trait KeyRestrictions {
-    /// Names of the namespaces that a request about a whole database may tell of, or empty; none: all.
+    /// Returns the names of the namespaces that a database-wide request may see or flush, or `None` for all of them.
     fn namespaces(&self, args: Args<'_>) -> Option<Vec<&str>>;
 }
 
-/// What a request that found nothing would wait for.
+/// The condition that a blocking request waits for when it finds no data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WaitsFor {
+    /// The type of value that unblocks the client.
     pub kind: Kind,
+    /// The keys that the client blocks on.
     pub keys: Vec<Box<[u8]>>,
-    /// Of the monotonic clock; none: for ever.
+    /// The deadline on the monotonic clock. `None` blocks indefinitely.
     pub until: Option<Duration>,
-    /// It also runs again when a key is gone or is of another kind.
+    /// Whether the request is also retried when a key is deleted or changes type.
     pub when_gone: bool,
-    /// What is asked again in the request's place, where that means something else later.
+    /// The encoded request to retry instead of the original, if the original would mean something else later (`XREAD`
+    /// with `$`).
     pub request: Option<Vec<u8>>,
 }
 
-/// What a command on keys runs with.
+/// The execution context of one key command.
 pub struct Context<'a> {
+    /// The node's storage engine and related state.
     pub keyspace: &'a Keyspace,
+    /// The committed namespace configuration.
     pub namespaces: &'a Namespaces,
+    /// The slots that this node serves.
     pub slots: &'a dyn Slots,
-    /// None: a whole database is one.
+    /// The client's ACL restrictions on database-wide commands. `None` if it may access the whole database.
     pub limits: Option<&'a dyn KeyRestrictions>,
-    /// What all nodes of the cluster understand ([`dcache_protocol::level`]).
+    /// The protocol level that every node in the cluster supports ([`dcache_protocol::level`]).
     pub level: u16,
+    /// The internal number of the selected database (see [`Namespaces::database`]).
     pub database: u16,
-    /// Entry time: Unix milliseconds that never jump; one reading for the whole command.
+    /// The current entry time: Unix milliseconds on a clock that never jumps. Constant for the whole command.
     pub now_ms: u64,
-    /// Names the client in events: its id, or a number that holds on all nodes. 0: not known.
+    /// The client's identity in key events: its client ID or a cluster-wide number. 0 if unknown.
     pub client: u64,
-    /// A hash of the client's address without its port; 0: it is not known.
+    /// A hash of the client's IP address, without the port. 0 if unknown.
     pub host: u64,
-    /// Reads of this client leave the eviction order alone.
+    /// Whether the client's reads leave the eviction order unchanged (`CLIENT NO-TOUCH`).
     pub no_touch: bool,
-    /// The command changes nothing: in a namespace with a grace it may answer from a value whose time is over.
+    /// Whether the command is read-only, and may therefore return an expired value within a stale-while-revalidate
+    /// window.
     pub only_reads: bool,
-    /// The request came by the door where this node answers for itself.
+    /// Whether the request arrived on the cluster port, where a node serves only its own slots.
     pub is_cluster_port: bool,
-    /// The whole request, the command's name first.
+    /// All arguments of the request, starting with the command name.
     pub args: Args<'a>,
-    /// The request's first key and where it is.
+    /// The request's first key, with its precomputed slot and hash.
     pub first_key: Option<(&'a [u8], &'a KeyPlace)>,
-    /// Keys whose elements are for clients that have waited longer. A command that waits finds them empty.
+    /// Keys whose elements are reserved for clients that blocked earlier. Blocking commands treat them as empty.
     pub promised: &'a [Box<[u8]>],
-    /// What the client waits for, if it may, since the command found nothing.
+    /// The output for a blocking command that found no data: the condition to wait for, if the client may block.
     pub waits_for: &'a mut Option<Box<WaitsFor>>,
+    /// The writer for the command's reply.
     pub reply: Reply<'a>,
 }
 
+/// Returns the "wrong number of arguments" error for `command`.
 pub fn wrong_arity(command: &str) -> WireError {
     WireError::WrongArity { command: command.into() }
 }
 
-/// What Redis says to a subcommand that counts its arguments itself.
+/// Returns Redis's error for a subcommand that validates its own argument count.
 pub fn unknown_subcommand_or_arity(container: &str, subcommand: &[u8]) -> WireError {
     let subcommand = text(subcommand, 128);
     let text = format!("ERR unknown subcommand or wrong number of arguments for '{subcommand}'. Try {container} HELP.");
     WireError::Other(text)
 }
 
-/// At most `bytes_max` bytes of a client's argument, for an error text.
+/// Returns at most `bytes_max` bytes of a client's argument as text, for use in an error message.
 pub fn text(arg: &[u8], bytes_max: usize) -> String {
     String::from_utf8_lossy(&arg[..arg.len().min(bytes_max)]).into_owned()
 }
 
-/// The bytes of a string value.
+/// Returns the bytes of a string value, or `WRONGTYPE` for any other type.
 pub fn string_of(value: ValueRef<'_>) -> Result<&[u8], WireError> {
     value.as_string().ok_or(WireError::WrongType)
 }
 
-/// Why the engine did not make a change, as a client is told.
+/// Converts the engine's reason for rejecting a write into an error reply.
 pub fn refused(refused: Refused) -> WireError {
     match refused {
         Refused::OutOfMemory(_) => WireError::OutOfMemory,
@@ -102,19 +115,21 @@ pub fn refused(refused: Refused) -> WireError {
     }
 }
 
-/// Keys of a database, by their namespaces.
+/// A filter that selects the keys of a database that are in namespaces visible to a client.
 pub struct VisibleKeys<'a> {
     namespaces: &'a Namespaces,
     database: u16,
-    /// None: all.
+    /// Names of the visible namespaces. `None` if all are visible.
     names: Option<Vec<&'a str>>,
 }
 
 impl VisibleKeys<'_> {
+    /// Returns whether every key is visible.
     pub fn is_everything(&self) -> bool {
         self.names.is_none()
     }
 
+    /// Returns whether `key` is visible.
     pub fn has(&self, key: &[u8]) -> bool {
         let name = || self.namespaces.spec(self.namespaces.of(self.database, key)).name.as_str();
         self.names.as_ref().is_none_or(|names| names.contains(&name()))
@@ -122,23 +137,26 @@ impl VisibleKeys<'_> {
 }
 
 impl<'a> Context<'a> {
-    /// The argument at `index`; empty when there is none, which an arity check rules out.
+    /// Returns the argument at `index`, or an empty slice if it is missing. The arity check normally rules that out.
     #[inline]
     pub fn arg(&self, index: usize) -> &'a [u8] {
         self.args.get(index).unwrap_or_default()
     }
 
-    /// The command's name as error texts have it. Not that of a subcommand.
+    /// Returns the lowercase command name for error messages, without any subcommand.
     pub fn name(&self) -> String {
         String::from_utf8_lossy(self.arg(0)).to_ascii_lowercase()
     }
 
+    /// Returns the "wrong number of arguments" error for this command.
     pub fn wrong_arity(&self) -> WireError {
         wrong_arity(&self.name())
     }
 
-    /// Tells that a command changed a key, or missed it. Call this for every change, under the key's lock or right after it: it is the
-    /// only way in which clients that track or watch keys learn of it. Costs one load while nobody wants to know.
+    /// Reports that a command modified or missed `key`.
+    ///
+    /// Call this for every modification, under the key's lock or right after releasing it. Client-side caching and
+    /// `WATCH` rely on it. It costs one atomic load if nothing is listening.
     #[inline]
     pub fn notify(&self, class: EventClass, event: &'static str, key: &[u8]) {
         if self.keyspace.events.are_watched() {
@@ -146,12 +164,13 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// What an expiry did: this `event`, or delete the key when it has passed.
+    /// Returns the event to emit after setting an expiry: `del` if the expiry has already passed, and `event`
+    /// otherwise.
     pub fn event_of_expiry(&self, expires_at_ms: Option<u64>, event: &'static str) -> &'static str {
         if expires_at_ms.is_some_and(|at| at <= self.now_ms) { "del" } else { event }
     }
 
-    /// The same as [`Context::notify`] in another database than the client's.
+    /// Like [`Context::notify`], but for a key in any `database`.
     #[cold]
     pub fn note(&self, class: EventClass, name: &'static str, database: u16, key: &[u8]) {
         if class.is_change() {
@@ -163,28 +182,31 @@ impl<'a> Context<'a> {
         }
     }
 
+    /// Returns the namespace of `key` in the selected database.
     #[inline]
     pub fn namespace_of(&self, key: &[u8]) -> NamespaceId {
         self.namespaces.of(self.database, key)
     }
 
-    /// Which keys of the client's database a request about all of them tells of, or drops.
+    /// Returns the keys of the selected database that a database-wide request may see or delete.
     pub fn shown(&self) -> VisibleKeys<'a> {
         let names = self.limits.and_then(|limits| limits.namespaces(self.args));
         VisibleKeys { namespaces: self.namespaces, database: self.database, names }
     }
 
+    /// Returns the settings of a namespace.
     pub fn namespace(&self, id: NamespaceId) -> &'a NamespaceSpec {
         self.namespaces.spec(id)
     }
 
-    /// The slot of a key of the client's database.
+    /// Returns the slot of `key` in the selected database.
     #[inline]
     pub fn slot_of(&self, key: &[u8]) -> Slot {
         slot_in(self.database, key)
     }
 
-    /// Where a key is: known already for the request's first key itself, of which `key` must be the very bytes for that.
+    /// Returns the slot and hash of `key`. Reuses the precomputed values if `key` is the same slice as the request's
+    /// first key.
     #[inline(always)]
     pub fn place_of(&self, key: &[u8]) -> KeyPlace {
         match self.first_key {
@@ -193,14 +215,14 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Locks a key's slot for reading, or for a change that needs no room.
+    /// Locks the slot of `key`, for a read or for a write that needs no extra memory.
     #[inline]
     pub fn lock(&self, key: &[u8]) -> Guard<'a> {
         let place = self.place_of(key);
         self.keyspace.engine.lock(place.slot.number()).knows(place.database, key, place.hash)
     }
 
-    /// Locks a key's slot once there is room for a value of `value_bytes` under it.
+    /// Reserves memory for a value of `value_bytes` at `key`, and locks the key's slot.
     #[inline]
     pub fn reserve_and_lock(
         &self,
@@ -211,7 +233,7 @@ impl<'a> Context<'a> {
         self.reserve_and_lock_place(self.place_of(key), key, namespace, value_bytes)
     }
 
-    /// The same for a key of another database, which this node serves.
+    /// Like [`Context::reserve_and_lock`], but for a key in another `database`. This node must serve that key.
     pub fn reserve_and_lock_in(
         &self,
         database: u16,
@@ -235,8 +257,10 @@ impl<'a> Context<'a> {
         Ok(guard.knows(place.database, key, place.hash))
     }
 
-    /// The entry of a key, for a command that answers from it: counts a hit or a miss, and as a use of the key unless the
-    /// client asked not to (`CLIENT NO-TOUCH`). The entry's time may be over, if the command only reads.
+    /// Returns the entry of `key` for a command that reads it.
+    ///
+    /// Counts a hit or a miss and an access, unless the client has set `CLIENT NO-TOUCH`. A read-only command may get a
+    /// stale entry.
     #[inline]
     pub fn read<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8], namespace: NamespaceId) -> Option<EntryRef<'g>> {
         let entry = match self.only_reads && !self.no_touch && !self.namespaces.has_fills() {
@@ -265,7 +289,7 @@ impl<'a> Context<'a> {
         }
     }
 
-    /// Puts a value for which the guard has room. One that has expired already deletes the key instead.
+    /// Stores a value for which `guard` has reserved memory. Deletes the key instead if the expiry has already passed.
     pub fn put(
         &self,
         guard: &mut Guard<'_>,
@@ -287,7 +311,7 @@ impl<'a> Context<'a> {
         set.map_err(refused)
     }
 
-    /// Gives an existing key this expiry, or none. One in the past deletes the key.
+    /// Sets or clears the expiry of an existing key. An expiry in the past deletes the key.
     pub fn expire(&self, guard: &mut Guard<'_>, key: &[u8], expires_at_ms: Option<u64>) -> Result<(), WireError> {
         if expires_at_ms.is_some_and(|at| at <= self.now_ms) {
             self.remove(guard, key)?;
@@ -298,19 +322,19 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
-    /// Whether there was one to delete.
+    /// Deletes `key`. Returns whether it existed.
     pub fn remove(&self, guard: &mut Guard<'_>, key: &[u8]) -> Result<bool, WireError> {
         self.note_deletion(guard, key, false);
         guard.remove(self.database, key, self.now_ms).map_err(refused)
     }
 
-    /// Whether this node serves the slot; it may still hold entries of slots it lost.
+    /// Returns whether this node serves `slot`. The engine may still hold entries of slots that the node has lost.
     pub fn is_mine(&self, slot: u16) -> bool {
         Slot::new(slot).is_some_and(|slot| self.slots.is_mine(slot))
     }
 
-    /// When a write with this expiry, or none, expires: the namespace's default TTL fills in, its maximum cuts, and its
-    /// jitter shortens.
+    /// Returns the expiry of a write. Uses the namespace's default TTL if none is requested, caps it at the maximum
+    /// TTL, and then shortens it by the jitter.
     #[inline]
     pub fn expiry_of_write(&self, namespace: NamespaceId, requested_ms: Option<u64>) -> Option<u64> {
         let spec = self.namespace(namespace);
@@ -321,7 +345,7 @@ impl<'a> Context<'a> {
         Some(expires_at_ms - self.keyspace.random.draw() % (most + 1))
     }
 
-    /// An expiry, or none, cut to the namespace's maximum TTL.
+    /// Caps an expiry at the namespace's maximum TTL. `None` stands for no expiry, and is also capped.
     pub fn expiry_within(&self, namespace: NamespaceId, requested_ms: Option<u64>) -> Option<u64> {
         let longest = self.namespace(namespace).max_ttl_ms.map(|ttl| self.now_ms.saturating_add(ttl));
         match (requested_ms, longest) {

@@ -1,10 +1,10 @@
-//! DUMP and RESTORE: a value, or the libraries of functions, as bytes in Redis's own format, so that they can go from one to the other.
+//! `DUMP` and `RESTORE`, which serialize values in Redis's own format so that they can move between Redis and dcache.
 //!
-//! `RESTORE … TAGHASHES n hash…` is dcache's own: a snapshot has the tags of its keys as hashes, and no names of them. So is `TAGDUMP`
-//! (`tag/inherit.rs`).
+//! `RESTORE` has two dcache extensions. `TAGHASHES n hash…` restores tags from a snapshot, which stores their hashes
+//! but not their names. `TAGDUMP` is described in `tag/inherit.rs`.
 //!
-//! The bytes are read and written by `dcache_rdb`; here its elements become a value, and a value its elements. Streams are in
-//! `stream`.
+//! `dcache_rdb` encodes and decodes the bytes. This module converts between its elements and engine values, with
+//! streams handled in `stream`.
 
 mod stream;
 
@@ -22,7 +22,8 @@ use dcache_rdb::payload::{PayloadReader, body_of, of_value};
 use dcache_rdb::value::Element;
 use dcache_rdb::write::ValueWriter;
 
-/// The payload of a value. Expiries of fields are told in Unix time, which is ahead of entry time by `ahead_ms`.
+/// Returns the `DUMP` payload of `value`. Field expiries are converted to Unix time, which is `ahead_ms` ahead of entry
+/// time.
 fn dumped(value: ValueRef<'_>, ahead_ms: i64) -> Vec<u8> {
     let kind = match value.kind() {
         Kind::List => dcache_rdb::RdbKind::List,
@@ -39,7 +40,7 @@ fn dumped(value: ValueRef<'_>, ahead_ms: i64) -> Vec<u8> {
         stream::write(stream, &mut writer);
     } else {
         value.each_op(&mut |op| match op {
-            // Expired or not: whoever reads it judges by its own clock.
+            // Include expired fields too. The reader filters them by its own clock.
             Op::Put { field, value, expires_at_ms } => {
                 writer.field(field, value, expires_at_ms.map(|at| at.saturating_add_signed(ahead_ms)));
             }
@@ -51,8 +52,9 @@ fn dumped(value: ValueRef<'_>, ahead_ms: i64) -> Vec<u8> {
     of_value(writer.finish())
 }
 
+/// Implements `DUMP key`.
 pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
-    // It is read to be written elsewhere, where an old value would be a new one.
+    // Never dump a stale value, because it would be restored elsewhere as a fresh one.
     context.only_reads = false;
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -63,7 +65,8 @@ pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// A value's bytes, turned into what is done to an empty one. None inside: all that was in it has expired. None: they are no value.
+/// Decodes a payload body into a value. Returns `None` if it is invalid, and `Some(None)` if all its fields have
+/// expired.
 fn restored(context: &Context<'_>, body: &[u8], version: RdbVersion) -> Option<Option<Value>> {
     let mut reader = PayloadReader::new(body, version).ok()?;
     let kind = match reader.kind()? {
@@ -93,7 +96,7 @@ fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, epoch_ms: i64) -> Optio
     while let Some(element) = reader.next_element().ok()? {
         match element {
             Element::Item(item) => edit.push_back(&item),
-            // Twice the same is no set, nor a hash.
+            // A duplicate member or field makes the payload invalid.
             Element::Member(member) => edit.add(&member).then_some(())?,
             Element::Scored { member, score } => edit.put_score(&member, score).then_some(())?,
             Element::Field { field, value, expires_at_ms } => {
@@ -107,13 +110,15 @@ fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, epoch_ms: i64) -> Optio
             _ => return None,
         }
     }
-    // No key has an empty collection, but one of which all fields have expired.
+    // An empty collection is invalid, unless it is a hash whose fields have all expired.
     (!edit.is_empty() || has_expired).then_some(())
 }
 
-/// The longest time without a use that is kept.
+/// Maximum idle time that `RESTORE` can set, in milliseconds.
 const IDLE_MS_MAX: u64 = u32::MAX as u64;
 
+/// Implements `RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME seconds | FREQ frequency]`, plus dcache's
+/// `TAGHASHES` and `TAGDUMP` options.
 pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, payload) = (context.arg(1), context.arg(3));
     let (mut replaces, mut is_absolute, mut used, mut tags) = (false, false, None, NewTags::default());
@@ -171,7 +176,7 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
             let namespace = context.namespace_of(key);
             let mut guard = context.reserve_and_lock(key, namespace, text.len() + tags.bytes_needed())?;
             let expires_at_ms = context.expiry_of_write(namespace, requested_ms);
-            // If they were invalidated since, the value is stored and dead, as the one it came from.
+            // If the tags have been invalidated since, the value is stored as invalid, just like its source.
             tags.give(context, &mut guard, key);
             context.put(&mut guard, key, ValueRef::String(&text), expires_at_ms, namespace)?;
             context.notify(EventClass::GENERIC, "restore", key);
@@ -186,7 +191,8 @@ pub fn restore(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let namespace = context.namespace_of(key);
     if is_absolute && requested_ms.is_some() && context.namespace(namespace).ttl_jitter_percent.is_some() {
-        // The end of a value that was there before: it stays exact, as one that EXPIRE sets.
+        // An absolute expiry belongs to a value that already existed, so remove the jitter. `EXPIRE` applies none
+        // either.
         let expires_at_ms = context.expiry_within(namespace, requested_ms);
         context.lock(key).set_expiry(context.database, key, expires_at_ms, context.now_ms).map_err(refused)?;
     }

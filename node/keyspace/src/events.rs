@@ -1,40 +1,50 @@
-//! Events of keys: which are wanted, and those that are not told yet. Left out: telling them, which is the node's.
+//! Keyspace events: the configured filter and the queue of undelivered events. The node delivers them.
 //!
-//! A command says what it did to a key ([`crate::Context::notify`]); the engine says what expired or was evicted. As long
-//! as nobody wants to know, that is one relaxed load. Otherwise the event waits here, since both hold a stripe's lock, and is told
-//! at the end of the request or within the 10 ms until the next background step.
+//! Commands report their changes through [`crate::Context::notify`], and the engine reports expirations and evictions.
+//! If nothing is listening, a report costs one relaxed load. Otherwise the event is queued, because the reporter holds
+//! a stripe lock. It is delivered at the end of the request or by the next background step, within 10 ms.
 //!
-//! The same events invalidate keys that clients keep a copy of.
+//! The same events drive invalidation for client-side caching.
 
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
-/// Events that may wait; more are not told, and whoever must not miss one is told so.
+/// Maximum number of queued events. Further events are dropped, and the loss is flagged for consumers that must not
+/// miss any.
 const WAITING_MAX: usize = 1 << 16;
 
-/// A class of events, as `notify-keyspace-events` names it by a letter.
+/// A class of keyspace events, corresponding to one letter of `notify-keyspace-events`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EventClass(u32);
 
 impl EventClass {
+    /// Type-independent commands such as `DEL`, `EXPIRE` and `RENAME` (`g`).
     pub const GENERIC: EventClass = EventClass(1 << 2);
+    /// String commands (`$`).
     pub const STRING: EventClass = EventClass(1 << 3);
+    /// List commands (`l`).
     pub const LIST: EventClass = EventClass(1 << 4);
+    /// Set commands (`s`).
     pub const SET: EventClass = EventClass(1 << 5);
+    /// Hash commands (`h`).
     pub const HASH: EventClass = EventClass(1 << 6);
+    /// Sorted set commands (`z`).
     pub const SORTED_SET: EventClass = EventClass(1 << 7);
+    /// Key expirations (`x`).
     pub const EXPIRED: EventClass = EventClass(1 << 8);
+    /// Key evictions (`e`).
     pub const EVICTED: EventClass = EventClass(1 << 9);
+    /// Stream commands (`t`).
     pub const STREAM: EventClass = EventClass(1 << 10);
-    /// A key that was asked for is not there. Changes nothing.
+    /// Reads of a missing key (`m`). These modify nothing.
     pub const MISS: EventClass = EventClass(1 << 11);
-    /// A key is there that was not. Told beside the event that made it.
+    /// Key creations (`n`). Emitted in addition to the event of the command that created the key.
     pub const NEW: EventClass = EventClass(1 << 13);
 
-    /// Its time is over, and it stays for a while. Never published: only clients that keep a copy are to ask again.
+    /// A key expired but remains as a stale value. Never published; it only invalidates client-side caches.
     pub const STALE: EventClass = EventClass(1 << 14);
 
-    /// Whether the key is another one afterwards.
+    /// Returns whether events of this class indicate a modification of the key.
     pub fn is_change(self) -> bool {
         self != EventClass::MISS && self != EventClass::NEW
     }
@@ -45,10 +55,10 @@ const KEYEVENT: u32 = 1 << 1;
 const MISS: u32 = EventClass::MISS.0;
 const MODULE: u32 = 1 << 12;
 const NEW: u32 = EventClass::NEW.0;
-/// What `A` stands for.
+/// The classes selected by the letter `A`.
 const ALL: u32 = 0b1_0111_1111_1100;
 
-/// Letters of classes, in the order in which Redis writes them.
+/// The letter of each class, in the order in which Redis prints them.
 const LETTERS: [(u8, u32); 11] = [
     (b'g', EventClass::GENERIC.0),
     (b'$', EventClass::STRING.0),
@@ -64,12 +74,12 @@ const LETTERS: [(u8, u32); 11] = [
 ];
 const DELIVERY_FLAGS: [(u8, u32); 3] = [(b'K', KEYSPACE), (b'E', KEYEVENT), (b'm', MISS)];
 
-/// Which events are published, and on which channels.
+/// The parsed `notify-keyspace-events` setting: the event classes to publish and the channels to use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventFilter(pub u32);
 
 impl EventFilter {
-    /// From the letters of `notify-keyspace-events`.
+    /// Parses the letters of `notify-keyspace-events`. Returns `None` if a letter is unknown.
     pub fn parse(letters: &[u8]) -> Option<EventFilter> {
         let of = |letter: &u8| match letter {
             b'A' => Some(ALL),
@@ -78,21 +88,24 @@ impl EventFilter {
         letters.iter().map(of).try_fold(0, |all, bits| Some(all | bits?)).map(EventFilter)
     }
 
-    /// The letters, as Redis writes them.
+    /// Formats the filter as letters, in Redis's canonical order.
     pub fn letters(self) -> String {
         let classes: &[(u8, u32)] = if self.0 & ALL == ALL { &[(b'A', ALL)] } else { &LETTERS };
         let set = |(_, bits): &&(u8, u32)| self.0 & bits == *bits;
         classes.iter().chain(&DELIVERY_FLAGS).filter(set).map(|(letter, _)| char::from(*letter)).collect()
     }
 
+    /// Returns whether the filter selects `class`.
     pub fn has(self, class: EventClass) -> bool {
         self.0 & class.0 != 0
     }
 
+    /// Returns whether events are published on the `__keyspace@<db>__` channels (`K`).
     pub fn on_keyspace(self) -> bool {
         self.0 & KEYSPACE != 0
     }
 
+    /// Returns whether events are published on the `__keyevent@<db>__` channels (`E`).
     pub fn on_keyevent(self) -> bool {
         self.0 & KEYEVENT != 0
     }
@@ -102,31 +115,35 @@ impl EventFilter {
     }
 }
 
-/// What happened to a key.
+/// A keyspace event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeyEvent {
+    /// The class that filters select the event by.
     pub class: EventClass,
+    /// The event name, such as `set` or `expired`.
     pub name: &'static str,
+    /// The number of the key's database, as clients know it.
     pub database: u16,
+    /// The affected key.
     pub key: Box<[u8]>,
-    /// The client that did it, as [`crate::Context::client`] names it; 0: not known.
+    /// The client that caused the event, as in [`crate::Context::client`]. 0 if unknown.
     pub by: u64,
 }
 
-/// Reasons to look twice, as bits of one word.
+/// A reason for commands to leave the fast path. Each reason is one bit of a shared atomic word.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WatchReason(u32);
 
 impl WatchReason {
-    /// Events are published.
+    /// Keyspace notifications are enabled.
     pub const PUBLISHED: WatchReason = WatchReason(1);
-    /// Clients of this or another node keep copies of keys.
+    /// A client of this or another node uses client-side caching (`CLIENT TRACKING`).
     pub const TRACKED: WatchReason = WatchReason(1 << 1);
-    /// Clients watch keys, here or from other nodes, for their transactions.
+    /// A client of this or another node uses `WATCH`.
     pub const WATCHED: WatchReason = WatchReason(1 << 2);
-    /// Clients look on at what others run.
+    /// A client runs `MONITOR`.
     pub const MONITORED: WatchReason = WatchReason(1 << 3);
-    /// Clients are paused.
+    /// `CLIENT PAUSE` is in effect.
     pub const PAUSED: WatchReason = WatchReason(1 << 4);
 
     const OF_KEYS: u32 = 0b111;
@@ -134,7 +151,7 @@ impl WatchReason {
     const OF_REQUESTS: u32 = 0b11000;
 }
 
-/// Events that are not told yet.
+/// The queue of undelivered keyspace events, and the flags that decide which events are recorded.
 #[derive(Debug, Default)]
 pub struct Events {
     reasons: AtomicU32,
@@ -144,28 +161,30 @@ pub struct Events {
 }
 
 impl Events {
-    /// Whether anybody wants to know what happens to keys.
+    /// Returns whether notifications, client-side caching or `WATCH` need to know about key changes.
     #[inline]
     pub fn are_watched(&self) -> bool {
         self.reasons.load(Relaxed) & WatchReason::OF_KEYS != 0
     }
 
-    /// Whether anybody is told of it, and it is not only counted how often keys change.
+    /// Returns whether events are delivered to any client, as opposed to only being counted for `WATCH`.
     #[inline]
     pub fn has_subscribers(&self) -> bool {
         self.reasons.load(Relaxed) & WatchReason::NOTIFY_MASK != 0
     }
 
-    /// Whether requests are to be looked at before they run.
+    /// Returns whether `MONITOR` or `CLIENT PAUSE` must inspect requests before they run.
     #[inline]
     pub fn are_requests_watched(&self) -> bool {
         self.reasons.load(Relaxed) & WatchReason::OF_REQUESTS != 0
     }
 
+    /// Returns whether `reason` is active.
     pub fn has(&self, reason: WatchReason) -> bool {
         self.reasons.load(Relaxed) & reason.0 != 0
     }
 
+    /// Activates or deactivates `reason`.
     pub fn set(&self, reason: WatchReason, on: bool) {
         match on {
             true => self.reasons.fetch_or(reason.0, Relaxed),
@@ -173,22 +192,25 @@ impl Events {
         };
     }
 
+    /// Returns the current `notify-keyspace-events` filter.
     pub fn wanted(&self) -> EventFilter {
         EventFilter(self.wanted.load(Relaxed))
     }
 
+    /// Sets the `notify-keyspace-events` filter.
     pub fn want(&self, wanted: EventFilter) {
         self.wanted.store(wanted.0, Relaxed);
         self.set(WatchReason::PUBLISHED, wanted.is_anything());
     }
 
-    /// Whether an event of this class has any consequence.
+    /// Returns whether an event of `class` would be published or would invalidate a client-side cache.
     pub fn is_of_use(&self, class: EventClass) -> bool {
         let is_published = self.has(WatchReason::PUBLISHED) && self.wanted().has(class);
         is_published || class.is_change() && self.has(WatchReason::TRACKED)
     }
 
-    /// Notes what happened. May be called under any lock: this one is a leaf.
+    /// Queues an event, or flags a loss if the queue is full. Safe to call under any lock, because the queue's mutex is
+    /// a leaf lock.
     pub fn note(&self, event: KeyEvent) {
         let mut waiting = self.waiting.lock();
         if waiting.len() >= WAITING_MAX {
@@ -198,12 +220,12 @@ impl Events {
         waiting.push(event);
     }
 
-    /// Whether what was not told yet is to be told before more happens.
+    /// Returns whether the queue is at least half full, and should be drained before more events are generated.
     pub fn are_many(&self) -> bool {
         self.waiting.lock().len() >= WAITING_MAX / 2
     }
 
-    /// What was not told yet, and whether more happened than could be noted.
+    /// Drains the queue. Returns the events, and whether any were dropped since the last call.
     pub fn take(&self) -> (Vec<KeyEvent>, bool) {
         let events = std::mem::take(&mut *self.waiting.lock());
         (events, self.has_lost.load(Relaxed) && self.has_lost.swap(false, Relaxed))
@@ -211,6 +233,7 @@ impl Events {
 }
 
 impl KeyEvent {
+    /// Returns whether this event indicates a modification of the key.
     pub fn is_change(&self) -> bool {
         self.class.is_change()
     }

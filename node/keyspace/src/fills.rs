@@ -1,12 +1,15 @@
-//! Where commands tell the engine of misses, deletions and writes in namespaces with `fills` or `settle` ([`Fill`]). Without such a
-//! namespace each of these costs one branch.
+//! Command hooks for stale-write protection.
+//!
+//! In namespaces with a fill guard or a source lag window, commands report misses, deletions and writes to the engine
+//! (see [`Fill`]). If no namespace has either setting, each hook costs one branch.
 
 use crate::{Context, refused};
 use dcache_engine::{Fill, Guard};
 use dcache_protocol::error::WireError;
 
 impl Context<'_> {
-    /// None: the key's namespace has neither setting.
+    /// Returns the stale-write protection parameters for `key`, or `None` if its namespace has neither a fill guard nor
+    /// a source lag window.
     #[inline]
     pub(crate) fn fill<'k>(&self, key: &'k [u8]) -> Option<Fill<'k>> {
         if self.namespaces.has_fills() { self.fill_by_namespace(key) } else { None }
@@ -27,7 +30,8 @@ impl Context<'_> {
         })
     }
 
-    /// The expiry of a whole string that is about to be written: sooner if it may be old, and now if it is.
+    /// Returns the expiry for a whole string that is about to be written. It is shortened if the value may be stale,
+    /// and is the current time if the value is known to be stale.
     #[inline]
     pub fn expiry_of_fill(&self, guard: &mut Guard<'_>, key: &[u8], expires_at_ms: Option<u64>) -> Option<u64> {
         match self.fill(key) {
@@ -36,7 +40,8 @@ impl Context<'_> {
         }
     }
 
-    /// The same of a write with a token, which says itself how old the value is.
+    /// Like `expiry_of_fill`, but for a write with a lease token. The token already dates the value, so only the source
+    /// lag window applies.
     pub(crate) fn expiry_of_leased(
         &self,
         guard: &mut Guard<'_>,
@@ -46,7 +51,8 @@ impl Context<'_> {
         sooner(expires_at_ms, self.fill(key).and_then(|fill| guard.check_fill(&Fill { window_ms: 0, ..fill })))
     }
 
-    /// An expiry that a client asks for later cannot prolong the life of a value that may be old.
+    /// Caps `requested_ms` at the key's fill deadline, so that a client cannot extend the life of a possibly stale
+    /// value.
     pub(crate) fn expiry_within_deadline(
         &self,
         guard: &Guard<'_>,
@@ -56,13 +62,13 @@ impl Context<'_> {
         sooner(requested_ms, self.fill(key).and_then(|fill| guard.fill_deadline(&fill)))
     }
 
-    /// See [`Guard::check_stored_fill`].
+    /// Shortens the TTL of a stored value that may be stale. See [`Guard::check_stored_fill`].
     #[inline]
     pub(crate) fn check_stored_fill(&self, guard: &mut Guard<'_>, key: &[u8], is_new: bool) -> Result<(), WireError> {
         self.fill(key).map_or(Ok(()), |fill| guard.check_stored_fill(&fill, is_new).map_err(refused))
     }
 
-    /// See [`Guard::note_deletion`].
+    /// Records the deletion of `key` for stale-write protection. See [`Guard::note_deletion`].
     pub fn note_deletion(&self, guard: &mut Guard<'_>, key: &[u8], is_soft: bool) {
         if let Some(fill) = self.fill(key) {
             guard.note_deletion(&fill, is_soft);

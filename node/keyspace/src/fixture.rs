@@ -1,5 +1,6 @@
-//! What the tests of this crate stand on: keys without a node around them. Which commands they run is said here; the table of all of them
-//! is in the crate above.
+//! Test fixture: a keyspace without a node.
+//!
+//! It dispatches only the commands that this crate's tests use. The full command table is in the `core` crate.
 
 use crate::changes::Changes;
 use crate::namespaces::Namespaces;
@@ -13,7 +14,7 @@ use dcache_protocol::{LEVEL, SLOTS, Slot, slot_in};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// The moment of every test.
+/// The fixed current time of every test, in Unix milliseconds.
 const NOW_MS: u64 = 1_700_000_000_000;
 
 pub struct Keys {
@@ -52,7 +53,7 @@ impl Keys {
         Keys { keyspace, namespaces: Namespaces::new(&BTreeMap::new(), &BTreeMap::new()) }
     }
 
-    /// The reply to a request as it is typed.
+    /// Runs an inline request and returns the raw reply.
     pub fn run_line(&self, line: &str) -> String {
         String::from_utf8(self.run(format!("{line}\r\n").as_bytes())).expect("text")
     }

@@ -1,7 +1,9 @@
-//! Commands on places: sorted sets whose scores are geohashes, 26 bits of longitude and of latitude interleaved.
+//! Geospatial commands.
 //!
-//! A search looks at the ranges of scores of nine cells around the center, of a size at which they cover the shape, and measures
-//! each place in them on a sphere of Redis's radius. Geohash: Gustavo Niemeyer, 2008. Left out: sorted sets as such.
+//! A geospatial index is a sorted set whose scores are geohashes (Gustavo Niemeyer, 2008): 26 bits of longitude
+//! interleaved with 26 bits of latitude. A search picks a cell size at which the nine cells around the center cover the
+//! search area. It scans the score range of each cell and measures each member's distance on a sphere, using the same
+//! Earth radius as Redis.
 
 use super::collection::{bytes_needed, error, is, parse_double};
 use super::sorted_set::{Adding, store};
@@ -24,14 +26,14 @@ struct Coordinates {
     latitude: f64,
 }
 
-/// A cell: so many bits of both coordinates, interleaved.
+/// A geohash cell: `steps` bits of each coordinate, interleaved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct GeoCell {
     bits: u64,
     steps: u32,
 }
 
-/// Puts a zero before each bit.
+/// Spreads the bits of `value` over the even bit positions of the result.
 fn spread(value: u32) -> u64 {
     let mut x = u64::from(value);
     x = (x | x << 16) & 0x0000_ffff_0000_ffff;
@@ -61,7 +63,7 @@ fn encode(place: Coordinates, steps: u32) -> GeoCell {
 }
 
 impl GeoCell {
-    /// Least and greatest coordinates.
+    /// Returns the cell's south-west and north-east corners.
     fn area(self) -> (Coordinates, Coordinates) {
         let scale = (1u64 << self.steps) as f64;
         let (latitude, longitude) = (f64::from(gather(self.bits)), f64::from(gather(self.bits >> 1)));
@@ -89,7 +91,7 @@ impl GeoCell {
         GeoCell { bits: spread(latitude as u32) | spread(longitude as u32) << 1, ..self }
     }
 
-    /// Scores from the first on and below the second.
+    /// Returns the half-open range of scores that fall in this cell.
     fn scores(self) -> (f64, f64) {
         let shift = 2 * (STEPS - self.steps);
         ((self.bits << shift) as f64, ((self.bits + 1) << shift) as f64)
@@ -132,11 +134,12 @@ fn parse_place(longitude: &[u8], latitude: &[u8]) -> Result<Coordinates, WireErr
     Ok(place)
 }
 
-/// A distance as Redis prints it.
+/// Formats a distance as Redis does.
 fn distance_text(value: f64) -> String {
     format!("{value:.4}")
 }
 
+/// Implements `GEOADD key [NX|XX] [CH] longitude latitude member [...]`.
 pub fn geoadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut adding = Adding::default();
     let mut at = 2;
@@ -165,6 +168,7 @@ pub fn geoadd(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `GEOPOS key [member ...]`.
 pub fn geopos(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -179,7 +183,7 @@ pub fn geopos(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// As Redis prints coordinates for people: 17 decimals, without zeros at the end; in RESP3 as doubles.
+/// Writes coordinates as Redis does: up to 17 decimals without trailing zeros, typed as doubles in RESP3.
 fn coordinates(reply: &mut Reply<'_>, place: Coordinates) {
     reply.array(2);
     for value in [place.longitude, place.latitude] {
@@ -192,6 +196,7 @@ fn coordinates(reply: &mut Reply<'_>, place: Coordinates) {
     }
 }
 
+/// Implements `GEODIST key member1 member2 [M|KM|FT|MI]`.
 pub fn geodist(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let unit = match context.args.len() {
@@ -209,6 +214,7 @@ pub fn geodist(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `GEOHASH key [member ...]`.
 pub fn geohash(context: &mut Context<'_>) -> Result<(), WireError> {
     const ALPHABET: &[u8; 32] = b"0123456789bcdefghjkmnpqrstuvwxyz";
     let key = context.arg(1);
@@ -220,7 +226,8 @@ pub fn geohash(context: &mut Context<'_>) -> Result<(), WireError> {
             context.reply.null();
             continue;
         };
-        // The usual geohash has all latitudes. Of its 55 bits there are 52; the last character says nothing.
+        // Re-encode for the standard latitude range of ±90°. Only 52 of the 55 bits are known, so the last character is
+        // always `0`.
         let bits = encode_within(place_of(score), STEPS, 90.0).bits;
         let digit = |index: u32| if index == 10 { 0 } else { (bits >> (52 - (index + 1) * 5)) as usize & 31 };
         let text: Vec<u8> = (0..11).map(|index| ALPHABET[digit(index)]).collect();
@@ -236,7 +243,7 @@ enum SearchArea {
 }
 
 impl SearchArea {
-    /// How far a place is, if it is inside.
+    /// Returns the distance from `center` to `place` in meters, or `None` if `place` is outside this area.
     fn distance(self, center: Coordinates, place: Coordinates) -> Option<f64> {
         match self {
             SearchArea::Radius(radius) => Some(distance(center, place)).filter(|distance| *distance <= radius),
@@ -252,7 +259,7 @@ impl SearchArea {
         }
     }
 
-    /// Half the sides of the box around it.
+    /// Returns half the width and half the height of the bounding box, in meters.
     fn extent(self) -> (f64, f64) {
         match self {
             SearchArea::Radius(radius) => (radius, radius),
@@ -267,13 +274,13 @@ impl SearchArea {
         }
     }
 
-    /// Least and greatest coordinates of the box around it.
+    /// Returns the south-west and north-east corners of the bounding box.
     fn bounds(self, center: Coordinates) -> (Coordinates, Coordinates) {
         let (width, height) = self.extent();
         let latitude = (height / EARTH_RADIUS_M).to_degrees();
         let at = |latitude: f64| (width / EARTH_RADIUS_M / latitude.to_radians().cos()).to_degrees();
         let (top, bottom) = (at(center.latitude + latitude), at(center.latitude - latitude));
-        // The side that is nearer to a pole is wider in degrees.
+        // The edge nearer to the pole spans more degrees of longitude.
         let has_pole = center.latitude.abs() + latitude >= 90.0;
         let longitude = match center.latitude < 0.0 {
             _ if has_pole => 180.0,
@@ -287,14 +294,14 @@ impl SearchArea {
         (corner(-1.0), corner(1.0))
     }
 
-    /// The cells to look at, the center's first.
+    /// Returns the cells to scan, starting with the one that contains `center`.
     fn cells(self, center: Coordinates) -> Vec<GeoCell> {
         let (least, most) = self.bounds(center);
         let mut steps = steps_for(self.radius(), center.latitude);
         let mut cell = encode(center, steps);
         let covers = |cell: GeoCell| {
             let (low, high) = (cell.moved(-1, -1).area().0, cell.moved(1, 1).area().1);
-            // Beside the edges of the map are cells of its other side.
+            // At the edges of the map, neighboring cells wrap around to the opposite side.
             let wraps = |low: f64, high: f64, least: f64, most: f64| low > high || (low <= least && high >= most);
             let (center_low, center_high) = cell.area();
             let reaches_down = low.latitude <= least.latitude || low.latitude > center_low.latitude;
@@ -324,7 +331,7 @@ impl SearchArea {
         let mut cells: Vec<GeoCell> = Vec::new();
         for (x, y) in around {
             let cell = cell.moved(x, y);
-            // Of large cells several are the same one.
+            // With large cells, several neighbors may wrap around to the same cell.
             if !cells.contains(&cell) {
                 cells.push(cell);
             }
@@ -344,7 +351,7 @@ fn steps_for(radius: f64, latitude: f64) -> u32 {
         steps += 1;
     }
     steps -= 2;
-    // Near the poles a degree of longitude is short.
+    // A degree of longitude is shorter near the poles, so use larger cells there.
     if latitude.abs() > 66.0 {
         steps -= 1;
         if latitude.abs() > 80.0 {
@@ -361,10 +368,10 @@ enum SortOrder {
     Farthest,
 }
 
-/// Where a member is; none where there is no set at all.
+/// A callback that looks up a member's coordinates. It returns `None` if the key does not exist.
 type PlaceOf<'a> = dyn Fn(&[u8]) -> Result<Option<Coordinates>, WireError> + 'a;
 
-/// A search as it is asked for.
+/// The parsed arguments of a geospatial search.
 struct GeoSearch<'a> {
     center: Option<Coordinates>,
     member: Option<&'a [u8]>,
@@ -415,7 +422,7 @@ impl<'a> GeoSearch<'a> {
         Ok(())
     }
 
-    /// Options from a place on. `is_search`: of GEOSEARCH, else of GEORADIUS.
+    /// Parses the search options in `args`. `is_search` selects the syntax of `GEOSEARCH` instead of `GEORADIUS`.
     fn options(
         &mut self,
         args: Args<'a>,
@@ -577,12 +584,12 @@ impl<'a> GeoSearch<'a> {
     }
 }
 
-/// Whether the command is GEORADIUS or one of its kind, and not GEOSEARCHSTORE.
+/// Returns whether the command is a `GEORADIUS` variant rather than a `GEOSEARCH` variant.
 fn is_by_radius(context: &Context<'_>) -> bool {
     context.name().starts_with("georadius")
 }
 
-/// Where a member is; none where there is no set at all.
+/// Returns the coordinates of `member`, or `None` if `key` does not exist.
 fn place_in(context: &Context<'_>, key: &[u8], member: &[u8]) -> Result<Option<Coordinates>, WireError> {
     let mut guard = context.lock(key);
     let Some(value) = context.value_unread(&mut guard, key) else { return Ok(None) };
@@ -591,7 +598,7 @@ fn place_in(context: &Context<'_>, key: &[u8], member: &[u8]) -> Result<Option<C
     Ok(Some(place_of(score)))
 }
 
-/// Whether there is a set; what is of another type is refused before anything else.
+/// Returns whether `key` exists. Called first, so that `WRONGTYPE` takes precedence over argument errors.
 fn is_there(context: &Context<'_>, key: &[u8]) -> Result<bool, WireError> {
     match context.value_unread(&mut context.lock(key), key) {
         Some(value) => value.as_sorted_set().map(|_| true).ok_or(WireError::WrongType),
@@ -614,10 +621,12 @@ fn search(context: &mut Context<'_>, key_at: usize, target: Option<usize>) -> Re
     search.reply(context, key)
 }
 
+/// Implements `GEOSEARCH`, which finds the members within a circle or a box.
 pub fn geosearch(context: &mut Context<'_>) -> Result<(), WireError> {
     search(context, 1, None)
 }
 
+/// Implements `GEOSEARCHSTORE`, which stores the result of a `GEOSEARCH` as a sorted set.
 pub fn geosearchstore(context: &mut Context<'_>) -> Result<(), WireError> {
     search(context, 2, Some(1))
 }
@@ -641,18 +650,22 @@ fn around_member(context: &mut Context<'_>, may_store: bool) -> Result<(), WireE
     search.reply(context, key)
 }
 
+/// Implements `GEORADIUS key longitude latitude radius unit [option ...]`.
 pub fn georadius(context: &mut Context<'_>) -> Result<(), WireError> {
     around_place(context, true)
 }
 
+/// Implements `GEORADIUS_RO`, the read-only variant of `GEORADIUS`.
 pub fn georadius_ro(context: &mut Context<'_>) -> Result<(), WireError> {
     around_place(context, false)
 }
 
+/// Implements `GEORADIUSBYMEMBER key member radius unit [option ...]`.
 pub fn georadiusbymember(context: &mut Context<'_>) -> Result<(), WireError> {
     around_member(context, true)
 }
 
+/// Implements `GEORADIUSBYMEMBER_RO`, the read-only variant of `GEORADIUSBYMEMBER`.
 pub fn georadiusbymember_ro(context: &mut Context<'_>) -> Result<(), WireError> {
     around_member(context, false)
 }

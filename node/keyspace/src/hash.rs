@@ -1,7 +1,8 @@
-//! Commands on hashes, and on the expiry of their fields (Redis 7.4's HEXPIRE and its kin, Redis 8's HGETEX, HSETEX, HGETDEL).
+//! Hash commands, including field expiration (the `HEXPIRE` family of Redis 7.4, and `HGETEX`, `HSETEX` and `HGETDEL`
+//! of Redis 8).
 //!
-//! A field whose time has come is not there, wherever it is asked for. What a change leaves of a field's expiry: HSET takes it
-//! away, HINCRBY and HINCRBYFLOAT keep it.
+//! Every command treats an expired field as missing. `HSET` clears a field's TTL, while `HINCRBY` and `HINCRBYFLOAT`
+//! keep it.
 
 use super::collection::{EventNames, ScanOptions, bytes_needed, distinct, error, is, parse_draws, when};
 use crate::Context;
@@ -11,19 +12,21 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Version;
 
-/// A field expires before this, Unix milliseconds, as in Redis.
+/// Latest allowed expiry of a field, in Unix milliseconds, as in Redis.
 const EXPIRY_MAX_MS: i64 = (1 << 46) - 1;
 
 fn hash_of(edit: &Edit) -> HashRef<'_> {
     edit.value().as_hash(edit.now_ms()).expect("an edit of a hash has one")
 }
 
+/// Implements `HSET key field value [field value ...]`.
 pub fn hset(context: &mut Context<'_>) -> Result<(), WireError> {
     let added = put_pairs(context)?;
     context.reply.integer(added);
     Ok(())
 }
 
+/// Implements `HMSET`, which is `HSET` with an `OK` reply.
 pub fn hmset(context: &mut Context<'_>) -> Result<(), WireError> {
     put_pairs(context)?;
     context.reply.ok();
@@ -47,6 +50,7 @@ fn put_pairs(context: &Context<'_>) -> Result<i64, WireError> {
     )
 }
 
+/// Implements `HSETNX key field value`.
 pub fn hsetnx(context: &mut Context<'_>) -> Result<(), WireError> {
     let (field, value) = (context.arg(2), context.arg(3));
     let is_set = context.edit(
@@ -66,6 +70,7 @@ pub fn hsetnx(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HGET key field`.
 pub fn hget(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, field) = (context.arg(1), context.arg(2));
     let mut guard = context.lock(key);
@@ -76,6 +81,7 @@ pub fn hget(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HMGET key field [field ...]`.
 pub fn hmget(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -90,6 +96,7 @@ pub fn hmget(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HGETALL key`.
 pub fn hgetall(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -104,6 +111,7 @@ pub fn hgetall(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HKEYS key`.
 pub fn hkeys(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -113,6 +121,7 @@ pub fn hkeys(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HVALS key`.
 pub fn hvals(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -122,6 +131,7 @@ pub fn hvals(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HLEN key`.
 pub fn hlen(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -130,6 +140,7 @@ pub fn hlen(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HEXISTS key field`.
 pub fn hexists(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, field) = (context.arg(1), context.arg(2));
     let mut guard = context.lock(key);
@@ -138,6 +149,7 @@ pub fn hexists(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HSTRLEN key field`.
 pub fn hstrlen(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, field) = (context.arg(1), context.arg(2));
     let mut guard = context.lock(key);
@@ -146,10 +158,12 @@ pub fn hstrlen(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HDEL key field [field ...]`.
 pub fn hdel(context: &mut Context<'_>) -> Result<(), WireError> {
     context.remove_each(Kind::Hash, &["hdel"], Edit::remove_field)
 }
 
+/// Implements `HINCRBY key field increment`.
 pub fn hincrby(context: &mut Context<'_>) -> Result<(), WireError> {
     let field = context.arg(2);
     let by = parse_integer(context.arg(3)).ok_or(WireError::NotInteger)?;
@@ -174,6 +188,7 @@ pub fn hincrby(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HINCRBYFLOAT key field increment`.
 pub fn hincrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
     let field = context.arg(2);
     let by = Extended::parse(context.arg(3)).ok_or(WireError::NotFloat)?;
@@ -205,6 +220,7 @@ pub fn hincrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]`.
 pub fn hscan(context: &mut Context<'_>) -> Result<(), WireError> {
     let walk = ScanOptions::from(context.args)?;
     let key = context.arg(1);
@@ -215,6 +231,7 @@ pub fn hscan(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HRANDFIELD key [count [WITHVALUES]]`.
 pub fn hrandfield(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let has_count = context.args.len() > 2;
@@ -246,7 +263,7 @@ pub fn hrandfield(context: &mut Context<'_>) -> Result<(), WireError> {
             distinct(count, all.len(), &mut rng).into_iter().map(|place| all[place]).collect()
         }
         Err(_) => {
-            // Looked up once, for what may be drawn many times.
+            // Collect the fields once, because each may be drawn many times.
             let all = all_of(hash);
             (0..count.unsigned_abs()).map(|_| all[(rng() % all.len() as u64) as usize]).collect()
         }
@@ -273,10 +290,11 @@ fn all_of(hash: HashRef<'_>) -> Vec<(&[u8], &[u8])> {
 
 const NO_POSITIVE_COUNT: &str = "Number of fields must be a positive integer";
 
-/// What commands that make fields expire say of a count that is none.
+/// The error of the `HEXPIRE` family for an invalid `numfields`.
 const NO_COUNT: &str = "Parameter `numFields` should be greater than 0";
 
-/// The fields behind `FIELDS n` at a place: as many as it says, `width` arguments each. `no_count` is said where it says nothing.
+/// Parses `FIELDS numfields ...` at index `at`, with `width` arguments per field. Fails with the message `no_count` if
+/// `numfields` is not a positive integer.
 fn fields_at<'a>(args: Args<'a>, at: usize, width: usize, no_count: &str) -> Result<Vec<&'a [u8]>, WireError> {
     if !args.get(at).is_some_and(|arg| is(arg, "fields")) {
         return Err(error("Mandatory argument FIELDS is missing or not at the right position"));
@@ -290,7 +308,7 @@ fn fields_at<'a>(args: Args<'a>, at: usize, width: usize, no_count: &str) -> Res
     }
 }
 
-/// When a field expires that is to last until, or for, a time in a unit.
+/// Parses a field's expiry, given as `number` units of `unit_ms` after `base_ms`. Returns it in entry time.
 fn field_expiry(number: &[u8], unit_ms: i64, base_ms: i64, command: &'static str) -> Result<u64, WireError> {
     let number = parse_integer(number).ok_or(WireError::NotInteger)?;
     if number < 0 {
@@ -301,18 +319,22 @@ fn field_expiry(number: &[u8], unit_ms: i64, base_ms: i64, command: &'static str
     Ok(u64::try_from(at_ms).unwrap_or(0))
 }
 
+/// Implements `HEXPIRE key seconds [NX|XX|GT|LT] FIELDS numfields field [field ...]`.
 pub fn hexpire(context: &mut Context<'_>) -> Result<(), WireError> {
     expire_fields(context, 1000, context.now_ms as i64, "hexpire")
 }
 
+/// Implements `HPEXPIRE`, which is `HEXPIRE` with a TTL in milliseconds.
 pub fn hpexpire(context: &mut Context<'_>) -> Result<(), WireError> {
     expire_fields(context, 1, context.now_ms as i64, "hpexpire")
 }
 
+/// Implements `HEXPIREAT`, which is `HEXPIRE` with a Unix time in seconds.
 pub fn hexpireat(context: &mut Context<'_>) -> Result<(), WireError> {
     expire_fields(context, 1000, context.keyspace.unix.epoch_ms(), "hexpireat")
 }
 
+/// Implements `HPEXPIREAT`, which is `HEXPIRE` with a Unix time in milliseconds.
 pub fn hpexpireat(context: &mut Context<'_>) -> Result<(), WireError> {
     expire_fields(context, 1, context.keyspace.unix.epoch_ms(), "hpexpireat")
 }
@@ -364,21 +386,25 @@ fn expire_fields(
     Ok(())
 }
 
+/// Implements `HTTL`, which replies with the TTL of each field in seconds.
 pub fn httl(context: &mut Context<'_>) -> Result<(), WireError> {
     let now_ms = context.now_ms;
     expiry_of_fields(context, |at| at.saturating_sub(now_ms).div_ceil(1000))
 }
 
+/// Implements `HPTTL`, which replies with the TTL of each field in milliseconds.
 pub fn hpttl(context: &mut Context<'_>) -> Result<(), WireError> {
     let now_ms = context.now_ms;
     expiry_of_fields(context, |at| at.saturating_sub(now_ms))
 }
 
+/// Implements `HEXPIRETIME`, which replies with the expiry of each field in Unix seconds.
 pub fn hexpiretime(context: &mut Context<'_>) -> Result<(), WireError> {
     let unix = &context.keyspace.unix;
     expiry_of_fields(context, |at| unix.at(at).div_ceil(1000))
 }
 
+/// Implements `HPEXPIRETIME`, which replies with the expiry of each field in Unix milliseconds.
 pub fn hpexpiretime(context: &mut Context<'_>) -> Result<(), WireError> {
     let unix = &context.keyspace.unix;
     expiry_of_fields(context, |at| unix.at(at))
@@ -400,6 +426,7 @@ fn expiry_of_fields(context: &mut Context<'_>, show: impl Fn(u64) -> u64) -> Res
     Ok(())
 }
 
+/// Implements `HPERSIST key FIELDS numfields field [field ...]`.
 pub fn hpersist(context: &mut Context<'_>) -> Result<(), WireError> {
     let fields = fields_at(context.args, 2, 1, NO_COUNT)?;
     let events = |results: &Vec<i64>| when(results.contains(&1), &["hpersist"]);
@@ -420,7 +447,7 @@ pub fn hpersist(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// What HGETEX and HSETEX are told of fields' expiries, and where their fields begin.
+/// The parsed options of `HGETEX` and `HSETEX`, and the index of their `FIELDS` argument.
 struct Lasting {
     expires_at_ms: Option<u64>,
     persists: bool,
@@ -468,6 +495,7 @@ impl Lasting {
     }
 }
 
+/// Implements `HGETEX`, which reads fields and optionally changes their TTL.
 pub fn hgetex(context: &mut Context<'_>) -> Result<(), WireError> {
     let lasting = Lasting::parse(context, false)?;
     let fields = fields_at(context.args, lasting.fields_at, 1, NO_POSITIVE_COUNT)?;
@@ -511,6 +539,7 @@ fn reply_values(context: &mut Context<'_>, values: Vec<Option<Vec<u8>>>) {
     }
 }
 
+/// Implements `HSETEX`, which sets fields and optionally their TTL.
 pub fn hsetex(context: &mut Context<'_>) -> Result<(), WireError> {
     let lasting = Lasting::parse(context, true)?;
     let pairs = fields_at(context.args, lasting.fields_at, 2, "invalid number of fields")?;
@@ -543,6 +572,7 @@ pub fn hsetex(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `HGETDEL key FIELDS numfields field [field ...]`.
 pub fn hgetdel(context: &mut Context<'_>) -> Result<(), WireError> {
     let fields = fields_at(context.args, 2, 1, NO_POSITIVE_COUNT)?;
     let events = |values: &Vec<Option<Vec<u8>>>| when(values.iter().any(Option::is_some), &["hdel"]);

@@ -1,8 +1,8 @@
-//! What `<CONTAINER> HELP` answers, laid out as Redis does.
+//! Replies to `<COMMAND> HELP`, in Redis's layout.
 
 use dcache_protocol::resp::reply::Reply;
 
-/// Of subcommands that one line each describes.
+/// Writes the help of `container` from pairs of a subcommand's usage and its one-line description.
 pub fn of(reply: &mut Reply<'_>, container: &str, subcommands: &[(&str, &str)]) {
     reply.array(1 + (subcommands.len() + 1) * 2);
     reply.simple(&format!("{container} <subcommand> [<arg> [value] [opt] ...]. Subcommands are:"));
@@ -12,7 +12,7 @@ pub fn of(reply: &mut Reply<'_>, container: &str, subcommands: &[(&str, &str)]) 
     }
 }
 
-/// Line by line.
+/// Writes preformatted help lines as an array of simple strings.
 pub fn lines(reply: &mut Reply<'_>, lines: &[&str]) {
     reply.array(lines.len());
     lines.iter().for_each(|line| reply.simple(line));

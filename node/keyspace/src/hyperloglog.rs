@@ -1,13 +1,14 @@
-//! Estimates of how many different things were seen: strings in Redis's own format, so that they can go from one to the other.
+//! HyperLogLog commands. Values are strings in Redis's own format, so they can move between Redis and dcache.
 //!
 //! ```text
-//!   head     │ HYLL │ 0 dense, 1 sparse │ 3 unused │ cached count u64, its highest bit: not valid │
-//!   dense    16384 registers of 6 bits, from the lowest bit of the first byte on
+//!   header   │ HYLL │ 0 dense, 1 sparse │ 3 unused bytes │ cached count u64, invalid if the top bit is set │
+//!   dense    16384 registers of 6 bits, starting at the lowest bit of the first byte
 //!   sparse   runs:  00nnnnnn  n+1 zeros    01nnnnnn nnnnnnnn  n+1 zeros    1vvvvvnn  n+1 registers of v+1
 //! ```
 //!
-//! Flajolet and others: HyperLogLog, 2007; the estimator is Otmar Ertl's (New cardinality estimation algorithms for HyperLogLog
-//! sketches, 2017), as in Redis. A count is computed when it is asked for and never cached, so asking changes nothing.
+//! The algorithm is by Flajolet et al. (2007). Like Redis, this module uses Otmar Ertl's estimator ("New cardinality
+//! estimation algorithms for HyperLogLog sketches", 2017). The count is computed on demand and never cached, so
+//! `PFCOUNT` does not modify the value.
 
 use super::collection::SlotLock;
 use crate::events::EventClass;
@@ -17,17 +18,18 @@ use dcache_protocol::error::WireError;
 
 const BITS: u32 = 14;
 const REGISTERS: usize = 1 << BITS;
-/// Values a register can have beyond 0.
+/// Number of hash bits left after the register index. A register's value is at most `RANKS + 1`.
 const RANKS: usize = 64 - BITS as usize;
 const HEAD: usize = 16;
 const DENSE_BYTES: usize = HEAD + REGISTERS * 6 / 8;
-/// A longer sparse one becomes dense, as does one with a larger register.
+/// A sparse value becomes dense if it exceeds this length, or if a register exceeds `SPARSE_VALUE_MAX`.
 const SPARSE_BYTES_MAX: usize = 3000;
 const SPARSE_VALUE_MAX: u8 = 32;
 
 type Registers = Box<[u8; REGISTERS]>;
 
-/// Registers of a string; none: it is no such string.
+/// Decodes the registers of `text`. Returns `None` if it is not a HyperLogLog, and an error if its sparse encoding is
+/// corrupt.
 fn read(text: &[u8]) -> Option<Result<Registers, WireError>> {
     if text.len() < HEAD || &text[..4] != b"HYLL" || text[4] > 1 || (text[4] == 0 && text.len() != DENSE_BYTES) {
         return None;
@@ -61,7 +63,7 @@ fn read(text: &[u8]) -> Option<Result<Registers, WireError>> {
     if index == REGISTERS { Some(Ok(registers)) } else { corrupt() }
 }
 
-/// The string of registers: sparse as long as it may be.
+/// Encodes `registers`, using the sparse encoding if it is allowed and within its limits.
 fn write(registers: &[u8; REGISTERS], may_be_sparse: bool) -> Vec<u8> {
     let mut text = b"HYLL\0\0\0\0\0\0\0\0\0\0\0\x80".to_vec();
     if may_be_sparse && registers.iter().all(|value| *value <= SPARSE_VALUE_MAX) {
@@ -97,7 +99,7 @@ fn write(registers: &[u8; REGISTERS], may_be_sparse: bool) -> Vec<u8> {
     text
 }
 
-/// MurmurHash64A with Redis's seed.
+/// Computes MurmurHash64A with Redis's seed.
 fn hash(bytes: &[u8]) -> u64 {
     const M: u64 = 0xc6a4_a793_5bd1_e995;
     let mut hash = 0xadc8_3b19u64 ^ (bytes.len() as u64).wrapping_mul(M);
@@ -116,7 +118,7 @@ fn hash(bytes: &[u8]) -> u64 {
     hash ^ hash >> 47
 }
 
-/// The register that an element is for, and the value it asks of it.
+/// Returns the register index and the rank of `element`.
 fn place_of(element: &[u8]) -> (usize, u8) {
     let hash = hash(element);
     let rank = (hash >> BITS | 1 << RANKS).trailing_zeros() + 1;
@@ -177,6 +179,7 @@ fn is_sparse(value: ValueRef<'_>) -> bool {
     value.as_string().and_then(|text| text.get(4)) == Some(&1)
 }
 
+/// Implements `PFADD key [element ...]`.
 pub fn pfadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let namespace = context.namespace_of(key);
@@ -202,7 +205,7 @@ pub fn pfadd(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// The registers of all of some keys together, and whether any of them is dense.
+/// Returns the merged registers of `keys`, and whether any of the values is dense.
 fn union<'a>(context: &Context<'_>, keys: impl Iterator<Item = &'a [u8]>) -> Result<(Registers, bool), WireError> {
     let mut all: Registers = Box::new([0; REGISTERS]);
     let mut is_dense = false;
@@ -216,12 +219,14 @@ fn union<'a>(context: &Context<'_>, keys: impl Iterator<Item = &'a [u8]>) -> Res
     Ok((all, is_dense))
 }
 
+/// Implements `PFCOUNT key [key ...]`.
 pub fn pfcount(context: &mut Context<'_>) -> Result<(), WireError> {
     let (registers, _) = union(context, context.args.iter().skip(1))?;
     context.reply.integer(estimate(&registers) as i64);
     Ok(())
 }
 
+/// Implements `PFMERGE destkey [sourcekey ...]`.
 pub fn pfmerge(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let (registers, is_dense) = union(context, context.args.iter().skip(1))?;

@@ -1,8 +1,8 @@
-//! Commands on keys of any type: existence, expiry, names, walks, and how a value is kept.
+//! Generic commands on keys of any type: existence, expiry, renaming, scanning and `OBJECT`.
 //!
-//! A walk (SCAN, KEYS, RANDOMKEY) is this node's own; the gateway joins those of all nodes. It passes over entries of slots
-//! that this node lost and has not dropped yet. RENAME and COPY lock source and destination one after the other when they
-//! are in different slots, so another client may come between.
+//! `SCAN`, `KEYS` and `RANDOMKEY` cover only this node, and the gateway merges the results of all nodes. They skip
+//! entries of slots that this node has lost but not yet dropped. If the source and destination of `RENAME` or `COPY`
+//! are in different slots, the slots are locked one after the other, so another client's command may run in between.
 
 use crate::events::EventClass;
 use crate::glob::{self, Case};
@@ -14,20 +14,21 @@ use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::{Eviction, SLOTS, slot_in};
 
-/// Most entries one SCAN step visits, whatever COUNT asks for: a hint to Redis too.
+/// Upper limit on the `COUNT` of one `SCAN` step. Redis also treats `COUNT` as a hint.
 const SCAN_COUNT_MAX: usize = 10_000;
 
 const SCAN_COUNT_DEFAULT: usize = 10;
 
-/// Entries that a walk visits under one lock, since each is matched with a client's pattern there.
+/// Number of entries that a scan visits per lock acquisition. Kept small because patterns are matched under the lock.
 const VISITS_PER_LOCK: usize = 128;
 
-/// Draws of RANDOMKEY before it takes the database for empty of keys that are this node's.
+/// Number of random draws after which `RANDOMKEY` assumes that this node serves no key in the database.
 const DRAWS_MAX: u64 = 32;
 
-/// Longest string that Redis would keep beside its header (`embstr`).
+/// Maximum length of a string that Redis stores in the `embstr` encoding.
 const EMBEDDED_BYTES_MAX: usize = 44;
 
+/// Implements `DEL key [key ...]`.
 pub fn del(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut count = 0;
     for key in context.args.iter().skip(1) {
@@ -41,11 +42,12 @@ pub fn del(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// DEL already frees outside the lock.
+/// Implements `UNLINK` as `DEL`, which already frees values outside the lock.
 pub fn unlink(context: &mut Context<'_>) -> Result<(), WireError> {
     del(context)
 }
 
+/// Implements `EXISTS key [key ...]`.
 pub fn exists(context: &mut Context<'_>) -> Result<(), WireError> {
     let is_there = |key: &[u8]| context.lock(key).peek(context.database, key, context.now_ms).is_some();
     let count = context.args.iter().skip(1).filter(|key| is_there(key)).count();
@@ -53,6 +55,7 @@ pub fn exists(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `TOUCH key [key ...]`.
 pub fn touch(context: &mut Context<'_>) -> Result<(), WireError> {
     let touch = |key: &[u8]| context.lock(key).touch(context.database, key, context.now_ms);
     let count = context.args.iter().skip(1).filter(|key| touch(key)).count();
@@ -60,7 +63,7 @@ pub fn touch(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// TYPE.
+/// Implements `TYPE key`.
 pub fn type_of(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     match context.lock(key).peek(context.database, key, context.now_ms) {
@@ -70,23 +73,27 @@ pub fn type_of(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `EXPIRE key seconds [NX|XX|GT|LT]`.
 pub fn expire(context: &mut Context<'_>) -> Result<(), WireError> {
     expire_at(context, 1000, context.now_ms as i64, "expire")
 }
 
+/// Implements `PEXPIRE key milliseconds [NX|XX|GT|LT]`.
 pub fn pexpire(context: &mut Context<'_>) -> Result<(), WireError> {
     expire_at(context, 1, context.now_ms as i64, "pexpire")
 }
 
+/// Implements `EXPIREAT key unix-time-seconds [NX|XX|GT|LT]`.
 pub fn expireat(context: &mut Context<'_>) -> Result<(), WireError> {
     expire_at(context, 1000, context.keyspace.unix.epoch_ms(), "expireat")
 }
 
+/// Implements `PEXPIREAT key unix-time-milliseconds [NX|XX|GT|LT]`.
 pub fn pexpireat(context: &mut Context<'_>) -> Result<(), WireError> {
     expire_at(context, 1, context.keyspace.unix.epoch_ms(), "pexpireat")
 }
 
-/// Sets an expiry given in units of `unit_ms` from `base_ms` on. An expiry that has passed deletes the key.
+/// Sets an expiry given in units of `unit_ms` after `base_ms`. An expiry in the past deletes the key.
 fn expire_at(context: &mut Context<'_>, unit_ms: i64, base_ms: i64, command: &'static str) -> Result<(), WireError> {
     let key = context.arg(1);
     let only = ExpireOnly::parse(context.args.iter().skip(3))?;
@@ -105,7 +112,7 @@ fn expire_at(context: &mut Context<'_>, unit_ms: i64, base_ms: i64, command: &'s
     Ok(())
 }
 
-/// Under which conditions EXPIRE changes an expiry. None is taken for never.
+/// The `NX`, `XX`, `GT` and `LT` conditions of `EXPIRE`. A key without an expiry compares as having an infinite TTL.
 #[derive(Default)]
 struct ExpireOnly {
     if_none: bool,
@@ -149,27 +156,31 @@ fn other(text: impl AsRef<str>) -> WireError {
     WireError::Other(format!("ERR {}", text.as_ref()))
 }
 
+/// Implements `TTL key`.
 pub fn ttl(context: &mut Context<'_>) -> Result<(), WireError> {
     let now_ms = context.now_ms;
     expiry_of(context, |at_ms| (at_ms.saturating_sub(now_ms).saturating_add(500)) / 1000)
 }
 
+/// Implements `PTTL key`.
 pub fn pttl(context: &mut Context<'_>) -> Result<(), WireError> {
     let now_ms = context.now_ms;
     expiry_of(context, |at_ms| at_ms.saturating_sub(now_ms))
 }
 
+/// Implements `EXPIRETIME key`.
 pub fn expiretime(context: &mut Context<'_>) -> Result<(), WireError> {
     let unix = &context.keyspace.unix;
     expiry_of(context, |at_ms| unix.at(at_ms).saturating_add(500) / 1000)
 }
 
+/// Implements `PEXPIRETIME key`.
 pub fn pexpiretime(context: &mut Context<'_>) -> Result<(), WireError> {
     let unix = &context.keyspace.unix;
     expiry_of(context, |at_ms| unix.at(at_ms))
 }
 
-/// Answers a key's expiry as `show` says; -1 when there is none, -2 when there is no key.
+/// Replies with the key's expiry as converted by `show`, -1 if it has no expiry, or -2 if the key does not exist.
 fn expiry_of(context: &mut Context<'_>, show: impl Fn(u64) -> u64) -> Result<(), WireError> {
     let key = context.arg(1);
     let expiry = context.lock(key).peek(context.database, key, context.now_ms).map(|entry| entry.expires_at_ms());
@@ -181,7 +192,7 @@ fn expiry_of(context: &mut Context<'_>, show: impl Fn(u64) -> u64) -> Result<(),
     Ok(())
 }
 
-/// In a namespace with a maximum TTL a key cannot last for ever: it gets that one.
+/// Implements `PERSIST key`. In a namespace with a maximum TTL, the key gets that TTL instead of becoming permanent.
 pub fn persist(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let longest = context.expiry_within(context.namespace_of(key), None);
@@ -196,6 +207,7 @@ pub fn persist(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]` for this node's keys.
 pub fn scan(context: &mut Context<'_>) -> Result<(), WireError> {
     let cursor = parse_cursor(context.arg(1)).ok_or(WireError::InvalidCursor)?;
     let mut count = SCAN_COUNT_DEFAULT;
@@ -231,7 +243,7 @@ pub fn scan(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// A cursor as clients give it back: decimal digits within `u64`.
+/// Parses a scan cursor, which must be decimal digits that fit in a `u64`.
 pub fn parse_cursor(text: &[u8]) -> Option<u64> {
     if text.is_empty() || !text.iter().all(u8::is_ascii_digit) {
         return None;
@@ -239,8 +251,8 @@ pub fn parse_cursor(text: &[u8]) -> Option<u64> {
     text.iter().try_fold(0u64, |cursor, digit| cursor.checked_mul(10)?.checked_add(u64::from(digit - b'0')))
 }
 
-/// Walks over `count` entries, those in the client's database that are this node's being shown to `visit`; the next cursor,
-/// 0 at the end.
+/// Scans `count` entries, and calls `visit` for those in the selected database that this node serves and the client may
+/// see. Returns the next cursor, or 0 at the end.
 fn walk(context: &Context<'_>, mut cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8], ValueRef<'_>)) -> u64 {
     let mut left = count;
     let shown = context.shown();
@@ -259,7 +271,8 @@ fn walk(context: &Context<'_>, mut cursor: u64, count: usize, visit: &mut dyn Fn
     cursor
 }
 
-/// A key that went and came back during the walk may be seen twice, and is answered once.
+/// Implements `KEYS pattern`. The result is deduplicated, because a key that is deleted and recreated during the scan
+/// may be visited twice.
 pub fn keys(context: &mut Context<'_>) -> Result<(), WireError> {
     let pattern = context.arg(1);
     let mut found = Vec::new();
@@ -276,12 +289,13 @@ pub fn keys(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `RANDOMKEY` for this node's keys.
 pub fn randomkey(context: &mut Context<'_>) -> Result<(), WireError> {
     let draw = |_| context.keyspace.engine.random_key(context.database, context.keyspace.random.draw(), context.now_ms);
     let shown = context.shown();
     let drawn =
         (0..DRAWS_MAX).map_while(draw).find(|key| context.is_mine(context.slot_of(key).number()) && shown.has(key));
-    // Those of a client with limits may be few among many.
+    // A restricted client may see only a few of many keys, so fall back to a scan.
     let drawn =
         drawn.or_else(|| (!shown.is_everything()).then(|| shown_from(context, context.keyspace.random.draw()))?);
     match drawn {
@@ -291,11 +305,11 @@ pub fn randomkey(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// A key that the client is shown, the nearest one behind a random slot.
+/// Scans from a random slot, and returns one of the first keys that the client may see.
 fn shown_from(context: &Context<'_>, seed: u64) -> Option<Vec<u8>> {
     let mut cursor = Engine::cursor_of((seed % u64::from(SLOTS)) as u16);
     let mut found: Vec<Vec<u8>> = Vec::new();
-    // To the end, and once more from the beginning.
+    // Scan to the end, then wrap around to the start.
     for _ in 0..2 {
         loop {
             cursor = walk(context, cursor, VISITS_PER_LOCK, &mut |key, _| found.push(key.to_vec()));
@@ -310,7 +324,7 @@ fn shown_from(context: &Context<'_>, seed: u64) -> Option<Vec<u8>> {
     None
 }
 
-/// Deletes what the client is shown of its database, key by key.
+/// Deletes, one by one, all keys of the selected database that the client may see.
 pub fn clear_shown(context: &Context<'_>) -> Result<(), WireError> {
     let mut cursor = 0;
     let mut found: Vec<Vec<u8>> = Vec::new();
@@ -327,26 +341,29 @@ pub fn clear_shown(context: &Context<'_>) -> Result<(), WireError> {
     }
 }
 
-/// How many keys of its database the client is shown.
+/// Counts the keys of the selected database that the client may see.
 pub fn count_shown(context: &Context<'_>) -> u64 {
     let mut count = 0;
     walk(context, 0, usize::MAX, &mut |_, _| count += 1);
     count
 }
 
+/// Implements `RENAME key newkey`.
 pub fn rename(context: &mut Context<'_>) -> Result<(), WireError> {
     rename_to(context, true)?;
     context.reply.ok();
     Ok(())
 }
 
+/// Implements `RENAMENX key newkey`.
 pub fn renamenx(context: &mut Context<'_>) -> Result<(), WireError> {
     let is_renamed = rename_to(context, false)?;
     context.reply.integer(i64::from(is_renamed));
     Ok(())
 }
 
-/// Moves value and expiry to another key; whether it did. The source goes first, so that a large value needs no room twice.
+/// Moves the value, expiry and tags to the target key, and returns whether it did. A large collection is moved rather
+/// than copied, so its memory is not needed twice.
 fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     let (source, target) = (context.arg(1), context.arg(2));
     let is_there = |guard: &mut Guard<'_>, key: &[u8]| guard.peek(context.database, key, context.now_ms).is_some();
@@ -360,7 +377,7 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     if context.slot_of(source) != context.slot_of(target) {
         return rename_between_slots(context, replaces, namespace);
     }
-    // What a large collection takes moves along with it.
+    // A large collection keeps its allocation, so reserve only the bytes stored beside the key.
     let bytes_of = |value: ValueRef<'_>| value.beside_key().len();
     let visited = context.lock(source).peek(context.database, source, context.now_ms).map(|e| bytes_of(e.value()));
     let mut guard = context.reserve_and_lock(target, namespace, visited.unwrap_or(0))?;
@@ -374,7 +391,7 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     let (value, expires_at_ms) = read_value(context, &mut guard, source)?;
     let tags = guard.tags(context.database, source, context.now_ms);
     guard.tag_as(Tags::of_entry(&tags));
-    // Written before the old name goes, so that a refusal loses nothing.
+    // Write the target before deleting the source, so that a rejected write loses nothing.
     let expires_at_ms = context.expiry_within(namespace, expires_at_ms);
     let set = guard.set(context.database, target, (&value).into(), expires_at_ms, namespace, context.now_ms);
     set.map_err(refused)?;
@@ -383,7 +400,7 @@ fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     Ok(true)
 }
 
-/// The collection itself gets another name, and is not copied.
+/// Renames a large collection within one slot, without copying it.
 fn rename_large(context: &Context<'_>, guard: &mut Guard<'_>, namespace: NamespaceId) -> Result<bool, WireError> {
     let (source, target) = (context.arg(1), context.arg(2));
     let (from, to) = ((context.database, source), (context.database, target));
@@ -395,14 +412,14 @@ fn rename_large(context: &Context<'_>, guard: &mut Guard<'_>, namespace: Namespa
     Ok(true)
 }
 
-/// To Redis the target is a new key, whatever had its name before.
+/// Emits the events of a rename. As in Redis, the target counts as a new key even if it already existed.
 fn renamed(context: &Context<'_>, source: &[u8], target: &[u8]) {
     context.notify(EventClass::NEW, "new", target);
     context.notify(EventClass::GENERIC, "rename_from", source);
     context.notify(EventClass::GENERIC, "rename_to", target);
 }
 
-/// Under one lock after the other. The value goes back if there is no room for it under the new name.
+/// Renames a key across slots, holding one lock at a time. Restores the source if the target cannot be written.
 fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: NamespaceId) -> Result<bool, WireError> {
     let (source, target) = (context.arg(1), context.arg(2));
     if !replaces && context.lock(target).peek(context.database, target, context.now_ms).is_some() {
@@ -435,12 +452,13 @@ fn rename_between_slots(context: &Context<'_>, replaces: bool, namespace: Namesp
     }
 }
 
-/// A copy of a key's value, and its expiry.
+/// Returns a clone of the value of `key`, and its expiry.
 fn read_value(context: &Context<'_>, guard: &mut Guard<'_>, key: &[u8]) -> Result<(Value, Option<u64>), WireError> {
     let entry = guard.peek(context.database, key, context.now_ms).ok_or(WireError::NoSuchKey)?;
     Ok((entry.value().to_owned(), entry.expires_at_ms()))
 }
 
+/// Implements `COPY source destination [DB database] [REPLACE]`.
 pub fn copy(context: &mut Context<'_>) -> Result<(), WireError> {
     let (source, target) = (context.arg(1), context.arg(2));
     let (mut database, mut replaces) = (context.database, false);
@@ -498,7 +516,8 @@ fn put_copy(
     Ok(true)
 }
 
-/// A key of a pinned database is elsewhere than one of the same name that is not.
+/// Checks that this node serves `target` in `database`. In a pinned database, a key name maps to a different slot than
+/// in other databases.
 fn check_other_database(context: &Context<'_>, database: u16, target: &[u8]) -> Result<(), WireError> {
     let is_pinned = (context.database | database) & PINNED != 0;
     match is_pinned && database != context.database && !context.is_mine(slot_in(database, target).number()) {
@@ -507,7 +526,7 @@ fn check_other_database(context: &Context<'_>, database: u16, target: &[u8]) -> 
     }
 }
 
-/// MOVE: to another database, where the key must not be yet.
+/// Implements `MOVE key db`. Does nothing if the key already exists in the target database.
 pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     if context.is_cluster_port {
@@ -531,7 +550,7 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut guard = context.reserve_and_lock(key, namespace, bytes)?;
     let is_free = guard.peek(database, key, context.now_ms).is_none();
     let found = guard.peek(context.database, key, context.now_ms).filter(|_| is_free);
-    // What a large collection takes moves along with it, and is not copied.
+    // Only small values are cloned. A large collection is moved with its allocation.
     let small = |value: ValueRef<'_>| (value.stamp().is_none()).then(|| value.to_owned());
     let Some((small, expires_at_ms)) = found.map(|entry| (small(entry.value()), entry.expires_at_ms())) else {
         context.reply.integer(0);
@@ -547,7 +566,7 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     } else {
         let (from, to) = ((context.database, key), (database, key));
         if !guard.move_large(from, to, expiry, namespace, context.now_ms).map_err(refused)? {
-            // Making room took it.
+            // The key was evicted to free memory.
             context.reply.integer(0);
             return Ok(());
         }
@@ -563,7 +582,8 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// As Redis, but of a string with an expiry it is not known whether it was changed in parts.
+/// Implements `OBJECT ENCODING key`. Unlike Redis, dcache does not track in-place modification of strings that have an
+/// expiry, so it may not report them as `raw`.
 pub fn object_encoding(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(2);
     match context.lock(key).peek(context.database, key, context.now_ms) {
@@ -574,7 +594,7 @@ pub fn object_encoding(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// How Redis calls the way in which a value is kept.
+/// Returns Redis's name for the encoding of `value`.
 pub fn encoding_of(value: ValueRef<'_>) -> Result<&'static str, WireError> {
     if let Some(encoding) = value.encoding() {
         return Ok(encoding);
@@ -586,16 +606,16 @@ pub fn encoding_of(value: ValueRef<'_>) -> Result<&'static str, WireError> {
     })
 }
 
-/// Where Redis begins and ends to count uses.
+/// The initial and maximum values of Redis's LFU counter.
 const FREQUENCY_FIRST: u64 = 5;
 const FREQUENCY_MAX: u64 = 255;
 
-/// What the engine counts for such a frequency.
+/// Converts a Redis LFU counter to the engine's access count.
 pub(super) fn uses_of_frequency(frequency: u64) -> u8 {
     (frequency.min(FREQUENCY_MAX) + 1).saturating_sub(FREQUENCY_FIRST) as u8
 }
 
-/// Only where the key's namespace evicts by frequency, as in Redis.
+/// Implements `OBJECT FREQ key`. As in Redis, it fails unless the key's namespace uses LFU eviction.
 pub fn object_freq(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(2);
     let is_lfu = context.namespace(context.namespace_of(key)).eviction == Eviction::Lfu;
@@ -610,7 +630,7 @@ pub fn object_freq(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Not where the key's namespace evicts by frequency, as in Redis.
+/// Implements `OBJECT IDLETIME key`. As in Redis, it fails if the key's namespace uses LFU eviction.
 pub fn object_idletime(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(2);
     let is_lfu = context.namespace(context.namespace_of(key)).eviction == Eviction::Lfu;
@@ -627,7 +647,7 @@ const NOT_LFU: &str = "An LFU maxmemory policy is not selected, access frequency
 const LFU: &str = "An LFU maxmemory policy is selected, idle time not tracked. Please note that when switching between \
                    policies at runtime LRU and LFU data will take some time to adjust.";
 
-/// A value has one owner: its key.
+/// Implements `OBJECT REFCOUNT key`. The count is always 1, because values are never shared.
 pub fn object_refcount(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(2);
     match context.lock(key).peek(context.database, key, context.now_ms) {
@@ -637,6 +657,7 @@ pub fn object_refcount(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `OBJECT HELP`.
 pub fn object_help(context: &mut Context<'_>) -> Result<(), WireError> {
     super::help::of(
         &mut context.reply,
@@ -651,7 +672,7 @@ pub fn object_help(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// MIGRATE: moving data between nodes is the operator's.
+/// Rejects `MIGRATE`. Operators move data between nodes with the `dcache cluster` commands.
 pub fn migrate(_: &mut Context<'_>) -> Result<(), WireError> {
     Err(WireError::UseVerb { what: "MIGRATE".into(), verb: "dcache cluster status -o wide" })
 }

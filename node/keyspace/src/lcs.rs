@@ -1,13 +1,14 @@
-//! LCS: the longest common subsequence of two strings. Left out: everything else about strings.
+//! The `LCS` command, which finds the longest common subsequence of two strings.
 
 use super::collection::{SlotLock, error, is};
 use crate::Context;
 use crate::number::parse_integer;
 use dcache_protocol::error::WireError;
 
-/// Lengths of common subsequences that are looked at, at most: time and memory go with the product of both lengths.
+/// Maximum size of the dynamic programming table. Time and memory grow with the product of the two string lengths.
 const CELLS_MAX: usize = 32 << 20;
 
+/// Implements `LCS key1 key2 [LEN] [IDX] [MINMATCHLEN length] [WITHMATCHLEN]`.
 pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
     let (mut wants_length, mut wants_places, mut has_lengths, mut least) = (false, false, false, 0);
     let mut args = context.args.iter().skip(3);
@@ -59,7 +60,7 @@ pub fn lcs(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let (mut common, mut matches) = (Vec::new(), Vec::new());
     let (mut i, mut j) = (a.len(), b.len());
-    // Where the present run begins in both, and its length.
+    // The current match: its start in `a`, its start in `b`, and its length.
     let mut run: Option<(usize, usize, usize)> = None;
     while i > 0 && j > 0 {
         if a[i - 1] == b[j - 1] {

@@ -1,11 +1,11 @@
-//! LEASE: a read that says how old a value is, and whose turn it is to make a new one.
+//! The `LEASE` command: a read that reports a value's freshness and elects one client to recompute it.
 //!
 //! ```text
-//! LEASE GET k ─► value, stale, token ─► the client makes a new value ─► SET k value LEASE token
-//!           └──► value, stale, 0: somebody else does. With WAIT the client hears of it, as from BLPOP
+//! LEASE GET k ─► value, stale, token ─► the client recomputes the value ─► SET k value LEASE token
+//!     └──► value, stale, 0: another client holds the lease. With WAIT, block for its write, like BLPOP
 //! ```
 //!
-//! Who has which lease is known by the engine ([`Guard::lease`](dcache_engine::Guard::lease)).
+//! The engine tracks the leases (see [`Guard::lease`](dcache_engine::Guard::lease)).
 
 use crate::collection::{error, is};
 use crate::number::parse_integer;
@@ -14,7 +14,10 @@ use dcache_engine::{Freshness, Kind};
 use dcache_protocol::error::WireError;
 use std::time::Duration;
 
-/// `LEASE GET key [WAIT milliseconds]`: value, its freshness, token or 0, and for how many milliseconds that holds, -1 for ever.
+/// Implements `LEASE GET key [WAIT milliseconds]`.
+///
+/// Replies with the value, its freshness, a lease token or 0, and the milliseconds until the freshness or the lease
+/// runs out (-1 for never).
 pub fn get(context: &mut Context<'_>) -> Result<(), WireError> {
     let wait = match context.args.len() {
         3 => None,
@@ -45,7 +48,7 @@ pub fn get(context: &mut Context<'_>) -> Result<(), WireError> {
     let is_of_use = leased.freshness != Freshness::Fresh && leased.token.is_none();
     drop(guard);
     if let (true, Some(wait_ms @ 1..), Some(left_ms)) = (is_of_use, wait, left_ms) {
-        // When the lease is over, it may be this client's turn.
+        // Wake up when the lease expires at the latest, because this client may then acquire it.
         let until = (context.keyspace.monotonic)() + Duration::from_millis(wait_ms.min(left_ms));
         context.wait_for(Kind::String, &[key], Some(until));
     }

@@ -1,19 +1,19 @@
-//! What Redis's commands do to the keys of one node.
+//! Implementations of the Redis commands that operate on the keys of one node.
 //!
-//! A command is a function of a [`Context`]: it locks its key's slot in the engine, looks or changes, tells by an event what it did, and
-//! writes its reply. One file a type of value:
+//! A command is a function that takes a [`Context`]. It locks its key's slot in the engine, reads or modifies the
+//! value, emits a keyspace event and writes its reply. There is one module per data type:
 //!
 //! ```text
-//! string · bitmap · hyperloglog · lcs      values that are strings
-//! hash · list · set · sorted_set · geo     collections; what they share is in collection
-//! stream                                   streams and their groups
-//! key · sort · dump · blocking             any value: names and expiry; SORT; DUMP and RESTORE; BLPOP and its like
-//! tag                                      any value: names by which many are invalidated together
-//! lease                                    whose turn it is to make a value anew
+//! string · bitmap · hyperloglog · lcs      string values
+//! hash · list · set · sorted_set · geo     collections, with shared helpers in collection
+//! stream                                   streams and consumer groups
+//! key · sort · dump · blocking             generic commands; SORT; DUMP and RESTORE; BLPOP and similar
+//! tag                                      tags, which invalidate many keys at once
+//! lease                                    leases, which elect one client to recompute a value
 //! ```
 //!
-//! Left out: which commands there are, who may run them and where, and whatever is about clients, scripts or other nodes. All that is in
-//! the crate above, `core`, which gives each command its context.
+//! The command table, access control, routing, clients, scripts and clustering are in the `core` crate, which builds
+//! the context of each command.
 
 pub mod bitmap;
 pub mod blocking;
@@ -57,29 +57,35 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
-/// What a node has one of for all commands on keys. What the cluster agrees on comes with each [`Context`].
+/// The node-wide state shared by all key commands. Committed cluster configuration is passed in each [`Context`]
+/// instead.
 #[derive(Debug)]
 pub struct Keyspace {
+    /// The storage engine.
     pub engine: Engine,
-    /// Shared with the engine's journal, which notes what expired and what was evicted.
+    /// The keyspace event queue. Shared with the engine's journal, which reports expirations and evictions.
     pub events: Arc<Events>,
+    /// Modification counters for `WATCH`.
     pub changes: Changes,
+    /// The random number generator for commands such as `SPOP`, and for TTL jitter.
     pub random: SplitMix,
-    /// Shared with whatever follows the clocks.
+    /// The offset between Unix time and entry time. Shared with the code that monitors the clocks.
     pub unix: Arc<UnixTime>,
-    /// Reads the monotonic clock, by which clients wait.
+    /// A function that reads the monotonic clock, which is used for the deadlines of blocked clients.
     pub monotonic: fn() -> Duration,
 }
 
-/// Numbers that follow from a seed and from how many were drawn before (splitmix64).
+/// A deterministic, thread-safe pseudorandom number generator (splitmix64).
 #[derive(Debug)]
 pub struct SplitMix(AtomicU64);
 
 impl SplitMix {
+    /// Creates a generator from `seed`.
     pub fn new(seed: u64) -> SplitMix {
         SplitMix(AtomicU64::new(seed))
     }
 
+    /// Returns the next pseudorandom number.
     pub fn draw(&self) -> u64 {
         let mut z = self.0.fetch_add(0x9E37_79B9_7F4A_7C15, Relaxed).wrapping_add(0x9E37_79B9_7F4A_7C15);
         z = (z ^ (z >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -88,46 +94,52 @@ impl SplitMix {
     }
 }
 
-/// How far Unix time, which users name and are told, is ahead of entry time, by which entries live. Both are milliseconds since 1970,
-/// but entry time never jumps.
+/// The offset of Unix time, which clients use, from entry time, which the engine uses for expiry.
+///
+/// Both count milliseconds since 1970, but entry time never jumps.
 #[derive(Debug, Default)]
 pub struct UnixTime(AtomicI64);
 
 impl UnixTime {
+    /// Returns Unix time minus entry time, in milliseconds.
     pub fn ahead_ms(&self) -> i64 {
         self.0.load(Relaxed)
     }
 
+    /// Sets the offset to `ahead_ms`, which is Unix time minus entry time.
     pub fn set_ahead_ms(&self, ahead_ms: i64) {
         self.0.store(ahead_ms, Relaxed);
     }
 
-    /// Entry time moves by this much, and Unix time stays what it is.
+    /// Compensates for a shift of entry time by `moved_ms`, so that Unix time is unaffected.
     pub fn stay(&self, moved_ms: i64) {
         self.0.fetch_sub(moved_ms, Relaxed);
     }
 
-    /// The Unix time of an entry's moment; never before 1970.
+    /// Converts an entry time to Unix time, saturating at 0.
     pub fn at(&self, entry_ms: u64) -> u64 {
         entry_ms.saturating_add_signed(self.ahead_ms())
     }
 
-    /// The entry time of the Unix moment 0: what is to be added to a moment that a user names.
+    /// Returns the entry time of the Unix epoch. Add it to a client's Unix timestamp to get entry time.
     pub fn epoch_ms(&self) -> i64 {
         -self.ahead_ms()
     }
 }
 
-/// Where a key is: computed once a request, for routing, prefetching and the command itself.
+/// The slot and hash of a key. Computed once per request, and used for routing, prefetching and the command itself.
 #[derive(Clone, Copy, Debug)]
 pub struct KeyPlace {
+    /// The key's slot.
     pub slot: Slot,
+    /// The key's hash in the engine.
     pub hash: u64,
-    /// The one that `hash` is for.
+    /// The database that `hash` was computed for.
     pub database: u16,
 }
 
 impl KeyPlace {
+    /// Computes the slot and hash of `key` in `database`.
     #[inline]
     pub fn new(engine: &Engine, database: u16, key: &[u8]) -> KeyPlace {
         KeyPlace { slot: slot_in(database, key), hash: engine.hash(database, key), database }

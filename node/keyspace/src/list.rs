@@ -1,4 +1,4 @@
-//! Commands on lists. Left out: the blocking ones (`blocking.rs`), which are these asked again when something was pushed.
+//! List commands. The blocking variants in `blocking.rs` retry these operations after a push.
 
 use super::collection::{EventNames, KeyChange, bytes_needed, error, is, when};
 use super::sorted_set::{counted_keys, pop_count, positive};
@@ -12,7 +12,8 @@ pub(super) fn list_of(edit: &Edit) -> ListRef<'_> {
     edit.value().as_list().expect("an edit of a list has one")
 }
 
-/// The indexes from `first` to `last`, both counted from the end when negative.
+/// Converts the inclusive indexes `first` and `last` to a range within `count` items. Negative indexes count from the
+/// end.
 pub(super) fn range_of(first: i64, last: i64, count: usize) -> Range<usize> {
     let length = count as i64;
     let from_end = |index: i64| if index < 0 { index.saturating_add(length).max(0) } else { index };
@@ -21,13 +22,13 @@ pub(super) fn range_of(first: i64, last: i64, count: usize) -> Range<usize> {
     if last_is_before || first > last || first >= length { 0..0 } else { first as usize..last as usize + 1 }
 }
 
-/// The index that a number names, if there is an item.
+/// Resolves a possibly negative index within `count` items. Returns `None` if it is out of range.
 fn index_of(number: i64, count: usize) -> Option<usize> {
     let index = if number < 0 { number.checked_add(count as i64)? } else { number };
     usize::try_from(index).ok().filter(|index| *index < count)
 }
 
-/// An end of a list.
+/// The head or the tail of a list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum ListEnd {
     Left,
@@ -58,7 +59,7 @@ impl ListEnd {
         if self == ListEnd::Left { &["lpop"] } else { &["rpop"] }
     }
 
-    /// Takes items out at this end, the outermost first.
+    /// Pops up to `count` items from this end, and returns them in pop order.
     pub fn pop(self, list: &mut Edit, count: usize) -> Vec<Vec<u8>> {
         let all = list_of(list).len();
         let count = count.min(all);
@@ -85,18 +86,22 @@ fn push(context: &mut Context<'_>, end: ListEnd, if_there: bool) -> Result<(), W
     Ok(())
 }
 
+/// Implements `LPUSH key element [element ...]`.
 pub fn lpush(context: &mut Context<'_>) -> Result<(), WireError> {
     push(context, ListEnd::Left, false)
 }
 
+/// Implements `RPUSH key element [element ...]`.
 pub fn rpush(context: &mut Context<'_>) -> Result<(), WireError> {
     push(context, ListEnd::Right, false)
 }
 
+/// Implements `LPUSHX`, which is `LPUSH` for an existing list only.
 pub fn lpushx(context: &mut Context<'_>) -> Result<(), WireError> {
     push(context, ListEnd::Left, true)
 }
 
+/// Implements `RPUSHX`, which is `RPUSH` for an existing list only.
 pub fn rpushx(context: &mut Context<'_>) -> Result<(), WireError> {
     push(context, ListEnd::Right, true)
 }
@@ -126,14 +131,17 @@ fn pop(context: &mut Context<'_>, end: ListEnd) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `LPOP key [count]`.
 pub fn lpop(context: &mut Context<'_>) -> Result<(), WireError> {
     pop(context, ListEnd::Left)
 }
 
+/// Implements `RPOP key [count]`.
 pub fn rpop(context: &mut Context<'_>) -> Result<(), WireError> {
     pop(context, ListEnd::Right)
 }
 
+/// Implements `LLEN key`.
 pub fn llen(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -142,6 +150,7 @@ pub fn llen(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `LRANGE key start stop`.
 pub fn lrange(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let first = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
@@ -160,6 +169,7 @@ pub fn lrange(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `LINDEX key index`.
 pub fn lindex(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -175,6 +185,7 @@ pub fn lindex(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `LSET key index element`.
 pub fn lset(context: &mut Context<'_>) -> Result<(), WireError> {
     let item = context.arg(3);
     let number = context.arg(2);
@@ -198,6 +209,7 @@ pub fn lset(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `LINSERT key BEFORE|AFTER pivot element`.
 pub fn linsert(context: &mut Context<'_>) -> Result<(), WireError> {
     let (place, pivot, item) = (context.arg(2), context.arg(3), context.arg(4));
     let behind = match place {
@@ -228,6 +240,7 @@ pub fn linsert(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `LREM key count element`.
 pub fn lrem(context: &mut Context<'_>) -> Result<(), WireError> {
     let item = context.arg(3);
     let count = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
@@ -268,6 +281,7 @@ pub fn lrem(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `LTRIM key start stop`.
 pub fn ltrim(context: &mut Context<'_>) -> Result<(), WireError> {
     let first = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let last = parse_integer(context.arg(3)).ok_or(WireError::NotInteger)?;
@@ -287,6 +301,7 @@ pub fn ltrim(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `LPOS key element [RANK rank] [COUNT count] [MAXLEN length]`.
 pub fn lpos(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, item) = (context.arg(1), context.arg(2));
     let (mut rank, mut count, mut compared_max) = (1i64, None, 0);
@@ -361,17 +376,20 @@ pub fn lpos(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `LMOVE source destination LEFT|RIGHT LEFT|RIGHT`.
 pub fn lmove(context: &mut Context<'_>) -> Result<(), WireError> {
     let (from, to) = (ListEnd::parse(context.arg(3))?, ListEnd::parse(context.arg(4))?);
     move_item(context, from, to).map(|_| ())
 }
 
+/// Implements `RPOPLPUSH source destination`.
 pub fn rpoplpush(context: &mut Context<'_>) -> Result<(), WireError> {
     move_item(context, ListEnd::Right, ListEnd::Left).map(|_| ())
 }
 
-/// Takes an item from one list to another. With both in one slot under one lock; otherwise it goes back if it cannot arrive. Answers
-/// whether there was one.
+/// Moves one item between lists and writes the reply. Returns whether the source had an item.
+///
+/// The move is atomic only if both keys are in the same slot. If the push fails, the item is returned to the source.
 pub(super) fn move_item(context: &mut Context<'_>, from: ListEnd, to: ListEnd) -> Result<bool, WireError> {
     let (source, target) = (context.arg(1), context.arg(2));
     let namespace = context.namespace_of(target);
@@ -465,11 +483,13 @@ fn write_reply(context: &mut Context<'_>, item: Option<Vec<u8>>) -> bool {
     item.is_some()
 }
 
+/// Implements `LMPOP numkeys key [key ...] LEFT|RIGHT [COUNT count]`.
 pub fn lmpop(context: &mut Context<'_>) -> Result<(), WireError> {
     pop_first(context, 1).map(|_| ())
 }
 
-/// `numkeys key [key ...] LEFT|RIGHT [COUNT count]` from an argument on. Answers the keys if none of them has anything.
+/// Parses `numkeys key [key ...] LEFT|RIGHT [COUNT count]` at index `at`, and pops from the first non-empty list.
+/// Returns the keys if all lists are empty.
 pub(super) fn pop_first<'a>(context: &mut Context<'a>, at: usize) -> Result<Option<Vec<&'a [u8]>>, WireError> {
     let (keys, rest) = counted_keys(context.args, at)?;
     let end = ListEnd::parse(rest.get(0).unwrap_or_default())?;

@@ -1,31 +1,31 @@
-//! Which namespace a key is in, and what the operator said about it.
+//! Maps keys to namespaces, and namespaces to their settings.
 //!
 //! ```text
-//! key ──► prefixes, sorted: the greatest one ≤ key, or the longest of its own prefixes ──► namespace id
-//!     └─► none: the namespace of its database, or the default
+//! key ──► sorted prefixes: find the greatest one ≤ key, then follow `shorter` to a match ──► namespace ID
+//!  └─► no match: the namespace of the key's database, or the default namespace
 //! ```
 //!
-//! Left out: how a namespace gets its id in the engine, which is the node's business.
+//! The node assigns the engine's namespace IDs and passes them in.
 
 use dcache_engine::NamespaceId;
 use dcache_protocol::namespace::{self, DATABASES, PINNED, Placement};
 use dcache_protocol::{Match, NamespaceSpec};
 use std::collections::BTreeMap;
 
-/// The namespaces that the cluster agreed on. Replaced as a whole when that changes.
+/// A lookup table of the committed namespaces. It is replaced as a whole when they change.
 #[derive(Clone, Debug)]
 pub struct Namespaces {
-    /// By id.
+    /// Namespace settings, indexed by ID.
     specs: Vec<Option<NamespaceSpec>>,
     default: NamespaceSpec,
     prefixes: Vec<NamespacePrefix>,
     databases: [NamespaceId; DATABASES as usize],
-    /// A bit of each pinned database.
+    /// A bit mask of the pinned databases.
     pinned: u16,
     has_fills: bool,
 }
 
-/// A namespace's prefix; sorted, each with the place of the longest other one that it begins with.
+/// An entry in the sorted prefix table. `shorter` is the index of the longest other prefix that this one starts with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct NamespacePrefix {
     bytes: Box<[u8]>,
@@ -34,7 +34,7 @@ struct NamespacePrefix {
 }
 
 impl Namespaces {
-    /// By their names: what the operator said about each, and the ids they have in this node's engine.
+    /// Builds the table from the `committed` settings and this node's engine `ids`, both keyed by namespace name.
     pub fn new(committed: &BTreeMap<String, NamespaceSpec>, ids: &BTreeMap<String, NamespaceId>) -> Namespaces {
         let default = committed.get(namespace::DEFAULT);
         let mut namespaces = Namespaces {
@@ -69,7 +69,7 @@ impl Namespaces {
         namespaces
     }
 
-    /// The namespace of a key of a numbered database.
+    /// Returns the namespace of `key` in `database`.
     #[inline]
     pub fn of(&self, database: u16, key: &[u8]) -> NamespaceId {
         match self.longest(key) {
@@ -78,36 +78,39 @@ impl Namespaces {
         }
     }
 
-    /// What the operator said about a namespace. An id that is not in use any more has the default's.
+    /// Returns the settings of a namespace, or those of the default namespace if `id` is no longer in use.
     pub fn spec(&self, id: NamespaceId) -> &NamespaceSpec {
         let used = self.specs.get(usize::from(id.0)).and_then(Option::as_ref);
         used.unwrap_or(&self.default)
     }
 
-    /// Whether any namespace guards against values that are older than an invalidation.
+    /// Returns whether any namespace has a fill guard or a source lag window.
     #[inline]
     pub fn has_fills(&self) -> bool {
         self.has_fills
     }
 
-    /// Every namespace with its id, the default first.
+    /// Returns every namespace with its ID, starting with the default namespace.
     pub fn iter(&self) -> impl Iterator<Item = (NamespaceId, &NamespaceSpec)> {
         (0..=u8::MAX).zip(&self.specs).filter_map(|(id, spec)| Some((NamespaceId(id), spec.as_ref()?)))
     }
 
-    /// What a numbered database is called inside: keys of one that is pinned are others than before. Other numbers stay.
+    /// Converts a client's database number to the internal one. A pinned database gets the `PINNED` bit, which
+    /// separates its keys from those written before it was pinned.
     #[inline]
     pub fn database(&self, number: u16) -> u16 {
         if number == 0 || self.pinned >> (number % DATABASES) & 1 == 0 { number } else { number | PINNED }
     }
 
-    /// Whether every key is in the same namespace under `other`.
+    /// Returns whether `other` maps every key to the same namespace.
     pub fn classify_as(&self, other: &Namespaces) -> bool {
         self.prefixes == other.prefixes && self.databases == other.databases
     }
 
-    /// Place of the longest prefix that `key` begins with. It sorts at or before `key`, and whatever sorts between the two
-    /// begins with it too: so it is the greatest one not above `key`, or reached from there over `shorter`.
+    /// Returns the index of the longest prefix that `key` starts with.
+    ///
+    /// That prefix sorts at or before `key`, and every prefix that sorts between the two also starts with it. It is
+    /// therefore either the greatest prefix not above `key`, or reachable from that one through `shorter`.
     #[inline]
     fn longest(&self, key: &[u8]) -> Option<u16> {
         if self.prefixes.is_empty() { None } else { self.longest_of_some(key) }

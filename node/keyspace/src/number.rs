@@ -1,39 +1,50 @@
-//! Numbers as Redis reads and writes them in values: strict 64-bit integers (the protocol's), and INCRBYFLOAT's arithmetic.
+//! Redis-compatible numbers in values: strict 64-bit integers, and the arithmetic of `INCRBYFLOAT`.
 //!
-//! Redis adds floats as `long double`, which on x86 has 64 bits of mantissa, and prints 17 decimals; with `f64` the results
-//! would differ in the last digits. [`Extended`] is that format in software: exact where it parses and prints, rounded to
-//! nearest-even where it adds. Values so small that no decimal shows them (below 2^-16382) keep more precision than there.
-//! What a client sends is bounded: a text of [`TEXT_BYTES_MAX`] or more is no number, so all work here is.
+//! Redis adds floats as `long double`, which has a 64-bit mantissa on x86, and prints 17 decimals. With `f64`, the last
+//! digits would differ. [`Extended`] implements that format in software: parsing and printing use exact arithmetic, and
+//! addition rounds to nearest, ties to even. Values below 2^-16382 keep more precision than on x86, but are too small
+//! to affect the printed decimals.
+//!
+//! Input of [`TEXT_BYTES_MAX`] bytes or more is rejected, which bounds all work in this module.
 
 use std::cmp::Ordering;
 
 pub use dcache_protocol::resp::parse::parse_integer;
 
-/// A number's text is shorter than this, as in Redis (`MAX_LONG_DOUBLE_CHARS`).
+/// Exclusive limit on the length of a number's text, as in Redis (`MAX_LONG_DOUBLE_CHARS`).
 pub const TEXT_BYTES_MAX: usize = 5 * 1024;
 
-/// No [`Extended`] prints longer: 4933 digits of the largest and a sign.
+/// Maximum printed length of an [`Extended`]: the 4933 digits of the largest value, plus a sign.
 pub const PRINTED_BYTES_MAX: usize = 4934;
 
-/// A float with 64 bits of mantissa: `mantissa × 2^exponent`, negated if `negative`; the top bit of a mantissa that is not
-/// 0 is set. Infinity stands for whatever is out of range.
+/// A floating-point number with a 64-bit mantissa, like x86's `long double`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extended {
-    Finite { negative: bool, mantissa: u64, exponent: i32 },
+    /// The value `mantissa × 2^exponent`, negated if `negative`.
+    Finite {
+        /// Whether the value is negative.
+        negative: bool,
+        /// The normalized mantissa. Its top bit is set unless it is 0.
+        mantissa: u64,
+        /// The binary exponent of the mantissa's lowest bit.
+        exponent: i32,
+    },
+    /// Infinity of either sign, or any value that is out of range.
     Infinite,
 }
 
-/// Exponents of the largest finite value, and below the smallest that is not 0, counted at the mantissa's top bit.
+/// The range of binary exponents, measured at the mantissa's top bit. Larger values overflow and smaller ones
+/// underflow.
 const EXPONENT_MAX: i32 = 16383;
 const EXPONENT_MIN: i32 = -16446;
 
-/// Decimals that are printed.
+/// Number of decimal places printed.
 const DECIMALS: u32 = 17;
 
 impl Extended {
     const ZERO: Extended = Extended::Finite { negative: false, mantissa: 0, exponent: 0 };
 
-    /// What C's `strtold` makes of the whole text; none for anything else, NaN, or what is too large or small to tell.
+    /// Parses all of `text` like C's `strtold`. Returns `None` for invalid syntax, NaN, overflow or underflow.
     pub fn parse(text: &[u8]) -> Option<Extended> {
         if text.len() >= TEXT_BYTES_MAX {
             return None;
@@ -60,7 +71,8 @@ impl Extended {
             }
             power(mantissa, 2, exponent)
         } else {
-            // Beyond these the value is out of range whatever its digits are; within them the powers stay small.
+            // Beyond these limits the value is out of range regardless of its digits. They also keep the powers of ten
+            // small.
             if digits + exponent > 4940 || digits + exponent < -4960 {
                 return None;
             }
@@ -69,11 +81,11 @@ impl Extended {
         divide(negative, numerator, denominator).filter(|value| *value != Extended::Infinite)
     }
 
-    /// The nearest number of 64 bits.
+    /// Converts to the nearest `f64`.
     pub fn to_f64(self) -> f64 {
         match self {
             Extended::Finite { negative, mantissa, exponent } => {
-                // In two steps: 2^exponent alone may be out of range where the product is not.
+                // Scale in two steps, because 2^exponent may be out of range even if the product is not.
                 let size = mantissa as f64 * 2f64.powi(exponent / 2) * 2f64.powi(exponent - exponent / 2);
                 if negative { -size } else { size }
             }
@@ -81,7 +93,7 @@ impl Extended {
         }
     }
 
-    /// The sum rounded to nearest-even.
+    /// Returns the sum, rounded to nearest with ties to even.
     pub fn plus(self, other: Extended) -> Extended {
         let (Extended::Finite { .. }, Extended::Finite { .. }) = (self, other) else { return Extended::Infinite };
         let (large, small) = if self.magnitude() >= other.magnitude() { (self, other) } else { (other, self) };
@@ -95,7 +107,8 @@ impl Extended {
         if small == 0 {
             return Extended::Finite { negative, mantissa: large, exponent };
         }
-        // 63 bits below the mantissa and one for a carry above. What falls off the end only has to be seen, not kept.
+        // Keep 63 guard bits below the mantissa and one carry bit above it. Bits that are shifted out only set a sticky
+        // bit.
         let large = u128::from(large) << 63;
         let small = u128::from(small) << 63;
         let distance = exponent.abs_diff(small_exponent);
@@ -106,11 +119,12 @@ impl Extended {
         rounded(negative, sum, exponent - 63, false)
     }
 
+    /// Returns whether the value is infinite or out of range.
     pub fn is_infinite(self) -> bool {
         self == Extended::Infinite
     }
 
-    /// In order of size, sign aside.
+    /// Returns a key that orders values by absolute value.
     fn magnitude(self) -> (bool, i32, u64) {
         match self {
             Extended::Finite { mantissa: 0, .. } => (false, i32::MIN, 0),
@@ -119,7 +133,7 @@ impl Extended {
         }
     }
 
-    /// Up to 17 decimals, without zeros at the end; never an exponent. `inf` for what is out of range.
+    /// Formats the value with up to 17 decimals, without trailing zeros or an exponent. Infinity is printed as `inf`.
     pub fn to_text(self) -> String {
         let Extended::Finite { negative, mantissa, exponent } = self else { return "inf".into() };
         let text = if exponent >= 0 {
@@ -127,7 +141,7 @@ impl Extended {
             whole.shift_left(exponent.unsigned_abs());
             whole.into_decimal()
         } else {
-            // At most 2^64 × 10^17 < 2^121.
+            // The product is at most 2^64 × 10^17 < 2^121, so it cannot overflow.
             let scaled = u128::from(mantissa) * 10u128.pow(DECIMALS);
             let scaled = shift_right_rounded(scaled, exponent.unsigned_abs(), false);
             let unit = 10u128.pow(DECIMALS);
@@ -140,10 +154,10 @@ impl Extended {
     }
 }
 
-/// The digits of a number: `mantissa × base^exponent` (2^exponent for base 16).
+/// A scanned number with the value `mantissa × 10^exponent`, or `mantissa × 2^exponent` for hexadecimal input.
 struct Scanned {
     mantissa: Natural,
-    /// Digits from the first that is not 0.
+    /// Number of significant digits, excluding leading zeros.
     digits: i64,
     exponent: i64,
 }
@@ -179,7 +193,7 @@ fn scan(text: &[u8], base: u32) -> Option<Scanned> {
     Some(Scanned { mantissa, digits, exponent })
 }
 
-/// A signed run of digits, held at a size that is out of any range.
+/// Parses a signed decimal exponent. Its magnitude saturates at one million, which is out of range for any number.
 fn scan_exponent(text: &[u8]) -> Option<i64> {
     let (negative, digits) = match text {
         [b'-', rest @ ..] => (true, rest),
@@ -193,7 +207,8 @@ fn scan_exponent(text: &[u8]) -> Option<i64> {
     Some(if negative { -size } else { size })
 }
 
-/// `mantissa × base^exponent` as a fraction. `exponent` is within some ten thousands.
+/// Returns `mantissa × base^exponent` as a numerator and a denominator. The caller limits `exponent` to a few tens of
+/// thousands.
 fn power(mut mantissa: Natural, base: u32, exponent: i64) -> (Natural, Natural) {
     let mut denominator = Natural::from(1);
     let scaled = if exponent >= 0 { &mut mantissa } else { &mut denominator };
@@ -205,9 +220,9 @@ fn power(mut mantissa: Natural, base: u32, exponent: i64) -> (Natural, Natural) 
     (mantissa, denominator)
 }
 
-/// The quotient rounded to 64 bits; none when it is too small to tell from 0.
+/// Returns the quotient rounded to a 64-bit mantissa, or `None` if it underflows.
 fn divide(negative: bool, mut numerator: Natural, mut denominator: Natural) -> Option<Extended> {
-    // Shifted so that 1/2 < numerator / denominator < 2: 67 steps of long division then give at least 66 bits.
+    // Normalize so that 1/2 < numerator / denominator < 2. Then 67 steps of long division yield at least 66 bits.
     let shift = numerator.bits() as i32 - denominator.bits() as i32;
     if shift >= 0 { &mut denominator } else { &mut numerator }.shift_left(shift.unsigned_abs());
     let mut quotient: u128 = 0;
@@ -226,7 +241,8 @@ fn divide(negative: bool, mut numerator: Natural, mut denominator: Natural) -> O
     }
 }
 
-/// `value × 2^exponent`, and a little more if `inexact`, to 64 bits, ties to even.
+/// Rounds `value × 2^exponent` to a 64-bit mantissa, with ties to even. `inexact` means that the true value is slightly
+/// larger than `value`.
 fn rounded(negative: bool, value: u128, exponent: i32, inexact: bool) -> Extended {
     if value == 0 {
         return Extended::ZERO;
@@ -246,10 +262,11 @@ fn rounded(negative: bool, value: u128, exponent: i32, inexact: bool) -> Extende
     if exponent + 63 > EXPONENT_MAX { Extended::Infinite } else { Extended::Finite { negative, mantissa, exponent } }
 }
 
-/// `value / 2^bits` rounded to nearest, ties to even; with a little more than `value`, if `inexact`, a tie is none.
+/// Returns `value / 2^bits`, rounded to nearest with ties to even. If `inexact` is set, the true value is slightly
+/// larger, so a tie rounds up.
 fn shift_right_rounded(value: u128, bits: u32, inexact: bool) -> u128 {
     if bits == 0 || bits > 127 {
-        // Past 127 bits even half of the largest value rounds to 0.
+        // Shifts by more than 127 bits only occur for values below 2^121, which round to 0.
         return if bits == 0 { value } else { 0 };
     }
     let kept = value >> bits;
@@ -258,7 +275,7 @@ fn shift_right_rounded(value: u128, bits: u32, inexact: bool) -> u128 {
     kept + u128::from(rest > half || (rest == half && (inexact || kept & 1 == 1)))
 }
 
-/// A natural number of any size, in limbs of 32 bits, least first, without zeros at the end.
+/// An arbitrary-precision unsigned integer, stored as little-endian 32-bit limbs. The most significant limb is never 0.
 #[derive(Clone, Debug, Default)]
 struct Natural(Vec<u32>);
 
@@ -311,7 +328,7 @@ impl Natural {
         self.0.len().cmp(&other.0.len()).then_with(|| self.0.iter().rev().cmp(other.0.iter().rev()))
     }
 
-    /// `other` is not larger.
+    /// Subtracts `other`, which must not be larger than `self`.
     fn subtract(&mut self, other: &Natural) {
         let mut borrow = false;
         for (at, limb) in self.0.iter_mut().enumerate() {
@@ -358,7 +375,7 @@ mod tests {
         parse(one).plus(parse(other)).to_text()
     }
 
-    /// The right sides are replies of a Redis server on x86-64.
+    /// The expected values are replies from a Redis server on x86-64.
     #[test]
     fn floats_read_and_print_as_redis_does() {
         let same = [

@@ -1,4 +1,4 @@
-//! Commands on sets.
+//! Set commands.
 
 use super::collection::{ScanOptions, SetOperation, SlotLock, bytes_needed, distinct, error, is, when};
 use super::sorted_set::positive;
@@ -12,6 +12,7 @@ fn set_of(edit: &Edit) -> SetRef<'_> {
     edit.value().as_set().expect("an edit of a set has one")
 }
 
+/// Implements `SADD key member [member ...]`.
 pub fn sadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let members = context.args.from(2);
     let added = context.edit(
@@ -25,10 +26,12 @@ pub fn sadd(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `SREM key member [member ...]`.
 pub fn srem(context: &mut Context<'_>) -> Result<(), WireError> {
     context.remove_each(Kind::Set, &["srem"], Edit::remove_member)
 }
 
+/// Implements `SCARD key`.
 pub fn scard(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -37,6 +40,7 @@ pub fn scard(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `SISMEMBER key member`.
 pub fn sismember(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, member) = (context.arg(1), context.arg(2));
     let mut guard = context.lock(key);
@@ -45,6 +49,7 @@ pub fn sismember(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `SMISMEMBER key member [member ...]`.
 pub fn smismember(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -56,6 +61,7 @@ pub fn smismember(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `SMEMBERS key`.
 pub fn smembers(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -65,6 +71,7 @@ pub fn smembers(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `SSCAN key cursor [MATCH pattern] [COUNT count]`.
 pub fn sscan(context: &mut Context<'_>) -> Result<(), WireError> {
     let walk = ScanOptions::from(context.args)?;
     let key = context.arg(1);
@@ -81,6 +88,7 @@ fn all_of(set: SetRef<'_>) -> Vec<Vec<u8>> {
     all
 }
 
+/// Implements `SRANDMEMBER key [count]`.
 pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     if context.args.len() > 3 {
@@ -104,7 +112,7 @@ pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     };
     let members: Vec<Vec<u8>> = match usize::try_from(count) {
         Ok(count) if count >= set.len() => all_of(set),
-        // Few of many: drawing is cheaper than looking at all of them.
+        // For a small sample, random draws are cheaper than collecting all members.
         Ok(count) if count * 3 <= set.len() => draw_some(set, count, &mut rng),
         Ok(count) => {
             let mut all = all_of(set);
@@ -118,7 +126,7 @@ pub fn srandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// So many different members of a set that has more of them by far.
+/// Returns `count` distinct random members. The set must be much larger than `count`.
 fn draw_some(set: SetRef<'_>, count: usize, rng: &mut dyn FnMut() -> u64) -> Vec<Vec<u8>> {
     let mut drawn = BTreeSet::new();
     let mut members = Vec::with_capacity(count);
@@ -131,6 +139,7 @@ fn draw_some(set: SetRef<'_>, count: usize, rng: &mut dyn FnMut() -> u64) -> Vec
     members
 }
 
+/// Implements `SPOP key [count]`.
 pub fn spop(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.args.len() > 3 {
         return Err(WireError::Syntax);
@@ -166,7 +175,10 @@ pub fn spop(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// With both in one slot under one lock; otherwise the member goes back if it cannot arrive.
+/// Implements `SMOVE source destination member`.
+///
+/// The move is atomic only if both keys are in the same slot. If the destination cannot be written, the member is
+/// returned to the source.
 pub fn smove(context: &mut Context<'_>) -> Result<(), WireError> {
     let (source, target, member) = (context.arg(1), context.arg(2), context.arg(3));
     let reserve = member.len() + 64;
@@ -205,12 +217,13 @@ pub fn smove(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// A set that was looked at before, or is only written: that is no read of it any more.
+/// Returns the set at `key` without counting a read. Use this if the key was already read or will only be written.
 fn peeked<'g>(context: &Context<'_>, guard: &'g mut Guard<'_>, key: &[u8]) -> Result<Option<SetRef<'g>>, WireError> {
     context.value_unread(guard, key).map(|value| value.as_set().ok_or(WireError::WrongType)).transpose()
 }
 
-/// The members that an operation on sets leaves, at most `limit`, in the order of the set they were met in.
+/// Applies `operation` to the sets at `keys`, and returns the resulting members. `limit` caps the size of an
+/// intersection.
 fn join<'a>(
     context: &Context<'_>,
     keys: impl Iterator<Item = &'a [u8]>,
@@ -219,7 +232,7 @@ fn join<'a>(
 ) -> Result<Vec<Vec<u8>>, WireError> {
     let keys: Vec<&[u8]> = keys.collect();
     let mut kept = SlotLock::new();
-    // All are looked at for their type first, and which is the smallest.
+    // Check every key's type first, and record the sizes to find the smallest set.
     let mut sizes: Vec<usize> = Vec::with_capacity(keys.len());
     for key in &keys {
         sizes.push(context.set(kept.of(context, key), key)?.map_or(0, |set| set.len()));
@@ -249,7 +262,7 @@ fn join<'a>(
             Ok(members)
         }
         SetOperation::Union => {
-            // A set of its own knows what it has already.
+            // A temporary set removes the duplicates.
             let mut failed = Ok(());
             let value = context.build(Kind::Set, |all| {
                 for key in &keys {
@@ -266,7 +279,7 @@ fn join<'a>(
     }
 }
 
-/// SUNION, SINTER and SDIFF.
+/// Implements `SUNION`, `SINTER` and `SDIFF`.
 pub fn joined(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
     let members = join(context, context.args.iter().skip(1), operation, usize::MAX)?;
     context.reply.set(members.len());
@@ -274,7 +287,7 @@ pub fn joined(context: &mut Context<'_>, operation: SetOperation) -> Result<(), 
     Ok(())
 }
 
-/// SUNIONSTORE, SINTERSTORE and SDIFFSTORE.
+/// Implements `SUNIONSTORE`, `SINTERSTORE` and `SDIFFSTORE`.
 pub fn joined_and_stored(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
     let members = join(context, context.args.iter().skip(2), operation, usize::MAX)?;
     let value = context.build(Kind::Set, |set| members.iter().for_each(|member| _ = set.add(member)));
@@ -288,6 +301,7 @@ pub fn joined_and_stored(context: &mut Context<'_>, operation: SetOperation) -> 
     Ok(())
 }
 
+/// Implements `SINTERCARD numkeys key [key ...] [LIMIT limit]`.
 pub fn sintercard(context: &mut Context<'_>) -> Result<(), WireError> {
     let count = parse_integer(context.arg(1)).filter(|count| *count > 0);
     let count = count.ok_or_else(|| error("numkeys should be greater than 0"))?;

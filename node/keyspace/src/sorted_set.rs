@@ -1,8 +1,8 @@
-//! Commands on sorted sets. Where elements lie that a range names is found by rank; ranges by score, by member and by rank are
-//! one thing from there on ([`ElementRange`]).
+//! Sorted set commands.
 //!
-//! Left out: those that make one sorted set of several (`combine`), the blocking ones (`blocking.rs`), and geo (`geo.rs`), whose
-//! sets are these.
+//! Ranges by score, member and rank are all resolved to a range of ranks first ([`ElementRange`]), and share the same
+//! code from there on. Union, intersection and difference are in `combine`, the blocking commands in `blocking.rs`, and
+//! the geospatial commands in `geo.rs`.
 
 pub mod combine;
 
@@ -21,7 +21,7 @@ pub(super) fn set_of(edit: &Edit) -> SortedSetRef<'_> {
     edit.value().as_sorted_set().expect("an edit of a sorted set has one")
 }
 
-/// Which elements ZADD adds or changes, and what it answers.
+/// The `NX`, `XX`, `GT`, `LT`, `CH` and `INCR` options of `ZADD`.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Adding {
     pub if_absent: bool,
@@ -32,12 +32,12 @@ pub(super) struct Adding {
     adds_up: bool,
 }
 
-/// What became of one element.
+/// The outcome of adding one element.
 enum Added {
     New(f64),
     Changed(f64),
     Same(f64),
-    /// The options do not allow it.
+    /// The options prevented the update.
     Refused,
 }
 
@@ -54,7 +54,7 @@ impl Adding {
         added
     }
 
-    /// What becomes of a member that has this score, if it is there.
+    /// Decides the outcome for a member whose current score is `present`, or `None` if it is not in the set.
     fn decide(self, present: Option<f64>, score: f64) -> Result<Added, WireError> {
         let Some(present) = present else {
             return Ok(if self.if_present { Added::Refused } else { Added::New(score) });
@@ -72,12 +72,12 @@ impl Adding {
         Ok(if score == present { Added::Same(score) } else { Added::Changed(score) })
     }
 
-    /// How it is told that so many are new, and so many have another score.
+    /// Returns the keyspace events for the given numbers of added and updated members.
     pub fn event_names((new, changed): &(usize, usize)) -> EventNames {
         when(new + changed > 0, &["zadd"])
     }
 
-    /// Puts all; how many are new, and how many have another score.
+    /// Adds all `elements`. Returns the numbers of added and updated members.
     pub fn put_all(self, set: &mut Edit, elements: &[(f64, &[u8])]) -> Result<(usize, usize), WireError> {
         let (mut new, mut changed) = (0, 0);
         for (score, member) in elements {
@@ -91,6 +91,7 @@ impl Adding {
     }
 }
 
+/// Implements `ZADD key [NX|XX] [GT|LT] [CH] [INCR] score member [score member ...]`.
 pub fn zadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut adding = Adding::default();
     let mut at = 2;
@@ -120,7 +121,7 @@ pub fn zadd(context: &mut Context<'_>) -> Result<(), WireError> {
         return Err(error("INCR option supports a single increment-element pair"));
     }
     if let (true, [score, member]) = (rest.len() == 2, [rest.get(0), rest.get(1)].map(Option::unwrap_or_default)) {
-        // The usual one element needs no list.
+        // Avoid an allocation in the common case of a single element.
         let score = parse_double(score).ok_or(WireError::NotFloat)?;
         return add(context, adding, &[(score, member)]);
     }
@@ -150,16 +151,19 @@ fn add(context: &mut Context<'_>, adding: Adding, elements: &[(f64, &[u8])]) -> 
     Ok(())
 }
 
+/// Implements `ZINCRBY key increment member`.
 pub fn zincrby(context: &mut Context<'_>) -> Result<(), WireError> {
     let by = parse_double(context.arg(2)).ok_or(WireError::NotFloat)?;
     let adding = Adding { adds_up: true, ..Adding::default() };
     add(context, adding, &[(by, context.arg(3))])
 }
 
+/// Implements `ZREM key member [member ...]`.
 pub fn zrem(context: &mut Context<'_>) -> Result<(), WireError> {
     context.remove_each(Kind::SortedSet, &["zrem"], Edit::remove_scored)
 }
 
+/// Implements `ZCARD key`.
 pub fn zcard(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -168,6 +172,7 @@ pub fn zcard(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `ZSCORE key member`.
 pub fn zscore(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, member) = (context.arg(1), context.arg(2));
     let mut guard = context.lock(key);
@@ -178,6 +183,7 @@ pub fn zscore(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `ZMSCORE key member [member ...]`.
 pub fn zmscore(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let mut guard = context.lock(key);
@@ -192,10 +198,12 @@ pub fn zmscore(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `ZRANK key member [WITHSCORE]`.
 pub fn zrank(context: &mut Context<'_>) -> Result<(), WireError> {
     rank(context, false)
 }
 
+/// Implements `ZREVRANK key member [WITHSCORE]`.
 pub fn zrevrank(context: &mut Context<'_>) -> Result<(), WireError> {
     rank(context, true)
 }
@@ -229,7 +237,7 @@ fn rank(context: &mut Context<'_>, is_reverse: bool) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Some elements of a sorted set, by what they have in common.
+/// A range of sorted set elements, selected by rank, by score or lexicographically.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum ElementRange<'a> {
     Ranks(i64, i64),
@@ -237,7 +245,7 @@ pub(super) enum ElementRange<'a> {
     Members(Bound<&'a [u8]>, Bound<&'a [u8]>),
 }
 
-/// An end of a span.
+/// One endpoint of a score or member range.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Bound<T> {
     Lowest,
@@ -247,7 +255,7 @@ pub(super) enum Bound<T> {
 }
 
 impl<T: PartialOrd> Bound<T> {
-    /// Whether a value lies before what begins here.
+    /// Returns whether `value` is below a range that starts at this bound.
     fn begins_behind(&self, value: &T) -> bool {
         match self {
             Bound::Lowest => false,
@@ -257,7 +265,7 @@ impl<T: PartialOrd> Bound<T> {
         }
     }
 
-    /// Whether a value lies in what ends here.
+    /// Returns whether `value` satisfies this bound as the upper end of a range.
     fn ends_behind(&self, value: &T) -> bool {
         match self {
             Bound::Lowest => false,
@@ -299,7 +307,8 @@ impl<'a> ElementRange<'a> {
             .ok_or_else(|| error("min or max not valid string range item"))
     }
 
-    /// The ranks of its elements, from the lowest score on; from the highest on where it counts ranks in reverse.
+    /// Returns the ascending ranks of the elements in this range. If `is_reverse` is set, a `Ranks` range counts from
+    /// the highest score.
     pub fn ranks(&self, set: SortedSetRef<'_>, is_reverse: bool) -> Range<usize> {
         let count = set.len();
         let range = match *self {
@@ -320,7 +329,7 @@ impl<'a> ElementRange<'a> {
     }
 }
 
-/// A range as ZRANGE and its kin are asked for it.
+/// The parsed arguments of `ZRANGE` and its variants.
 struct RangeQuery<'a> {
     span: ElementRange<'a>,
     is_reverse: bool,
@@ -337,7 +346,8 @@ enum By {
 }
 
 impl<'a> RangeQuery<'a> {
-    /// From the arguments behind the key. None of `by` and `is_reverse`: options say it.
+    /// Parses the arguments after the key. If `by` or `is_reverse` is `None`, the `BYSCORE`, `BYLEX` and `REV` options
+    /// determine it.
     fn parse(
         args: Args<'a>,
         by: Option<By>,
@@ -411,13 +421,13 @@ impl<'a> RangeQuery<'a> {
     }
 }
 
-/// Writes the header of a list of elements.
+/// Writes the array header for `count` elements. RESP2 flattens members and scores into one array.
 fn elements_header(reply: &mut Reply<'_>, count: usize, has_scores: bool) {
     let is_flat = has_scores && reply.version() == Version::Resp2;
     reply.array(if is_flat { count * 2 } else { count });
 }
 
-/// Writes one of them.
+/// Writes one member, with its score if `has_scores` is set.
 fn element(reply: &mut Reply<'_>, member: &[u8], score: f64, has_scores: bool) {
     if has_scores && reply.version() == Version::Resp3 {
         reply.array(2);
@@ -441,30 +451,37 @@ fn range(context: &mut Context<'_>, by: Option<By>, is_reverse: Option<bool>) ->
     Ok(())
 }
 
+/// Implements `ZRANGE key start stop [BYSCORE|BYLEX] [REV] [LIMIT offset count] [WITHSCORES]`.
 pub fn zrange(context: &mut Context<'_>) -> Result<(), WireError> {
     range(context, None, None)
 }
 
+/// Implements `ZREVRANGE key start stop [WITHSCORES]`.
 pub fn zrevrange(context: &mut Context<'_>) -> Result<(), WireError> {
     range(context, Some(By::Rank), Some(true))
 }
 
+/// Implements `ZRANGEBYSCORE key min max [WITHSCORES] [LIMIT offset count]`.
 pub fn zrangebyscore(context: &mut Context<'_>) -> Result<(), WireError> {
     range(context, Some(By::Score), Some(false))
 }
 
+/// Implements `ZREVRANGEBYSCORE key max min [WITHSCORES] [LIMIT offset count]`.
 pub fn zrevrangebyscore(context: &mut Context<'_>) -> Result<(), WireError> {
     range(context, Some(By::Score), Some(true))
 }
 
+/// Implements `ZRANGEBYLEX key min max [LIMIT offset count]`.
 pub fn zrangebylex(context: &mut Context<'_>) -> Result<(), WireError> {
     range(context, Some(By::Member), Some(false))
 }
 
+/// Implements `ZREVRANGEBYLEX key max min [LIMIT offset count]`.
 pub fn zrevrangebylex(context: &mut Context<'_>) -> Result<(), WireError> {
     range(context, Some(By::Member), Some(true))
 }
 
+/// Implements `ZRANGESTORE`, which stores the result of a `ZRANGE` as a sorted set.
 pub fn zrangestore(context: &mut Context<'_>) -> Result<(), WireError> {
     let (target, source) = (context.arg(1), context.arg(2));
     let wanted = RangeQuery::parse(context.args.from(3), None, None, true)?;
@@ -481,7 +498,7 @@ pub fn zrangestore(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Stores elements as a sorted set in the place of whatever there was.
+/// Stores `elements` as a sorted set at `key`, replacing any existing value.
 pub(super) fn store(
     context: &Context<'_>,
     key: &[u8],
@@ -504,10 +521,12 @@ fn count(context: &mut Context<'_>, span: ElementRange<'_>) -> Result<(), WireEr
     Ok(())
 }
 
+/// Implements `ZCOUNT key min max`.
 pub fn zcount(context: &mut Context<'_>) -> Result<(), WireError> {
     count(context, ElementRange::of_scores(context.arg(2), context.arg(3))?)
 }
 
+/// Implements `ZLEXCOUNT key min max`.
 pub fn zlexcount(context: &mut Context<'_>) -> Result<(), WireError> {
     count(context, ElementRange::of_members(context.arg(2), context.arg(3))?)
 }
@@ -528,22 +547,27 @@ fn remove_span(context: &mut Context<'_>, span: ElementRange<'_>, names: EventNa
     Ok(())
 }
 
+/// Implements `ZREMRANGEBYRANK key start stop`.
 pub fn zremrangebyrank(context: &mut Context<'_>) -> Result<(), WireError> {
     remove_span(context, ElementRange::of_ranks(context.arg(2), context.arg(3))?, &["zremrangebyrank"])
 }
 
+/// Implements `ZREMRANGEBYSCORE key min max`.
 pub fn zremrangebyscore(context: &mut Context<'_>) -> Result<(), WireError> {
     remove_span(context, ElementRange::of_scores(context.arg(2), context.arg(3))?, &["zremrangebyscore"])
 }
 
+/// Implements `ZREMRANGEBYLEX key min max`.
 pub fn zremrangebylex(context: &mut Context<'_>) -> Result<(), WireError> {
     remove_span(context, ElementRange::of_members(context.arg(2), context.arg(3))?, &["zremrangebylex"])
 }
 
+/// Implements `ZPOPMIN key [count]`.
 pub fn zpopmin(context: &mut Context<'_>) -> Result<(), WireError> {
     pop(context, false)
 }
 
+/// Implements `ZPOPMAX key [count]`.
 pub fn zpopmax(context: &mut Context<'_>) -> Result<(), WireError> {
     pop(context, true)
 }
@@ -568,13 +592,13 @@ fn pop(context: &mut Context<'_>, is_highest: bool) -> Result<(), WireError> {
     Ok(())
 }
 
-/// A count that is not below 0.
+/// Parses a non-negative count.
 pub(super) fn positive(text: &[u8]) -> Result<usize, WireError> {
     let number = parse_integer(text).ok_or_else(|| error("value is out of range, must be positive"))?;
     usize::try_from(number).map_err(|_| error("value is out of range, must be positive"))
 }
 
-/// Takes out the elements with the lowest or highest scores, the outermost first.
+/// Pops up to `count` elements with the lowest or highest scores, and returns them in pop order.
 pub(super) fn take_ends(
     context: &Context<'_>,
     key: &[u8],
@@ -596,7 +620,7 @@ pub(super) fn take_ends(
     })
 }
 
-/// Keys behind their number at a place, and what follows them.
+/// Parses `numkeys key [key ...]` at index `at`. Returns the keys and the remaining arguments.
 pub(super) fn counted_keys<'a>(args: Args<'a>, at: usize) -> Result<(Vec<&'a [u8]>, Args<'a>), WireError> {
     let count = args.get(at).and_then(parse_integer).filter(|count| *count > 0);
     let count = count.ok_or_else(|| error("numkeys should be greater than 0"))?;
@@ -605,7 +629,7 @@ pub(super) fn counted_keys<'a>(args: Args<'a>, at: usize) -> Result<(Vec<&'a [u8
     Ok((args.iter().skip(at + 1).take(count).collect(), args.from(at + 1 + count)))
 }
 
-/// `COUNT n` behind the end that is popped, if anything is there.
+/// Parses the optional `COUNT count` of `LMPOP` and `ZMPOP`. The default is 1.
 pub(super) fn pop_count(rest: Args<'_>) -> Result<usize, WireError> {
     let Some(arg) = rest.get(0) else { return Ok(1) };
     let count = rest.get(1).filter(|_| is(arg, "count")).ok_or(WireError::Syntax)?;
@@ -614,11 +638,13 @@ pub(super) fn pop_count(rest: Args<'_>) -> Result<usize, WireError> {
     if rest.len() > 2 { Err(WireError::Syntax) } else { Ok(count as usize) }
 }
 
+/// Implements `ZMPOP numkeys key [key ...] MIN|MAX [COUNT count]`.
 pub fn zmpop(context: &mut Context<'_>) -> Result<(), WireError> {
     pop_first(context, 1).map(|_| ())
 }
 
-/// `numkeys key [key ...] MIN|MAX [COUNT count]` from an argument on. Answers the keys if none of them has anything.
+/// Parses `numkeys key [key ...] MIN|MAX [COUNT count]` at index `at`, and pops from the first non-empty sorted set.
+/// Returns the keys if all are empty.
 pub(super) fn pop_first<'a>(context: &mut Context<'a>, at: usize) -> Result<Option<Vec<&'a [u8]>>, WireError> {
     let (keys, rest) = counted_keys(context.args, at)?;
     let is_highest = match rest.get(0) {
@@ -649,6 +675,7 @@ pub(super) fn pop_first<'a>(context: &mut Context<'a>, at: usize) -> Result<Opti
     Ok(Some(keys))
 }
 
+/// Implements `ZRANDMEMBER key [count [WITHSCORES]]`.
 pub fn zrandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let has_count = context.args.len() > 2;
@@ -684,6 +711,7 @@ pub fn zrandmember(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `ZSCAN key cursor [MATCH pattern] [COUNT count]`.
 pub fn zscan(context: &mut Context<'_>) -> Result<(), WireError> {
     let walk = ScanOptions::from(context.args)?;
     let key = context.arg(1);

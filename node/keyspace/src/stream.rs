@@ -1,6 +1,6 @@
-//! Commands on a stream's entries: adding, reading ranges, deleting, trimming. What several commands on streams need is here too.
+//! Stream commands that add, read, delete and trim entries, and helpers shared by all stream commands.
 //!
-//! Reading from an ID on, and waiting, is in `read`; consumer groups in `groups`; what XINFO tells in `info`.
+//! `XREAD` and `XREADGROUP` are in `read`, consumer groups in `groups`, and `XINFO` in `info`.
 
 pub mod groups;
 pub mod info;
@@ -14,22 +14,22 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::Reply;
 use std::ops::RangeInclusive;
 
-/// Most bytes of one entry, as in Redis.
+/// Maximum size of one entry in bytes, as in Redis.
 const ENTRY_BYTES_MAX: usize = 1 << 30;
 
-/// Nodes of entries that trimming to about a length takes at most, when it is not said, as in Redis.
+/// Default number of stream nodes that approximate trimming may remove at once, as in Redis.
 const NODES_TRIMMED: u64 = 100;
 
 fn invalid_id() -> WireError {
     error("Invalid stream ID specified as stream command argument")
 }
 
-/// An ID that is one; its sequence may be missing.
+/// Parses an explicit stream ID. The sequence number defaults to `missing`.
 pub(super) fn parse_id(text: &[u8], missing: u64) -> Result<StreamId, WireError> {
     StreamId::parse(text, missing).ok_or_else(invalid_id)
 }
 
-/// The same, or the lowest or the highest one.
+/// Like `parse_id`, but also accepts `-` and `+` for the minimum and maximum IDs.
 pub(super) fn parse_bound(text: &[u8], missing: u64) -> Result<StreamId, WireError> {
     match text {
         b"-" => Ok(StreamId::MIN),
@@ -38,7 +38,7 @@ pub(super) fn parse_bound(text: &[u8], missing: u64) -> Result<StreamId, WireErr
     }
 }
 
-/// The lower bound of a range; `(` excludes it.
+/// Parses the start of a range. A leading `(` makes it exclusive.
 pub(super) fn parse_start(text: &[u8]) -> Result<StreamId, WireError> {
     match text {
         [b'(', rest @ ..] if !rest.is_empty() => {
@@ -57,7 +57,7 @@ pub(super) fn parse_end(text: &[u8]) -> Result<StreamId, WireError> {
     }
 }
 
-/// A number of which one below zero counts as zero.
+/// Parses a count, treating negative values as 0.
 pub(super) fn parse_count(text: &[u8]) -> Result<usize, WireError> {
     let count = parse_integer(text).ok_or(WireError::NotInteger)?;
     Ok(usize::try_from(count).unwrap_or(0))
@@ -73,7 +73,7 @@ pub(super) fn put_entry(reply: &mut Reply<'_>, entry: StreamEntry<'_>) {
     }
 }
 
-/// Writes replies one after the other, and how many there were before them.
+/// Writes an array whose length is not known in advance. `put` writes the elements and returns their number.
 pub(super) fn put_all(reply: &mut Reply<'_>, put: impl FnOnce(&mut Reply<'_>) -> usize) {
     let mut bytes = Vec::new();
     let count = put(&mut Reply::new(&mut bytes, reply.version()));
@@ -86,12 +86,12 @@ pub(super) fn put_entries<'e>(reply: &mut Reply<'_>, entries: impl Iterator<Item
 }
 
 impl Context<'_> {
-    /// A key's stream, for a command that answers from it.
+    /// Reads the stream at `key`, counting a hit or a miss. Fails with `WRONGTYPE` if the key holds another type.
     pub(super) fn stream<'g>(&self, guard: &'g mut Guard<'_>, key: &[u8]) -> Result<Option<&'g Stream>, WireError> {
         self.value(guard, key).map(|value| value.as_stream().ok_or(WireError::WrongType)).transpose()
     }
 
-    /// The same where it is to be changed.
+    /// Returns the stream at `key` without counting a read, for a command that is about to modify it.
     pub(super) fn stream_unread<'g>(
         &self,
         guard: &'g mut Guard<'_>,
@@ -101,17 +101,17 @@ impl Context<'_> {
     }
 }
 
-/// Options of XADD and XTRIM.
+/// The parsed options of `XADD` and `XTRIM`.
 #[derive(Default)]
 struct AddOptions {
     trim: Option<(Keep, Precision)>,
     only_if_there: bool,
     id: NewId,
-    /// Where the fields begin.
+    /// Index of the first field argument.
     end: usize,
 }
 
-/// Which ID a new entry is to have.
+/// The ID argument of `XADD`: `*`, an explicit ID, or `<ms>-*`.
 #[derive(Clone, Copy, Default)]
 enum NewId {
     #[default]
@@ -216,6 +216,7 @@ fn append(edit: &mut Edit, requested: NewId, now_ms: u64, fields: &[(&[u8], &[u8
     Ok(id)
 }
 
+/// Implements `XADD`, which appends an entry and optionally trims the stream.
 pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, args) = (context.arg(1), context.args);
     let options = AddOptions::parse(context, true)?;
@@ -235,7 +236,7 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     }
     let events = |(_, trimmed): &(StreamId, u64)| if *trimmed > 0 { &["xadd", "xtrim"][..] } else { &["xadd"] };
-    // Ids are moments that users know.
+    // Clients interpret IDs as timestamps, so generate them from Unix time.
     let now_ms = context.keyspace.unix.at(context.now_ms);
     let (id, _) = context.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
         let id = append(edit, options.id, now_ms, &fields)?;
@@ -245,6 +246,7 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`.
 pub fn xtrim(context: &mut Context<'_>) -> Result<(), WireError> {
     let options = AddOptions::parse(context, false)?;
     let events = |trimmed: &u64| when(*trimmed > 0, &["xtrim"]);
@@ -254,6 +256,7 @@ pub fn xtrim(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XLEN key`.
 pub fn xlen(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let length = context.stream(&mut context.lock(key), key)?.map_or(0, Stream::len);
@@ -261,6 +264,7 @@ pub fn xlen(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XDEL key id [id ...]`.
 pub fn xdel(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, args) = (context.arg(1), context.args);
     let mut guard = context.lock(key);
@@ -277,6 +281,7 @@ pub fn xdel(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XSETID key last-id [ENTRIESADDED count] [MAXDELETEDID id]`.
 pub fn xsetid(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, args) = (context.arg(1), context.args);
     let id = parse_id(context.arg(2), 0)?;
@@ -354,11 +359,13 @@ fn reply_range(context: &mut Context<'_>, ids: RangeInclusive<StreamId>, is_back
     Ok(())
 }
 
+/// Implements `XRANGE key start end [COUNT count]`.
 pub fn xrange(context: &mut Context<'_>) -> Result<(), WireError> {
     let ids = parse_start(context.arg(2))?..=parse_end(context.arg(3))?;
     reply_range(context, ids, false)
 }
 
+/// Implements `XREVRANGE key end start [COUNT count]`.
 pub fn xrevrange(context: &mut Context<'_>) -> Result<(), WireError> {
     let ids = parse_start(context.arg(3))?..=parse_end(context.arg(2))?;
     reply_range(context, ids, true)

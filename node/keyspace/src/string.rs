@@ -1,9 +1,10 @@
-//! Commands on string values.
+//! String commands.
 //!
-//! Each locks its key's slot once, for itself; MSET and MSETNX lock slot after slot and are atomic only within one. A write
-//! makes its room before it locks, so that a refused one (`-OOM`) changed nothing. A write without an expiry of its own has
-//! its namespace's default, and has no tags but those it names; one that changes a value in place (INCR, APPEND, SETRANGE) keeps what the
-//! key has.
+//! Each command locks its key's slot itself. `MSET` and `MSETNX` lock one slot after another, so they are not atomic
+//! across slots. A write reserves memory before it locks, so a write that is rejected with `-OOM` changes nothing.
+//!
+//! A write that replaces a value gets the namespace's default TTL unless it specifies one, and has only the tags that
+//! it specifies. A write that modifies a value in place (`INCR`, `APPEND`, `SETRANGE`) keeps the key's TTL and tags.
 
 use crate::events::EventClass;
 use crate::number::{Extended, parse_integer};
@@ -15,18 +16,19 @@ use dcache_protocol::level::{SPLICES, TAGS};
 use dcache_protocol::resp::parse::Args;
 use std::ops::Range;
 
-/// Longest string value: Redis's default `proto-max-bulk-len`.
+/// Maximum length of a string value. Equal to Redis's default `proto-max-bulk-len`.
 pub const STRING_BYTES_MAX: usize = 512 << 20;
 
-/// Room for an integer's digits and sign.
+/// Maximum printed length of an `i64`, including its sign.
 const INTEGER_BYTES: usize = 20;
 
-/// Room for the usual result of INCRBYFLOAT: 17 decimals behind an integer.
+/// Bytes reserved for a typical `INCRBYFLOAT` result: an integer part and 17 decimals.
 const FLOAT_BYTES: usize = 40;
 
-/// Where the options of SET begin.
+/// Index of the first option of `SET`.
 const SET_OPTIONS: usize = 3;
 
+/// Implements `GET key`.
 pub fn get(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let namespace = context.namespace_of(key);
@@ -38,6 +40,7 @@ pub fn get(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `STRLEN key`.
 pub fn strlen(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let namespace = context.namespace_of(key);
@@ -50,6 +53,7 @@ pub fn strlen(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `GETRANGE key start end`.
 pub fn getrange(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let first = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
@@ -63,11 +67,12 @@ pub fn getrange(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `SUBSTR`, the old name of `GETRANGE`.
 pub fn substr(context: &mut Context<'_>) -> Result<(), WireError> {
     getrange(context)
 }
 
-/// The bytes from `first` to `last`, both counted from the end when negative.
+/// Returns the bytes from `first` to `last` inclusive. Negative indexes count from the end.
 fn part(value: &[u8], first: i64, last: i64) -> &[u8] {
     let length = value.len() as i64;
     if (first < 0 && last < 0 && first > last) || length == 0 {
@@ -78,12 +83,13 @@ fn part(value: &[u8], first: i64, last: i64) -> &[u8] {
     if first > last { b"" } else { &value[first as usize..=last as usize] }
 }
 
+/// Implements `MGET key [key ...]`.
 pub fn mget(context: &mut Context<'_>) -> Result<(), WireError> {
     context.reply.array(context.args.len() - 1);
     for key in context.args.iter().skip(1) {
         let namespace = context.namespace_of(key);
         let mut guard = context.lock(key);
-        // A key of another type is null here, not an error.
+        // `MGET` replies with null for a key of another type, instead of failing.
         match context.read(&mut guard, key, namespace).as_ref().map(|entry| string(entry.value())) {
             Some(Ok(value)) => context.reply.bulk(value),
             Some(Err(_)) | None => context.reply.null(),
@@ -92,6 +98,7 @@ pub fn mget(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `SET key value [option ...]`, including dcache's `LEASE`, `TAGS`, `TAGSOF` and `TAGDUMP` options.
 pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, value) = (context.arg(1), context.arg(2));
     if context.args.len() == 3 {
@@ -104,7 +111,7 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     let tags = options.tags.with_those_of(context, options.parts.map(|at| context.arg(SET_OPTIONS + at)))?;
     let namespace = context.namespace_of(key);
     let mut guard = context.reserve_and_lock(key, namespace, value.len() + tags.bytes_needed())?;
-    // A value that was made for a lease is as old as that.
+    // A value computed under a lease gets the invalidation time at which the lease was granted.
     let since = options.lease.map(|token| guard.lease_logical_time(context.database, key, token));
     let is_valid = match since {
         Some(None) => false,
@@ -152,12 +159,13 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Whether a SET gives its value tags by their names or by a dump.
+/// Returns whether a `SET` request has a `TAGS` or `TAGDUMP` option.
 pub fn is_tagged_set(args: Args<'_>) -> bool {
     args.iter().skip(SET_OPTIONS).any(|arg| arg.eq_ignore_ascii_case(b"tags") || arg.eq_ignore_ascii_case(b"tagdump"))
 }
 
-/// Where in a SET the keys behind TAGSOF are; nowhere if it has none, or cannot be read.
+/// Returns the argument indexes of the `TAGSOF` keys of a `SET` request. The range is empty if there are none or the
+/// request is invalid.
 pub fn parts_of_set(args: Args<'_>) -> Range<usize> {
     if !args.iter().skip(SET_OPTIONS).any(|arg| arg.eq_ignore_ascii_case(b"tagsof")) {
         return 0..0;
@@ -166,10 +174,12 @@ pub fn parts_of_set(args: Args<'_>) -> Range<usize> {
     SET_OPTIONS + parts.start..SET_OPTIONS + parts.end
 }
 
+/// Implements `SETEX key seconds value`.
 pub fn setex(context: &mut Context<'_>) -> Result<(), WireError> {
     set_for(context, TimeUnit::Seconds, "setex")
 }
 
+/// Implements `PSETEX key milliseconds value`.
 pub fn psetex(context: &mut Context<'_>) -> Result<(), WireError> {
     set_for(context, TimeUnit::Milliseconds, "psetex")
 }
@@ -182,6 +192,7 @@ fn set_for(context: &mut Context<'_>, unit: TimeUnit, command: &'static str) -> 
     Ok(())
 }
 
+/// Implements `SETNX key value`.
 pub fn setnx(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, value) = (context.arg(1), context.arg(2));
     let namespace = context.namespace_of(key);
@@ -195,6 +206,7 @@ pub fn setnx(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `MSET key value [key value ...]`.
 pub fn mset(context: &mut Context<'_>) -> Result<(), WireError> {
     for at in (1..context.args.len()).step_by(2) {
         store(context, context.arg(at), context.arg(at + 1), None)?;
@@ -203,8 +215,10 @@ pub fn mset(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// All keys in one slot and namespace: nothing comes between the look and the writes. Otherwise, with all of them on this
-/// node: key after key, and another client may come between.
+/// Implements `MSETNX key value [key value ...]`. This node must serve all the keys.
+///
+/// The command is atomic if all keys share one slot and one namespace. Otherwise it checks and writes one key at a
+/// time, and another client's command may run in between.
 pub fn msetnx(context: &mut Context<'_>) -> Result<(), WireError> {
     let args = context.args;
     let arg = move |index| args.get(index).unwrap_or_default();
@@ -215,7 +229,7 @@ pub fn msetnx(context: &mut Context<'_>) -> Result<(), WireError> {
     let is_taken = |guard: &mut Guard<'_>, key: &[u8]| guard.peek(context.database, key, context.now_ms).is_some();
     if is_one_place {
         let namespace = context.namespace_of(first);
-        // The room of all pairs but the first key, which `reserve_and_lock` counts itself.
+        // Reserve memory for all pairs at once, because they are written under one lock.
         let bytes: usize = pairs().map(|(key, value)| key.len() + value.len() + ENTRY_OVERHEAD as usize).sum();
         let mut guard = context.reserve_and_lock(first, namespace, bytes)?;
         if pairs().any(|(key, _)| is_taken(&mut guard, key)) {
@@ -240,6 +254,7 @@ pub fn msetnx(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `GETSET key value`.
 pub fn getset(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, value) = (context.arg(1), context.arg(2));
     let namespace = context.namespace_of(key);
@@ -254,6 +269,7 @@ pub fn getset(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `GETDEL key`.
 pub fn getdel(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let namespace = context.namespace_of(key);
@@ -270,6 +286,7 @@ pub fn getdel(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `GETEX key [EX|PX|EXAT|PXAT time | PERSIST]`.
 pub fn getex(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let options = SetOptions::parse(context.args.from(2), OptionsOf::Getex)?;
@@ -280,7 +297,7 @@ pub fn getex(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     };
     let value = string(entry.value())?;
-    // Redis looks at the expiry only once there is a value to give it to.
+    // Redis validates the expiry only if the key exists.
     let requested_ms = options.expiry.at_ms(context, "getex")?;
     context.reply.bulk(value);
     if !matches!(options.expiry, Expiry::None) {
@@ -292,6 +309,7 @@ pub fn getex(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `DELIFEQ key value`, which deletes the key if it holds `value`.
 pub fn delifeq(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, wanted) = (context.arg(1), context.arg(2));
     let mut guard = context.lock(key);
@@ -307,19 +325,23 @@ pub fn delifeq(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `INCR key`.
 pub fn incr(context: &mut Context<'_>) -> Result<(), WireError> {
     add(context, 1)
 }
 
+/// Implements `DECR key`.
 pub fn decr(context: &mut Context<'_>) -> Result<(), WireError> {
     add(context, -1)
 }
 
+/// Implements `INCRBY key increment`.
 pub fn incrby(context: &mut Context<'_>) -> Result<(), WireError> {
     let by = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     add(context, by)
 }
 
+/// Implements `DECRBY key decrement`.
 pub fn decrby(context: &mut Context<'_>) -> Result<(), WireError> {
     let by = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let by = by.checked_neg().ok_or_else(|| WireError::Other("ERR decrement would overflow".into()))?;
@@ -340,6 +362,7 @@ fn add(context: &mut Context<'_>, by: i64) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `INCRBYFLOAT key increment`.
 pub fn incrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let namespace = context.namespace_of(key);
@@ -362,14 +385,16 @@ pub fn incrbyfloat(context: &mut Context<'_>) -> Result<(), WireError> {
             context.reply.bulk(text);
             return Ok(());
         }
-        // Longer than usual: once more with the room the longest needs.
+        // The result is unusually long. Retry with enough memory for the longest possible one.
         reserve = crate::number::PRINTED_BYTES_MAX;
     }
 }
 
-/// Writes bytes into a string that is there, at the cost of these bytes and not of the string. `change` looks at the string and says
-/// from where on which bytes are to be written, if any; it may be asked again. Returns its length after; none: there is no string, or
-/// some node of the cluster knows only whole values.
+/// Patches an existing string in place, at a cost proportional to the patch rather than to the string.
+///
+/// `change` inspects the string and returns an offset, the bytes to write there (possibly none) and a result. It may be
+/// called more than once. Returns the new length and that result, or `None` if the key does not exist or the cluster's
+/// protocol level does not support splices.
 pub(super) fn splice<R>(
     context: &Context<'_>,
     key: &[u8],
@@ -393,7 +418,7 @@ pub(super) fn splice<R>(
             return Ok(Some((before, result)));
         }
         if at > before {
-            // Zeros up to there.
+            // Pad the gap before the offset with zeros.
             patch.splice(0..0, std::iter::repeat_n(0, at - before));
         }
         let place = (context.database, key);
@@ -405,6 +430,7 @@ pub(super) fn splice<R>(
     }
 }
 
+/// Implements `APPEND key value`.
 pub fn append(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, more) = (context.arg(1), context.arg(2));
     let namespace = context.namespace_of(key);
@@ -412,7 +438,7 @@ pub fn append(context: &mut Context<'_>) -> Result<(), WireError> {
         true => Err(WireError::ValueTooLarge),
         false => Ok((value.len(), more.to_vec(), ())),
     };
-    // With nothing to append it is a write all the same.
+    // Appending an empty string still counts as a write, so it takes the path below.
     if !more.is_empty()
         && let Some((length, ())) = splice(context, key, namespace, behind)?
     {
@@ -437,6 +463,7 @@ pub fn append(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `SETRANGE key offset value`.
 pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, patch) = (context.arg(1), context.arg(3));
     let offset = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
@@ -467,7 +494,7 @@ pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
                 (string(entry.value())?.to_vec(), entry.expires_at_ms())
             }
             None if end <= reserve => (Vec::new(), context.expiry_of_write(namespace, None)),
-            // It became shorter, or was evicted, since its length was read: once more with the room the whole needs.
+            // The string shrank or was evicted after its length was read. Retry with enough memory for the whole value.
             _ => {
                 reserve = end;
                 continue;
@@ -482,7 +509,7 @@ pub fn setrange(context: &mut Context<'_>) -> Result<(), WireError> {
     }
 }
 
-/// Writes a whole new value under its own lock.
+/// Locks `key` and replaces its value, clearing its tags.
 fn store(context: &Context<'_>, key: &[u8], value: &[u8], requested_ms: Option<u64>) -> Result<(), WireError> {
     let namespace = context.namespace_of(key);
     let expires_at_ms = context.expiry_of_write(namespace, requested_ms);
@@ -492,7 +519,8 @@ fn store(context: &Context<'_>, key: &[u8], value: &[u8], requested_ms: Option<u
     Ok(())
 }
 
-/// Puts a value that the client computed, as opposed to one that follows from the value before.
+/// Stores a value that the client supplied, rather than one derived from the previous value. Applies stale-write
+/// protection.
 #[inline]
 fn put_whole(
     context: &Context<'_>,
@@ -520,27 +548,27 @@ fn put(
     Ok(())
 }
 
-/// Whose options are read: each knows some the other does not.
+/// The command whose options are being parsed. Each accepts some options that the other does not.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OptionsOf {
     Set,
     Getex,
 }
 
-/// What SET and GETEX may be told behind key and value.
+/// The parsed options of `SET` and `GETEX`.
 struct SetOptions<'a> {
     condition: Condition<'a>,
-    /// The reply is the value before.
+    /// Whether to reply with the previous value (`GET`).
     returns_old: bool,
     expiry: Expiry<'a>,
     tags: NewTags,
-    /// Where among the options the keys of TAGSOF are.
+    /// The indexes of the `TAGSOF` keys, relative to the first option.
     parts: Range<usize>,
-    /// A token of LEASE: SET sets while nothing else has happened to the key.
+    /// A token from `LEASE GET`. The write is applied only if the lease is still valid.
     lease: Option<u64>,
 }
 
-/// When SET sets.
+/// The `NX`, `XX` or `IFEQ` condition of `SET`.
 enum Condition<'a> {
     None,
     Absent,
@@ -548,17 +576,17 @@ enum Condition<'a> {
     Equal(&'a [u8]),
 }
 
-/// What becomes of the key's expiry. Numbers are not read yet: GETEX reads them only if there is a value.
+/// The expiry option of `SET` or `GETEX`. Numbers stay unparsed, because `GETEX` validates them only if the key exists.
 enum Expiry<'a> {
-    /// Not said: SET has the namespace's default, GETEX changes nothing.
+    /// No option. `SET` uses the namespace's default TTL, and `GETEX` leaves the TTL unchanged.
     None,
-    /// What the key has.
+    /// `KEEPTTL`: keep the key's current expiry.
     Keep,
-    /// Never.
+    /// `PERSIST`: remove the expiry.
     Persist,
-    /// From now.
+    /// `EX` or `PX`: a TTL relative to now.
     In(TimeUnit, &'a [u8]),
-    /// At this Unix time.
+    /// `EXAT` or `PXAT`: an absolute Unix time.
     At(TimeUnit, &'a [u8]),
 }
 
@@ -576,7 +604,7 @@ impl<'a> SetOptions<'a> {
         let (total, mut args) = (args.len(), args.iter());
         while let Some(arg) = args.next() {
             let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
-            // Saying the same again is no error in Redis; saying two different things is.
+            // Redis allows an option to be repeated, but rejects conflicting options.
             let (condition, expiry) = (&options.condition, &options.expiry);
             let conditions_free = form == OptionsOf::Set && matches!(condition, Condition::None);
             let is_set = form == OptionsOf::Set;
@@ -590,7 +618,7 @@ impl<'a> SetOptions<'a> {
                 options.returns_old = true;
             } else if is("lease") && is_set && options.lease.is_none() {
                 let token = parse_integer(args.next().ok_or(WireError::Syntax)?).ok_or(WireError::NotInteger)?;
-                // No lease has a token that is 0 or less.
+                // Map negative tokens to 0, which matches no lease.
                 options.lease = Some(u64::try_from(token).unwrap_or(0));
             } else if is("keepttl") && is_set && matches!(expiry, Expiry::None | Expiry::Keep) {
                 options.expiry = Expiry::Keep;
@@ -621,7 +649,8 @@ impl<'a> SetOptions<'a> {
 }
 
 impl<'a> Expiry<'a> {
-    /// What `EX`, `PX`, `EXAT` or `PXAT` makes of it; none if that is another word, or contradicts what was said before.
+    /// Applies an `EX`, `PX`, `EXAT` or `PXAT` option. Returns `None` if `arg` is none of these or conflicts with an
+    /// earlier option.
     fn successor(&self, arg: &[u8], number: &'a [u8]) -> Option<Expiry<'a>> {
         let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
         let next = match () {
@@ -639,7 +668,8 @@ impl<'a> Expiry<'a> {
         may_follow.then_some(next)
     }
 
-    /// The moment it names in entry time, if it names any: above 0 and within `i64`.
+    /// Returns the requested expiry in entry time, if there is one. Fails if the number is not positive or overflows
+    /// `i64`.
     fn at_ms(&self, context: &Context<'_>, command: &'static str) -> Result<Option<u64>, WireError> {
         let (unit, number, base_ms) = match self {
             Expiry::None | Expiry::Keep | Expiry::Persist => return Ok(None),

@@ -1,7 +1,7 @@
-//! Tags of keys: names that many keys share, by which they are invalidated together. What ends them is in the engine (`Invalidations`), and
-//! who has all nodes do it in `core`.
+//! Key tags: labels that many keys can share, so that they can be invalidated together.
 //!
-//! Names are kept as hashes alone. So it can be told whether a key has a tag, and not which ones it has.
+//! The engine applies invalidations (`Invalidations`), and `core` broadcasts them to all nodes. Only the hash of a tag
+//! name is stored, so a client can test whether a key has a tag but cannot list the names.
 
 mod inherit;
 
@@ -16,17 +16,17 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::level::TAGS;
 use std::collections::BTreeSet;
 
-/// Longest name of a tag.
+/// Maximum length of a tag name, in bytes.
 pub const TAG_BYTES_MAX: usize = 1024;
 
-/// Most keys whose tags one value takes over.
+/// Maximum number of keys from which one value can inherit tags.
 const PARTS_MAX: usize = 1024;
 
 fn error(text: impl std::fmt::Display) -> WireError {
     WireError::Other(format!("ERR {text}"))
 }
 
-/// Tags by their names.
+/// Validates and hashes tag names.
 pub fn hashes_of<'a>(names: impl Iterator<Item = &'a [u8]>) -> Result<Vec<TagHash>, WireError> {
     let hash = |name: &[u8]| match name.len() {
         0 => Err(error("a tag has a name")),
@@ -36,13 +36,13 @@ pub fn hashes_of<'a>(names: impl Iterator<Item = &'a [u8]>) -> Result<Vec<TagHas
     names.map(hash).collect()
 }
 
-/// How many tags follow, as `TAGS` says.
+/// Parses the tag count that follows `TAGS` or `TAGHASHES`.
 pub(crate) fn count_of(arg: Option<&[u8]>) -> Result<usize, WireError> {
     let count = arg.ok_or(WireError::Syntax).and_then(|arg| parse_integer(arg).ok_or(WireError::NotInteger))?;
     usize::try_from(count).ok().filter(|count| *count <= TAGS_MAX).ok_or_else(too_many)
 }
 
-/// How many keys follow, as `TAGSOF` says.
+/// Parses the key count that follows `TAGSOF`.
 pub(crate) fn count_of_parts(arg: Option<&[u8]>) -> Result<usize, WireError> {
     let count = parse_integer(arg.ok_or(WireError::Syntax)?).ok_or(WireError::NotInteger)?;
     let count = usize::try_from(count).ok().filter(|count| *count <= PARTS_MAX);
@@ -54,12 +54,13 @@ fn too_many() -> WireError {
 }
 
 impl Context<'_> {
+    /// Fails if the cluster's protocol level does not support tags.
     pub fn may_have_tags(&self) -> Result<(), WireError> {
         check_level(self.level)
     }
 }
 
-/// Nodes of a release before do not know of tags.
+/// Fails if protocol `level` does not support tags, which means that some node still runs an older release.
 pub fn check_level(level: u16) -> Result<(), WireError> {
     match level >= TAGS {
         true => Ok(()),
@@ -67,16 +68,19 @@ pub fn check_level(level: u16) -> Result<(), WireError> {
     }
 }
 
+/// Implements `TAG ADD key tag [tag ...]`.
 pub fn add(context: &mut Context<'_>) -> Result<(), WireError> {
     context.may_have_tags()?;
     change(context, |tags, named| named.iter().filter(|tag| tags.insert(**tag)).count())
 }
 
+/// Implements `TAG REMOVE key tag [tag ...]`.
 pub fn remove(context: &mut Context<'_>) -> Result<(), WireError> {
     change(context, |tags, named| named.iter().filter(|tag| tags.remove(*tag)).count())
 }
 
-/// Answers how many tags came or went; what the key has counts from now on.
+/// Applies `change` to the key's tags, and replies with the number added or removed. The new tags get the current
+/// invalidation time.
 fn change(
     context: &mut Context<'_>,
     change: impl Fn(&mut BTreeSet<TagHash>, &[TagHash]) -> usize,
@@ -105,7 +109,7 @@ fn change(
     Ok(())
 }
 
-/// How many of the tags the key has.
+/// Implements `TAG HAS key tag [tag ...]`, which replies with the number of listed tags that the key has.
 pub fn has(context: &mut Context<'_>) -> Result<(), WireError> {
     let named = hashes_of(context.args.iter().skip(3))?;
     let key = context.arg(2);
@@ -116,7 +120,8 @@ pub fn has(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// The time of these keys is over. Where their namespace keeps nothing past its time they are gone.
+/// Implements `STALE key [key ...]`, which marks the keys as expired. They are deleted unless their namespace has a
+/// stale-while-revalidate window.
 pub fn stale(context: &mut Context<'_>) -> Result<(), WireError> {
     for key in context.args.iter().skip(1) {
         let mut guard = context.lock(key);
@@ -130,6 +135,7 @@ pub fn stale(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `TAG HELP`.
 pub fn help(context: &mut Context<'_>) -> Result<(), WireError> {
     crate::help::of(
         &mut context.reply,

@@ -1,4 +1,5 @@
-//! The verb that puts load on a cluster: `bench`. Everything that is asked for has a bound, as the load is made on one machine.
+//! Command-line arguments of `dcache bench`. Every value has an upper limit, because one machine generates all the
+//! load.
 
 use clap::{Args, ValueEnum, ValueHint, value_parser};
 use clap_complete::engine::ArgValueCandidates;
@@ -12,32 +13,34 @@ use std::time::Duration;
 const DURATION_MAX: Duration = Duration::from_secs(24 * 3600);
 const VALUE_BYTES_MAX: u64 = 64 << 20;
 
-/// Above it, nearly all requests are for one key.
+/// Maximum Zipf exponent. Above it, nearly all requests would go to a single key.
 const ZIPF_MAX: f64 = 5.0;
 
+/// Arguments of `dcache bench`.
 #[derive(Debug, Args)]
 pub struct Bench {
-    /// What clients do
+    /// Mix of commands to send
     #[arg(long, value_name = "WORKLOAD", default_value = "mixed")]
     pub workload: Workload,
 
-    /// Connections, over the gateways of all nodes
+    /// Number of connections, spread over the gateway ports of all nodes
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = value_parser!(u16).range(1..=1000))]
     pub clients: u16,
 
-    /// Requests that a client sends at once
+    /// Number of requests that each client pipelines
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = value_parser!(u16).range(1..=1000))]
     pub pipeline: u16,
 
-    /// How long to measure, at most 24h
+    /// Duration of the measurement, at most 24h
     #[arg(long, value_name = "DUR", default_value = "10s", value_parser = measured)]
     pub duration: Duration,
 
-    /// Requests a second, due at fixed times whatever the cluster does [default: a client asks again once it was answered]
+    /// Send this many requests per second on a fixed schedule (open loop) [default: closed loop, where each client
+    /// sends again after its reply]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=10_000_000))]
     pub rate: Option<u32>,
 
-    /// Different keys; their names begin with bench:
+    /// Number of distinct keys; their names start with bench:
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = value_parser!(u32).range(1..=100_000_000))]
     pub keys: u32,
 
@@ -45,29 +48,30 @@ pub struct Bench {
     #[arg(long, value_name = "SIZE", default_value = "100", value_parser = value_bytes)]
     pub size: usize,
 
-    /// How unequally often keys are asked for, as 0.99: Zipf's exponent, at most 5 [default: all equally often]
+    /// Zipf exponent of the key distribution, such as 0.99, at most 5 [default: uniform]
     #[arg(long, value_name = "T", value_parser = exponent)]
     pub zipf: Option<f64>,
 
-    /// Namespace the keys are in
+    /// Namespace to write the keys to
     #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(candidates::namespaces))]
     pub namespace: Option<String>,
 
-    /// Write the figures into a file, for --compare
+    /// Save the results to a file, for use with --compare
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub save: Option<PathBuf>,
 
-    /// Show the figures beside those of a file that --save wrote
+    /// Compare the results with a file written by --save
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub compare: Option<PathBuf>,
 }
 
+/// The mix of commands that a benchmark sends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Workload {
-    /// GET, of keys that were written before
+    /// Only GET, on keys that are written in advance
     Read,
-    /// SET
+    /// Only SET
     Write,
     /// Nine GETs for each SET
     Mixed,

@@ -1,4 +1,4 @@
-//! One client: a connection that sends a few requests, waits for their replies, and sends the next ones.
+//! A benchmark client: one connection that repeatedly sends a batch of requests and waits for the replies.
 
 use super::pace::BenchPace;
 use super::requests::{Dataset, RequestGenerator};
@@ -12,13 +12,13 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// How long a client waits before it looks again for a cluster that is gone.
+/// Delay between attempts to reconnect to an unreachable cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// What requests count as whose replies had not come a while after the end.
+/// The error code for requests that still have no reply when the grace period after the run ends.
 const NO_REPLY: &str = "NOREPLY";
 
-/// What the clients of a thread share.
+/// State shared by all clients of one worker thread.
 pub struct ThreadShared {
     pub pace: BenchPace,
     pub data: Arc<Dataset>,
@@ -62,7 +62,7 @@ impl BenchClient {
         }
     }
 
-    /// Looks for the cluster until it is there, or the measurement over.
+    /// Tries to reconnect until it succeeds or the measurement ends.
     async fn connect_again(&mut self, shared: &ThreadShared) {
         while Instant::now() < shared.pace.end() {
             match self.gateways.connect(self.number).await {
@@ -85,7 +85,7 @@ fn error_code(error: &ClientError) -> &'static str {
     }
 }
 
-/// Requests on their way. Whatever has no reply when this is dropped has been waited for in vain, and counts as an error.
+/// A batch of in-flight requests. On drop, each request without a reply is counted as an error.
 struct Sent<'a> {
     tally: &'a RefCell<Tally>,
     due: &'a [Instant],

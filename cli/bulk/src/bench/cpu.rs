@@ -1,9 +1,9 @@
-//! How busy the calling thread is: whether a measurement found the limits of the cluster or those of the program that measures.
+//! CPU usage of the calling thread, which shows whether the cluster or the load generator was the bottleneck.
 
 use dcache_app::os;
 use std::time::{Duration, Instant};
 
-/// A reading of the calling thread.
+/// A sample of the calling thread's CPU times.
 #[derive(Clone, Copy, Debug)]
 pub struct CpuReading {
     at: Instant,
@@ -12,7 +12,7 @@ pub struct CpuReading {
     delayed: Option<Duration>,
 }
 
-/// Shares of a stretch of time, each from 0 to 1.
+/// The fractions of an interval, from 0 to 1, that a thread spent running and waiting for a CPU.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct CpuLoad {
     pub ran: f64,

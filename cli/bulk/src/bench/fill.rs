@@ -1,4 +1,4 @@
-//! One request for each key, over a few connections: to write all of them before they are read, and to remove them afterwards.
+//! Sends one request per key over a few connections, to write the keys before a benchmark and remove them afterwards.
 
 use super::requests::Dataset;
 use dcache_app::error::{CliError, Result};
@@ -11,16 +11,16 @@ use tokio::task::JoinSet;
 
 const CONNECTIONS: usize = 8;
 
-/// What is sent at once, at most.
+/// Maximum number of requests, and of value bytes, in one pipelined batch.
 const BATCH: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
 
 const SHOW_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Adds the request for the key with a number.
+/// A function that appends the encoded request for the key with a given number.
 type Encode = fn(&Dataset, u32, &mut Vec<u8>);
 
-/// Sends what `encode` makes of each key; `show` is told how many are done.
+/// Sends the request that `encode` produces for each key. Periodically calls `show` with the number of completed keys.
 pub async fn for_each_key(
     gateways: &Arc<Gateways>,
     data: &Arc<Dataset>,
@@ -45,7 +45,7 @@ pub async fn for_each_key(
     }
 }
 
-/// One connection's share: it takes the next keys whenever the last ones are done.
+/// Runs one connection, which claims and sends batches of keys until none are left.
 async fn send(
     number: usize,
     gateways: Arc<Gateways>,

@@ -1,7 +1,8 @@
-//! When clients of a thread send: at the times of a schedule, or as soon as they were answered.
+//! Request pacing for the clients of one thread: on a fixed schedule (open loop), or after each reply (closed loop).
 //!
-//! A request of a schedule goes to the client that has been free for longest, as with a pool of connections. When none is free it waits, and
-//! that is part of its latency: else a cluster that stands still would be asked less, and look good (coordinated omission).
+//! A scheduled request goes to the client that has been idle longest, as in a connection pool. If no client is idle,
+//! the request waits, and that wait counts towards its latency. Otherwise a stalled cluster would receive fewer
+//! requests and appear faster than it is (coordinated omission).
 
 use super::schedule::RequestSchedule;
 use super::tally::Tally;
@@ -11,19 +12,20 @@ use std::io;
 use std::time::{Duration, Instant};
 use tokio::sync::Mutex;
 
-/// How long after the end requests are sent that were due before it, and how long replies are waited for after that.
+/// Grace period after the end of a run for sending overdue requests. Their replies get a second period of the same
+/// length.
 pub const GRACE: Duration = Duration::from_secs(1);
 
 pub struct BenchPace {
     begun: Instant,
-    /// No request is due from then on.
+    /// The end of the run. No request is scheduled at or after this time.
     end: Cell<Instant>,
-    /// None is sent from then on.
+    /// The time from which even overdue requests are no longer sent.
     closed: Cell<Instant>,
     schedule: Option<RequestSchedule>,
-    /// Requests of the schedule that clients took.
+    /// Number of scheduled requests that clients have taken.
     taken: Cell<u64>,
-    /// Held by the client whose turn is next; the others stand in line for it.
+    /// The timer for the next request. The next client to send holds the lock, and the others queue for it.
     alarm: Mutex<Alarm>,
 }
 
@@ -34,8 +36,8 @@ impl BenchPace {
         Ok(BenchPace { begun, end, closed, schedule, taken: Cell::new(0), alarm: Mutex::new(Alarm::new()?) })
     }
 
-    /// Waits until there is something to send, and puts into `due` when each request was due, at most `max` of them. None are
-    /// left when it stays empty.
+    /// Waits until requests are due, and fills `due` with the scheduled times of up to `max` of them. Leaves `due`
+    /// empty if the run is over.
     pub async fn next(&self, max: usize, due: &mut Vec<Instant>) -> io::Result<()> {
         due.clear();
         let Some(schedule) = &self.schedule else {
@@ -79,7 +81,7 @@ impl BenchPace {
         self.closed.set(self.closed.get().min(now));
     }
 
-    /// Counts the requests that were due and that no client took.
+    /// Adds to `tally` the requests that were due but never sent.
     pub fn count_unsent(&self, tally: &mut Tally) {
         let Some(schedule) = &self.schedule else { return };
         let due = schedule.count_before(self.end.get().saturating_duration_since(self.begun));
@@ -99,7 +101,7 @@ mod tests {
 
     #[tokio::test]
     async fn requests_keep_the_times_they_were_due_at() {
-        // Begun in the past, so that all are due already.
+        // Start in the past, so that all requests are already due.
         let begun = Instant::now().checked_sub(Duration::from_millis(500)).unwrap();
         let pace = BenchPace::new(begun, Duration::from_millis(100), Some(SCHEDULE)).unwrap();
         let mut due = Vec::new();

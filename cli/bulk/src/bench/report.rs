@@ -1,4 +1,4 @@
-//! The figures of a measurement: as a table, as JSON, in a file, and beside those of another one.
+//! The benchmark report: printing it as a table or JSON, saving it, and comparing it with an earlier run.
 
 use super::{BenchCounts, BenchPlan};
 use crate::bench::args::Workload;
@@ -18,7 +18,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 pub const KIND: &str = "BenchReport";
 
-/// The first two are there without another measurement to compare with.
+/// The columns of the report table. The last two appear only with `--compare`.
 pub const COLUMNS: &[Column] = &[
     Column::new("FIGURE", "what was measured"),
     Column::new("NOW", "its value").number(),
@@ -44,19 +44,19 @@ pub const FIELDS: &[&str] = &[
     "before (with --compare)",
 ];
 
-/// From this share of its time on the program that measures has none to spare.
+/// Fraction of time running or waiting for a CPU at which the load generator counts as the bottleneck.
 const BUSY: f64 = 0.9;
 
-/// From this share on, latencies are to some part those of the program that measures, which waited for a processor.
+/// Fraction of time waiting for a CPU at which the report warns that the load generator inflated the latencies.
 const DELAYED: f64 = 0.1;
 
-/// Below this share of the rate that was asked for, the cluster did not keep up.
+/// Fraction of the target rate below which the report warns that the cluster did not keep up.
 const REACHED: f64 = 0.99;
 
-/// Largest report that is read; one has about a kilobyte.
+/// Maximum number of bytes read from a saved report. A typical report is about 1 kB.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// What was asked for. Figures of different settings say nothing about each other.
+/// The settings of a run. Results are comparable only if their settings are equal.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BenchSettings {
@@ -64,7 +64,7 @@ pub struct BenchSettings {
     clients: u32,
     pipeline: usize,
     duration_ms: u64,
-    /// Requests a second; none: a closed loop.
+    /// Target requests per second. `None` for a closed loop.
     #[serde(default)]
     rate: Option<u32>,
     keys: u32,
@@ -113,7 +113,7 @@ impl fmt::Display for BenchSettings {
     }
 }
 
-/// Microseconds.
+/// Latency percentiles, in microseconds.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct BenchLatency {
@@ -131,7 +131,7 @@ pub struct BenchReport {
     at_unix_ms: u64,
     measured_ms: u64,
     rate: f64,
-    /// None: there was no request.
+    /// Latency percentiles. `None` if no latency was recorded.
     latency_us: Option<BenchLatency>,
     reads: u64,
     hits: u64,
@@ -231,7 +231,7 @@ impl BenchReport {
         table
     }
 
-    /// The same figures in the same order, whatever was measured.
+    /// Returns the rows of the report. Every report has the same rows in the same order.
     fn metrics(&self) -> Vec<Metric> {
         let metric = |name, value, show| Metric { name, value, show };
         let of = |pick: fn(&BenchLatency) -> f64| self.latency_us.as_ref().map(pick);
@@ -253,7 +253,7 @@ impl BenchReport {
         ]
     }
 
-    /// What has to be known to read the figures rightly.
+    /// Returns warnings that affect how the results should be interpreted.
     fn notes(&self, before: Option<&BenchReport>) -> Vec<String> {
         let mut notes = Vec::new();
         let is_busy = self.generator_busy + self.generator_delayed.unwrap_or(0.0) >= BUSY;
@@ -299,7 +299,7 @@ impl Metric {
     }
 }
 
-/// In percent of what it was; nothing where that says nothing.
+/// Formats the change from `before` to `now` as a percentage. Returns an empty string if it is undefined.
 fn change(before: Option<f64>, now: Option<f64>) -> String {
     match (before, now) {
         (Some(before), Some(now)) if before == now => "=".into(),

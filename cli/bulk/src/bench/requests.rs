@@ -1,4 +1,4 @@
-//! What clients ask for: keys, values, and requests as bytes.
+//! The benchmark's keys and values, and the generator of encoded requests.
 
 use crate::bench::args::Workload;
 use dcache_protocol::resp::value::encode_request;
@@ -8,37 +8,38 @@ use rand_distr::Zipf;
 use std::io::Write as _;
 use std::time::Duration;
 
-/// One request in so many writes, where reads and writes are mixed.
+/// In the mixed workload, one request in this many is a write.
 const WRITE_EACH: u32 = 10;
 
-/// How much longer than the measurement keys live: they must be there until its end, however long it takes to write them.
+/// Extra TTL of the keys beyond the run's duration. Keys must outlive the run even if writing them all takes a long
+/// time.
 pub const TTL_EXTRA: Duration = Duration::from_secs(600);
 
-/// The keys and their values.
+/// The benchmark's keys, and the value that they all hold.
 #[derive(Clone, Debug)]
 pub struct Dataset {
-    /// What names of keys begin with.
+    /// The prefix of every key name.
     pub prefix: String,
     pub keys: u32,
     pub value: Vec<u8>,
-    /// Milliseconds, as text.
+    /// The TTL in milliseconds, formatted as the argument of `PX`.
     ttl: String,
 }
 
 impl Dataset {
-    /// `within` is the prefix of the namespace, if it has one.
+    /// Creates the dataset. `within` is the namespace's key prefix, or empty if it has none.
     pub fn new(within: &str, keys: u32, value_bytes: usize, duration: Duration) -> Dataset {
-        // Bytes at random, as otherwise a value could be kept in less room than its size.
+        // Use random bytes, so that the value cannot be stored in a more compact form.
         let mut value = vec![0; value_bytes];
         StdRng::seed_from_u64(0).fill(&mut value[..]);
         let ttl = (duration + TTL_EXTRA).as_millis().to_string();
         Dataset { prefix: format!("{within}bench:"), keys, value, ttl }
     }
 
-    /// The name of the key with this number.
+    /// Returns the name of the key with index `number`.
     pub fn name(&self, number: u32) -> Vec<u8> {
         let mut name = Vec::with_capacity(self.prefix.len() + 10);
-        // A vector takes all that is written.
+        // Writing to a `Vec` cannot fail.
         let _ = write!(name, "{}{number:09}", self.prefix);
         name
     }
@@ -56,24 +57,24 @@ impl Dataset {
     }
 }
 
-/// Draws requests. The same `seed` draws the same ones, so that two measurements ask for the same.
+/// A generator of random requests. The same seed yields the same sequence, so runs are comparable.
 #[derive(Debug)]
 pub struct RequestGenerator {
     workload: Workload,
     keys: u32,
-    /// Of ranks, from 1 on. None: all keys are asked for equally often.
+    /// The distribution of key ranks, which start at 1. `None` selects keys uniformly.
     ranks: Option<Zipf<f64>>,
     rng: StdRng,
 }
 
 impl RequestGenerator {
     pub fn new(workload: Workload, keys: u32, exponent: f64, seed: u64) -> RequestGenerator {
-        // It refuses no keys at all, and exponents below 0.
+        // `Zipf::new` fails only for zero keys or a negative exponent.
         let ranks = (exponent > 0.0).then(|| Zipf::new(keys.into(), exponent).ok()).flatten();
         RequestGenerator { workload, keys, ranks, rng: StdRng::seed_from_u64(seed) }
     }
 
-    /// Adds one; whether it reads.
+    /// Appends one random request to `out`. Returns whether it is a read.
     pub fn add(&mut self, data: &Dataset, out: &mut Vec<u8>) -> bool {
         let key = match self.ranks {
             Some(ranks) => self.rng.sample(ranks) as u32 - 1,

@@ -1,4 +1,7 @@
-//! When requests are due at a fixed rate: times that are known beforehand, whatever the cluster does. Each thread has every so-manieth.
+//! The fixed-rate request schedule of an open-loop benchmark.
+//!
+//! Send times are determined in advance, regardless of how the cluster responds. Requests are assigned to the threads
+//! round-robin.
 
 use std::time::Duration;
 
@@ -6,28 +9,28 @@ const SECOND_NS: u128 = 1_000_000_000;
 
 #[derive(Clone, Copy, Debug)]
 pub struct RequestSchedule {
-    /// Requests a second of all threads together.
+    /// Requests per second across all threads.
     pub rate: u32,
     pub threads: u32,
-    /// The number of this one.
+    /// The index of this thread.
     pub thread: u32,
 }
 
 impl RequestSchedule {
-    /// When the request with this number among the thread's own is due, from the beginning on.
+    /// Returns the time at which this thread's request `number` is due, relative to the start of the run.
     pub fn due(&self, number: u64) -> Duration {
         let among_all = u128::from(number) * u128::from(self.threads) + u128::from(self.thread);
         Duration::from_nanos(u64::try_from(among_all * SECOND_NS / u128::from(self.rate)).unwrap_or(u64::MAX))
     }
 
-    /// How many of the thread's requests are due before this time.
+    /// Returns the number of this thread's requests that are due before `time`.
     pub fn count_before(&self, time: Duration) -> u64 {
         let among_all = (time.as_nanos() * u128::from(self.rate)).div_ceil(SECOND_NS);
         let own = among_all.saturating_sub(u128::from(self.thread)).div_ceil(u128::from(self.threads));
         u64::try_from(own).unwrap_or(u64::MAX)
     }
 
-    /// The time from one of the thread's requests to the next.
+    /// Returns the interval between two of this thread's requests.
     pub fn step(&self) -> Duration {
         Duration::from_secs(self.threads.into()) / self.rate
     }

@@ -1,17 +1,17 @@
-//! What became of the requests: counted by clients, collected by threads, added up at the end.
+//! Request outcomes and latencies. Clients record them per thread, and the main task merges them.
 
 use hdrhistogram::Histogram;
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// Kinds of errors that are told apart. A server can make up any number of words.
+/// Maximum number of distinct error codes that are counted. A server could send any number of different codes.
 const ERRORS_MAX: usize = 32;
 const WORD_BYTES_MAX: usize = 32;
 
-/// Longer waits count as this long.
+/// Maximum recorded latency. Longer ones are clamped to it.
 const WAIT_MAX: Duration = Duration::from_secs(3 * 86_400);
 
-/// What errors count as that have no word of their own.
+/// The error code used if a reply has none, or if there are too many distinct codes.
 const OTHER: &str = "ERR";
 
 #[derive(Clone, Debug, Default)]
@@ -20,16 +20,17 @@ pub struct Tally {
     pub reads: u64,
     pub hits: u64,
     pub writes: u64,
-    /// By the first word of the reply, or by what happened to the connection.
+    /// Error counts, keyed by the reply's error code or by the type of connection failure.
     pub errors: BTreeMap<String, u64>,
-    /// Due, and not sent before the end, because all clients still waited.
+    /// Number of requests that were due but never sent, because all clients were waiting for replies.
     pub unsent: u64,
     pub bytes_sent: u64,
     pub bytes_received: u64,
     pub last_reply: Option<Instant>,
 }
 
-/// From when each request was due to its reply, within 1 %; for one without a reply, as long as it was waited for.
+/// A latency histogram with 1% precision. Latency runs from a request's scheduled time until its reply, or until the
+/// client gave up.
 #[derive(Clone, Debug)]
 pub struct ResponseTimes(Histogram<u64>);
 
@@ -48,7 +49,7 @@ impl ResponseTimes {
         self.0.saturating_record_n(u64::try_from(time.as_nanos()).unwrap_or(u64::MAX), count);
     }
 
-    /// The time that this share of them did not exceed; none without any.
+    /// Returns the latency at quantile `share`, or `None` if the histogram is empty.
     pub fn quantile(&self, share: f64) -> Option<Duration> {
         (!self.0.is_empty()).then(|| Duration::from_nanos(self.0.value_at_quantile(share)))
     }
@@ -59,13 +60,13 @@ impl ResponseTimes {
 }
 
 impl Tally {
-    /// A whole reply, as it was received.
+    /// Records a complete, raw reply to a request that was scheduled at `due`.
     pub fn on_reply(&mut self, is_read: bool, due: Instant, reply: &[u8]) {
         let now = Instant::now();
         self.bytes_received += reply.len() as u64;
         self.last_reply = Some(now);
         if let [b'-' | b'!', text @ ..] = reply {
-            // How quickly something is refused says nothing about how quickly it is done.
+            // Do not record the latency of errors, because a fast rejection would make the results look better.
             return self.failed(error_code(text), 1);
         }
         self.waits.add(now.saturating_duration_since(due));
@@ -83,10 +84,11 @@ impl Tally {
         self.failed(code, 1);
     }
 
-    /// Requests that were due and not sent: the last of them `waited` until now, each one before it `step` longer.
+    /// Records `count` requests that were due but never sent. The last one has been overdue for `waited`, and each
+    /// earlier one for `step` longer.
     pub fn unsent(&mut self, count: u64, waited: Duration, step: Duration) {
         self.unsent += count;
-        // However many they are, so many different times say it.
+        // Bound the work by grouping the requests into at most 10,000 distinct latencies.
         let groups = count.min(10_000);
         let first_of = |group| u32::try_from(count * group / groups).unwrap_or(u32::MAX);
         for group in 0..groups {
@@ -113,13 +115,13 @@ impl Tally {
         other.errors.iter().for_each(|(code, times)| self.failed(code, *times));
     }
 
-    /// Requests that were done.
+    /// Returns the number of successful requests.
     pub fn done(&self) -> u64 {
         self.reads + self.writes
     }
 }
 
-/// The code word that an error reply begins with.
+/// Returns the code at the start of an error reply.
 fn error_code(text: &[u8]) -> &str {
     let end = text.iter().position(|byte| !byte.is_ascii_uppercase()).unwrap_or(text.len());
     let code = std::str::from_utf8(&text[..end.min(WORD_BYTES_MAX)]).unwrap_or_default();

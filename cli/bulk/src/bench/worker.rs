@@ -1,4 +1,4 @@
-//! A thread with its share of the clients. It connects them, waits for the word to begin, and tells what it counted.
+//! A benchmark worker thread. It connects its clients, waits for the start signal, and reports their counts.
 
 use super::BenchPlan;
 use super::client::{BenchClient, ThreadShared};
@@ -19,22 +19,22 @@ use tokio::task::{JoinSet, LocalSet};
 
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What threads are told.
+/// An instruction from the main task to the worker threads.
 #[derive(Clone, Copy, Debug)]
 pub enum WorkerOrder {
     Wait,
-    /// Begin; all threads count from the same moment.
+    /// Start the run. All threads use this instant as their start time.
     Run(Instant),
     Stop,
 }
 
-/// What threads tell.
+/// A message from a worker thread to the main task.
 pub enum WorkerReport {
     /// All clients are connected.
     Ready,
-    /// What was counted since the last time.
+    /// The counts since the previous report.
     Counted(Box<Tally>),
-    /// How busy the thread was.
+    /// The thread has finished, with this CPU load.
     Done(CpuLoad),
     Failed(CliError),
 }
@@ -42,7 +42,7 @@ pub enum WorkerReport {
 pub struct BenchWorker {
     pub plan: Arc<BenchPlan>,
     pub gateways: Arc<Gateways>,
-    /// Its number.
+    /// The index of this thread.
     pub thread: u32,
     pub orders: watch::Receiver<WorkerOrder>,
     pub reports: mpsc::Sender<WorkerReport>,
@@ -58,7 +58,7 @@ impl BenchWorker {
                 Ok(runtime) => LocalSet::new().block_on(&runtime, self.work()),
                 Err(error) => Err(CliError::failed("cannot make a runtime").why(error)),
             };
-            // Without a listener the command is over.
+            // Sending fails only if the command has already exited.
             let _ = reports.blocking_send(ended.map_or_else(WorkerReport::Failed, WorkerReport::Done));
         });
         started.map(drop).map_err(|error| CliError::failed("cannot start a thread").why(error))
@@ -105,7 +105,7 @@ impl BenchWorker {
                     Some(Err(error)) => return Err(CliError::new(Exit::Bug, "a client ended early").why(error)),
                 },
                 _ = ticks.tick() => self.report(WorkerReport::Counted(Box::new(shared.tally.take()))).await,
-                // An error means that nobody listens any more.
+                // An error means that the main task has exited, so stop in that case too.
                 _ = self.orders.changed(), if !is_stopped => {
                     is_stopped = true;
                     shared.pace.end_now();
@@ -124,7 +124,7 @@ impl BenchWorker {
     }
 
     async fn report(&self, reports: WorkerReport) {
-        // Without a listener the command is over.
+        // Sending fails only if the command has already exited.
         let _ = self.reports.send(reports).await;
     }
 }

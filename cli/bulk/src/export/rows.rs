@@ -1,4 +1,4 @@
-//! The keys of an export as rows of text: what would be written into a Redis server's file is read again, and told row by row.
+//! NDJSON and CSV output for `dcache export`. The export's RDB stream is parsed and converted to one row per key.
 
 use crate::rows::{Row, RowMaker};
 use dcache_rdb::file::FileReader;
@@ -26,7 +26,7 @@ impl RowWriter {
         RowWriter { format, reader: FileReader::new(), rows: RowMaker::default(), has_header: false }
     }
 
-    /// The text of the keys that end in these bytes of the file.
+    /// Consumes the next `bytes` of the RDB stream, and returns the rows of the keys that they complete.
     pub fn take(&mut self, bytes: &[u8]) -> io::Result<Vec<u8>> {
         let mut text = Vec::new();
         if self.format == TextFormat::Csv && !std::mem::replace(&mut self.has_header, true) {

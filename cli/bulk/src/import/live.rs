@@ -1,13 +1,14 @@
-//! `dcache import redis://HOST:PORT`: the keys of a server that runs, and what it writes meanwhile.
+//! `dcache import redis://HOST:PORT`: imports the keys of a running server, and the writes that it receives meanwhile.
 //!
 //! ```text
-//! source ─► link: thread, a replica to the source ─► spool: its file, then its commands, on disk
-//!                                                      │ file: as any other that is imported
-//!                                                      └ commands ─► here: sent in their order, answered, counted
+//! source ─► link: thread that acts as a replica ─► spool: the RDB file, then the commands, on disk
+//!               │ RDB file: imported like any other file
+//!               └ commands ─► this module: send in order, check replies, count
 //! ```
 //!
-//! A command may count up or push, so it must be done once. When an answer is lost, or a command is of keys that lie on several nodes and cannot
-//! be done there, `uncertain.rs` takes the keys in question from the source anew.
+//! Commands such as `INCR` and `RPUSH` are not idempotent, so each must be applied exactly once. If a reply is lost, or
+//! a command fails because its keys are on different nodes, `uncertain.rs` reads the affected keys from the source
+//! again.
 
 mod address;
 mod commands;
@@ -34,7 +35,7 @@ use link::{Received, SourceLink};
 use spool::Spool;
 use std::time::{Duration, Instant};
 
-/// How often it is said how far the cluster is behind, where there is a terminal.
+/// Interval between updates of the replication lag shown on a terminal.
 const SHOW_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn import(app: &App, args: &Import, server: SourceServer) -> Result<Exit> {
@@ -48,7 +49,7 @@ pub async fn import(app: &App, args: &Import, server: SourceServer) -> Result<Ex
     }
     let mut signals = CliSignals::listen()?;
     let wanted = ImportFilter { databases: args.database.clone(), replaces: true, ..ImportFilter::default() };
-    // Before the source is put to work for nothing.
+    // Connect to the cluster first, so that the source does not start a full sync in vain.
     let gateway = GatewayClient::open(app, None).await?;
     let spool = Spool::new(args.spool.as_deref())?;
     let link = SourceLink::start(server.clone(), &spool, app.global.timeout);
@@ -81,17 +82,17 @@ struct Live<'a> {
     app: &'a App,
     server: SourceServer,
     wanted: ImportFilter,
-    /// None: it is to be opened anew.
+    /// The connection to the cluster. `None` if it was lost and must be reopened.
     gateway: Option<GatewayClient>,
-    /// The database that its requests are of.
+    /// The database currently selected on `gateway`, if known.
     selected: Option<u16>,
     reader: CommandReader,
     commands: spool::SpoolReader,
-    /// Bytes of commands that were read from the spool.
+    /// Bytes of the command stream read from the spool.
     read: u64,
     link: SourceLink,
     report: ImportReport,
-    /// Bytes of commands that the cluster has.
+    /// Bytes of the command stream applied to the cluster.
     applied: u64,
     line: LiveLine,
 }
@@ -122,13 +123,13 @@ impl Live<'_> {
         Ok(())
     }
 
-    /// The cluster has all before that byte of the commands.
+    /// Records that the first `applied` bytes of the command stream have been applied to the cluster.
     fn acknowledge(&mut self, applied: u64) {
         self.applied = applied;
         self.link.applied.send_replace(applied);
     }
 
-    /// Waits for the source's file and imports it.
+    /// Waits for the source's RDB file and imports it.
     async fn take_file(&mut self, spool: &Spool) -> Result<()> {
         let name = self.server.name.clone();
         self.line.show(format!("{name} saves its keys"));
@@ -163,13 +164,13 @@ impl Live<'_> {
         run.shown.finish();
         (self.report, self.gateway) = (run.report, run.gateway);
         ended?;
-        // Its room is for the commands.
+        // Free the file's disk space for the commands.
         std::fs::remove_file(spool.file()).map_err(|error| spool::unwritable(&spool.file(), &error))?;
         self.line = LiveLine::start(&self.app.out);
         Ok(())
     }
 
-    /// Waits until the link has news.
+    /// Waits until the link receives more data. Fails if the link has stopped.
     async fn next_received(&mut self) -> Result<Received> {
         tokio::select! {
             biased;
@@ -182,11 +183,11 @@ impl Live<'_> {
                 return Err(ended.unwrap_or_else(|_| CliError::new(Exit::Bug, "the link to the source ended")));
             }
         }
-        // Nothing more comes, for the reason that comes next.
+        // The link has stopped, and is about to send the reason.
         Err((&mut self.link.ended).await.unwrap_or_else(|_| CliError::new(Exit::Bug, "the link to the source ended")))
     }
 
-    /// The next commands, up to that byte of them; waits for some.
+    /// Returns the next batch of commands up to stream offset `until`, waiting for more data if necessary.
     async fn next(&mut self, until: u64) -> Result<Vec<SourceWrite>> {
         loop {
             let done = self.read - self.reader.rest.len() as u64;
@@ -205,7 +206,7 @@ impl Live<'_> {
         }
     }
 
-    /// Sends commands. Those come back of which nobody knows whether they were done.
+    /// Sends `commands` to the cluster. The inner `Err` holds those whose outcome is unknown or that span nodes.
     async fn send(&mut self, commands: &[SourceWrite]) -> Result<std::result::Result<(), Vec<SourceWrite>>> {
         let selected = self.selected;
         let Some(gateway) = &mut self.gateway else { return Ok(Err(commands.to_vec())) };
@@ -233,7 +234,8 @@ impl Live<'_> {
             };
             let command = &commands[*index];
             let error = CliError::from_reply(text);
-            // What one server does with two keys, two nodes may not do at once: the keys are read where it was done.
+            // The cluster may reject a multi-key command that the source ran. Read the resulting keys from the source
+            // instead.
             let is_apart = text.starts_with("CROSSSLOT");
             if is_apart || matches!(error.exit, Exit::Unreachable | Exit::Timeout) {
                 uncertain.push(command.clone());
@@ -243,14 +245,14 @@ impl Live<'_> {
             self.report.skipped(&format!("{}: {}", show_bytes(&command.args[0]), error.message), key);
         }
         Ok(match uncertain.iter().any(SourceWrite::is_flush) {
-            // Doing it again would take what came behind it, too.
+            // Repeating the flush would also delete later writes, so treat the whole batch as uncertain.
             true => Err(commands.to_vec()),
             false if uncertain.is_empty() => Ok(()),
             false => Err(uncertain),
         })
     }
 
-    /// The door, which may have been lost.
+    /// Returns the connection to the cluster, reconnecting if it was lost.
     async fn gateway(&mut self) -> Result<&mut GatewayClient> {
         let since = Instant::now();
         while self.gateway.is_none() {

@@ -1,5 +1,6 @@
-//! What an import has done so far: keys by type, and what did not come along, by reason. It is kept with the bookmark, so that at the end it
-//! is of the whole file.
+//! The import report: imported keys by type, and skipped keys by reason.
+//!
+//! The report is saved with each checkpoint, so the final report of a resumed import covers the whole file.
 
 use dcache_app::error::Result;
 use dcache_app::output::{Column, Output, Style, Table, paint, show_bytes};
@@ -7,18 +8,18 @@ use dcache_protocol::size::format_size;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Names of keys that are told for each reason.
+/// Maximum number of example keys reported for each reason.
 const NAMES_MAX: usize = 5;
 
-/// Reasons that are told apart: nodes could answer any number of errors.
+/// Maximum number of distinct reasons. Nodes could return any number of different errors.
 const REASONS_MAX: usize = 50;
 const OTHER: &str = "another reason";
 
-/// Keys with something in common.
+/// A group of keys that share a reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct KeyGroup {
     pub keys: u64,
-    /// Names of the first ones.
+    /// The names of the first few keys.
     pub first: Vec<String>,
 }
 
@@ -27,23 +28,23 @@ pub type Reasons = BTreeMap<String, KeyGroup>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct ImportReport {
-    /// By type.
+    /// Number of imported keys, by type.
     pub imported: BTreeMap<String, u64>,
     pub libraries: u64,
     pub expired: u64,
-    /// In the cluster already, and left as they are.
+    /// Number of keys that already existed in the cluster and were kept.
     pub kept: u64,
-    /// Not asked for.
+    /// Number of keys excluded by `--database` or `--match`.
     pub left_out: u64,
     pub skipped: Reasons,
-    /// Imported, but for what the reason says.
+    /// Keys that were imported incompletely, by the kind of data that was omitted.
     pub partly: Reasons,
-    /// Bytes of the file that were read.
+    /// Number of bytes read from the file.
     pub bytes: u64,
-    /// What a server wrote behind its file.
+    /// Number of replicated commands applied after a live source's RDB file.
     #[serde(skip_serializing_if = "is_zero")]
     pub commands: u64,
-    /// Whether the file has a checksum, and it is right.
+    /// Whether the file's checksum is correct. `None` if it has none.
     pub checksum: Option<bool>,
 }
 
@@ -51,7 +52,7 @@ fn is_zero(count: &u64) -> bool {
     *count == 0
 }
 
-/// Adds keys to those of a reason, or of none in particular when there are many.
+/// Adds keys to the group for `reason`, or to the catch-all group if there are too many reasons.
 fn add(reasons: &mut Reasons, reason: &str, keys: u64, names: Vec<String>) {
     let is_known = reasons.contains_key(reason) || reasons.len() < REASONS_MAX;
     let group = reasons.entry(if is_known { reason } else { OTHER }.into()).or_default();
@@ -91,7 +92,7 @@ impl ImportReport {
         self.skipped.values().map(|group| group.keys).sum()
     }
 
-    /// Adds what happened since.
+    /// Merges the counts of a later batch into this report.
     pub fn add(&mut self, more: ImportReport) {
         for (kind, keys) in more.imported {
             *self.imported.entry(kind).or_default() += keys;
@@ -107,12 +108,12 @@ impl ImportReport {
         self.checksum = more.checksum.or(self.checksum);
     }
 
-    /// Whether all came along that was asked for and had not expired.
+    /// Returns whether every selected, unexpired key was imported and the checksum was not wrong.
     pub fn is_whole(&self) -> bool {
         self.skipped.is_empty() && self.checksum != Some(false)
     }
 
-    /// `done`: what was done with them.
+    /// Prints the report. `done` is the verb of the summary line, such as "imported".
     pub fn print(&self, out: &Output, done: &str) -> Result<()> {
         if out.is_machine() {
             return out.object("ImportReport", self);

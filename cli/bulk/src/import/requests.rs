@@ -1,9 +1,11 @@
-//! Makes requests of a file's records.
+//! Converts the records of a file into batches of requests.
 //!
-//! A value goes over as one `RESTORE`. One that is too large for that begins with a `RESTORE` of its first part, which replaces what was there
-//! and sets the expiry; the rest is added by the commands of its type, and in the end its length is asked, since a key that was evicted
-//! meanwhile would have only the last parts. Where keys that are there stay, it is asked first whether this one is: so an import that goes on
-//! later can tell the first part of its own from a value that stays.
+//! A value is normally sent as one `RESTORE`. A large value starts with a `RESTORE` of its first part, which replaces
+//! any existing value and sets the expiry. The rest is appended with type-specific commands. Its length is checked at
+//! the end, because a key that was evicted in between would contain only the later parts.
+//!
+//! With `--on-conflict keep`, a large value is preceded by `EXISTS`. This lets a resumed import distinguish its own
+//! partial value from an existing one.
 
 use super::report::ImportReport;
 use dcache_protocol::glob::{Case, matches};
@@ -15,30 +17,33 @@ use dcache_rdb::value::{Element, StreamCounts};
 use dcache_rdb::write::ValueWriter;
 use dcache_rdb::{Id, RdbKind, RdbVersion};
 
-/// Values up to about this size go over as one.
+/// Approximate maximum size of a value that is sent as a single `RESTORE`.
 const WHOLE_BYTES: usize = 8 << 20;
 
-/// Words and bytes of one request that adds to a large value.
+/// Limits on the arguments and bytes of one request that appends to a large value.
 const PART_ARGS: usize = 1000;
 const PART_BYTES: usize = 1 << 20;
 
-/// Requests and bytes that are sent at once.
+/// Limits on the requests and bytes of one batch.
 const BATCH_REQUESTS: usize = 1000;
 const BATCH_BYTES: usize = 4 << 20;
 
-/// Which keys come along, and how.
+/// The selection of keys to import, and the handling of existing keys.
 #[derive(Clone, Debug, Default)]
 pub struct ImportFilter {
-    /// Databases of the file, and where they go. Empty: all, each to its own.
+    /// Pairs of source and target database. If empty, all databases are imported with unchanged numbers.
     pub databases: Vec<(u64, u16)>,
+    /// A glob pattern that keys must match.
     pub pattern: Option<Vec<u8>>,
+    /// Whether to overwrite existing keys.
     pub replaces: bool,
-    /// A large value that an earlier run began to write, by its database in the file and its key: it is replaced in any case.
+    /// The source database and key of a large value that an interrupted run wrote in part. That key is always replaced.
     pub begun: Option<(u64, Vec<u8>)>,
 }
 
 impl ImportFilter {
-    /// Where keys of a database go; none: they are not asked for.
+    /// Returns the target for a source `database`, an error if its number is out of range, or `None` if it is not
+    /// selected.
     pub fn target(&self, database: u64) -> Option<Result<u16, String>> {
         if self.databases.is_empty() {
             let own = u16::try_from(database).ok().filter(|database| *database < DATABASES);
@@ -48,19 +53,19 @@ impl ImportFilter {
     }
 }
 
-/// What a reply is for.
+/// The role of a request, which determines how its reply is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
     Select,
     Library,
-    /// The whole value.
+    /// A `RESTORE` of a complete value.
     Whole(RdbKind),
-    /// Whether the key of a large value is there, which then stays. The key's database in the file.
+    /// An `EXISTS` check before a large value, to keep an existing key. Holds the key's source database.
     CheckExists(u64),
-    /// The first part of a large value. Unless it is taken, the others are not sent.
+    /// The first part of a large value. If it is rejected, the remaining parts are not sent.
     First,
     Next,
-    /// How long the value is, and must be at least.
+    /// The final length check of a large value. Holds the minimum expected length.
     Last(RdbKind, u64),
 }
 
@@ -70,25 +75,26 @@ pub struct ImportRequest {
     pub purpose: Purpose,
 }
 
-/// Requests that are sent at once, with what is known without a reply.
+/// A batch of pipelined requests, with the counts that do not depend on their replies.
 #[derive(Debug, Default)]
 pub struct ImportBatch {
     pub requests: Vec<ImportRequest>,
     pub report: ImportReport,
-    /// Where to go on once it is answered; none inside of a value.
+    /// The position at which to resume once this batch has completed. `None` in the middle of a value.
     pub bookmark: Option<Bookmark>,
     bytes: usize,
 }
 
-/// The key that is being read.
+/// The state of the key that is being read.
 struct Current {
     key: KeyRecord,
     kind: RdbKind,
-    /// None: its first part is on its way.
+    /// The `RESTORE` payload being built. `None` once the first part of a large value has been queued.
     writer: Option<ValueWriter>,
-    /// Elements so far, or bytes of a string; those that may expire first do not count.
+    /// Number of elements so far, or of bytes for a string. Hash fields with a TTL are excluded, because they may
+    /// expire before the length check.
     length: u64,
-    /// The next request of a large value.
+    /// The arguments collected for the next request of a large value.
     part: Vec<Vec<u8>>,
     part_bytes: usize,
     last_id: Id,
@@ -101,10 +107,10 @@ pub struct ImportRequests {
     now_ms: u64,
     selected: Option<u16>,
     current: Option<Current>,
-    /// Hashes of the tags of the key that is taken next, where there are some.
+    /// The tag hashes of the next key, if it has any.
     pub tags: Vec<u32>,
     batch: ImportBatch,
-    /// Batches that are full.
+    /// Batches that are ready to be sent.
     pub ready: Vec<ImportBatch>,
 }
 
@@ -117,13 +123,13 @@ fn number(number: u64) -> Vec<u8> {
 }
 
 impl ImportRequests {
-    /// `now_ms`: Unix time; what has expired by then stays behind.
+    /// Creates a converter that skips keys which have expired by Unix time `now_ms`.
     pub fn new(wanted: ImportFilter, now_ms: u64) -> ImportRequests {
         let (selected, current, tags) = Default::default();
         ImportRequests { wanted, now_ms, selected, current, tags, batch: ImportBatch::default(), ready: Vec::new() }
     }
 
-    /// Takes the next record, behind which reading can go on at the bookmark.
+    /// Adds the next record. `bookmark` is set if reading can resume after it.
     pub fn take(&mut self, record: Record, position: u64, bookmark: Option<Bookmark>) {
         self.note(record);
         self.batch.report.bytes = position;
@@ -133,7 +139,7 @@ impl ImportRequests {
         }
     }
 
-    /// The same of a record behind which reading cannot go on.
+    /// Like `take`, but for a record after which reading cannot resume.
     pub fn take_inner(&mut self, record: Record) {
         let is_end = matches!(record, Record::KeyEnd { .. });
         self.note(record);
@@ -142,7 +148,7 @@ impl ImportRequests {
         }
     }
 
-    /// Has all that was taken sent. Reading can go on there.
+    /// Closes the current batch, with `bookmark` as its checkpoint.
     pub fn flush_at(&mut self, bookmark: Bookmark) {
         self.batch.report.bytes = bookmark.at;
         self.batch.bookmark = Some(bookmark);
@@ -152,7 +158,7 @@ impl ImportRequests {
     fn note(&mut self, record: Record) {
         match record {
             Record::Note { name, value } => {
-                // KeyDB tells expiries of members behind their key.
+                // KeyDB stores the expiries of members in auxiliary fields after their key.
                 if name == b"keydb-subexpire-key" {
                     self.batch.report.partly("expiry of its members, as KeyDB has it", &value);
                 }
@@ -184,7 +190,7 @@ impl ImportRequests {
         }
     }
 
-    /// Has what is there sent, full or not.
+    /// Closes the current batch, even if it is not full.
     pub fn flush(&mut self) {
         self.ready.push(std::mem::take(&mut self.batch));
     }
@@ -237,7 +243,7 @@ impl ImportRequests {
                 writer.element(element);
                 if writer.bytes() > WHOLE_BYTES {
                     let payload = current.first_part(element);
-                    // Each reply is to be known before the next request.
+                    // Close the batch after each of these requests, because its reply decides whether the rest is sent.
                     if !self.replaces(&current.key) {
                         self.push(
                             owned_args(&[b"EXISTS", &current.key.name]),
@@ -261,7 +267,7 @@ impl ImportRequests {
         self.current = Some(current);
     }
 
-    /// Tells of something that is left out.
+    /// Reports the item `what` as skipped for the reason `why`.
     pub fn skip(&mut self, why: &str, what: &[u8]) {
         self.batch.report.skipped(why, what);
     }
@@ -331,7 +337,7 @@ impl Current {
         }
     }
 
-    /// The payload of what there is so far; the last element is given.
+    /// Returns the `RESTORE` payload of the elements so far, of which `last` is the most recent.
     fn first_part(&mut self, last: &Element) -> Vec<u8> {
         let Some(mut writer) = self.writer.take() else { return Vec::new() };
         if let Element::Entry { .. } = last {
@@ -341,13 +347,14 @@ impl Current {
         of_value(writer.finish())
     }
 
-    /// The request that is being filled, if it has anything.
+    /// Returns the request that is being collected, or `None` if it is empty.
     fn take_part(&mut self) -> Option<Vec<Vec<u8>>> {
         self.part_bytes = 0;
         Some(std::mem::take(&mut self.part)).filter(|part| !part.is_empty())
     }
 
-    /// Requests that add an element to what is in the cluster. Elements are gathered.
+    /// Returns the requests that append `element` to a large value. Simple elements are batched, so the result may be
+    /// empty.
     fn add(&mut self, element: &Element) -> Vec<Vec<Vec<u8>>> {
         let key = self.key.name.clone();
         let (command, elements): (&[u8], Vec<Vec<u8>>) = match element {

@@ -1,11 +1,11 @@
-//! Reads the files of a snapshot, some at a time, and makes the same requests of their keys as of a Redis server's file.
+//! Reads a snapshot a few files at a time, and converts its keys into the same requests as an RDB import.
 //!
 //! ```text
-//! files ─► a node in this process ─► SCAN, DUMP … ─► records ─► requests
+//! files ─► an in-process node ─► SCAN, DUMP … ─► records ─► requests
 //! ```
 //!
-//! A file has what became of its partition while it was written, so a key may be in it several times. Which value it had in the end, that
-//! node knows. A file that is damaged is left out as a whole, and told.
+//! A snapshot file also records the changes made to its partition while it was written, so a key may appear several
+//! times. Loading the file into a node yields each key's final value. A corrupt file is skipped entirely and reported.
 
 use super::requests::{ImportBatch, ImportRequests};
 use dcache_app::error::CliError;
@@ -18,10 +18,10 @@ use dcache_rdb::export::{Export, ExportFilter};
 use dcache_rdb::file::{Bookmark, FileReader, Record};
 use std::path::PathBuf;
 
-/// Bytes of files that are loaded at a time, or of one that is larger.
+/// Maximum total size of the files that are loaded at once. A larger file is loaded by itself.
 const LOADED_BYTES: u64 = 16 << 20;
 
-/// A snapshot, or its keys of one namespace.
+/// A snapshot to import, optionally restricted to one namespace.
 #[derive(Clone, Debug)]
 pub struct SnapshotSource {
     snapshot: Opened,
@@ -29,28 +29,33 @@ pub struct SnapshotSource {
 }
 
 impl SnapshotSource {
+    /// Creates a source for `snapshot`. If `only` is set, only the keys of that namespace are read.
     pub fn new(snapshot: Opened, only: Option<String>) -> SnapshotSource {
         SnapshotSource { snapshot, only }
     }
 
-    /// What tells it from another one.
+    /// Returns the path of the manifest, which identifies the snapshot.
     pub fn manifest(&self) -> PathBuf {
         self.snapshot.dir.join(dcache_protocol::snapshot::MANIFEST_FILE)
     }
 
+    /// Returns the snapshot's directory, for display.
     pub fn dir(&self) -> String {
         self.snapshot.dir.display().to_string()
     }
 
+    /// Returns the total size of the snapshot's files, in bytes.
     pub fn bytes(&self) -> u64 {
         self.snapshot.manifest.bytes
     }
 
+    /// Returns the namespace that the import is restricted to, if any.
     pub fn only(&self) -> Option<&str> {
         self.only.as_deref()
     }
 
-    /// `from`: so many bytes of files were done before. `send` takes full batches; false: nobody wants more.
+    /// Reads the snapshot, skipping the first `from` bytes of files, which were already imported. Passes each batch to
+    /// `send`, and stops if it returns `false`.
     pub fn read(
         &self,
         requests: &mut ImportRequests,
@@ -79,7 +84,7 @@ impl SnapshotSource {
             if !send_requests(&mut loaded, requests, send)? {
                 return Ok(());
             }
-            // Reading can go on behind it.
+            // The import can resume after each group of files.
             requests.flush_at(Bookmark { at, version: RdbVersion::REDIS_7_4, database: 0, checksum: 0 });
             if !requests.ready.drain(..).all(&mut *send) {
                 return Ok(());
@@ -98,7 +103,7 @@ fn count_of_group(files: &[SnapshotFile]) -> usize {
     files.iter().take_while(fits).count().max(1)
 }
 
-/// Makes requests of all keys that are loaded. False: nobody wants them.
+/// Converts all loaded keys into requests. Returns `false` if `send` asked to stop.
 fn send_requests(
     loaded: &mut LoadedSnapshot,
     requests: &mut ImportRequests,

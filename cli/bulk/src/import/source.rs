@@ -1,5 +1,7 @@
-//! Reads the file on a thread of its own and makes requests of it, a few batches ahead of what the cluster has answered. With it: where an
-//! interrupted import of the same file goes on.
+//! The input of an import, and the checkpoint file that lets an interrupted import resume.
+//!
+//! A dedicated thread reads the input and converts it into requests, staying a few batches ahead of the cluster's
+//! replies.
 
 use super::report::ImportReport;
 use super::requests::{ImportBatch, ImportFilter, ImportRequests};
@@ -17,24 +19,25 @@ use std::path::{Path, PathBuf};
 use std::time::{SystemTime, UNIX_EPOCH};
 use tokio::sync::mpsc::{Receiver, Sender, channel};
 
-/// Bytes that are read at once.
+/// Size of the read buffer, in bytes.
 const READ_BYTES: usize = 1 << 20;
 
-/// Of the first bytes of a file, which say what it is.
+/// Number of leading bytes used to detect a file's format.
 const BEGIN_BYTES: u64 = 512;
 
-/// Batches that wait to be sent.
+/// Maximum number of batches that wait to be sent.
 const AHEAD: usize = 2;
 
-/// The file, as it was named, or a snapshot.
+/// The input of an import: a file, stdin or a snapshot.
 #[derive(Clone, Debug)]
 pub struct ImportSource {
-    /// None: stdin.
+    /// The path of the input. `None` for stdin.
     path: Option<PathBuf>,
+    /// The name of the input in messages.
     pub name: String,
-    /// None: not known.
+    /// The size of the input in bytes, if known.
     pub bytes: Option<u64>,
-    /// None: by its first bytes.
+    /// The format of the file. `None` detects it from the first bytes.
     format: Option<FileFormat>,
     snapshot: Option<SnapshotSource>,
 }
@@ -47,18 +50,19 @@ impl From<SnapshotSource> for ImportSource {
 }
 
 impl ImportSource {
+    /// Creates a source for the file at `path`, or for stdin if `path` is `-`.
     pub fn open(path: &Path, format: Option<FileFormat>) -> Result<ImportSource> {
         if path.as_os_str() == "-" {
             return Ok(ImportSource { path: None, name: "stdin".into(), bytes: None, format, snapshot: None });
         }
         let name = path.display().to_string();
         let facts = fs::metadata(path).map_err(|error| unreadable(&name, &error))?;
-        // A pipe has no length, and cannot be read twice.
+        // A pipe has no length and cannot be read twice.
         let bytes = facts.is_file().then_some(facts.len());
         Ok(ImportSource { path: Some(path.into()), name, bytes, format, snapshot: None })
     }
 
-    /// Whether reading can go on in the middle.
+    /// Returns whether reading can resume in the middle of the input.
     pub fn can_resume(&self) -> bool {
         self.bytes.is_some()
     }
@@ -72,13 +76,14 @@ impl ImportSource {
         Ok(Box::new(file))
     }
 
-    /// Begins to read. The last batch is empty, unless an error says why there is none.
+    /// Starts the reader thread at the bookmark `from`, and returns a channel of batches. If reading fails, the last
+    /// item is the error.
     pub fn read(&self, wanted: ImportFilter, from: Option<Bookmark>) -> Receiver<Result<ImportBatch>> {
         let (sender, receiver) = channel(AHEAD);
         let source = self.clone();
         std::thread::spawn(move || {
             if let Err(error) = source.read_all(wanted, from, &sender) {
-                // Whoever wanted it may have gone.
+                // The receiver may already have been dropped.
                 let _ = sender.blocking_send(Err(error));
             }
         });
@@ -138,7 +143,7 @@ impl ImportSource {
                 break Err(damage);
             }
             if reader.is_over() {
-                // A log of commands may follow, which is not the file's.
+                // Stop at the end of the RDB data, because a command log may follow it.
                 break Ok(());
             }
         };
@@ -159,7 +164,7 @@ impl ImportSource {
         now_ms: u64,
         sender: &Sender<Result<ImportBatch>>,
     ) -> Result<()> {
-        // From the beginning, since lines are told by their numbers.
+        // Always read from the start, because errors are reported by line number.
         let input = self.reader(None).map_err(|error| unreadable(&self.name, &error))?;
         let mut send = |batch| sender.blocking_send(Ok(batch)).is_ok();
         let ended = TextReader::new(&mut requests, now_ms, from, &mut send).read(BufReader::new(input), format);
@@ -196,7 +201,7 @@ fn unreadable(name: &str, error: &io::Error) -> CliError {
     CliError::failed(format!("cannot read {name}")).why(error)
 }
 
-/// How far an import is that has not ended yet.
+/// The checkpoint of an unfinished import.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ImportProgress {
@@ -205,7 +210,7 @@ pub struct ImportProgress {
     database: u64,
     checksum: u64,
     pub report: ImportReport,
-    /// A large value of which only the first parts are written, by its database in the file and its key.
+    /// The source database and key of a large value that is only partly written.
     pub begun: Option<(u64, Vec<u8>)>,
 }
 
@@ -215,18 +220,19 @@ impl ImportProgress {
         ImportProgress { at, version: version.0, database, checksum, report, begun: None }
     }
 
-    /// None: at the beginning.
+    /// Returns the position at which to resume, or `None` to start from the beginning.
     pub fn bookmark(&self) -> Option<Bookmark> {
         let ImportProgress { at, version, database, checksum, .. } = *self;
         (at > 0).then_some(Bookmark { at, version: RdbVersion(version), database, checksum })
     }
 }
 
-/// The file in which the progress of one import is kept.
+/// The file that stores the checkpoint of one import.
 pub struct ProgressFile(Option<PathBuf>);
 
 impl ProgressFile {
-    /// `what`: whatever makes it another import of the same file.
+    /// Returns the checkpoint file for `source`. `what` describes the options that distinguish this import from others
+    /// of the same file.
     pub fn of(source: &ImportSource, what: &str) -> Result<ProgressFile> {
         let Some(path) = source.path.as_ref().filter(|_| source.can_resume()) else { return Ok(ProgressFile(None)) };
         let failed = |error: io::Error| unreadable(&source.name, &error);
@@ -237,13 +243,13 @@ impl ProgressFile {
         Ok(ProgressFile(Some(state_dir()?.join("imports").join(name))))
     }
 
-    /// Of an import that nobody goes on with.
+    /// Returns a placeholder that stores nothing, for an import that cannot be resumed.
     pub fn none() -> ProgressFile {
         ProgressFile(None)
     }
 
     pub fn load(&self) -> Option<ImportProgress> {
-        // What cannot be read is not gone on with: the import begins anew, which does no harm.
+        // Ignore an unreadable checkpoint. The import then starts from the beginning, which is harmless.
         let text = fs::read(self.0.as_ref()?).ok()?;
         serde_json::from_slice(&text).ok()
     }
@@ -257,7 +263,7 @@ impl ProgressFile {
 
     pub fn forget(&self) {
         if let Some(path) = &self.0 {
-            // Without a file there is nothing to forget.
+            // The file may not exist.
             let _ = fs::remove_file(path);
         }
     }

@@ -1,6 +1,7 @@
-//! Reads rows of text, lines of JSON or a table (CSV), and makes the same requests of them as of a Redis server's file.
+//! Reads NDJSON or CSV rows, and converts them into the same requests as an RDB import.
 //!
-//! A row that cannot be understood is left out and told by its line, unless it is the first: then the file is another one than was meant.
+//! An invalid row is skipped and reported with its line number. If the first row is invalid, the import fails, because
+//! the file is probably the wrong one.
 
 use super::requests::{ImportBatch, ImportRequests};
 use crate::rows::Row;
@@ -9,31 +10,32 @@ use dcache_rdb::file::Bookmark;
 use serde_json::{Map, Value};
 use std::io::{self, BufRead, Read};
 
-/// What a file's first bytes say of it.
+/// The format of an import file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum FileFormat {
-    /// What Redis, Valkey and KeyDB save
+    /// A dump saved by Redis, Valkey or KeyDB
     Rdb,
-    /// One JSON object a line
+    /// One JSON object per line
     Ndjson,
-    /// A table whose first line names the columns
+    /// A CSV table with a header row
     Csv,
 }
 
-/// Longest line: the longest value as base64, and its key.
+/// Maximum length of a line: the largest value in base64, plus its key.
 const LINE_BYTES_MAX: u64 = 700 << 20;
 
-/// Rows in a row that cannot be understood, after which reading ends.
+/// Number of consecutive invalid rows after which reading aborts.
 const WRONG_MAX: u32 = 1000;
 
 const BOM: &[u8] = b"\xEF\xBB\xBF";
 
-/// Why reading ended.
+/// The reason why reading stopped early.
 pub enum ReadingEnd {
-    /// Nobody wants the batches any more.
+    /// The receiver of the batches asked to stop.
     Unwanted,
+    /// Reading the input failed.
     Io(io::Error),
-    /// The file is none that can be read.
+    /// The file is not in a supported format. Holds the explanation.
     Foreign(String),
 }
 
@@ -43,7 +45,7 @@ impl From<io::Error> for ReadingEnd {
     }
 }
 
-/// By the first bytes of the file and its name.
+/// Detects the format of a file from its first bytes and its name.
 pub fn format_of(begin: &[u8], name: &str) -> FileFormat {
     let text = begin.strip_prefix(BOM).unwrap_or(begin).trim_ascii_start();
     match text.first() {
@@ -52,25 +54,29 @@ pub fn format_of(begin: &[u8], name: &str) -> FileFormat {
         _ if name.to_ascii_lowercase().ends_with(".csv") || name.to_ascii_lowercase().ends_with(".tsv") => {
             FileFormat::Csv
         }
-        // UTF-16, as PowerShell's `>` writes it, is named by the readers of text.
+        // Pass UTF-16, which PowerShell's `>` writes, to the text reader, because it gives a specific error.
         _ if begin.starts_with(b"\xFF\xFE") || begin.starts_with(b"\xFE\xFF") => FileFormat::Ndjson,
         _ => FileFormat::Rdb,
     }
 }
 
+/// A reader that converts NDJSON or CSV rows into batches of requests.
 pub struct TextReader<'a> {
+    /// The converter that receives the records of each row.
     pub requests: &'a mut ImportRequests,
+    /// The current Unix time in milliseconds, from which relative TTLs are measured.
     pub now_ms: u64,
-    /// Rows that end up to there were done before.
+    /// The byte offset at which to resume. Rows that end at or before it were already imported.
     pub from: u64,
-    /// Takes full batches; false: nobody wants more.
+    /// The receiver of each full batch. It returns `false` to stop reading.
     pub send: &'a mut dyn FnMut(ImportBatch) -> bool,
-    /// Since the last one that was understood.
+    /// Number of invalid rows since the last valid one.
     wrong: u32,
     is_first: bool,
 }
 
 impl<'a> TextReader<'a> {
+    /// Creates a reader that resumes at byte offset `from`.
     pub fn new(
         requests: &'a mut ImportRequests,
         now_ms: u64,
@@ -80,6 +86,7 @@ impl<'a> TextReader<'a> {
         TextReader { requests, now_ms, from, send, wrong: 0, is_first: true }
     }
 
+    /// Reads all rows of `input`: as CSV if `format` is `Csv`, and as NDJSON otherwise.
     pub fn read(mut self, mut input: impl BufRead, format: FileFormat) -> Result<(), ReadingEnd> {
         let begin = input.fill_buf()?;
         if begin.starts_with(b"\xFF\xFE") || begin.starts_with(b"\xFE\xFF") {
@@ -125,7 +132,7 @@ impl<'a> TextReader<'a> {
         let begin = input.fill_buf()?;
         let header = begin.split(|byte| *byte == b'\n').next().unwrap_or_default();
         let count = |separator: &u8| header.iter().filter(|byte| *byte == separator).count();
-        // Spreadsheets of many countries write semicolons.
+        // Spreadsheets use semicolons in many locales.
         let separator = [b',', b';', b'\t']
             .into_iter()
             .max_by_key(|separator| (count(separator), *separator == b','))
@@ -196,20 +203,20 @@ impl<'a> TextReader<'a> {
     }
 }
 
-/// Without the line and column, which are those within the one line that was read.
+/// Returns the error message without its line and column, which are relative to the single line that was parsed.
 fn without_place(error: &serde_json::Error) -> String {
     let text = error.to_string();
     text.split(" at line ").next().unwrap_or_default().to_owned()
 }
 
-/// `Expires At ms` and `expires_at_ms` as `expiresAtMs`.
+/// Normalizes a column name, so that `Expires At ms` and `expires_at_ms` both become `expiresAtMs`.
 fn field_of(name: &str) -> String {
     let name: String = name.chars().filter(|letter| letter.is_alphanumeric()).collect();
     let known = ["key", "keyEncoding", "type", "value", "encoding", "expiresAtMs", "ttlMs", "ttl", "database"];
     known.into_iter().find(|known| known.eq_ignore_ascii_case(&name)).map_or(name.clone(), Into::into)
 }
 
-/// A line of a table as the JSON that says the same. An empty field is none, but for a value.
+/// Converts a CSV record into a row. An empty field counts as missing, except in the `value` column.
 fn row_of(names: &[String], record: &csv::ByteRecord) -> Result<Row, String> {
     if record.len() != names.len() {
         return Err(format!("it has {} fields, and the first line {}", record.len(), names.len()));

@@ -1,4 +1,4 @@
-//! Streams in a dump: their entries, what is known of those that are gone, and groups.
+//! `DUMP` and `RESTORE` for streams: entries, metadata about deleted entries, and consumer groups.
 
 use dcache_engine::{Edit, Stream, StreamEntry, StreamId};
 use dcache_rdb::Id;
@@ -6,8 +6,10 @@ use dcache_rdb::payload::PayloadReader;
 use dcache_rdb::value::{Element, StreamCounts};
 use dcache_rdb::write::ValueWriter;
 
-/// What entries may take: this much, and this many times the bytes of the payload. Packed, a name is there once for any number of entries,
-/// in memory here once for some hundred at most, so a few bytes could ask for any memory.
+/// A restored stream may use `HEAP_BYTES` of memory plus `HEAP_RATIO` times the payload size.
+///
+/// A payload can share one field name among any number of entries, while the engine shares it among a few hundred at
+/// most. Without this limit, a small payload could consume unbounded memory.
 const HEAP_BYTES: usize = 64 << 20;
 const HEAP_RATIO: usize = 8;
 
@@ -40,10 +42,11 @@ pub fn write(stream: &Stream, writer: &mut ValueWriter) {
     }
 }
 
-/// Makes a stream out of none, from a payload of this many bytes.
+/// Fills an empty stream from a payload of length `bytes`. Returns `None` if the payload is invalid or needs too much
+/// memory.
 pub fn fill(edit: &mut Edit, reader: &mut PayloadReader<'_>, bytes: usize) -> Option<()> {
     let heap_max = HEAP_BYTES.saturating_add(HEAP_RATIO * bytes);
-    // Redis 5 does not tell how many entries there ever were, nor how many a group has read.
+    // Redis 5 payloads lack the stream's entries-added counter and each group's entries-read counter.
     let (mut has_counts, mut group_name, mut consumer_name) = (true, Vec::new(), Vec::new());
     while let Some(element) = reader.next_element().ok()? {
         match element {
@@ -89,13 +92,13 @@ mod tests {
     use dcache_rdb::RdbVersion;
     use dcache_rdb::payload::{of_value, seal};
 
-    /// Behind the value.
+    /// Length of the footer that follows the value in a payload.
     const FOOT: usize = 10;
 
-    /// Streams of a Redis server.
+    /// Requests and replies recorded from a Redis server.
     const REPLIES: &str = include_str!("streams.txt");
 
-    /// What is restored there: keys and payloads.
+    /// Returns the key and payload of each successful `RESTORE` in `REPLIES`.
     fn payloads() -> impl Iterator<Item = (&'static str, Vec<u8>)> {
         REPLIES.lines().filter_map(|line| {
             let (key, text) = line.strip_prefix("RESTORE ")?.split_once(" 0 \"")?;

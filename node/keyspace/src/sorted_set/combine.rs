@@ -1,5 +1,6 @@
-//! ZUNION, ZINTER, ZDIFF, their STORE forms and ZINTERCARD: one sorted set made of several. A set is taken for a sorted set in
-//! which every score is 1.
+//! Commands that combine sorted sets: `ZUNION`, `ZINTER`, `ZDIFF`, their `STORE` variants and `ZINTERCARD`.
+//!
+//! A set is treated as a sorted set in which every score is 1.
 
 use super::{element, elements_header, store};
 use crate::Context;
@@ -26,18 +27,18 @@ impl Aggregate {
     }
 }
 
-/// Infinities that cancel out, as Redis has it.
+/// Replaces NaN, such as the sum of opposite infinities, with 0, as Redis does.
 fn number_or_zero(value: f64) -> f64 {
     if value.is_nan() { 0.0 } else { value }
 }
 
-/// What a command on several sorted sets is told.
+/// The parsed arguments of a command that combines sorted sets.
 struct Joining<'a> {
     keys: Vec<&'a [u8]>,
     weights: Vec<f64>,
     aggregate: Aggregate,
     has_scores: bool,
-    /// Of ZINTERCARD; 0: none.
+    /// The `LIMIT` of `ZINTERCARD`. 0 means unlimited.
     limit: usize,
 }
 
@@ -57,7 +58,7 @@ impl<'a> Joining<'a> {
         }
         let count = usize::try_from(count).ok().filter(|count| *count < args.len() - at).ok_or(WireError::Syntax)?;
         let keys: Vec<&[u8]> = args.iter().skip(at + 1).take(count).collect();
-        // What they are is looked at before the options are.
+        // Check the key types first, so that `WRONGTYPE` takes precedence over option errors.
         let mut kept = SlotLock::new();
         for key in &keys {
             let kind = context.value(kept.of(context, key), key).map(|value| value.kind());
@@ -101,7 +102,7 @@ impl<'a> Joining<'a> {
         Ok(joining)
     }
 
-    /// The elements that the operation leaves, in their order.
+    /// Applies `operation` and returns the resulting elements, sorted by score and then by member.
     fn run(&self, context: &Context<'_>, operation: SetOperation) -> Result<Vec<(f64, Vec<u8>)>, WireError> {
         let mut joined: BTreeMap<Vec<u8>, f64> = BTreeMap::new();
         let mut kept = SlotLock::new();
@@ -112,13 +113,13 @@ impl<'a> Joining<'a> {
             let plain = value.and_then(|value| value.as_set()).map(|set| set.len());
             order.push((sorted.or(plain).unwrap_or(0), key, *weight));
         }
-        // From the smallest on, as in Redis: in which order scores are added up matters to infinite ones.
+        // Start with the smallest input, as Redis does. The order of addition matters when scores are infinite.
         if operation != SetOperation::Difference {
             order.sort_by_key(|of| of.0);
         }
         for (number, (_, key, weight)) in order.into_iter().enumerate() {
             let weighed = |score: f64| number_or_zero(score * weight);
-            // Looked at before: this is no other read of it.
+            // `parse` has already counted the read of this key.
             let value = context.value_unread(kept.of(context, key), key);
             let scored = |visit: &mut dyn FnMut(&[u8], f64)| match value {
                 None => Ok(()),
@@ -150,7 +151,7 @@ impl<'a> Joining<'a> {
     }
 }
 
-/// Shows the elements of a sorted set, or the members of a set with a score of 1.
+/// Calls `visit` for each element of a sorted set, or for each member of a set with a score of 1.
 fn each_scored(value: ValueRef<'_>, visit: &mut dyn FnMut(&[u8], f64)) -> Result<(), WireError> {
     if let Some(set) = value.as_sorted_set() {
         set.each(0..set.len(), |member, score| {
@@ -163,7 +164,7 @@ fn each_scored(value: ValueRef<'_>, visit: &mut dyn FnMut(&[u8], f64)) -> Result
     Ok(())
 }
 
-/// ZUNION, ZINTER and ZDIFF.
+/// Implements `ZUNION`, `ZINTER` and `ZDIFF`.
 pub fn joined(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
     let joining = Joining::parse(context, 1, operation, false, false)?;
     let elements = joining.run(context, operation)?;
@@ -172,7 +173,7 @@ pub fn joined(context: &mut Context<'_>, operation: SetOperation) -> Result<(), 
     Ok(())
 }
 
-/// ZUNIONSTORE, ZINTERSTORE and ZDIFFSTORE.
+/// Implements `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`.
 pub fn joined_and_stored(context: &mut Context<'_>, operation: SetOperation) -> Result<(), WireError> {
     let joining = Joining::parse(context, 2, operation, true, false)?;
     let elements = joining.run(context, operation)?;
@@ -187,6 +188,7 @@ pub fn joined_and_stored(context: &mut Context<'_>, operation: SetOperation) -> 
     Ok(())
 }
 
+/// Implements `ZINTERCARD numkeys key [key ...] [LIMIT limit]`.
 pub fn zintercard(context: &mut Context<'_>) -> Result<(), WireError> {
     let joining = Joining::parse(context, 1, SetOperation::Intersection, false, true)?;
     let count = joining.run(context, SetOperation::Intersection)?.len();

@@ -1,6 +1,6 @@
-//! Consumer groups: making them and their consumers, acknowledging, telling what is pending, and taking it over.
+//! Consumer group commands: `XGROUP`, `XACK`, `XPENDING`, `XCLAIM` and `XAUTOCLAIM`.
 //!
-//! Left out: reading for a group (`read`).
+//! `XREADGROUP` is in `read`.
 
 use super::read::PENDING_OVERHEAD;
 use super::{parse_bound, parse_count, parse_end, parse_id, parse_start, put_all, put_entry};
@@ -13,16 +13,16 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use std::ops::RangeInclusive;
 
-/// Room for a group or a consumer, with the trees that begin with it.
+/// Bytes reserved for a new group or consumer, including the first nodes of its trees.
 const GROUP_OVERHEAD: usize = 4096;
 
-/// Most bytes of a name that an error repeats.
+/// Maximum number of bytes of a name that are quoted in an error.
 const SHOWN: usize = 1024;
 
-/// Pending entries looked at for each that XAUTOCLAIM may take.
+/// `XAUTOCLAIM` examines at most this multiple of `COUNT` pending entries.
 const ATTEMPTS_PER_CLAIM: usize = 10;
 
-/// No such group, or not even its key.
+/// Returns the `NOGROUP` error for a missing key or group, with `where_` appended.
 pub(super) fn no_group(key: &[u8], group: &[u8], where_: &str) -> WireError {
     let (key, group) = (text(key, SHOWN), text(group, SHOWN));
     WireError::Other(format!("NOGROUP No such key '{key}' or consumer group '{group}'{where_}"))
@@ -33,7 +33,7 @@ pub(super) fn no_group_of(key: &[u8], group: &[u8]) -> WireError {
     WireError::Other(format!("NOGROUP No such consumer group '{group}' for key name '{key}'"))
 }
 
-/// How many entries a group was given, as its maker says.
+/// Parses the `ENTRIESREAD` argument. Returns `None` for -1, which means unknown.
 fn parse_read(text: &[u8]) -> Result<Option<u64>, WireError> {
     match parse_integer(text).ok_or(WireError::NotInteger)? {
         -1 => Ok(None),
@@ -44,7 +44,7 @@ fn parse_read(text: &[u8]) -> Result<Option<u64>, WireError> {
     }
 }
 
-/// MKSTREAM, where that is allowed, and ENTRIESREAD.
+/// Parses the `MKSTREAM` and `ENTRIESREAD` options. `MKSTREAM` is accepted only if `may_make` is set.
 fn group_options(context: &Context<'_>, may_make: bool) -> Result<(bool, Option<u64>), WireError> {
     let (mut makes, mut read) = (false, None);
     let mut args = context.args.iter().skip(5);
@@ -62,7 +62,8 @@ fn group_options(context: &Context<'_>, may_make: bool) -> Result<(bool, Option<
 }
 
 impl Context<'_> {
-    /// Changes the stream of XGROUP, which has to be there.
+    /// Applies `change` to the stream of an `XGROUP` request. Fails if the key is missing, or if `needs_group` is set
+    /// and the group is missing.
     fn change_group<R>(
         &self,
         needs_group: bool,
@@ -85,6 +86,7 @@ impl Context<'_> {
     }
 }
 
+/// Implements `XGROUP CREATE key group id|$ [MKSTREAM] [ENTRIESREAD count]`.
 pub fn xgroup_create(context: &mut Context<'_>) -> Result<(), WireError> {
     let (makes, read) = group_options(context, true)?;
     let text = context.arg(4);
@@ -112,6 +114,7 @@ pub fn xgroup_create(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XGROUP SETID key group id|$ [ENTRIESREAD count]`.
 pub fn xgroup_setid(context: &mut Context<'_>) -> Result<(), WireError> {
     let (_, read) = group_options(context, false)?;
     let text = context.arg(4);
@@ -129,6 +132,7 @@ pub fn xgroup_setid(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XGROUP DESTROY key group`.
 pub fn xgroup_destroy(context: &mut Context<'_>) -> Result<(), WireError> {
     let events = |is_gone: &bool| when(*is_gone, &["xgroup-destroy"]);
     let is_gone = context.change_group(false, 0, events, |edit, group| Ok(edit.remove_group(group)))?;
@@ -136,6 +140,7 @@ pub fn xgroup_destroy(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XGROUP CREATECONSUMER key group consumer`.
 pub fn xgroup_createconsumer(context: &mut Context<'_>) -> Result<(), WireError> {
     let (name, now_ms) = (context.arg(4), context.now_ms);
     let events = |is_new: &bool| when(*is_new, &["xgroup-createconsumer"]);
@@ -150,6 +155,7 @@ pub fn xgroup_createconsumer(context: &mut Context<'_>) -> Result<(), WireError>
     Ok(())
 }
 
+/// Implements `XGROUP DELCONSUMER key group consumer`.
 pub fn xgroup_delconsumer(context: &mut Context<'_>) -> Result<(), WireError> {
     let name = context.arg(4);
     let events = |pending: &Option<usize>| when(pending.is_some(), &["xgroup-delconsumer"]);
@@ -158,6 +164,7 @@ pub fn xgroup_delconsumer(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XGROUP HELP`.
 pub fn xgroup_help(context: &mut Context<'_>) -> Result<(), WireError> {
     const HELP: [&str; 17] = [
         "XGROUP <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",
@@ -182,6 +189,7 @@ pub fn xgroup_help(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XACK key group id [id ...]`.
 pub fn xack(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, group, args) = (context.arg(1), context.arg(2), context.args);
     let mut guard = context.lock(key);
@@ -203,7 +211,7 @@ pub fn xack(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Which pending entries XPENDING is to show.
+/// The filter arguments of the extended form of `XPENDING`.
 struct PendingFilter<'a> {
     idle_ms: u64,
     ids: RangeInclusive<StreamId>,
@@ -235,6 +243,7 @@ impl<'a> PendingFilter<'a> {
     }
 }
 
+/// Implements `XPENDING key group [[IDLE min-idle-time] start end count [consumer]]`.
 pub fn xpending(context: &mut Context<'_>) -> Result<(), WireError> {
     let shown = PendingFilter::parse(context)?;
     let (key, name, now_ms) = (context.arg(1), context.arg(2), context.now_ms);
@@ -291,7 +300,7 @@ fn put_summary(reply: &mut Reply<'_>, group: &Group) {
     });
 }
 
-/// A group's consumer that takes pending entries over.
+/// The parameters of an `XCLAIM` or `XAUTOCLAIM`, which transfers pending entries to `consumer`.
 struct Claim<'a> {
     group: &'a [u8],
     consumer: &'a [u8],
@@ -305,7 +314,7 @@ struct Claim<'a> {
 }
 
 impl<'a> Claim<'a> {
-    /// As a request without options has it: `name key group consumer …`.
+    /// Creates a claim with default options from a request of the form `command key group consumer …`.
     fn new(context: &Context<'a>, min_idle_ms: u64) -> Claim<'a> {
         Claim {
             group: context.arg(2),
@@ -321,10 +330,10 @@ impl<'a> Claim<'a> {
     }
 }
 
-/// What became of one entry.
+/// The outcome of trying to claim one entry.
 enum Claimed {
     Taken,
-    /// It was pending and is not there any more.
+    /// The entry was pending but has been deleted from the stream.
     Gone,
     Left,
 }
@@ -377,12 +386,12 @@ fn min_idle(text: &[u8], command: &str) -> Result<u64, WireError> {
     Ok(u64::try_from(parse_integer(text).ok_or_else(invalid)?).unwrap_or(0))
 }
 
-/// Room for a consumer, and for what is pending that was not.
+/// Returns the number of bytes to reserve for a new consumer and `count` new pending entries.
 fn claim_bytes(count: usize, consumer: &[u8]) -> usize {
     GROUP_OVERHEAD + count * (PENDING_OVERHEAD + consumer.len())
 }
 
-/// The lock of a stream that has this group.
+/// Locks the stream at `key`. Fails with `NOGROUP` if the stream or `group` does not exist.
 fn lock_of_group<'a>(context: &Context<'a>, key: &[u8], group: &[u8]) -> Result<Guard<'a>, WireError> {
     let mut guard = context.lock_for(key, context.namespace_of(key), GROUP_OVERHEAD)?;
     let stream = context.stream_unread(&mut guard, key)?;
@@ -390,6 +399,7 @@ fn lock_of_group<'a>(context: &Context<'a>, key: &[u8], group: &[u8]) -> Result<
     Ok(guard)
 }
 
+/// Implements `XCLAIM key group consumer min-idle-time id [id ...] [option ...]`.
 pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, group, consumer, now_ms) = (context.arg(1), context.arg(2), context.arg(3), context.now_ms);
     let mut guard = lock_of_group(context, key, group)?;
@@ -406,7 +416,7 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
         let number = |text: &[u8], option: &str| {
             parse_integer(text).ok_or_else(|| error(format!("Invalid {option} option argument for XCLAIM")))
         };
-        // What is in the future or before all time is now.
+        // A delivery time that is negative or in the future is replaced with the current time.
         let moment = |at: Option<i64>| at.and_then(|at| u64::try_from(at).ok()).filter(|at| *at <= now_ms);
         if is(arg, "force") {
             claim.forces = true;
@@ -446,6 +456,7 @@ pub fn xclaim(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XAUTOCLAIM key group consumer min-idle-time start [COUNT count] [JUSTID]`.
 pub fn xautoclaim(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, group, consumer) = (context.arg(1), context.arg(2), context.arg(3));
     let min_idle_ms = min_idle(context.arg(4), "XAUTOCLAIM")?;

@@ -1,6 +1,7 @@
-//! XINFO: what a stream, its groups and their consumers are.
+//! The `XINFO` command, which describes a stream, its groups and their consumers.
 //!
-//! The nodes of a radix tree, which Redis tells, are those that it would need about.
+//! dcache does not store streams in radix trees, so `radix-tree-nodes` is an estimate of the value that Redis would
+//! report.
 
 use super::groups::no_group_of;
 use super::{put_all, put_entries, put_entry};
@@ -11,10 +12,10 @@ use dcache_engine::{Group, Stream, StreamId};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::Reply;
 
-/// Entries, and pending ones of each group and consumer, that FULL shows unless it is said.
+/// Default `COUNT` of `XINFO STREAM FULL`. It limits the entries, and the pending entries of each group and consumer.
 const COUNT: usize = 10;
 
-/// FULL and its COUNT, which is 0 for all.
+/// Parses `[FULL [COUNT count]]`. Returns the count, where 0 means unlimited, or `None` without `FULL`.
 fn full(context: &Context<'_>) -> Result<Option<usize>, WireError> {
     let misfit = || unknown_subcommand_or_arity("XINFO", context.arg(1));
     match context.args.len() {
@@ -50,6 +51,7 @@ fn put_known(reply: &mut Reply<'_>, name: &str, number: Option<u64>) {
     }
 }
 
+/// Implements `XINFO STREAM key [FULL [COUNT count]]`.
 pub fn xinfo_stream(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, now) = (context.arg(2), full(context));
     let mut guard = context.lock(key);
@@ -90,7 +92,7 @@ pub fn xinfo_stream(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `unix_ms` makes a moment one that users know.
+/// Writes one group for `XINFO STREAM FULL`. `unix_ms` converts entry time to Unix time.
 fn put_group(
     reply: &mut Reply<'_>,
     stream: &Stream,
@@ -143,6 +145,7 @@ fn put_group(
     }
 }
 
+/// Implements `XINFO GROUPS key`.
 pub fn xinfo_groups(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(2);
     let mut guard = context.lock(key);
@@ -165,6 +168,7 @@ pub fn xinfo_groups(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XINFO CONSUMERS key group`.
 pub fn xinfo_consumers(context: &mut Context<'_>) -> Result<(), WireError> {
     let (key, name, now_ms) = (context.arg(2), context.arg(3), context.now_ms);
     let mut guard = context.lock(key);
@@ -184,6 +188,7 @@ pub fn xinfo_consumers(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
+/// Implements `XINFO HELP`.
 pub fn xinfo_help(context: &mut Context<'_>) -> Result<(), WireError> {
     const HELP: [&str; 9] = [
         "XINFO <subcommand> [<arg> [value] [opt] ...]. Subcommands are:",

@@ -1,7 +1,8 @@
-//! XREAD and XREADGROUP: entries behind an ID, of several streams, and waiting for them.
+//! `XREAD` and `XREADGROUP`, which read the entries after an ID from one or more streams, and may block.
 //!
-//! A group's reading is a write: what it gives is noted as pending and the group is further then. When a consumer merely looked is noted
-//! here alone and told to no copy. Left out: what else groups do (`groups`).
+//! `XREADGROUP` is a write, because it marks the delivered entries as pending and advances the group. If it delivers
+//! nothing, it updates the consumer's seen time on this node only and does not replicate it. The other group commands
+//! are in `groups`.
 
 use super::groups::no_group;
 use super::{parse_count, parse_id, put_entries, put_entry};
@@ -16,30 +17,30 @@ use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
 use std::time::Duration;
 
-/// Room for one pending entry, in its group's tree and its consumer's.
+/// Bytes reserved per pending entry, covering both the group's tree and the consumer's.
 pub(super) const PENDING_OVERHEAD: usize = 192;
 
 const ONLY_NEW: &str = "The $ ID is meaningless in the context of XREADGROUP: you want to read the history of this consumer by \
                         specifying a proper ID, or use the > ID to get new messages. The $ ID would just return an empty \
                         result set.";
 
-/// What is asked of each stream.
+/// The position from which one stream is read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum From {
     Behind(StreamId),
-    /// What the group has not been given.
+    /// Entries that were never delivered to the group (`>`).
     New,
 }
 
 struct ReadOptions<'a> {
-    /// When it gives up; none: it does not wait.
+    /// The `BLOCK` deadline. `None` does not block, and `Some(None)` blocks indefinitely.
     until: Option<Option<Duration>>,
     count: usize,
     no_ack: bool,
     group: Option<(&'a [u8], &'a [u8])>,
     keys: Vec<&'a [u8]>,
     ids: Vec<&'a [u8]>,
-    /// Where the IDs begin.
+    /// Index of the first ID argument.
     ids_at: usize,
 }
 
@@ -101,7 +102,7 @@ impl<'a> ReadOptions<'a> {
         Ok(options)
     }
 
-    /// From where on each stream is read, once all of them, and their groups, are what they have to be.
+    /// Validates every key, group and ID, and returns the position from which to read each stream.
     fn froms(&self, context: &Context<'_>) -> Result<Vec<From>, WireError> {
         let mut froms = Vec::with_capacity(self.keys.len());
         for (key, id) in self.keys.iter().zip(&self.ids) {
@@ -115,7 +116,7 @@ impl<'a> ReadOptions<'a> {
             froms.push(match *id {
                 b"$" if self.group.is_some() => return Err(error(ONLY_NEW)),
                 b"$" => From::Behind(stream.map_or(StreamId::MIN, |stream| stream.last_id())),
-                // The last entry there is, or the next one.
+                // Start at the last entry, or at the next one to be added if the stream is empty.
                 b"+" if self.group.is_none() => From::Behind(stream.map_or(StreamId::MIN, |stream| {
                     let last = stream.range_back(StreamId::MIN..=StreamId::MAX).next();
                     last.and_then(|last| last.id.previous()).unwrap_or(stream.last_id())
@@ -135,7 +136,8 @@ impl<'a> ReadOptions<'a> {
         Ok(froms)
     }
 
-    /// What is to be asked again once there is something: with the IDs that `$` and `+` were.
+    /// Returns the request to retry after blocking, with `$` and `+` replaced by concrete IDs. Returns `None` if it
+    /// contains neither.
     fn rewritten(&self, args: Args<'_>, froms: &[From]) -> Option<Vec<u8>> {
         if !self.ids.iter().any(|id| matches!(*id, b"$" | b"+")) {
             return None;
@@ -152,7 +154,8 @@ impl<'a> ReadOptions<'a> {
     }
 }
 
-/// The options before STREAMS, by where they are, and where what is behind it begins.
+/// Calls `visit` with each option name up to `STREAMS`. Returns the index after `STREAMS`, or `None` if the options are
+/// invalid.
 fn each_option(args: Args<'_>, mut visit: impl FnMut(&[u8])) -> Option<usize> {
     let mut at = 1;
     while let Some(arg) = args.get(at) {
@@ -168,24 +171,25 @@ fn each_option(args: Args<'_>, mut visit: impl FnMut(&[u8])) -> Option<usize> {
     None
 }
 
-/// Where the keys begin.
+/// Returns the index of the first key of an `XREAD` or `XREADGROUP` request, or `None` if the request is invalid.
 pub fn streams_at(args: Args<'_>) -> Option<usize> {
     each_option(args, |_| {})
 }
 
-/// Until when one waits who says so many milliseconds; none: for ever.
+/// Parses a timeout in milliseconds and returns its deadline on the monotonic clock, or `None` to block indefinitely.
 fn until(context: &Context<'_>, text: &[u8]) -> Result<Option<Duration>, WireError> {
     let ms = parse_integer(text).ok_or_else(|| error("timeout is not an integer or out of range"))?;
     let ms = u64::try_from(ms).map_err(|_| error("timeout is negative"))?;
     if ms == 0 {
         return Ok(None);
     }
-    // The end of Redis's clock, which counts from 1970.
+    // Redis rejects a deadline that overflows `i64` Unix milliseconds.
     let ends = context.now_ms.checked_add(ms).and_then(|end| i64::try_from(end).ok());
     ends.ok_or_else(|| error("timeout is out of range"))?;
     Ok((context.keyspace.monotonic)().checked_add(Duration::from_millis(ms)))
 }
 
+/// Implements `XREAD [COUNT count] [BLOCK milliseconds] STREAMS key [key ...] id [id ...]`.
 pub fn xread(context: &mut Context<'_>) -> Result<(), WireError> {
     let options = ReadOptions::parse(context, false)?;
     let froms = options.froms(context)?;
@@ -233,6 +237,7 @@ fn write_reply(context: &mut Context<'_>, options: &ReadOptions<'_>, froms: &[Fr
     }
 }
 
+/// Implements `XREADGROUP GROUP group consumer [option ...] STREAMS key [key ...] id [id ...]`.
 pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
     let options = ReadOptions::parse(context, true)?;
     let froms = options.froms(context)?;
@@ -243,7 +248,7 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
         let Some(stream) = context.stream(&mut guard, key)? else { continue };
         let Some(of) = stream.group(group) else { continue };
         let (last, is_new) = (of.last_delivered(), of.consumer(consumer).is_none());
-        // What becomes pending, and a consumer, take memory; what was pending does not.
+        // Only new pending entries and a new consumer need memory. Redelivery does not.
         let added = match (from, last.next()) {
             (From::New, Some(next)) if !options.no_ack => {
                 let count = usize::try_from(stream.len()).unwrap_or(usize::MAX).min(options.count);
@@ -282,7 +287,7 @@ struct Reading<'a> {
 }
 
 impl Reading<'_> {
-    /// Gives what the group was not given yet; none when there is nothing.
+    /// Delivers entries that the group has not yet received. Returns the encoded reply, or `None` if there are none.
     fn give_new(&self, edit: &mut Edit) -> Option<Vec<u8>> {
         let stream = edit.stream();
         let group = stream.group(self.group)?;
@@ -316,7 +321,7 @@ impl Reading<'_> {
         Some(whole)
     }
 
-    /// Gives again what is pending for the consumer, behind an ID.
+    /// Redelivers the consumer's pending entries with IDs greater than `behind`. Returns the encoded reply.
     fn give_pending(&self, edit: &mut Edit, behind: StreamId) -> Vec<u8> {
         let stream = edit.stream();
         let (mut given, mut bytes, mut count) = (Vec::new(), Vec::new(), 0);

@@ -1,8 +1,9 @@
-//! Tags that a new value takes over from other keys: a page from its parts (`TAGSOF`), or a renamed key from its old name on another node.
+//! Tag inheritance: a page inherits the tags of its parts (`TAGSOF`), and a key renamed across nodes keeps its tags.
 //!
-//! They travel as a *tag dump*: `era:hash:hash…`, the key's tags and an era in which it was seen alive. The new value is as old as the
-//! oldest of its dumps, so an invalidation that comes between the dump and the write ends it. The era in which a part was written would
-//! not do: a page would then be older than invalidations of its other parts that are long over.
+//! Tags are transferred as a *tag dump*, `time:hash:hash…`, which holds a key's tag hashes and an invalidation time at
+//! which the key was still valid. The new value gets the oldest time among its dumps, so an invalidation between a dump
+//! and the write also invalidates it. The time at which a part was written would not work: the page could then predate
+//! old invalidations of its other parts, and would be invalid from the start.
 
 use super::{error, too_many};
 use crate::Context;
@@ -13,9 +14,9 @@ use dcache_protocol::error::WireError;
 #[derive(Debug, Default)]
 pub(crate) struct NewTags {
     hashes: Vec<TagHash>,
-    /// The era in which the value was known to be right; none: the present one.
+    /// The invalidation time at which the value was known to be valid. `None` means the current time.
     logical_time: Option<u64>,
-    /// A key that it was made of is gone.
+    /// Whether one of the keys to inherit from does not exist.
     lacks_part: bool,
 }
 
@@ -24,7 +25,8 @@ impl NewTags {
         if self.hashes.is_empty() { self.hashes = hashes } else { self.hashes.extend(hashes) }
     }
 
-    /// Adds what `TAG DUMP` answered. An empty text stands for its nil.
+    /// Adds the tags from a `TAG DUMP` reply. An empty string stands for a null reply, which means that the key did not
+    /// exist.
     pub fn add_dump(&mut self, dump: &[u8]) -> Result<(), WireError> {
         let parse = || {
             let mut numbers = str::from_utf8(dump).ok()?.split(':');
@@ -47,7 +49,8 @@ impl NewTags {
         }
     }
 
-    /// Adds the tags of keys of this node, and checks that a value can have all of them. No lock may be held.
+    /// Adds the tags of the local keys `parts`, and checks that the value may have the resulting tags. The caller must
+    /// not hold a slot lock.
     #[inline]
     pub fn with_those_of<'k>(
         mut self,
@@ -69,16 +72,17 @@ impl NewTags {
         NewTags { logical_time: Some(self.logical_time.map_or(logical_time, |known| known.min(logical_time))), ..self }
     }
 
-    /// Bytes that they take in an entry.
+    /// Returns the maximum number of bytes that these tags occupy in an entry.
     pub fn bytes_needed(&self) -> usize {
         max_tag_bytes(self.hashes.len())
     }
 
-    /// Gives them to what the guard writes next. False: that would be invalid already.
+    /// Attaches the tags to the guard's next write. Returns `false` if that value would already be invalid.
     #[inline]
     pub fn give(self, context: &Context<'_>, guard: &mut Guard<'_>, key: &[u8]) -> bool {
         match self.logical_time {
-            // No entry may be newer than its node, or it would outlive the next mark.
+            // An entry must not be newer than this node's invalidation clock, or it would survive the next
+            // invalidation.
             Some(logical_time) => {
                 let logical_time = logical_time.min(context.keyspace.engine.invalidations().clock());
                 return guard.tag_since((context.database, key), logical_time, self.hashes) && !self.lacks_part;
@@ -95,7 +99,7 @@ fn tags_of(context: &Context<'_>, key: &[u8]) -> Option<(u64, Vec<TagHash>)> {
     Some((logical_time, context.lock(key).all_tags(context.database, key, context.now_ms)?))
 }
 
-/// `TAG DUMP key`
+/// Implements `TAG DUMP key`.
 pub fn dump(context: &mut Context<'_>) -> Result<(), WireError> {
     match tags_of(context, context.arg(2)) {
         Some((logical_time, hashes)) => {

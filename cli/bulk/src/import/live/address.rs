@@ -1,4 +1,4 @@
-//! A Redis server as its clients name it: `redis://USER:PASSWORD@HOST:PORT`, or `rediss://` by TLS.
+//! The address of a source server: `redis://USER:PASSWORD@HOST:PORT`, or `rediss://` for TLS.
 
 use crate::args::Import;
 use dcache_app::auth::secret;
@@ -12,21 +12,21 @@ const PORT: u16 = 6379;
 
 #[derive(Clone)]
 pub struct SourceServer {
-    /// `HOST:PORT`, without what is secret.
+    /// The server's `HOST:PORT`, without credentials.
     pub name: String,
-    /// User and password.
+    /// The optional user name, and the password.
     login: Option<(Option<String>, String)>,
     tls: Option<Tls>,
 }
 
 impl SourceServer {
-    /// None: a file is meant.
+    /// Parses the source argument as a server URL. Returns `None` if it names a file.
     pub fn named(args: &Import) -> Result<Option<SourceServer>> {
         let Some((scheme, rest)) = args.file.to_str().and_then(|text| text.split_once("://")) else { return Ok(None) };
         let is_tls = match &*scheme.to_ascii_lowercase() {
             "redis" | "valkey" => false,
             "rediss" | "valkeys" => true,
-            // A file may have such a name.
+            // A file path may also contain `://`.
             _ if args.file.exists() => return Ok(None),
             _ => return Err(CliError::usage(format!("{scheme}:// is no server that can be imported from")).hint(FORM)),
         };
@@ -41,7 +41,7 @@ impl SourceServer {
         let mut login = match login {
             None | Some("") => None,
             Some(login) => {
-                // Without a colon redis-cli takes it for the user.
+                // Without a colon, redis-cli treats the text as the user name.
                 let (user, password) = login.split_once(':').unwrap_or((login, ""));
                 let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
                 Some((Some(decoded(user)).filter(|user| !user.is_empty()), decoded(password)))
@@ -55,7 +55,7 @@ impl SourceServer {
         Ok(Some(SourceServer { name, login, tls }))
     }
 
-    /// A connection that is logged in.
+    /// Opens an authenticated connection to the server.
     pub async fn connect(&self, timeout: Duration) -> Result<Data> {
         let data = Data::connect_by(std::slice::from_ref(&self.name), timeout, self.tls.as_ref()).await;
         let mut data = data.map_err(|error| self.away(&error))?;
@@ -68,7 +68,7 @@ impl SourceServer {
         Ok(data)
     }
 
-    /// What the server answers; its refusal is an error that tells whose it is.
+    /// Sends a command and returns its reply. An error reply becomes an error that names the source server.
     pub async fn request(&self, data: &mut Data, args: &[&str]) -> Result<Value> {
         match data.call(args).await.map_err(|error| self.away(&error.of_read()))? {
             Value::Error(text) => Err(self.refused(args[0], &text)),
@@ -95,7 +95,8 @@ impl SourceServer {
 
 const FORM: &str = "a server is named as redis://HOST:PORT, or rediss://HOST:PORT by TLS";
 
-/// `HOST:PORT` of `HOST`, `HOST:PORT`, `[IPV6]` or `[IPV6]:PORT`.
+/// Normalizes `HOST`, `HOST:PORT`, `[IPV6]` or `[IPV6]:PORT` by adding the default port. Returns `None` if the address
+/// is invalid.
 fn with_port(address: &str) -> Option<String> {
     let (host, port) = match address.rfind(':') {
         Some(at) if !address.ends_with(']') => (&address[..at], address[at + 1..].parse().ok()?),

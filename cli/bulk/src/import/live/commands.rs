@@ -1,15 +1,15 @@
-//! The commands that a source sends its replicas, as requests for the cluster.
+//! Parses the source's replication stream and translates its commands into requests for the cluster.
 
 use crate::import::requests::ImportFilter;
 use dcache_app::error::{CliError, Result};
 use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, owned_args, parse_value};
 
-/// Requests and bytes that are sent at once.
+/// Maximum number of commands in one batch, and of bytes read from the spool at once.
 const BATCH_COMMANDS: usize = 1000;
 pub const BATCH_BYTES: u64 = 4 << 20;
 
-/// A write, in that database of the source.
+/// A write command from the replication stream, with the source database that it applies to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SourceWrite {
     pub database: u64,
@@ -17,32 +17,33 @@ pub struct SourceWrite {
 }
 
 impl SourceWrite {
-    /// Its name in capital letters.
+    /// Returns the command name in upper case.
     pub fn name(&self) -> String {
         String::from_utf8_lossy(&self.args[0]).to_ascii_uppercase()
     }
 
-    /// Whether it changes whole databases, and doing it again changes no more.
+    /// Returns whether the command is `FLUSHALL` or `FLUSHDB`, which are idempotent and affect whole databases.
     pub fn is_flush(&self) -> bool {
         matches!(&*self.name(), "FLUSHALL" | "FLUSHDB")
     }
 }
 
-/// Reads the stream.
+/// An incremental parser for the replication stream.
 #[derive(Debug, Default)]
 pub struct CommandReader {
-    /// Bytes that are no whole command yet.
+    /// Input that has not been parsed yet.
     pub rest: Vec<u8>,
     database: u64,
 }
 
 impl CommandReader {
-    /// The next commands, up to that many bytes, and how many bytes they took.
+    /// Parses commands until about `bytes_max` bytes are consumed or the batch is full. Returns the writes and the
+    /// number of bytes consumed.
     pub fn next(&mut self, bytes_max: u64) -> Result<(Vec<SourceWrite>, u64)> {
         let (mut commands, mut at) = (Vec::new(), 0);
         let limits = Limits::default();
         while commands.len() < BATCH_COMMANDS && (at as u64) < bytes_max {
-            // Between two commands a source may send an empty line.
+            // The source may send an empty line between commands.
             if matches!(self.rest.get(at), Some(b'\n' | b'\r')) {
                 at += 1;
                 continue;
@@ -60,7 +61,7 @@ impl CommandReader {
                     let number = command.args.get(1).and_then(|arg| std::str::from_utf8(arg).ok()?.parse().ok());
                     self.database = number.ok_or_else(|| strange("SELECT without a number"))?;
                 }
-                // What a transaction did comes one by one.
+                // The commands of a transaction are applied individually.
                 "PING" | "REPLCONF" | "MULTI" | "EXEC" => {}
                 _ => commands.push(command),
             }
@@ -70,13 +71,13 @@ impl CommandReader {
     }
 }
 
-/// Makes requests of commands.
+/// A builder that translates source commands into a batch of requests for the cluster.
 pub struct CommandTranslator<'a> {
     wanted: &'a ImportFilter,
-    /// None: of a new connection.
+    /// The database selected on the connection. `None` if it is unknown, as on a new connection.
     selected: Option<u16>,
     pub args: Vec<Vec<Vec<u8>>>,
-    /// The command that a request is for.
+    /// The index of each request's source command. `None` for an inserted `SELECT`.
     pub of: Vec<Option<usize>>,
 }
 
@@ -101,7 +102,8 @@ impl<'a> CommandTranslator<'a> {
         self.selected
     }
 
-    /// Adds what a command wants done. Why not, if dcache cannot do it; commands of databases that nobody asked for are passed over.
+    /// Adds the requests for `command`, or returns the reason why it cannot be applied. Ignores commands on databases
+    /// that are not being imported.
     pub fn add(&mut self, index: usize, command: &SourceWrite) -> std::result::Result<(), String> {
         let name = command.name();
         let is_renumbered = !self.wanted.databases.is_empty();
@@ -127,7 +129,7 @@ impl<'a> CommandTranslator<'a> {
     }
 }
 
-/// The keys in an answer to `COMMAND GETKEYS`; of commands without keys that is an error.
+/// Returns the keys in a reply to `COMMAND GETKEYS`. A command without keys gets an error reply, which yields no keys.
 pub fn keys_in(reply: &Value) -> Vec<Vec<u8>> {
     let args = reply.as_slice().unwrap_or_default();
     args.iter().filter_map(|arg| arg.as_bytes().map(<[u8]>::to_vec)).collect()

@@ -1,5 +1,7 @@
-//! The link to the source, on a thread of its own: to the source this program is a replica, which saves what comes as fast as it comes and tells
-//! how much of it the cluster has.
+//! The replication link to the source, which runs on its own thread.
+//!
+//! The import connects as a replica. It writes incoming data to the spool as fast as it arrives, and acknowledges the
+//! offset that has been applied to the cluster.
 
 use super::address::SourceServer;
 use super::spool::{Spool, SpoolWriter, unwritable};
@@ -13,47 +15,50 @@ use std::time::{Duration, Instant};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::{oneshot, watch};
 
-/// How the source lists this program in `INFO replication`. No Sentinel can reach such a replica, and so elect it.
+/// The address under which the source lists the import in `INFO replication`. Sentinel cannot reach this address, so it
+/// never promotes the import.
 pub const NAME: &str = "dcache-import";
 
-/// The newest Valkey whose files can be read. It writes none of its newer types for a replica that does not say so, and ends the link instead.
+/// The newest Valkey version whose RDB files can be read. If a replica does not announce its version, Valkey closes the
+/// link rather than send newer types.
 const KNOWS: &str = "9.1.0";
 
 const READ_BYTES: usize = 1 << 20;
 
-/// A source says something every ten seconds, also while it saves its file.
+/// Read timeout of the link. The source sends a keepalive at least every ten seconds, even while it saves its RDB file.
 const SILENT_MAX: Duration = Duration::from_secs(60);
 
-/// How often it is told what the cluster has, at least.
+/// Maximum interval between `REPLCONF ACK` messages.
 const ACK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long a source may be away, and how often it is looked for.
+/// Time limit for reconnecting to an unreachable source.
 const GONE_MAX: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Of its first lines.
+/// Maximum length of a line in the replication handshake.
 const LINE_BYTES_MAX: usize = 4096;
 
-/// Bytes of the mark behind a file whose length is not known before.
+/// Length of the marker that terminates an RDB file whose size is not known in advance.
 const EOF_MARKER_BYTES: usize = 40;
 
-/// What came so far.
+/// The amount of data received from the source so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Received {
-    /// Bytes of the file; and of how many, where the source knows that.
+    /// Bytes of the RDB file received. `file_bytes` is its total size, if the source announced one.
     pub file: u64,
     pub file_bytes: Option<u64>,
     pub is_file_whole: bool,
-    /// Where the commands begin, by the source's count, and how many bytes of them are in the spool.
+    /// The source's replication offset at which the command stream starts. `commands` counts the bytes spooled since
+    /// then.
     pub begin: u64,
     pub commands: u64,
 }
 
 pub struct SourceLink {
     pub received: watch::Receiver<Received>,
-    /// Bytes of commands that the cluster has.
+    /// Bytes of the command stream applied to the cluster.
     pub applied: watch::Sender<u64>,
-    /// Why it ended.
+    /// The error that stopped the link.
     pub ended: oneshot::Receiver<CliError>,
 }
 
@@ -77,7 +82,7 @@ impl SourceLink {
                 Ok(runtime) => runtime.block_on(replica.run()),
                 Err(error) => CliError::failed("cannot make the runtime").why(error),
             };
-            // Whoever wanted it may have gone.
+            // The receiver may already have been dropped.
             let _ = end.send(error);
         });
         SourceLink { received, applied, ended }
@@ -87,14 +92,14 @@ impl SourceLink {
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// A connection on which the source sends on its own.
+/// A connection on which the source streams replication data.
 struct SourceStream {
     stream: Box<dyn Io>,
     received: Vec<u8>,
 }
 
 impl SourceStream {
-    /// Waits for more.
+    /// Reads more data into `received`.
     async fn read(&mut self) -> std::result::Result<(), String> {
         self.received.reserve(READ_BYTES);
         match tokio::time::timeout(SILENT_MAX, self.stream.read_buf(&mut self.received)).await {
@@ -105,7 +110,7 @@ impl SourceStream {
         }
     }
 
-    /// The next line. Empty ones only say that the source is still there.
+    /// Reads the next line, skipping the empty lines that the source sends as keepalives.
     async fn line(&mut self) -> std::result::Result<String, String> {
         loop {
             if let Some(end) = self.received.iter().position(|byte| *byte == b'\n') {
@@ -138,14 +143,14 @@ struct ReplicaConnection {
     timeout: Duration,
     file: PathBuf,
     spool: SpoolWriter,
-    /// Of the source's history of writes.
+    /// The source's replication ID.
     id: String,
     received: watch::Sender<Received>,
     applied: watch::Receiver<u64>,
 }
 
 impl ReplicaConnection {
-    /// Until it can go on no more.
+    /// Replicates from the source until an unrecoverable error occurs, and returns that error.
     async fn run(&mut self) -> CliError {
         let mut stream = match self.begin().await {
             Ok(stream) => stream,
@@ -168,12 +173,12 @@ impl ReplicaConnection {
         error.hint("its log says more")
     }
 
-    /// Asks for all that comes after that place; the connection, and the source's answer.
+    /// Connects and sends `PSYNC` with a replication ID and offset. Returns the connection and the source's reply.
     async fn psync(&self, id: &str, after: &str) -> Result<(SourceStream, String)> {
         let mut data = self.server.connect(self.timeout).await?;
         for options in [&["ip-address", NAME][..], &["capa", "eof", "capa", "psync2"], &["version", KNOWS]] {
             let args = [&["REPLCONF"], options].concat();
-            // Older servers know less of it, and do without.
+            // Ignore error replies, because older servers do not support every option.
             data.call(&args).await.map_err(|error| self.server.away(&error.of_read()))?;
         }
         let (stream, received) = data.into_stream();
@@ -188,7 +193,7 @@ impl ReplicaConnection {
         }
     }
 
-    /// Takes the source's file.
+    /// Requests a full sync and writes the source's RDB file to the spool.
     async fn begin(&mut self) -> Result<SourceStream> {
         let (mut stream, line) = self.psync("?", "-1").await?;
         let strange = |line: &str| {
@@ -215,7 +220,7 @@ impl ReplicaConnection {
                 (Some(eof_marker), _) if stream.received.ends_with(eof_marker) => {
                     (stream.received.len() - EOF_MARKER_BYTES, true)
                 }
-                // The mark may be on its way.
+                // Hold back the last bytes, because they may be the start of the marker.
                 (Some(_), _) => (stream.received.len().saturating_sub(EOF_MARKER_BYTES), false),
                 (None, bytes) => {
                     let left = bytes.unwrap_or(0) - done;
@@ -239,7 +244,8 @@ impl ReplicaConnection {
         }
     }
 
-    /// Saves what the source does, until the link is lost: why it was.
+    /// Spools the command stream and sends acknowledgements until the connection is lost. Returns the reason for the
+    /// loss.
     async fn follow(&mut self, stream: &mut SourceStream) -> Result<String> {
         let mut timer = tokio::time::interval(ACK_INTERVAL);
         let mut received_at = Instant::now();
@@ -258,7 +264,7 @@ impl ReplicaConnection {
                     Err(error) => return Ok(error.to_string()),
                 },
                 _ = timer.tick() => {}
-                // Whoever waits for the last of it is told at once.
+                // Acknowledge as soon as the import has caught up, because `--switch` may be waiting for that.
                 changed = self.applied.changed() => match changed {
                     Ok(()) if *self.applied.borrow() < self.received.borrow().commands => continue,
                     Ok(()) => {}
@@ -275,7 +281,7 @@ impl ReplicaConnection {
         }
     }
 
-    /// Goes on behind what came, once the source is there again.
+    /// Reconnects to the source and resumes with a partial resynchronization.
     async fn again(&mut self, lost: &str) -> Result<SourceStream> {
         let since = Instant::now();
         let next = {

@@ -1,6 +1,7 @@
-//! What the source has sent and the cluster does not have yet, on this machine's disk: a source cuts a replica off that reads slowly.
+//! An on-disk buffer for data that has been received from the source but not yet imported.
 //!
-//! First its file, then its commands, in parts that are deleted once the cluster has them.
+//! The buffer is needed because the source disconnects a replica that reads slowly. It holds the RDB file, followed by
+//! the command stream in segments that are deleted once they have been read.
 
 use dcache_app::error::{CliError, Result};
 use std::fs::{self, File};
@@ -8,10 +9,10 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 use tempfile::TempDir;
 
-/// Bytes of one part.
+/// Size of one segment of the command stream, in bytes.
 const PART_BYTES: u64 = 64 << 20;
 
-/// Its folder goes with it.
+/// The spool's temporary directory, which is deleted on drop.
 pub struct Spool(TempDir);
 
 impl Spool {
@@ -21,7 +22,7 @@ impl Spool {
         Ok(Spool(made.map_err(|error| unwritable(&parent, &error))?))
     }
 
-    /// Where the source's file is.
+    /// Returns the path of the source's RDB file.
     pub fn file(&self) -> PathBuf {
         self.0.path().join("source.rdb")
     }
@@ -44,7 +45,7 @@ fn part(dir: &Path, at: u64) -> PathBuf {
     dir.join(format!("commands.{}", at / PART_BYTES))
 }
 
-/// Adds the source's commands, as they came.
+/// A writer that appends the raw command stream to the spool.
 pub struct SpoolWriter {
     dir: PathBuf,
     at: u64,
@@ -73,14 +74,14 @@ impl SpoolWriter {
     }
 }
 
-/// Reads them, and deletes the parts that are behind it.
+/// A reader of the spooled command stream, which deletes each segment after reading it.
 pub struct SpoolReader {
     dir: PathBuf,
     at: u64,
 }
 
 impl SpoolReader {
-    /// Adds up to so many bytes, which must have been written.
+    /// Appends the next `bytes` bytes to `to`. They must already have been written.
     pub fn read(&mut self, bytes: u64, to: &mut Vec<u8>) -> Result<()> {
         let mut left = bytes;
         while left > 0 {
@@ -100,7 +101,7 @@ impl SpoolReader {
             self.at += now;
             left -= now;
             if self.at.is_multiple_of(PART_BYTES) {
-                // The folder is deleted in the end, whatever is left.
+                // Ignore failures, because the whole directory is deleted at the end.
                 let _ = fs::remove_file(&path);
             }
         }

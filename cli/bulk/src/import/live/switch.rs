@@ -1,5 +1,5 @@
-//! `dcache import redis://HOST:PORT --switch`: the moment in which clients can move. The source takes no writes for a while, and its live import
-//! catches up.
+//! `dcache import redis://HOST:PORT --switch`: pauses writes on the source and waits for its live import to catch up,
+//! so that clients can switch over.
 
 use super::address::SourceServer;
 use super::link::NAME;
@@ -50,7 +50,8 @@ pub async fn switch(app: &App, server: &SourceServer, time: Duration) -> Result<
     Ok(Exit::Ok)
 }
 
-/// How many bytes of commands the source wrote, and how many of them the import has done; none: there is no import.
+/// Returns the source's replication offset, and the offset that the import has acknowledged or `None` if no import is
+/// connected.
 async fn replication(server: &SourceServer, source: &mut Data) -> Result<(u64, Option<u64>)> {
     let Value::Bulk(info) = server.request(source, &["INFO", "replication"]).await? else {
         return Err(CliError::failed(format!("{} does not answer as a Redis server does", server.name)));
@@ -63,7 +64,7 @@ fn read(info: &[u8]) -> (u64, Option<u64>) {
     let written = number(field(info, "master_repl_offset")).unwrap_or_default();
     let text = String::from_utf8_lossy(info);
     let mark = format!("ip={NAME},");
-    // Of several the slowest.
+    // If several imports are connected, use the one that is furthest behind.
     let imports = text.lines().filter(|line| line.starts_with("slave") && line.contains(&mark));
     let offset = |line: &str| number(line.split(',').find_map(|part| part.strip_prefix("offset=")));
     (written, imports.map(|line| offset(line).unwrap_or_default()).min())

@@ -1,8 +1,9 @@
-//! Commands of which nobody knows whether the cluster did them: an answer was lost with a node or a connection.
+//! Recovery from commands whose outcome is unknown because a node or connection failed before the reply.
 //!
-//! Doing them again could count twice. So their keys are read at the source, all at one moment, and the source says which byte of its commands
-//! that moment is. Commands up to there go on as ever, but for those that touch such a key. Then the keys get what was read. A key that a left
-//! out command would have changed beside is in doubt from then on, and has its turn next.
+//! Retrying such a command could apply it twice. Instead, its keys are read from the source in one transaction,
+//! together with the replication offset. The commands up to that offset are applied as usual, except for those that
+//! touch an uncertain key. The uncertain keys are then restored to the values that were read. Any other key that a
+//! skipped command would have modified becomes uncertain too, and is resolved in the next round.
 
 use super::commands::{SourceWrite, keys_in};
 use super::{Live, SHOW_INTERVAL};
@@ -12,21 +13,21 @@ use dcache_client::Value;
 use dcache_protocol::resp::value::owned_args;
 use std::collections::BTreeSet;
 
-/// Database of the source, and name.
+/// A source database number and a key name.
 type SourceKey = (u64, Vec<u8>);
 
-/// What a key had at the source.
+/// The state of a key on the source.
 struct Read {
     key: SourceKey,
-    /// None: there was none.
+    /// The `DUMP` payload. `None` if the key does not exist.
     payload: Option<Vec<u8>>,
-    /// Unix time; 0: never.
+    /// The expiry in Unix milliseconds, or 0 if there is none.
     expires_at_ms: i64,
 }
 
-/// Until nothing is in doubt.
+/// Resynchronizes the keys of `commands` from the source, repeating until no key is uncertain.
 pub async fn settle(live: &mut Live<'_>, commands: Vec<SourceWrite>) -> Result<()> {
-    // What is written to the key of a flushed database behind the flush is in doubt itself.
+    // A flush can be repeated safely, because every key written after it is also uncertain and will be restored.
     let flushes: Vec<SourceWrite> = commands.iter().filter(|command| command.is_flush()).cloned().collect();
     let mut uncertain: BTreeSet<SourceKey> = keys(live, &commands).await?.into_iter().flatten().collect();
     while !flushes.is_empty() {
@@ -62,7 +63,7 @@ pub async fn settle(live: &mut Live<'_>, commands: Vec<SourceWrite>) -> Result<(
     Ok(())
 }
 
-/// The keys of each command.
+/// Returns the keys of each command, using `COMMAND GETKEYS`.
 async fn keys(live: &mut Live<'_>, commands: &[SourceWrite]) -> Result<Vec<Vec<SourceKey>>> {
     let request = |command: &SourceWrite| {
         let mut args = owned_args(&[b"COMMAND", b"GETKEYS"]);
@@ -77,7 +78,7 @@ async fn keys(live: &mut Live<'_>, commands: &[SourceWrite]) -> Result<Vec<Vec<S
     Ok(commands.iter().zip(&replies).map(of).collect())
 }
 
-/// Sends what can be done twice until it is answered.
+/// Sends idempotent `requests` to the cluster, retrying until none of them times out or finds a node unreachable.
 async fn again(live: &mut Live<'_>, requests: &[Vec<Vec<u8>>]) -> Result<Vec<Value>> {
     loop {
         let error = match live.gateway().await?.pipeline(requests).await {
@@ -101,11 +102,11 @@ async fn again(live: &mut Live<'_>, requests: &[Vec<Vec<u8>>]) -> Result<Vec<Val
     }
 }
 
-/// Reads keys at the source, and at which byte of its commands that was.
+/// Reads `keys` from the source atomically. Also returns the offset in the command stream at which they were read.
 async fn read(live: &Live<'_>, keys: &BTreeSet<SourceKey>) -> Result<(u64, Vec<Read>)> {
     let server = &live.server;
     let mut source = server.connect(live.app.global.timeout).await?;
-    // Servers before 7 only tell how long it is until then.
+    // Servers older than Redis 7 lack `PEXPIRETIME`, and report only the remaining TTL.
     let knows_moments = server.request(&mut source, &["PEXPIRETIME", "dcache"]).await.is_ok();
     let expiry: &[u8] = if knows_moments { b"PEXPIRETIME" } else { b"PTTL" };
     let mut requests = vec![owned_args(&[b"MULTI"])];
@@ -136,14 +137,14 @@ async fn read(live: &Live<'_>, keys: &BTreeSet<SourceKey>) -> Result<(u64, Vec<R
     Ok((offset.saturating_sub(live.link.received.borrow().begin), read.collect()))
 }
 
-/// Of an answer to `TIME`.
+/// Converts a `TIME` reply to Unix milliseconds.
 fn unix_ms(time: &Value) -> Option<i64> {
     let [seconds, micros] = time.as_slice()? else { return None };
     let number = |value: &Value| std::str::from_utf8(value.as_bytes()?).ok()?.parse::<i64>().ok();
     Some(number(seconds)? * 1000 + number(micros)? / 1000)
 }
 
-/// A field of `INFO`.
+/// Returns the value of the field `name` in an `INFO` reply.
 pub fn field<'a>(info: &'a [u8], name: &str) -> Option<&'a str> {
     let text = std::str::from_utf8(info).ok()?;
     text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':')).map(str::trim)
