@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn base64_there_and_back() {
+    fn base64_round_trips() {
         for (bytes, text) in
             [(&b""[..], ""), (b"f", "Zg=="), (b"fo", "Zm8="), (b"foo", "Zm9v"), (&[0xfb, 0xff], "+/8=")]
         {
@@ -74,13 +74,13 @@ mod tests {
     }
 
     #[test]
-    fn bytes_in_json() {
+    fn non_utf8_bytes_are_base64_encoded() {
         assert_eq!(Encoded::new(b"hi"), Encoded { text: "hi".into(), encoding: "utf8" });
         assert_eq!(Encoded::new(&[0xff]), Encoded { text: "/w==".into(), encoding: "base64" });
     }
 
     #[test]
-    fn keys_in_every_encoding() {
+    fn keys_decode_in_every_encoding() {
         assert_eq!(KeyEncoding::Plain.decode(b"a=b"), Ok(b"a=b".to_vec()));
         assert_eq!(KeyEncoding::Hex.decode(b"00fF"), Ok(vec![0, 255]));
         assert!(KeyEncoding::Hex.decode(b"0").is_err() && KeyEncoding::Hex.decode(b"zz").is_err());

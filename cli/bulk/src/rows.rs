@@ -318,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn every_type_is_the_same_after_reading_and_writing() {
+    fn every_type_round_trips() {
         for line in [
             r#"{"key":"a","type":"string","value":"Zürich\n"}"#,
             r#"{"key":"/w==","keyEncoding":"base64","type":"string","value":"/wA=","encoding":"base64"}"#,
@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn what_people_write_by_hand_is_understood_or_named() {
+    fn handwritten_rows_parse_or_explain_errors() {
         for (line, row) in [
             (r#"{"key":"a","value":5}"#, r#"{"key":"a","type":"string","value":"5"}"#),
             (

@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn timeouts_are_read_as_redis_reads_them() {
+    fn timeout_parsing_matches_redis() {
         let parse = |text: &str| match timeout_of(text.as_bytes()) {
             Ok(timeout) => format!("{timeout:?}"),
             Err(error) => error.to_string(),

@@ -244,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn letters_are_redis_s() {
+    fn filter_letters_match_redis() {
         for (letters, shown) in [
             ("", ""),
             ("KEA", "AKE"),
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn events_beyond_the_bound_are_known_to_be_lost() {
+    fn queue_overflow_is_reported() {
         let events = Events::default();
         let event = KeyEvent { class: EventClass::STRING, name: "set", database: 0, key: b"k"[..].into(), by: 0 };
         (0..=WAITING_MAX).for_each(|_| events.note(event.clone()));

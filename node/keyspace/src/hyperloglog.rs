@@ -248,7 +248,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn registers_read_back_sparse_and_dense_and_what_is_broken_does_not() {
+    fn encodings_round_trip_and_reject_corruption() {
         let mut registers = [0; REGISTERS];
         for number in 0..2000u32 {
             let text = write(&registers, true);

@@ -377,7 +377,7 @@ mod tests {
 
     /// The expected values are replies from a Redis server on x86-64.
     #[test]
-    fn floats_read_and_print_as_redis_does() {
+    fn float_parsing_and_printing_match_redis() {
         let same = [
             ("3.0e3", "3000"),
             ("5.", "5"),
@@ -418,7 +418,7 @@ mod tests {
     }
 
     #[test]
-    fn sums_are_those_of_redis() {
+    fn sums_match_redis() {
         assert_eq!(sum("10.5", "0.1"), "10.6");
         assert_eq!(sum("0.1", "0.2"), "0.3");
         assert_eq!(sum("5.0e3", "2.0e2"), "5200");
@@ -432,7 +432,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whole_numbers_add_exactly(one in -(1i64 << 62)..1 << 62, other in -(1i64 << 62)..1 << 62) {
+        fn integers_add_exactly(one in -(1i64 << 62)..1 << 62, other in -(1i64 << 62)..1 << 62) {
             prop_assert_eq!(sum(&one.to_string(), &other.to_string()), (one + other).to_string());
         }
 
@@ -446,7 +446,7 @@ mod tests {
         }
 
         #[test]
-        fn any_text_is_answered(text in "[-+0-9a-fA-FxXpPeE.infty]{0,40}") {
+        fn arbitrary_input_is_rejected_or_prints_parsably(text in "[-+0-9a-fA-FxXpPeE.infty]{0,40}") {
             if let Some(value) = Extended::parse(text.as_bytes()) {
                 let printed = value.to_text();
                 prop_assert!(value.is_infinite() || Extended::parse(printed.as_bytes()).is_some());

@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn shares_are_of_the_time_between_two_readings() {
+    fn load_is_relative_to_elapsed_time() {
         let at = Instant::now();
         let reading = |passed, ran, delayed| {
             let [passed, ran, delayed] = [passed, ran, delayed].map(Duration::from_secs);
@@ -62,7 +62,7 @@ mod tests {
     }
 
     #[test]
-    fn work_is_noticed() {
+    fn cpu_time_advances_with_work() {
         let (before, mut number) = (os::thread_cpu_time(), 0u64);
         while os::thread_cpu_time() == before {
             number = std::hint::black_box(number + 1);

@@ -100,7 +100,7 @@ mod tests {
     const SCHEDULE: RequestSchedule = RequestSchedule { rate: 1_000, threads: 1, thread: 0 };
 
     #[tokio::test]
-    async fn requests_keep_the_times_they_were_due_at() {
+    async fn overdue_requests_keep_their_scheduled_times() {
         // Start in the past, so that all requests are already due.
         let begun = Instant::now().checked_sub(Duration::from_millis(500)).unwrap();
         let pace = BenchPace::new(begun, Duration::from_millis(100), Some(SCHEDULE)).unwrap();
@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nothing_is_sent_before_it_is_due_or_long_after_the_end() {
+    async fn requests_are_never_early_or_past_grace() {
         let begun = Instant::now() + Duration::from_millis(20);
         let pace = BenchPace::new(begun, Duration::from_secs(60), Some(SCHEDULE)).unwrap();
         let mut due = Vec::new();
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn without_a_schedule_clients_ask_until_the_end() {
+    async fn closed_loop_sends_until_the_end() {
         let pace = BenchPace::new(Instant::now(), Duration::from_secs(60), None).unwrap();
         let mut due = Vec::new();
         pace.next(3, &mut due).await.unwrap();

@@ -345,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_saved_is_read_again() {
+    fn saved_report_round_trips() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("before.json");
         report().save(&path).unwrap();
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn changes_are_those_from_before_to_now() {
+    fn change_is_relative_to_saved_value() {
         assert_eq!(change(Some(200.0), Some(100.0)), "-50.0%");
         assert_eq!(change(Some(200.0), Some(300.0)), "+50.0%");
         assert_eq!(change(Some(5.0), Some(5.0)), "=");
@@ -366,7 +366,7 @@ mod tests {
     }
 
     #[test]
-    fn notes_say_whose_bound_was_found() {
+    fn notes_identify_the_bottleneck() {
         let notes = |report: BenchReport, before: Option<BenchReport>| report.notes(before.as_ref()).join("\n");
         assert_eq!(notes(report(), Some(report())), "");
         let behind = BenchReport { rate: 900.0, unsent: 7, ..report() };

@@ -98,7 +98,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_of_the_keys_that_are_there_and_expire() {
+    fn requests_use_dataset_keys_and_ttl() {
         let data = Dataset::new("shop:", 1, 3, Duration::from_secs(1));
         let mut out = Vec::new();
         assert!(RequestGenerator::new(Workload::Read, 1, 0.0, 1).add(&data, &mut out));
@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn one_request_in_ten_writes_where_they_are_mixed() {
+    fn mixed_workload_writes_one_in_ten() {
         let data = Dataset::new("", 1_000, 1, Duration::from_secs(1));
         let (mut requests, mut out) = (RequestGenerator::new(Workload::Mixed, 1_000, 0.0, 1), Vec::new());
         let reads = (0..10_000).filter(|_| requests.add(&data, &mut out)).count();

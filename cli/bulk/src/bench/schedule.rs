@@ -41,7 +41,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn threads_share_the_rate_without_a_gap() {
+    fn threads_interleave_without_gaps() {
         let threads = [0, 1, 2].map(|thread| RequestSchedule { rate: 3_000, threads: 3, thread });
         let mut due: Vec<Duration> = (0..1_000).flat_map(|number| threads.map(|of| of.due(number))).collect();
         due.sort_unstable();
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_counted_is_what_is_due() {
+    fn count_before_agrees_with_due() {
         for (rate, threads) in [(1, 1), (7, 2), (999_983, 5), (10_000_000, 16)] {
             for thread in 0..threads {
                 let schedule = RequestSchedule { rate, threads, thread };
@@ -66,7 +66,7 @@ mod tests {
     }
 
     #[test]
-    fn a_day_does_not_drift() {
+    fn schedule_does_not_drift_over_a_day() {
         let schedule = RequestSchedule { rate: 3, threads: 1, thread: 0 };
         assert_eq!(schedule.due(3 * 86_400), Duration::from_secs(86_400));
     }

@@ -137,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replies_are_hits_misses_writes_or_errors() {
+    fn replies_are_classified_by_outcome() {
         let (mut tally, now) = (Tally::default(), Instant::now());
         for (is_read, reply) in
             [(true, &b"$1\r\nx\r\n"[..]), (true, b"$-1\r\n"), (false, b"+OK\r\n"), (false, b"-OOM no room\r\n")]
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_cannot_make_up_words_without_end() {
+    fn error_codes_are_bounded() {
         let mut tally = Tally::default();
         for number in 0..1_000u32 {
             let letters: String = (0..4).map(|at| char::from(b'A' + (number >> (4 * at) & 15) as u8)).collect();

@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn counts_add_up_and_names_are_few() {
+    fn merging_sums_counts_and_caps_examples() {
         let mut one = ImportReport::default();
         (0..9u8).for_each(|key| one.skipped("an array", &[b'a' + key]));
         one.imported("string");

@@ -124,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_of_redis_are_read() {
+    fn restores_redis_stream_payloads() {
         let keys = Keys::new();
         for line in REPLIES.lines().filter(|line| !line.starts_with('#')) {
             let (request, reply) = line.split_once(" =>").expect("request => reply");
@@ -137,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn streams_are_written_as_redis_does() {
+    fn stream_dumps_match_redis() {
         let keys = Keys::new();
         for (key, payload) in payloads() {
             assert_eq!(restore(&keys, key, &payload), "+OK\r\n");
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_is_restored_does_no_harm() {
+    fn corrupt_payloads_are_rejected_or_safely_restored() {
         let keys = Keys::new();
         let check = |mut body: Vec<u8>| {
             seal(&mut body, RdbVersion::REDIS_7);
@@ -182,7 +182,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_name_of_many_entries_takes_no_memory() {
+    fn shared_field_name_cannot_exhaust_memory() {
         let keys = Keys::new();
         let name = vec![b'x'; 1 << 20];
         let with = |entries: u64| {

@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_are_named_as_redis_clients_do() {
+    fn parses_redis_urls() {
         let of = |url: &str| server(url).unwrap().map(|server| (server.name, server.login));
         let login = |user: Option<&str>, password: &str| Some((user.map(str::to_owned), password.to_owned()));
         assert_eq!(of("redis://old"), Some(("old:6379".into(), None)));

@@ -157,7 +157,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_read_however_they_are_cut() {
+    fn commands_parse_at_any_chunk_size() {
         let bytes = stream(&["SELECT 3", "SET a 1", "PING", "MULTI", "INCR a", "EXEC", "SELECT 0", "DEL a"]);
         for step in 1..bytes.len() {
             let (mut reader, mut commands, mut taken) = (CommandReader::default(), Vec::new(), 0);
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn databases_go_where_they_were_asked_to() {
+    fn databases_are_filtered_and_remapped() {
         let commands: Vec<SourceWrite> =
             [(0, "SET a 1"), (3, "SET b 2"), (3, "MOVE b 4"), (0, "FLUSHALL"), (20, "DEL c")]
                 .map(|(database, text)| SourceWrite { database, args: text.split(' ').map(|arg| arg.into()).collect() })

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_written_is_read_and_parts_behind_are_deleted() {
+    fn spool_round_trips_and_deletes_read_segments() {
         let dir = tempfile::tempdir().unwrap();
         let spool = Spool::new(Some(dir.path())).unwrap();
         let (mut writer, mut reader) = (spool.writer(), spool.reader());

@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_source_tells_how_far_its_import_is() {
+    fn parses_import_offset_from_info_replication() {
         let info = b"# Replication\r\nrole:master\r\nconnected_slaves:2\r\n\
             slave0:ip=10.0.0.7,port=6379,state=online,offset=900,lag=0\r\n\
             slave1:ip=dcache-import,port=0,state=online,offset=870,lag=1\r\nmaster_repl_offset:913\r\n";
