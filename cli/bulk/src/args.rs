@@ -105,14 +105,18 @@ pub struct ExportArgs {
 fn version(text: &str) -> Result<RdbVersion, String> {
     let known = [RdbVersion::REDIS_5, RdbVersion::REDIS_7, RdbVersion::REDIS_7_4, RdbVersion::VALKEY_9];
     let version = text.parse().ok().map(RdbVersion).filter(|version| known.contains(version));
-    version.ok_or_else(|| "it can be 9, 10, 12 or 80".into())
+    version.ok_or_else(|| "expected 9, 10, 12 or 80".into())
 }
 
 /// Parses a database mapping such as `3=1`. A single number maps to itself.
 fn database(text: &str) -> Result<(u64, u16), String> {
     let (from, to) = text.split_once('=').unwrap_or((text, text));
-    let from = from.parse().map_err(|_| format!("{from:?} is no number of a database"))?;
+    let from = from.parse().map_err(|_| format!("{from:?} is not a database number"))?;
     let last = dcache_protocol::namespace::DATABASES - 1;
-    let to = to.parse().ok().filter(|to| *to <= last).ok_or_else(|| format!("dcache has databases 0 to {last}"))?;
+    let to = to
+        .parse()
+        .ok()
+        .filter(|to| *to <= last)
+        .ok_or_else(|| format!("the target database must be between 0 and {last}"))?;
     Ok((from, to))
 }

@@ -73,12 +73,13 @@ async fn run_bench(app: &App, args: &Bench) -> Result<Exit> {
     let in_flight = usize::from(args.clients) * usize::from(args.pipeline) * args.size;
     if in_flight > SENT_BYTES_MAX {
         let (requested, most) = (format_size(in_flight as u64), format_size(SENT_BYTES_MAX as u64));
-        return Err(CliError::usage(format!("clients would send {requested} at once, and {most} is the most"))
-            .hint("fewer --clients, a shorter --pipeline, or a smaller --size"));
+        return Err(CliError::usage(format!("clients would have {requested} in flight, but the limit is {most}"))
+            .hint("reduce --clients, --pipeline or --size"));
     }
     let before = args.compare.as_deref().map(BenchReport::load).transpose()?;
     if let Some(path) = args.save.as_deref().filter(|path| path.is_dir()) {
-        return Err(CliError::usage(format!("{} is a folder", path.display())).hint("name a file: --save before.json"));
+        return Err(CliError::usage(format!("{} is a directory", path.display()))
+            .hint("pass a file name, such as --save before.json"));
     }
     let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
     let data = Dataset::new(gateway.prefix().unwrap_or_default(), args.keys, args.size, args.duration);
@@ -165,13 +166,14 @@ async fn confirm(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Resu
     let there = match sizes.map(|sizes| sizes.iter().sum::<i64>()) {
         Some(0) => return Ok(()),
         Some(keys) => keys.to_string(),
-        None => "this user may not count them".into(),
+        None => "this user is not allowed to count them".into(),
     };
     let target = app.target()?;
     let reserve = format_size(u64::from(data.keys) * data.value.len() as u64);
     let question = format!(
-        "The cluster has keys already ({there}). Up to {} more are written, with {reserve} of values, and removed at the end. \
-         Where memory is short others are evicted for them, and all clients feel the load. Go on?",
+        "The cluster already has keys ({there}). The benchmark writes up to {} more, with {reserve} of \
+             values, and removes them at the end. It may evict existing keys if memory is low, and it slows \
+             down other clients. Continue?",
         data.keys
     );
     app.confirm(&question, Danger::Moderate, &target)
@@ -179,7 +181,7 @@ async fn confirm(app: &App, gateway: &mut GatewayClient, data: &Dataset) -> Resu
 
 fn print_leftover_keys(app: &App, plan: &BenchPlan) {
     let time = format_duration_ms((plan.duration + TTL_EXTRA).as_millis() as u64);
-    app.out.status(&format!("keys that begin with {} are not removed; they expire within {time}", plan.data.prefix));
+    app.out.status(&format!("keys with the prefix {} were not removed; they expire within {time}", plan.data.prefix));
 }
 
 /// The raw results of a benchmark run.
@@ -234,7 +236,7 @@ async fn measure(
                     }
                 }
                 Some(WorkerReport::Failed(error)) => return Err(error),
-                None => return Err(CliError::new(Exit::Bug, "a thread ended early")),
+                None => return Err(CliError::new(Exit::Bug, "a worker thread exited unexpectedly")),
             },
             signal = signals.next() => {
                 // Exit immediately on a second signal, or if the measurement has not started.

@@ -44,8 +44,8 @@ impl KeyEncoding {
         let shown = || String::from_utf8_lossy(text).into_owned();
         match self {
             KeyEncoding::Plain => Ok(text.to_vec()),
-            KeyEncoding::Base64 => base64_decode(text).ok_or_else(|| format!("{:?} is not base64", shown())),
-            KeyEncoding::Hex => from_hex(text).ok_or_else(|| format!("{:?} is not hex", shown())),
+            KeyEncoding::Base64 => base64_decode(text).ok_or_else(|| format!("{:?} is not valid base64", shown())),
+            KeyEncoding::Hex => from_hex(text).ok_or_else(|| format!("{:?} is not valid hex", shown())),
         }
     }
 }

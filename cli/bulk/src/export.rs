@@ -44,7 +44,7 @@ pub fn export<'a>(app: &'a App, args: &'a Args) -> CommandFuture<'a> {
 
 async fn run_export(app: &App, args: &Args) -> Result<Exit> {
     if is_describing(app) {
-        app.out.describe(&[], "ExportReport", &["file", "keys", "bytes", "partly (by what was left out)"])?;
+        app.out.describe(&[], "ExportReport", &["file", "keys", "bytes", "partly (by kind of omitted data)"])?;
         return Ok(Exit::Ok);
     }
     let mut signals = CliSignals::listen()?;
@@ -90,7 +90,7 @@ async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
         let mut file = NewFile::create(path).map_err(|error| unwritable(path, &error))?;
         let report = fill(app, args, &mut gateway, &mut file).await?;
         if gateway.primaries().await? != before {
-            app.out.status("partitions went to other nodes meanwhile, so keys may be missing: the file is begun anew");
+            app.out.status("partitions moved during the export, so keys may be missing; restarting the export");
             continue;
         }
         file.finish().map_err(|error| unwritable(path, &error))?;
@@ -100,8 +100,8 @@ async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     Err(CliError::new(Exit::Conflict, format!("{} was not written", path.display()))
-        .why("partitions go on moving to other nodes")
-        .hint("wait until they are through: dcache op list"))
+        .why("partitions kept moving between nodes")
+        .hint("wait for the moves to finish: dcache op list"))
 }
 
 async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mut NewFile) -> Result<ExportReport<'a>> {
@@ -156,7 +156,7 @@ fn print(app: &App, report: &ExportReport<'_>) -> Result<()> {
         app.out.status(&format!("{} exported without {what}: {keys} keys", paint(Style::Yellow, "!")));
     }
     let sign = paint(Style::Green, "✔");
-    app.out.status(&format!("{sign} exported {} keys, {} in {}", report.keys, format_size(report.bytes), report.file));
+    app.out.status(&format!("{sign} exported {} keys ({}) to {}", report.keys, format_size(report.bytes), report.file));
     Ok(())
 }
 

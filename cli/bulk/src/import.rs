@@ -72,8 +72,9 @@ async fn run_import(app: &App, args: &Import) -> Result<Exit> {
         return live::import(app, args, server).await;
     }
     if args.live || args.switch.is_some() {
-        let error = CliError::usage(format!("{} is a file, which nothing follows", args.file.display()));
-        return Err(error.hint("a server: dcache import redis://HOST:PORT --live"));
+        let error =
+            CliError::usage(format!("--live and --switch require a server, but {} is a file", args.file.display()));
+        return Err(error.hint("to follow a server: dcache import redis://HOST:PORT --live"));
     }
     let source = ImportSource::open(&args.file, args.format)?;
     let wanted = ImportFilter {
@@ -111,7 +112,7 @@ async fn load(
     let kept = ProgressFile::of(&source, &format!("{wanted:?} {endpoints:?}"))?;
     let begun = if is_dry || from_start { None } else { kept.load() };
     if let Some(begun) = begun.as_ref().filter(|begun| begun.at > 0) {
-        app.out.status(&format!("going on at byte {}, where it was interrupted (anew: --from-start)", begun.at));
+        app.out.status(&format!("resuming the interrupted run at byte {} (use --from-start to start over)", begun.at));
     }
     let shown = TransferProgress::start(&app.out, source.bytes);
     let progress = begun.unwrap_or_default();
@@ -165,9 +166,11 @@ impl ImportRun<'_> {
     fn interrupted(&self, signal: Exit) -> Result<Exit> {
         if self.gateway.is_some() && self.source.can_resume() {
             self.kept.save(&self.progress)?;
-            self.app.out.status(&format!("stopped at byte {}; the same command goes on there", self.progress.at));
+            self.app.out.status(&format!("stopped at byte {}; run the same command again to resume", self.progress.at));
         } else if let Some((_, key)) = &self.progress.begun {
-            self.app.out.status(&format!("{} has only the first part of its value", show_bytes(key)));
+            self.app
+                .out
+                .status(&format!("{} is incomplete: only the first part of its value was written", show_bytes(key)));
         }
         Ok(signal)
     }
@@ -196,7 +199,7 @@ impl ImportRun<'_> {
                 return Err(error);
             }
             if gone_since.is_none() {
-                self.app.out.status(&format!("{}; trying again for {} s", error.message, GONE_MAX.as_secs()));
+                self.app.out.status(&format!("{}; retrying for {} s", error.message, GONE_MAX.as_secs()));
             }
             gone_since = Some(since);
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -272,7 +275,7 @@ impl ImportRun<'_> {
                         (Purpose::Last(..), _) => {
                             large.begun = None;
                             broken.push(vec![b"UNLINK".to_vec(), key.to_vec()]);
-                            let why = large.error.take().unwrap_or_else(|| "evicted while it was written".into());
+                            let why = large.error.take().unwrap_or_else(|| "evicted while being written".into());
                             self.report.skipped(&why, key);
                         }
                         (Purpose::Whole(kind), _) => self.report.imported(kind.name()),
@@ -295,12 +298,14 @@ impl ImportRun<'_> {
             }
             self.errors += 1;
             if self.errors >= ERRORS_MAX {
-                return Err(error
-                    .hint("so many keys in a row were refused that the import ended; the same command goes on there"));
+                return Err(error.hint(
+                    "aborted after too many consecutive errors; fix the cause and run the same command \
+                         again to resume",
+                ));
             }
             match purpose {
                 Purpose::Next => large.error = Some(error.message),
-                Purpose::Library => self.report.skipped(&error.message, b"a library of functions"),
+                Purpose::Library => self.report.skipped(&error.message, b"a function library"),
                 _ => {
                     if matches!(purpose, Purpose::CheckExists(_) | Purpose::First) {
                         *large = LargeImport::refused();

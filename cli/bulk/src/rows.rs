@@ -71,8 +71,9 @@ impl Row {
             },
         };
         let names = || KINDS.map(RdbKind::name).join(", ");
-        let kind = kind
-            .ok_or_else(|| format!("{:?} is no type; there are {}", self.kind.clone().unwrap_or_default(), names()))?;
+        let kind = kind.ok_or_else(|| {
+            format!("unknown type {:?}; expected one of {}", self.kind.clone().unwrap_or_default(), names())
+        })?;
         let name = bytes_of(&self.key, self.key_encoding.as_deref())?;
         let ttl_ms = match (&self.ttl, self.ttl_ms) {
             (Some(Value::Null), ms) | (None, ms) => ms,
@@ -80,12 +81,12 @@ impl Row {
             (Some(Value::Number(seconds)), None) if seconds.as_f64().is_some_and(|seconds| seconds >= 0.0) => {
                 seconds.as_f64().map(|seconds| (seconds * 1000.0) as u64)
             }
-            (Some(_), _) => return Err("ttl is a time as 10m, or seconds".into()),
+            (Some(_), _) => return Err("ttl must be a duration such as 10m, or a number of seconds".into()),
         };
         let expires_at_ms = self.expires_at_ms.or_else(|| ttl_ms.map(|ttl| now_ms.saturating_add(ttl)));
         let elements = elements_of(kind, self.value, self.encoding.as_deref())?;
         if elements.is_empty() {
-            return Err(format!("a {} without anything in it is no value", kind.name()));
+            return Err(format!("a {} must not be empty", kind.name()));
         }
         let key = KeyRecord { database: self.database.into(), name, expires_at_ms, used: None, kind: Ok(kind) };
         let elements = elements.into_iter().map(Record::Element);
@@ -97,7 +98,7 @@ fn bytes_of(text: &str, encoding: Option<&str>) -> Result<Vec<u8>, String> {
     match encoding {
         None | Some("utf8") => Ok(text.as_bytes().to_vec()),
         Some(BASE64) => KeyEncoding::Base64.decode(text.as_bytes()),
-        Some(other) => Err(format!("{other:?} is no encoding; there are utf8 and base64")),
+        Some(other) => Err(format!("unknown encoding {other:?}; expected utf8 or base64")),
     }
 }
 
@@ -106,8 +107,8 @@ fn text_of(value: &Value, encoding: Option<&str>) -> Result<Vec<u8>, String> {
     match value {
         Value::String(text) => bytes_of(text, encoding),
         Value::Number(_) | Value::Bool(_) => Ok(value.to_string().into_bytes()),
-        Value::Null => Err("it has no value".into()),
-        Value::Array(_) | Value::Object(_) => Err("there is a list or an object where a text should be".into()),
+        Value::Null => Err("missing value".into()),
+        Value::Array(_) | Value::Object(_) => Err("expected a string, found an array or an object".into()),
     }
 }
 
@@ -116,12 +117,12 @@ fn score_of(value: &Value) -> Result<f64, String> {
         Value::String(text) => text.trim().parse().ok(),
         value => value.as_f64(),
     };
-    score.filter(|score| !score.is_nan()).ok_or_else(|| format!("{value} is no score"))
+    score.filter(|score| !score.is_nan()).ok_or_else(|| format!("{value} is not a valid score"))
 }
 
 fn elements_of(kind: RdbKind, value: Value, encoding: Option<&str>) -> Result<Vec<Element>, String> {
     let text = |value: &Value| text_of(value, encoding);
-    let wanted = |what: &str| format!("the value of a {} is {what}", kind.name());
+    let wanted = |what: &str| format!("the value of a {} must be {what}", kind.name());
     match (kind, value) {
         (RdbKind::String, value) => Ok(vec![Element::Text(text(&value)?)]),
         (RdbKind::List, Value::Array(items)) => items.iter().map(|item| Ok(Element::Item(text(item)?))).collect(),
@@ -145,11 +146,14 @@ fn elements_of(kind: RdbKind, value: Value, encoding: Option<&str>) -> Result<Ve
             let mut last_id = Id::default();
             for entry in &entries {
                 let id = entry.get("id").and_then(Value::as_str).and_then(id_in).filter(|id| *id > last_id);
-                last_id = id.ok_or("entries of a stream have growing ids, as 1-1")?;
+                last_id = id.ok_or("stream entries must have increasing IDs, such as 1-1")?;
                 let fields = entry.get("fields").and_then(Value::as_array).filter(|fields| !fields.is_empty());
-                let fields = fields.ok_or("an entry of a stream has fields: names and values in turn")?;
+                let fields =
+                    fields.ok_or("a stream entry must have fields: an array of alternating names and values")?;
                 let words = fields.iter().map(text).collect::<Result<Vec<_>, String>>()?;
-                let (pairs, []) = words.as_chunks::<2>() else { return Err("a field of an entry has no value".into()) };
+                let (pairs, []) = words.as_chunks::<2>() else {
+                    return Err("a field of a stream entry has no value".into());
+                };
                 let fields = pairs.iter().map(|[name, value]| (name.clone(), value.clone())).collect();
                 elements.push(Element::Entry { id: last_id, begins: elements.is_empty(), fields });
             }
@@ -158,7 +162,7 @@ fn elements_of(kind: RdbKind, value: Value, encoding: Option<&str>) -> Result<Ve
             }
             Ok(elements)
         }
-        (RdbKind::List | RdbKind::Set | RdbKind::Stream, _) => Err(wanted("a list")),
+        (RdbKind::List | RdbKind::Set | RdbKind::Stream, _) => Err(wanted("an array")),
         (RdbKind::SortedSet | RdbKind::Hash, _) => Err(wanted("an object")),
     }
 }
@@ -250,7 +254,7 @@ impl RowMaker {
                             Some(serde_json::json!({ "id": id, "fields": words.collect::<Vec<String>>() }))
                         }
                         Element::Group { .. } => {
-                            lost.insert("groups of streams", ());
+                            lost.insert("consumer groups", ());
                             None
                         }
                         _ => None,
@@ -350,14 +354,14 @@ mod tests {
             assert_eq!(again(line).as_deref(), Ok(row));
         }
         for (line, why) in [
-            (r#"{"key":"a"}"#, "it has no value"),
+            (r#"{"key":"a"}"#, "missing value"),
             (r#"{"value":"a"}"#, "missing field `key`"),
             (r#"{"key":"a","valeu":"b"}"#, "unknown field `valeu`"),
-            (r#"{"key":"a","value":[]}"#, "a list without anything in it is no value"),
-            (r#"{"key":"a","type":"set","value":"b"}"#, "the value of a set is a list"),
-            (r#"{"key":"a","type":"text","value":"b"}"#, "\"text\" is no type"),
-            (r#"{"key":"a","value":"b","ttl":-1}"#, "ttl is a time as 10m, or seconds"),
-            (r#"{"key":"a","value":[["b"]]}"#, "there is a list or an object where a text should be"),
+            (r#"{"key":"a","value":[]}"#, "a list must not be empty"),
+            (r#"{"key":"a","type":"set","value":"b"}"#, "the value of a set must be an array"),
+            (r#"{"key":"a","type":"text","value":"b"}"#, "unknown type \"text\""),
+            (r#"{"key":"a","value":"b","ttl":-1}"#, "ttl must be a duration such as 10m, or a number of seconds"),
+            (r#"{"key":"a","value":[["b"]]}"#, "expected a string, found an array or an object"),
         ] {
             let error = again(line).unwrap_err();
             assert!(error.contains(why), "{line}: {error}");

@@ -283,7 +283,7 @@ impl<'a> Context<'a> {
     fn may_have_collections(&self) -> Result<(), WireError> {
         match self.level >= COLLECTIONS {
             true => Ok(()),
-            false => Err(error("collections can be written once all nodes of the cluster run this release")),
+            false => Err(error("cannot write collections until all nodes in the cluster run this release")),
         }
     }
 

@@ -261,8 +261,8 @@ mod tests {
             );
         }
         assert_eq!(EventFilter::parse(b"Kq"), None);
-        assert!(!EventFilter::parse(b"A").expect("letters").is_anything(), "on no channel");
-        assert!(!EventFilter::parse(b"KE").expect("letters").is_anything(), "no class");
+        assert!(!EventFilter::parse(b"A").expect("letters").is_anything(), "no channel is selected");
+        assert!(!EventFilter::parse(b"KE").expect("letters").is_anything(), "no class is selected");
     }
 
     #[test]

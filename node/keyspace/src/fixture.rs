@@ -66,7 +66,7 @@ impl Keys {
 
     fn run(&self, request: &[u8]) -> Vec<u8> {
         let mut parser = Parser::new(Limits::default());
-        assert!(matches!(parser.parse(request), Ok(Progress::Request { .. })), "a whole request");
+        assert!(matches!(parser.parse(request), Ok(Progress::Request { .. })), "the request is incomplete");
         let args = parser.args(request);
         let (mut out, mut waits_for) = (Vec::new(), None);
         let mut context = Context {
@@ -108,6 +108,6 @@ fn command_of(name: &[u8], subcommand: Option<&[u8]>) -> Run {
         (b"XPENDING", _) => stream::groups::xpending,
         (b"XRANGE", _) => stream::xrange,
         (b"XREVRANGE", _) => stream::xrevrange,
-        _ => panic!("no test has run {} yet", String::from_utf8_lossy(name)),
+        _ => panic!("add {} to the fixture's command table", String::from_utf8_lossy(name)),
     }
 }

@@ -16,7 +16,7 @@ use dcache_protocol::resp::reply::Version;
 const EXPIRY_MAX_MS: i64 = (1 << 46) - 1;
 
 fn hash_of(edit: &Edit) -> HashRef<'_> {
-    edit.value().as_hash(edit.now_ms()).expect("an edit of a hash has one")
+    edit.value().as_hash(edit.now_ms()).expect("the edited value is a hash")
 }
 
 /// Implements `HSET key field value [field value ...]`.

@@ -252,15 +252,15 @@ mod tests {
         let mut registers = [0; REGISTERS];
         for number in 0..2000u32 {
             let text = write(&registers, true);
-            assert!(text[4] == 1 || number > 200, "few registers are sparse");
-            assert_eq!(*read(&text).expect("one").expect("a whole one"), registers);
-            assert_eq!(*read(&write(&registers, false)).expect("one").expect("a whole one"), registers);
+            assert!(text[4] == 1 || number > 200, "small sets use the sparse encoding");
+            assert_eq!(*read(&text).expect("one").expect("not corrupt"), registers);
+            assert_eq!(*read(&write(&registers, false)).expect("one").expect("not corrupt"), registers);
             let (place, rank) = place_of(&number.to_be_bytes());
             registers[place] = registers[place].max(rank);
         }
         let (many, most) = (estimate(&registers), write(&[32; REGISTERS], true));
         assert!((1900..2100).contains(&many), "{many}");
-        assert_eq!(most.len(), DENSE_BYTES, "a run of 4 is the longest of a value");
+        assert_eq!(most.len(), DENSE_BYTES, "a sparse run covers at most 4 nonzero registers");
         let sparse = write(&[0; REGISTERS], true);
         assert_eq!(sparse.len(), HEAD + 2);
         assert!(

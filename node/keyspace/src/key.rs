@@ -281,7 +281,7 @@ pub fn keys(context: &mut Context<'_>) -> Result<(), WireError> {
             found.push(Box::<[u8]>::from(key));
         }
     });
-    debug_assert_eq!(end, 0, "there are fewer entries than addresses");
+    debug_assert_eq!(end, 0, "a scan of usize::MAX entries reaches the end");
     found.sort_unstable();
     found.dedup();
     context.reply.array(found.len());
@@ -540,9 +540,7 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let namespace = context.namespaces.of(database, key);
     if slot_in(database, key) != context.slot_of(key) {
-        return Err(other(
-            "ERR MOVE between a pinned database and another one is not there; COPY the key, then delete it",
-        ));
+        return Err(other("MOVE is not supported to or from a pinned database; COPY the key, then delete it"));
     }
     let bytes_of = |value: ValueRef<'_>| value.beside_key().len();
     let visited = context.lock(key).peek(context.database, key, context.now_ms).map(|e| bytes_of(e.value()));
@@ -663,10 +661,10 @@ pub fn object_help(context: &mut Context<'_>) -> Result<(), WireError> {
         &mut context.reply,
         "OBJECT",
         &[
-            ("ENCODING <key>", "Answer Redis's name for how such a value is kept."),
-            ("FREQ <key>", "Answer how often <key> was used, where eviction goes by frequency."),
-            ("IDLETIME <key>", "Answer for how many seconds <key> was not used."),
-            ("REFCOUNT <key>", "Answer how many references the value of <key> has: 1."),
+            ("ENCODING <key>", "Return the Redis name of the encoding used to store the value of <key>."),
+            ("FREQ <key>", "Return the access frequency of <key>. Requires LFU eviction."),
+            ("IDLETIME <key>", "Return the number of seconds since the last access to <key>."),
+            ("REFCOUNT <key>", "Return the number of references to the value of <key>, which is always 1."),
         ],
     );
     Ok(())

@@ -23,7 +23,7 @@ pub fn get(context: &mut Context<'_>) -> Result<(), WireError> {
         3 => None,
         5 if is(context.arg(3), "wait") => {
             let ms = parse_integer(context.arg(4)).and_then(|ms| u64::try_from(ms).ok());
-            Some(ms.ok_or_else(|| error("WAIT is a number of milliseconds, 0 or more"))?)
+            Some(ms.ok_or_else(|| error("WAIT must be a non-negative number of milliseconds"))?)
         }
         _ => return Err(WireError::Syntax),
     };

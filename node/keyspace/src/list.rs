@@ -9,7 +9,7 @@ use dcache_protocol::error::WireError;
 use std::ops::Range;
 
 pub(super) fn list_of(edit: &Edit) -> ListRef<'_> {
-    edit.value().as_list().expect("an edit of a list has one")
+    edit.value().as_list().expect("the edited value is a list")
 }
 
 /// Converts the inclusive indexes `first` and `last` to a range within `count` items. Negative indexes count from the

@@ -9,7 +9,7 @@ use dcache_protocol::error::WireError;
 use std::collections::BTreeSet;
 
 fn set_of(edit: &Edit) -> SetRef<'_> {
-    edit.value().as_set().expect("an edit of a set has one")
+    edit.value().as_set().expect("the edited value is a set")
 }
 
 /// Implements `SADD key member [member ...]`.

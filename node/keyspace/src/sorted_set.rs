@@ -18,7 +18,7 @@ use dcache_protocol::resp::reply::{Reply, Version};
 use std::ops::Range;
 
 pub(super) fn set_of(edit: &Edit) -> SortedSetRef<'_> {
-    edit.value().as_sorted_set().expect("an edit of a sorted set has one")
+    edit.value().as_sorted_set().expect("the edited value is a sorted set")
 }
 
 /// The `NX`, `XX`, `GT`, `LT`, `CH` and `INCR` options of `ZADD`.

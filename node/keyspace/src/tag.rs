@@ -29,9 +29,9 @@ fn error(text: impl std::fmt::Display) -> WireError {
 /// Validates and hashes tag names.
 pub fn hashes_of<'a>(names: impl Iterator<Item = &'a [u8]>) -> Result<Vec<TagHash>, WireError> {
     let hash = |name: &[u8]| match name.len() {
-        0 => Err(error("a tag has a name")),
+        0 => Err(error("tag name must not be empty")),
         1..=TAG_BYTES_MAX => Ok(TagHash::of(name)),
-        _ => Err(error(format_args!("a tag has at most {TAG_BYTES_MAX} bytes"))),
+        _ => Err(error(format_args!("tag name must be at most {TAG_BYTES_MAX} bytes"))),
     };
     names.map(hash).collect()
 }
@@ -50,7 +50,7 @@ pub(crate) fn count_of_parts(arg: Option<&[u8]>) -> Result<usize, WireError> {
 }
 
 fn too_many() -> WireError {
-    error(format_args!("a key has at most {TAGS_MAX} tags"))
+    error(format_args!("a key can have at most {TAGS_MAX} tags"))
 }
 
 impl Context<'_> {
@@ -64,7 +64,7 @@ impl Context<'_> {
 pub fn check_level(level: u16) -> Result<(), WireError> {
     match level >= TAGS {
         true => Ok(()),
-        false => Err(error("keys can have tags once all nodes of the cluster run this release")),
+        false => Err(error("cannot tag keys until all nodes in the cluster run this release")),
     }
 }
 
@@ -143,11 +143,11 @@ pub fn help(context: &mut Context<'_>) -> Result<(), WireError> {
         &[
             (
                 "ADD <key> <tag> [<tag> ...]",
-                "Give a key tags; answer how many it did not have. They count from now on.",
+                "Add tags to a key and return the number added. Earlier invalidations do not apply.",
             ),
-            ("DUMP <key>", "Answer the tags of a key as a text for TAGDUMP of SET and RESTORE."),
-            ("HAS <key> <tag> [<tag> ...]", "Answer how many of these tags a key has."),
-            ("REMOVE <key> <tag> [<tag> ...]", "Take tags from a key; answer how many it had."),
+            ("DUMP <key>", "Return the serialized tags of a key, for the TAGDUMP option of SET and RESTORE."),
+            ("HAS <key> <tag> [<tag> ...]", "Return the number of the given tags that a key has."),
+            ("REMOVE <key> <tag> [<tag> ...]", "Remove tags from a key and return the number removed."),
         ],
     );
     Ok(())

@@ -80,18 +80,18 @@ pub enum Workload {
 fn measured(text: &str) -> Result<Duration, String> {
     duration(text).and_then(|duration| match duration <= DURATION_MAX {
         true => Ok(duration),
-        false => Err("it is at most 24h".into()),
+        false => Err("must be at most 24h".into()),
     })
 }
 
 fn value_bytes(text: &str) -> Result<usize, String> {
     match parse_size(text)? {
         bytes @ 1..=VALUE_BYTES_MAX => Ok(bytes as usize),
-        _ => Err("a value has 1 byte to 64MiB".into()),
+        _ => Err("must be between 1 byte and 64MiB".into()),
     }
 }
 
 fn exponent(text: &str) -> Result<f64, String> {
     let exponent = text.parse().ok().filter(|exponent| (0.0..=ZIPF_MAX).contains(exponent));
-    exponent.ok_or_else(|| format!("it is a number from 0 (all keys equally often) to {ZIPF_MAX}"))
+    exponent.ok_or_else(|| format!("expected a number from 0 (uniform) to {ZIPF_MAX}"))
 }

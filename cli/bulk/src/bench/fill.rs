@@ -38,7 +38,7 @@ pub async fn for_each_key(
             ended = connections.join_next() => match ended {
                 None => return Ok(()),
                 Some(Ok(result)) => result?,
-                Some(Err(error)) => return Err(CliError::new(Exit::Bug, "a connection ended early").why(error)),
+                Some(Err(error)) => return Err(CliError::new(Exit::Bug, "a connection task exited unexpectedly").why(error)),
             },
             _ = ticks.tick() => show(done.load(Relaxed)),
         }

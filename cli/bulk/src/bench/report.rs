@@ -20,23 +20,23 @@ pub const KIND: &str = "BenchReport";
 
 /// The columns of the report table. The last two appear only with `--compare`.
 pub const COLUMNS: &[Column] = &[
-    Column::new("FIGURE", "what was measured"),
-    Column::new("NOW", "its value").number(),
-    Column::new("BEFORE", "with --compare: the value in that file").number(),
-    Column::new("CHANGE", "with --compare: from before to now").number(),
+    Column::new("FIGURE", "name of the metric"),
+    Column::new("NOW", "value in this run").number(),
+    Column::new("BEFORE", "with --compare: value in the saved run").number(),
+    Column::new("CHANGE", "with --compare: change since the saved run").number(),
 ];
 
 pub const FIELDS: &[&str] = &[
     "settings",
     "atUnixMs",
     "measuredMs",
-    "rate (requests done a second)",
+    "rate (completed requests per second)",
     "latencyUs (p50, p90, p99, p999, longest)",
     "reads",
     "hits",
     "writes",
-    "errors (by word)",
-    "unsent (due, and not sent before the end)",
+    "errors (by error code)",
+    "unsent (requests that were due but never sent)",
     "bytesSent",
     "bytesReceived",
     "generatorBusy (0 to 1)",
@@ -97,17 +97,21 @@ impl fmt::Display for BenchSettings {
             Workload::Mixed => "9 GET to 1 SET",
         };
         let (keys, size) = (self.keys, format_size(self.value_bytes as u64));
-        let order = if self.zipf > 0.0 { format!("Zipf {}", self.zipf) } else { "all alike".into() };
+        let order = if self.zipf > 0.0 { format!("Zipf {}", self.zipf) } else { "uniform".into() };
         let duration = format_duration_ms(self.duration_ms);
         let (clients, pipeline, gateways) = (self.clients, self.pipeline, self.gateways);
         writeln!(f, "{workload}, {keys} keys of {size} ({order}), {duration}")?;
         writeln!(f, "{clients} clients, pipeline {pipeline}, gateways: {gateways}")?;
         match self.rate {
             Some(rate) => {
-                write!(f, "open loop: {rate} requests a second; each one's latency counts from when it was due")
+                write!(
+                    f,
+                    "open loop: {rate} requests per second; latency is measured from each request's scheduled \
+                     time"
+                )
             }
             None => {
-                f.write_str("closed loop: a cluster that stalls is asked less, and looks better than it is; see --rate")
+                f.write_str("closed loop: a stalled cluster gets fewer requests, so latency is understated; see --rate")
             }
         }
     }
@@ -176,7 +180,7 @@ impl BenchReport {
         let failed = |why: String| {
             CliError::usage(format!("cannot compare with {}", path.display()))
                 .why(why)
-                .hint("a file to compare with comes from dcache bench --save FILE")
+                .hint("create a file to compare with: dcache bench --save FILE")
         };
         let mut text = String::new();
         let read = File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_string(&mut text));
@@ -238,7 +242,7 @@ impl BenchReport {
         let hit_ratio = (self.reads > 0).then(|| self.hits as f64 / self.reads as f64);
         vec![
             metric("requests/s", Some(self.rate), format_count),
-            metric("asked for", self.settings.rate.map(f64::from), format_count),
+            metric("target rate", self.settings.rate.map(f64::from), format_count),
             metric("p50", of(|latency| latency.p50), format_us),
             metric("p90", of(|latency| latency.p90), format_us),
             metric("p99", of(|latency| latency.p99), format_us),
@@ -261,27 +265,31 @@ impl BenchReport {
         let is_behind = requested.is_some_and(|requested| self.rate < requested * REACHED);
         if is_busy {
             notes.push(
-                "this program was the bound, not the cluster: measure from a machine with more processors, or from several"
+                "the load generator was the bottleneck, not the cluster: run it on a machine with more \
+                     CPUs, or on several machines"
                     .into(),
             );
         } else if is_behind {
-            notes.push("the cluster did not keep up with the rate that was asked for".into());
+            notes.push("the cluster did not keep up with the target rate".into());
         }
         if let Some(delayed) = self.generator_delayed.filter(|share| *share >= DELAYED) {
             notes.push(format!(
-                "this program had work and no processor for {:.0} % of the time, and latencies include that: other programs \
-                 want the same processors",
+                "the load generator waited for a CPU {:.0} % of the time, which inflates the latencies: \
+                     other processes are competing for the same CPUs",
                 delayed * 100.0
             ));
         }
         if self.unsent > 0 {
             notes.push(format!(
-                "{} requests were due and never sent, as all clients still waited; latencies have how long they were late",
+                "{} requests were due but never sent because all clients were waiting for replies; the \
+                     latencies include their delay",
                 self.unsent
             ));
         }
         if before.is_some_and(|before| before.settings != self.settings) {
-            notes.push("the settings differ from those of the file, so the changes are not the cluster's alone".into());
+            notes.push(
+                "the settings differ from those of the saved run, so the results are not directly comparable".into(),
+            );
         }
         notes
     }
@@ -373,7 +381,7 @@ mod tests {
         let text = notes(behind.clone(), None);
         assert!(text.contains("did not keep up") && text.contains("7 requests were due"), "{text}");
         let busy = notes(BenchReport { generator_busy: 0.75, generator_delayed: Some(0.2), ..behind }, None);
-        assert!(busy.contains("was the bound") && busy.contains("20 % of the time"), "{busy}");
+        assert!(busy.contains("was the bottleneck") && busy.contains("20 % of the time"), "{busy}");
         assert!(!busy.contains("did not keep up"), "{busy}");
         let settings = BenchSettings { clients: 1, ..report().settings };
         assert!(notes(report(), Some(BenchReport { settings, ..report() })).contains("settings differ"));

@@ -36,7 +36,9 @@ pub struct ResponseTimes(Histogram<u64>);
 
 impl Default for ResponseTimes {
     fn default() -> ResponseTimes {
-        ResponseTimes(Histogram::new_with_max(WAIT_MAX.as_nanos() as u64, 2).expect("a range and two digits"))
+        ResponseTimes(
+            Histogram::new_with_max(WAIT_MAX.as_nanos() as u64, 2).expect("the histogram parameters are valid"),
+        )
     }
 }
 

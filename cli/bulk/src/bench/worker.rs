@@ -56,7 +56,7 @@ impl BenchWorker {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let ended = match runtime {
                 Ok(runtime) => LocalSet::new().block_on(&runtime, self.work()),
-                Err(error) => Err(CliError::failed("cannot make a runtime").why(error)),
+                Err(error) => Err(CliError::failed("cannot create the async runtime").why(error)),
             };
             // Sending fails only if the command has already exited.
             let _ = reports.blocking_send(ended.map_or_else(WorkerReport::Failed, WorkerReport::Done));
@@ -83,7 +83,7 @@ impl BenchWorker {
         let pace = BenchPace::new(begun, self.plan.duration, schedule);
         let (workload, keys) = (self.plan.workload, self.plan.data.keys);
         let shared = Rc::new(ThreadShared {
-            pace: pace.map_err(|error| CliError::failed("cannot make a timer").why(error))?,
+            pace: pace.map_err(|error| CliError::failed("cannot create a timer").why(error))?,
             data: self.plan.data.clone(),
             requests: RefCell::new(RequestGenerator::new(workload, keys, self.plan.exponent, self.thread.into())),
             tally: RefCell::default(),
@@ -102,7 +102,7 @@ impl BenchWorker {
                 ended = running.join_next() => match ended {
                     None => break,
                     Some(Ok(result)) => result.map_err(|error| CliError::failed("a timer failed").why(error))?,
-                    Some(Err(error)) => return Err(CliError::new(Exit::Bug, "a client ended early").why(error)),
+                    Some(Err(error)) => return Err(CliError::new(Exit::Bug, "a client task exited unexpectedly").why(error)),
                 },
                 _ = ticks.tick() => self.report(WorkerReport::Counted(Box::new(shared.tally.take()))).await,
                 // An error means that the main task has exited, so stop in that case too.

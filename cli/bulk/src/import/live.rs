@@ -44,8 +44,9 @@ pub async fn import(app: &App, args: &Import, server: SourceServer) -> Result<Ex
     }
     if args.pattern.is_some() || args.on_conflict == OnConflict::Keep || args.dry_run || args.format.is_some() {
         let message =
-            "--match, --on-conflict, --dry-run and --format are for files, not for a server that goes on writing";
-        return Err(CliError::usage(message).hint("its file: redis-cli --rdb dump.rdb, then dcache import dump.rdb"));
+            "--match, --on-conflict keep, --dry-run and --format apply only to files, not to a running server";
+        return Err(CliError::usage(message)
+            .hint("import a dump instead: redis-cli --rdb dump.rdb, then dcache import dump.rdb"));
     }
     let mut signals = CliSignals::listen()?;
     let wanted = ImportFilter { databases: args.database.clone(), replaces: true, ..ImportFilter::default() };
@@ -104,8 +105,8 @@ impl Live<'_> {
         let until = if is_live { None } else { Some(self.link.received.borrow().commands) };
         if is_live {
             let keys = self.report.keys();
-            self.app.out.status(&format!("{keys} keys of {name} are here; what it writes follows, until Ctrl-C"));
-            self.app.out.next(&format!("when the clients are to move: dcache import redis://{name} --switch"));
+            self.app.out.status(&format!("imported {keys} keys from {name}; replicating its writes until Ctrl-C"));
+            self.app.out.next(&format!("to switch clients over: dcache import redis://{name} --switch"));
         }
         let mut shown = Instant::now();
         while until.is_none_or(|until| self.applied < until) {
@@ -117,7 +118,7 @@ impl Live<'_> {
             if shown.elapsed() >= SHOW_INTERVAL {
                 shown = Instant::now();
                 let behind = self.link.received.borrow().commands - self.applied;
-                self.line.show(format!("behind by {}, {} commands done", format_size(behind), self.report.commands));
+                self.line.show(format!("behind by {}, {} commands applied", format_size(behind), self.report.commands));
             }
         }
         Ok(())
@@ -132,7 +133,7 @@ impl Live<'_> {
     /// Waits for the source's RDB file and imports it.
     async fn take_file(&mut self, spool: &Spool) -> Result<()> {
         let name = self.server.name.clone();
-        self.line.show(format!("{name} saves its keys"));
+        self.line.show(format!("waiting for {name} to save its keys"));
         let mut shown: Option<TransferProgress> = None;
         loop {
             let received = *self.link.received.borrow_and_update();
@@ -180,11 +181,13 @@ impl Live<'_> {
                 }
             }
             ended = &mut self.link.ended => {
-                return Err(ended.unwrap_or_else(|_| CliError::new(Exit::Bug, "the link to the source ended")));
+                return Err(ended.unwrap_or_else(|_| CliError::new(Exit::Bug, "the replication thread exited unexpectedly")));
             }
         }
         // The link has stopped, and is about to send the reason.
-        Err((&mut self.link.ended).await.unwrap_or_else(|_| CliError::new(Exit::Bug, "the link to the source ended")))
+        Err((&mut self.link.ended)
+            .await
+            .unwrap_or_else(|_| CliError::new(Exit::Bug, "the replication thread exited unexpectedly")))
     }
 
     /// Returns the next batch of commands up to stream offset `until`, waiting for more data if necessary.
@@ -220,7 +223,7 @@ impl Live<'_> {
             Ok(replies) => replies,
             Err(error) if matches!(error.exit, Exit::Unreachable | Exit::Timeout) => {
                 self.gateway = None;
-                self.app.out.status(&format!("{}; trying again for {} s", error.message, GONE_MAX.as_secs()));
+                self.app.out.status(&format!("{}; retrying for {} s", error.message, GONE_MAX.as_secs()));
                 return Ok(Err(commands.to_vec()));
             }
             Err(error) => return Err(error),
@@ -262,6 +265,8 @@ impl Live<'_> {
                 Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
             }
         }
-        self.gateway.as_mut().ok_or_else(|| CliError::new(Exit::Bug, "a door that is open is gone"))
+        self.gateway
+            .as_mut()
+            .ok_or_else(|| CliError::new(Exit::Bug, "the gateway connection is missing after reconnecting"))
     }
 }

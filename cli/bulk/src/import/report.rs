@@ -13,7 +13,7 @@ const NAMES_MAX: usize = 5;
 
 /// Maximum number of distinct reasons. Nodes could return any number of different errors.
 const REASONS_MAX: usize = 50;
-const OTHER: &str = "another reason";
+const OTHER: &str = "other reasons";
 
 /// A group of keys that share a reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,7 +66,7 @@ fn merge(reasons: &mut Reasons, more: Reasons) {
 }
 
 pub const COLUMNS: &[Column] =
-    &[Column::new("TYPE", "type of value"), Column::new("KEYS", "how many came along").number()];
+    &[Column::new("TYPE", "data type"), Column::new("KEYS", "number of keys imported").number()];
 
 impl ImportReport {
     pub fn imported(&mut self, kind: &str) {
@@ -126,17 +126,17 @@ impl ImportReport {
             out.table(&table)?;
         }
         for (what, count) in [
-            ("libraries of functions", self.libraries),
-            ("keys that had expired", self.expired),
-            ("keys that were there already, and stayed as they were", self.kept),
-            ("keys that were not asked for", self.left_out),
-            ("commands that the server wrote meanwhile", self.commands),
+            ("function libraries", self.libraries),
+            ("expired keys", self.expired),
+            ("existing keys kept", self.kept),
+            ("keys excluded by filters", self.left_out),
+            ("replicated commands", self.commands),
         ] {
             if count > 0 {
                 out.status(&format!("{what}: {count}"));
             }
         }
-        for (groups, what) in [(&self.partly, "imported without"), (&self.skipped, "left out:")] {
+        for (groups, what) in [(&self.partly, "imported without"), (&self.skipped, "skipped:")] {
             for (reason, KeyGroup { keys, first }) in groups {
                 let more = if *keys > first.len() as u64 { " …" } else { "" };
                 let sign = paint(Style::Yellow, "!");
@@ -145,7 +145,7 @@ impl ImportReport {
         }
         if self.checksum == Some(false) {
             out.status(&format!(
-                "{} the file's checksum is wrong: something in it is not as it was saved",
+                "{} checksum mismatch: the file is corrupt or was modified after it was saved",
                 paint(Style::Red, "!")
             ));
         }

@@ -78,7 +78,7 @@ impl SnapshotSource {
             loaded.clear();
             for file in group {
                 if let Err(error) = loaded.load(&self.snapshot, file, self.only()) {
-                    requests.skip(&format!("a damaged file, {error}"), file.path.as_bytes());
+                    requests.skip(&format!("corrupt file, {error}"), file.path.as_bytes());
                 }
             }
             if !send_requests(&mut loaded, requests, send)? {

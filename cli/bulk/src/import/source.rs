@@ -182,7 +182,7 @@ impl ImportSource {
             Err(ReadingEnd::Io(error)) => Err(unreadable(&self.name, &error)),
             Err(ReadingEnd::Foreign(why)) => Err(CliError::usage(format!("cannot import {}", self.name))
                 .why(why)
-                .hint("what a row may have: dcache help redis")),
+                .hint("see the row format: dcache help migration")),
         }
     }
 
@@ -190,9 +190,9 @@ impl ImportSource {
         let Damage { at, why, is_foreign } = damage;
         match is_foreign {
             true => CliError::usage(format!("cannot import {}", self.name)).why(why),
-            false => CliError::new(Exit::Partial, format!("{} cannot be read on from byte {at}", self.name))
+            false => CliError::new(Exit::Partial, format!("cannot read {} past byte {at}", self.name))
                 .why(why)
-                .hint("the keys before it were read"),
+                .hint("the keys before that position were read"),
         }
     }
 }

@@ -90,7 +90,7 @@ impl<'a> TextReader<'a> {
     pub fn read(mut self, mut input: impl BufRead, format: FileFormat) -> Result<(), ReadingEnd> {
         let begin = input.fill_buf()?;
         if begin.starts_with(b"\xFF\xFE") || begin.starts_with(b"\xFE\xFF") {
-            let why = "it is UTF-16, as PowerShell's `>` writes it; save it as UTF-8 (Out-File -Encoding utf8)";
+            let why = "the file is UTF-16, as written by PowerShell's `>`; save it as UTF-8 (Out-File -Encoding utf8)";
             return Err(ReadingEnd::Foreign(why.into()));
         }
         let skipped = if begin.starts_with(BOM) { BOM.len() } else { 0 };
@@ -111,17 +111,17 @@ impl<'a> TextReader<'a> {
             }
             at += length;
             if length == LINE_BYTES_MAX && !line.ends_with(b"\n") {
-                return Err(ReadingEnd::Foreign(format!("line {number} is longer than any value")));
+                return Err(ReadingEnd::Foreign(format!("line {number} exceeds the maximum line length")));
             }
             let text = line.trim_ascii();
             if text.is_empty() || at <= self.from {
                 continue;
             }
             if self.is_first && text.starts_with(b"[") {
-                let why = "it is one list; one object a line is wanted, which `jq -c '.[]'` makes of it";
+                let why = "expected one JSON object per line, found an array; convert it with `jq -c '.[]'`";
                 return Err(ReadingEnd::Foreign(why.into()));
             }
-            let row = std::str::from_utf8(text).map_err(|_| "it is no UTF-8".to_owned());
+            let row = std::str::from_utf8(text).map_err(|_| "invalid UTF-8".to_owned());
             let row = row.and_then(|text| serde_json::from_str::<Row>(text).map_err(|error| without_place(&error)));
             self.take(row, number, at)?;
         }
@@ -144,7 +144,7 @@ impl<'a> TextReader<'a> {
         if !names.iter().any(|name| name == "key") || !names.iter().any(|name| name == "value") {
             let column_list = names.join(", ");
             return Err(foreign(format!(
-                "its first line has to name the columns, key and value among them, and says {column_list:?}"
+                "the header row must include the columns key and value, but is {column_list:?}"
             )));
         }
         let mut record = csv::ByteRecord::new();
@@ -188,7 +188,7 @@ impl<'a> TextReader<'a> {
                 self.wrong += 1;
                 if self.wrong >= WRONG_MAX {
                     return Err(ReadingEnd::Foreign(format!(
-                        "line {line}: {why}, as in the {WRONG_MAX} lines up to there"
+                        "line {line}: {why}; aborting after {WRONG_MAX} consecutive invalid rows"
                     )));
                 }
                 self.requests.skip(&why, format!("line {line}").as_bytes());
@@ -219,12 +219,12 @@ fn field_of(name: &str) -> String {
 /// Converts a CSV record into a row. An empty field counts as missing, except in the `value` column.
 fn row_of(names: &[String], record: &csv::ByteRecord) -> Result<Row, String> {
     if record.len() != names.len() {
-        return Err(format!("it has {} fields, and the first line {}", record.len(), names.len()));
+        return Err(format!("the row has {} fields, but the header has {}", record.len(), names.len()));
     }
     let mut fields = Map::new();
     for (name, field) in names.iter().zip(record) {
-        let text =
-            std::str::from_utf8(field).map_err(|_| format!("{name} is no UTF-8; save the table as CSV UTF-8"))?;
+        let text = std::str::from_utf8(field)
+            .map_err(|_| format!("{name} is not valid UTF-8; save the table as CSV UTF-8"))?;
         let value = match name.as_str() {
             "value" => Value::String(text.into()),
             _ if text.is_empty() => continue,
@@ -239,7 +239,8 @@ fn row_of(names: &[String], record: &csv::ByteRecord) -> Result<Row, String> {
     let is_text =
         fields.get("type").is_none_or(|kind| kind.as_str().is_some_and(|kind| kind.eq_ignore_ascii_case("string")));
     if !is_text && let Some(Value::String(text)) = fields.get("value") {
-        let value = serde_json::from_str(text).map_err(|_| "a value that is no string has to be JSON".to_owned())?;
+        let value =
+            serde_json::from_str(text).map_err(|_| "the value must be JSON unless its type is string".to_owned())?;
         fields.insert("value".into(), value);
     }
     serde_json::from_value(Value::Object(fields)).map_err(|error| without_place(&error))

@@ -132,8 +132,12 @@ mod tests {
             assert_eq!(received.trim(), reply.trim(), "{request}");
         }
         let active = |text: String| text.matches("active-time\r\n:-1\r\n").count();
-        assert_eq!(active(keys.run_line("XINFO STREAM 7groups FULL")), 2, "one of each group was never active");
-        assert_eq!(active(keys.run_line("XINFO STREAM groups FULL")), 0, "that is not known");
+        assert_eq!(
+            active(keys.run_line("XINFO STREAM 7groups FULL")),
+            2,
+            "one consumer in each group was never active"
+        );
+        assert_eq!(active(keys.run_line("XINFO STREAM groups FULL")), 0, "this payload version has no active time");
     }
 
     #[test]
@@ -146,7 +150,7 @@ mod tests {
                 assert!(dumped == payload, "{key} is {dumped:02x?}, not {payload:02x?}");
             }
             assert_eq!(restore(&keys, "again", &dumped), "+OK\r\n");
-            assert!(dump(&keys, "again") == dumped, "{key} is another one after a while");
+            assert!(dump(&keys, "again") == dumped, "{key} changed after a round trip");
         }
     }
 
@@ -169,9 +173,9 @@ mod tests {
         for (key, payload) in payloads().filter(|(key, _)| ["deleted", "7groups"].contains(key)) {
             let body = &payload[..payload.len() - FOOT];
             assert!(check(body.to_vec()));
-            assert!(!check([body, b"\0"].concat()), "{key} has an end");
+            assert!(!check([body, b"\0"].concat()), "{key} was accepted with a trailing byte");
             for at in 0..body.len() {
-                assert!(!check(body[..at].to_vec()), "{key} is not whole with {at} bytes");
+                assert!(!check(body[..at].to_vec()), "{key} was accepted when truncated to {at} bytes");
                 for byte in [0, 0x81, 0xff, body[at] ^ 1] {
                     let mut body = body.to_vec();
                     body[at] = byte;
@@ -193,7 +197,7 @@ mod tests {
                 Some(StreamCounts { max_deleted_id: Id::default(), entries_added: entries }),
             );
             let payload = of_value(writer.finish());
-            assert!(payload.len() < 2 << 20, "the name is in it once");
+            assert!(payload.len() < 2 << 20, "the payload stores the name only once");
             restore(&keys, "s", &payload)
         };
         assert_eq!(with(10), "+OK\r\n");

@@ -35,7 +35,7 @@ impl NewTags {
         };
         let part = parse();
         if part.is_none() && !dump.is_empty() {
-            return Err(error("TAGDUMP takes what TAG DUMP answered"));
+            return Err(error("TAGDUMP argument must be a reply from TAG DUMP"));
         }
         self.add_part(part);
         Ok(())

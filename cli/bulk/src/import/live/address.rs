@@ -28,16 +28,17 @@ impl SourceServer {
             "rediss" | "valkeys" => true,
             // A file path may also contain `://`.
             _ if args.file.exists() => return Ok(None),
-            _ => return Err(CliError::usage(format!("{scheme}:// is no server that can be imported from")).hint(FORM)),
+            _ => return Err(CliError::usage(format!("cannot import from {scheme}:// URLs")).hint(FORM)),
         };
         let (login, place) = rest.rsplit_once('@').map_or((None, rest), |(login, place)| (Some(login), place));
         let (address, path) = place.split_once('/').unwrap_or((place, ""));
         if !path.is_empty() {
-            let error = CliError::usage(format!("/{path} says nothing here: all databases come along"));
-            return Err(error.hint("only some of them: --database 3"));
+            let error =
+                CliError::usage(format!("the path /{path} is not supported: all databases are imported by default"));
+            return Err(error.hint("to import only some databases, pass --database 3"));
         }
-        let name =
-            with_port(address).ok_or_else(|| CliError::usage(format!("{address:?} is no HOST:PORT")).hint(FORM))?;
+        let name = with_port(address)
+            .ok_or_else(|| CliError::usage(format!("{address:?} is not a valid HOST:PORT")).hint(FORM))?;
         let mut login = match login {
             None | Some("") => None,
             Some(login) => {
@@ -77,23 +78,25 @@ impl SourceServer {
     }
 
     pub fn refused(&self, command: &str, text: &str) -> CliError {
-        let error = CliError::failed(format!("{} refuses {command}", self.name)).why(text);
+        let error = CliError::failed(format!("{} rejected {command}", self.name)).why(text);
         match text.split(' ').next() {
             Some("NOAUTH" | "WRONGPASS") => CliError { exit: Exit::Auth, ..error }
-                .hint("its user and password: redis://USER@HOST:PORT with --source-password-file FILE"),
-            Some("NOPERM") => CliError { exit: Exit::Auth, ..error }
-                .hint("its user needs: ~* +@read +@transaction +@connection +info +time +psync +replconf; for --switch also +client|pause"),
+                .hint("pass the source's credentials: redis://USER@HOST:PORT with --source-password-file FILE"),
+            Some("NOPERM") => CliError { exit: Exit::Auth, ..error }.hint(
+                "grant the source user: ~* +@read +@transaction +@connection +info +time +psync +replconf; \
+                     for --switch also +client|pause",
+            ),
             _ => error,
         }
     }
 
     pub fn away(&self, error: &ClientError) -> CliError {
         let error = CliError::from(error.clone());
-        CliError { message: format!("the source {}: {}", self.name, error.message), hints: Vec::new(), ..error }
+        CliError { message: format!("source {}: {}", self.name, error.message), hints: Vec::new(), ..error }
     }
 }
 
-const FORM: &str = "a server is named as redis://HOST:PORT, or rediss://HOST:PORT by TLS";
+const FORM: &str = "use redis://HOST:PORT, or rediss://HOST:PORT for TLS";
 
 /// Normalizes `HOST`, `HOST:PORT`, `[IPV6]` or `[IPV6]:PORT` by adding the default port. Returns `None` if the address
 /// is invalid.

@@ -49,17 +49,18 @@ impl CommandReader {
                 continue;
             }
             let parsed = parse_value(&self.rest[at..], &limits);
-            let strange = |why: &str| CliError::failed("what the source sends cannot be understood").why(why);
+            let strange = |why: &str| CliError::failed("cannot parse the source's replication stream").why(why);
             let Some((value, length)) = parsed.map_err(|error| strange(&error.to_string()))? else { break };
             at += length;
             let args: Option<Vec<Vec<u8>>> =
                 value.as_slice().and_then(|args| args.iter().map(|arg| arg.as_bytes().map(<[u8]>::to_vec)).collect());
-            let args = args.filter(|args| !args.is_empty()).ok_or_else(|| strange("a command has words"))?;
+            let args =
+                args.filter(|args| !args.is_empty()).ok_or_else(|| strange("expected a non-empty array of strings"))?;
             let command = SourceWrite { database: self.database, args };
             match &*command.name() {
                 "SELECT" => {
                     let number = command.args.get(1).and_then(|arg| std::str::from_utf8(arg).ok()?.parse().ok());
-                    self.database = number.ok_or_else(|| strange("SELECT without a number"))?;
+                    self.database = number.ok_or_else(|| strange("SELECT has no valid database number"))?;
                 }
                 // The commands of a transaction are applied individually.
                 "PING" | "REPLCONF" | "MULTI" | "EXEC" => {}
@@ -121,7 +122,7 @@ impl<'a> CommandTranslator<'a> {
             _ => false,
         };
         if has_number && is_renumbered {
-            return Err(format!("{name} from one database to another, with --database"));
+            return Err(format!("{name} between databases is not supported with --database"));
         }
         self.select(target?);
         self.push(command.args.clone(), Some(index));

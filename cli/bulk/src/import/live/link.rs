@@ -80,7 +80,7 @@ impl SourceLink {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let error = match runtime {
                 Ok(runtime) => runtime.block_on(replica.run()),
-                Err(error) => CliError::failed("cannot make the runtime").why(error),
+                Err(error) => CliError::failed("cannot create the async runtime").why(error),
             };
             // The receiver may already have been dropped.
             let _ = end.send(error);
@@ -103,10 +103,10 @@ impl SourceStream {
     async fn read(&mut self) -> std::result::Result<(), String> {
         self.received.reserve(READ_BYTES);
         match tokio::time::timeout(SILENT_MAX, self.stream.read_buf(&mut self.received)).await {
-            Ok(Ok(0)) => Err("it closed the connection".into()),
+            Ok(Ok(0)) => Err("the source closed the connection".into()),
             Ok(Ok(_)) => Ok(()),
             Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("it said nothing for {} s", SILENT_MAX.as_secs())),
+            Err(_) => Err(format!("no data received for {} s", SILENT_MAX.as_secs())),
         }
     }
 
@@ -121,7 +121,7 @@ impl SourceStream {
                 }
             }
             if self.received.len() > LINE_BYTES_MAX {
-                return Err("it does not answer as a Redis server does".into());
+                return Err("the reply is not from a Redis-compatible server".into());
             }
             self.read().await?;
         }
@@ -169,8 +169,9 @@ impl ReplicaConnection {
     }
 
     fn lost(&self, why: &str) -> CliError {
-        let error = CliError::new(Exit::Unreachable, format!("the source {} was lost", self.server.name)).why(why);
-        error.hint("its log says more")
+        let error =
+            CliError::new(Exit::Unreachable, format!("lost the connection to source {}", self.server.name)).why(why);
+        error.hint("check the source's log for details")
     }
 
     /// Connects and sends `PSYNC` with a replication ID and offset. Returns the connection and the source's reply.
@@ -188,7 +189,8 @@ impl ReplicaConnection {
         match line.strip_prefix('-') {
             None => Ok((socket, line)),
             Some(text) => Err(self.server.refused("PSYNC", text).hint(
-                "where no replicas are allowed, a file may be: redis-cli --rdb dump.rdb, then dcache import dump.rdb",
+                "if the source does not allow replicas, try a dump: redis-cli --rdb dump.rdb, then dcache \
+                     import dump.rdb",
             )),
         }
     }
@@ -197,7 +199,7 @@ impl ReplicaConnection {
     async fn begin(&mut self) -> Result<SourceStream> {
         let (mut stream, line) = self.psync("?", "-1").await?;
         let strange = |line: &str| {
-            CliError::failed(format!("{} does not answer as a Redis server does", self.server.name))
+            CliError::failed(format!("{} did not reply like a Redis-compatible server", self.server.name))
                 .why(format!("{line:?}"))
         };
         let args: Vec<&str> = line.split(' ').collect();
@@ -238,7 +240,7 @@ impl ReplicaConnection {
                 return Ok(stream);
             }
             stream.read().await.map_err(|why| {
-                let hint = "a source cuts off who reads slowly: client-output-buffer-limit replica";
+                let hint = "the source disconnects slow replicas; check its client-output-buffer-limit replica setting";
                 self.lost(&why).hint(hint)
             })?;
         }
@@ -259,7 +261,7 @@ impl ReplicaConnection {
             stream.received.reserve(READ_BYTES);
             tokio::select! {
                 read = stream.stream.read_buf(&mut stream.received) => match read {
-                    Ok(0) => return Ok("it closed the connection".into()),
+                    Ok(0) => return Ok("the source closed the connection".into()),
                     Ok(_) => continue,
                     Err(error) => return Ok(error.to_string()),
                 },
@@ -268,11 +270,11 @@ impl ReplicaConnection {
                 changed = self.applied.changed() => match changed {
                     Ok(()) if *self.applied.borrow() < self.received.borrow().commands => continue,
                     Ok(()) => {}
-                    Err(_) => return Err(CliError::failed("nobody takes what the source sends")),
+                    Err(_) => return Err(CliError::failed("the import stopped reading from the source")),
                 },
             }
             if received_at.elapsed() > SILENT_MAX {
-                return Ok(format!("it said nothing for {} s", SILENT_MAX.as_secs()));
+                return Ok(format!("no data received for {} s", SILENT_MAX.as_secs()));
             }
             let has = self.received.borrow().begin + *self.applied.borrow();
             if let Err(why) = stream.send(&["REPLCONF", "ACK", &has.to_string()]).await {
@@ -297,13 +299,17 @@ impl ReplicaConnection {
                     return Ok(stream);
                 }
                 Ok(_) => {
-                    let message = format!("{} has no longer what it wrote while the link was lost", self.server.name);
+                    let message = format!(
+                        "cannot resume: {} no longer has the writes made while the link was down",
+                        self.server.name
+                    );
                     let error = CliError::new(Exit::Partial, message).why(lost);
                     return Err(error
                         .hint(
-                            "import once more; keys that were deleted there since then stay here until you delete them",
+                            "run the import again; keys deleted on the source in the meantime stay in the \
+                                 cluster until you delete them",
                         )
-                        .hint("a larger repl-backlog-size of the source keeps more"));
+                        .hint("increase repl-backlog-size on the source to tolerate longer interruptions"));
                 }
                 Err(error) => error,
             };

@@ -37,7 +37,7 @@ impl Spool {
 }
 
 pub fn unwritable(path: &Path, error: &io::Error) -> CliError {
-    let hint = "choose another folder for what the source sends: --spool DIR";
+    let hint = "choose another directory to buffer the source's data: --spool DIR";
     CliError::failed(format!("cannot write to {}", path.display())).why(error).hint(hint)
 }
 
@@ -95,7 +95,7 @@ impl SpoolReader {
             };
             match read() {
                 Ok(length) if length as u64 == now => {}
-                Ok(_) => return Err(CliError::failed(format!("{} was cut short by somebody", path.display()))),
+                Ok(_) => return Err(CliError::failed(format!("{} was truncated unexpectedly", path.display()))),
                 Err(error) => return Err(CliError::failed(format!("cannot read {}", path.display())).why(error)),
             }
             self.at += now;

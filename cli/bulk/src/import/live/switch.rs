@@ -17,13 +17,14 @@ pub async fn switch(app: &App, server: &SourceServer, time: Duration) -> Result<
     let mut source = server.connect(app.global.timeout).await?;
     let (_, has) = replication(server, &mut source).await?;
     if has.is_none() {
-        let error = CliError::new(Exit::NotFound, format!("no import follows {}", server.name));
+        let error = CliError::new(Exit::NotFound, format!("no live import is connected to {}", server.name));
         return Err(error.hint(format!("dcache import redis://{} --live", server.name)));
     }
     let (begun, ms) = (Instant::now(), time.as_millis().to_string());
     server.request(&mut source, &["CLIENT", "PAUSE", &ms, "WRITE"]).await.map_err(|error| {
         error.hint(
-            "a server before 6.2 cannot do that: stop what writes there, and wait until the import is behind by 0 B",
+            "servers older than 6.2 cannot pause writes: stop the writers yourself, then wait until the \
+                 import is behind by 0 B",
         )
     })?;
     let (written, _) = replication(server, &mut source).await?;
@@ -35,18 +36,21 @@ pub async fn switch(app: &App, server: &SourceServer, time: Duration) -> Result<
                 server.request(&mut source, &["CLIENT", "UNPAUSE"]).await?;
                 let message = match has {
                     Some(has) => format!("the import of {} is still behind by {} bytes", server.name, written - has),
-                    None => format!("the import of {} ended", server.name),
+                    None => format!("the import of {} has stopped", server.name),
                 };
-                let error = CliError::new(Exit::Timeout, message).why("the server takes writes again");
-                return Err(error.hint("longer: --switch=5m"));
+                let error = CliError::new(Exit::Timeout, message).why("writes on the source have been resumed");
+                return Err(error.hint("allow more time: --switch=5m"));
             }
         }
     }
     let left = time.saturating_sub(begun.elapsed());
     let sign = paint(Style::Green, "✔");
-    app.out.status(&format!("{sign} the cluster has all that {} was asked to write", server.name));
-    app.out.status(&format!("it takes no writes for {} s more: now move the clients", left.as_secs()));
-    app.out.next("when none is left there, end the import with Ctrl-C");
+    app.out.status(&format!("{sign} the cluster has caught up with all writes to {}", server.name));
+    app.out.status(&format!(
+        "writes on the source stay paused for {} s more: switch the clients over now",
+        left.as_secs()
+    ));
+    app.out.next("once all clients have switched, stop the import with Ctrl-C");
     Ok(Exit::Ok)
 }
 
@@ -54,7 +58,7 @@ pub async fn switch(app: &App, server: &SourceServer, time: Duration) -> Result<
 /// connected.
 async fn replication(server: &SourceServer, source: &mut Data) -> Result<(u64, Option<u64>)> {
     let Value::Bulk(info) = server.request(source, &["INFO", "replication"]).await? else {
-        return Err(CliError::failed(format!("{} does not answer as a Redis server does", server.name)));
+        return Err(CliError::failed(format!("{} did not reply like a Redis-compatible server", server.name)));
     };
     Ok(read(&info))
 }

@@ -39,7 +39,7 @@ pub async fn settle(live: &mut Live<'_>, commands: Vec<SourceWrite>) -> Result<(
     }
     while !uncertain.is_empty() {
         if live.app.out.verbose > 0 {
-            live.app.out.trace(&format!("{} keys are read anew at the source", uncertain.len()));
+            live.app.out.trace(&format!("reading {} keys from the source again", uncertain.len()));
         }
         let (until, read) = read(live, &uncertain).await?;
         let mut next = BTreeSet::new();
@@ -122,12 +122,12 @@ async fn read(live: &Live<'_>, keys: &BTreeSet<SourceKey>) -> Result<(u64, Vec<R
     let replies = match replies.pop() {
         Some(Value::Array(replies)) => replies,
         Some(Value::Error(text)) => return Err(server.refused("DUMP", &text)),
-        _ => return Err(CliError::failed(format!("{} does not answer as a Redis server does", server.name))),
+        _ => return Err(CliError::failed(format!("{} did not reply like a Redis-compatible server", server.name))),
     };
     let offset = replies.last().and_then(Value::as_bytes).and_then(|info| field(info, "master_repl_offset"));
     let offset: u64 = offset
         .and_then(|offset| offset.parse().ok())
-        .ok_or_else(|| CliError::failed(format!("{} does not say how far its commands are", server.name)))?;
+        .ok_or_else(|| CliError::failed(format!("{} did not report its replication offset", server.name)))?;
     let since_ms = if knows_moments { 0 } else { replies.iter().nth_back(1).and_then(unix_ms).unwrap_or(0) };
     let read = keys.iter().zip(replies.chunks(3)).map(|(key, replies)| Read {
         key: key.clone(),
