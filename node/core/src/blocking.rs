@@ -1,21 +1,25 @@
-//! Clients that wait for keys: who waits for which, in which order, and how each of them ends.
+//! The registry of blocked clients: the keys that they wait for, their order, and how each wait ends.
 //!
-//! A command that finds nothing says what it would wait for ([`WaitsFor`]); whether its client may wait is the session's business. A
-//! waiter stands in a queue for each of its keys, first come, first served:
+//! A blocking command that finds no data reports what it would wait for ([`WaitsFor`]), and the session decides whether
+//! the client may block. A waiter has a place in a FIFO queue for each of its keys:
 //!
 //! ```text
-//! (database, key) ─► places by age ─┬─ of a client here whose keys are all here ─► its request runs on whoever's thread made the
-//!                                   │                                              key ready ([`serve`]), and it is handed the reply
-//!                                   └─ of a client at a gateway ─► that one is told, and asks again ([`crate::gateway::blocking`])
+//! (database, key) ─► places, oldest first ─┬─ local client, all keys local ─► the thread that made the key ready runs
+//!                                          │                                  the request and hands over the reply
+//!                                          └─ client with remote keys ─► its gateway is notified and retries the request
 //! ```
 //!
-//! Nobody polls: a waiter's connection sleeps until it is woken or its time is over. As long as nobody waits, a write costs one
-//! relaxed load. That none is missed follows from the order of things: a waiter takes its place first, then looks at its keys again
-//! under their locks; a writer changes a key under its lock, then looks for places.
+//! The first case is in [`serve`], and the second in [`crate::gateway::blocking`].
 //!
-//! LOCK: `serving` before a stripe's lock; `queues` and a waiter's own locks are leaves, in this order.
+//! A waiter's connection sleeps until it is woken or times out, so there is no polling. While there are no waiters, a
+//! write costs one extra relaxed load. No wakeup is lost, because a waiter joins the queues before it rechecks its keys
+//! under their locks, and a writer changes a key under its lock before it checks the queues.
 //!
-//! Not here: what commands do ([`crate::command::blocking`]), and what nodes tell each other of waiters (`blocking/peers.rs`).
+//! LOCK: `serving` is taken before a stripe's lock. `queues` and a waiter's own locks are leaf locks, taken in that
+//! order.
+//!
+//! The commands themselves are in [`crate::command::blocking`], and the protocol between nodes is in
+//! `blocking/peers.rs`.
 
 mod peers;
 mod serve;
@@ -51,31 +55,32 @@ use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Keys one request may wait for.
+/// Maximum number of keys that one request can block on.
 pub(crate) const KEYS_MAX: usize = 4096;
 
-/// Places in all queues of a node, and what their keys take with them.
+/// Maximum number of places in all of a node's queues. `BYTES_MAX` limits their memory, and each place is charged
+/// `PLACE_BYTES` plus its key.
 const PLACES_MAX: usize = 1 << 20;
 const BYTES_MAX: usize = 64 << 20;
 const PLACE_BYTES: usize = 128;
 
-/// Slots are told apart so far when it is looked whether anybody waits for a key.
+/// Number of per-slot counters used to check, without a lock, whether a key might have waiters.
 const BUCKETS: usize = 1024;
 
-/// One client of this node that waits, shared by its connection and whoever serves it.
+/// A blocked client of this node, shared between its connection and the threads that serve it.
 pub(crate) struct Waiter {
-    /// Of this request alone. Its age, too.
+    /// A unique ID for this blocked request. Tokens increase over time, so they also order waiters by age.
     pub token: u64,
     me: NodeId,
     client: Arc<Client>,
     listener_kind: ListenerKind,
     database: u16,
     version: Version,
-    /// All keys of the request.
+    /// All the keys of the request.
     keys: Vec<Box<[u8]>>,
-    /// Those it has places for here.
+    /// The keys whose local queues contain this waiter.
     placed: Mutex<Vec<Box<[u8]>>>,
-    /// Nodes, this one too, that keep a place for it as for an asker.
+    /// The nodes that have this waiter registered as a [`Requester`]. This node can be one of them.
     known_at: Mutex<BTreeSet<NodeId>>,
     request: Mutex<Arc<[u8]>>,
     state: Mutex<WaiterState>,
@@ -83,25 +88,26 @@ pub(crate) struct Waiter {
 
 #[derive(Debug, Default)]
 struct WaiterState {
-    /// Its request runs, or is on its way.
+    /// Whether the request is currently running or being forwarded.
     is_busy: bool,
-    /// It is to be asked again.
+    /// Whether the connection must retry the request.
     again: bool,
     end: Option<WaitEnd>,
 }
 
-/// How a client's waiting ended.
+/// The outcome of a wait.
 #[derive(Debug)]
 pub(crate) enum WaitEnd {
     Served(Vec<u8>, Vec<CommitWait>),
     TimedOut,
     Failed(WireError),
-    /// Its user may not have the keys any more.
+    /// The client's user has lost access to the keys.
     Refused(WireError),
 }
 
 impl Waiter {
-    /// The caller alone may run its request from now on, until [`Waiter::release`].
+    /// Claims the exclusive right to run the request, until [`Waiter::release`]. Returns `false` if the waiter is busy
+    /// or its wait has ended.
     fn claim(&self) -> bool {
         let mut state = self.state.lock();
         let is_free = !state.is_busy && state.end.is_none();
@@ -109,7 +115,7 @@ impl Waiter {
         is_free
     }
 
-    /// Whether it may be claimed.
+    /// Returns `true` if [`Waiter::claim`] would succeed.
     fn is_free(&self) -> bool {
         let state = self.state.lock();
         !state.is_busy && state.end.is_none()
@@ -120,19 +126,20 @@ impl Waiter {
         self.client.wake();
     }
 
-    /// Has its connection ask again.
+    /// Wakes the connection so that it retries the request.
     fn retry(&self) {
         self.state.lock().again = true;
         self.client.wake();
     }
 
-    /// Ends it if nothing else has.
+    /// Ends the wait with `end`, unless it already has an outcome.
     fn end(&self, end: WaitEnd) {
         self.state.lock().end.get_or_insert(end);
         self.client.wake();
     }
 
-    /// What was taken for it is handed to it, whatever else was about to end it.
+    /// Delivers the reply. It overrides any other pending outcome, because the element has already been popped for this
+    /// client.
     fn serve(&self, reply: Vec<u8>, commit_waits: Vec<CommitWait>) {
         *self.state.lock() = WaiterState { end: Some(WaitEnd::Served(reply, commit_waits)), ..WaiterState::default() };
         self.client.wake();
@@ -143,7 +150,7 @@ impl Waiter {
     }
 }
 
-/// One waiter's place in the queue of one key.
+/// A waiter's entry in the queue of one key.
 #[derive(Clone)]
 struct QueuePlace {
     waiter: WaiterRef,
@@ -152,7 +159,8 @@ struct QueuePlace {
 }
 
 impl QueuePlace {
-    /// Whether what is taken for it is missing to those behind it. What streams have new is for all that wait.
+    /// Returns `true` if serving this waiter consumes data that later waiters could have had. New stream entries are
+    /// available to all waiters.
     fn takes_turns(&self) -> bool {
         self.kind != Kind::Stream
     }
@@ -161,42 +169,43 @@ impl QueuePlace {
 #[derive(Clone)]
 enum WaiterRef {
     Own(Arc<Waiter>),
-    /// Of this or another node's client, some of whose keys are elsewhere.
+    /// A waiter with keys on several nodes or on another node than its own, identified by its gateway node and token.
+    /// The gateway can be this node.
     Remote(NodeId, u64),
 }
 
 #[derive(Default)]
 struct WaiterQueue {
-    /// By age.
+    /// The places, keyed by age, oldest first.
     places: BTreeMap<u64, QueuePlace>,
     when_gone: usize,
 }
 
-/// All waiters of a node, and those of other nodes that wait for its keys.
+/// The registry of this node's blocked clients, and of other nodes' clients that wait for its keys.
 pub(crate) struct Waiters {
     places: AtomicUsize,
     next: AtomicU64,
-    /// Places by slot, about.
+    /// The number of places per group of slots, as a fast filter for keys without waiters.
     buckets: Box<[AtomicU32]>,
     queues: Mutex<KeyQueues>,
-    /// One thread at a time serves, so that waiters are served in their order.
+    /// A lock that lets only one thread serve waiters at a time, so that they are served in order.
     serving: Mutex<()>,
     own_count: AtomicUsize,
-    /// Has it said to other nodes who is gone.
+    /// Callback that wakes the task that notifies other nodes of departed waiters.
     pub interests_wake: OnceLock<Wake>,
 }
 
 #[derive(Default)]
 struct KeyQueues {
     keys: BTreeMap<(u16, Box<[u8]>), WaiterQueue>,
-    /// Places by database.
+    /// The number of places in each database.
     databases: BTreeMap<u16, usize>,
     own: BTreeMap<u64, Arc<Waiter>>,
     requesters: BTreeMap<(NodeId, u64), Registration>,
-    /// Waiters that are gone, which others are to hear of.
+    /// The tokens of departed waiters that each node still has to be notified of.
     gone: BTreeMap<NodeId, Vec<u64>>,
     bytes: usize,
-    /// Keys to be looked at with the next background step.
+    /// Keys to check in the next background step.
     soon: Vec<(u16, Box<[u8]>)>,
     walk: peers::WaitedKeysWalk,
 }
@@ -261,7 +270,7 @@ impl KeyQueues {
 }
 
 impl Waiters {
-    /// Whether anybody waits for any key.
+    /// Returns `true` if any client is waiting for a key on this node.
     #[inline]
     pub fn has_waiters(&self) -> bool {
         self.places.load(Relaxed) > 0
@@ -271,13 +280,14 @@ impl Waiters {
         self.buckets[slot.index() % BUCKETS].load(Relaxed) > 0
     }
 
-    /// Keys for which clients wait, and those of them that also matter when they are gone.
+    /// Returns the number of keys that have waiters, and how many of those keys also wake a waiter when they are
+    /// deleted.
     pub fn key_counts(&self) -> (usize, usize) {
         let queues = self.queues.lock();
         (queues.keys.len(), queues.keys.values().filter(|queue| queue.when_gone > 0).count())
     }
 
-    /// A client is about to wait. It has no place in a queue yet.
+    /// Registers a client that is about to block. The new waiter is marked busy and is not in any queue yet.
     pub fn begin(self: &Arc<Self>, origin: Origin, request: WaitRequest<'_>) -> Result<Blocked, WireError> {
         let keys: Vec<Box<[u8]>> = request.keys;
         if keys.len() > KEYS_MAX {
@@ -302,7 +312,7 @@ impl Waiters {
         Ok(Blocked { registry, waiter, origin, until: None, retry_at: None, has_waited: false })
     }
 
-    /// Gives a waiter places in the queues of keys that are all here.
+    /// Adds a waiter to the queues of its keys, all of which must be local.
     fn place(&self, waiter: &Arc<Waiter>, waits_for: &WaitsFor) -> Result<(), WireError> {
         let mut queues = self.queues.lock();
         let mut placed = waiter.placed.lock();
@@ -318,7 +328,7 @@ impl Waiters {
         Ok(())
     }
 
-    /// It stands in no queue of this node's any more.
+    /// Removes a waiter from the queues that [`Self::place`] added it to.
     fn unplace(&self, waiter: &Waiter) {
         let mut queues = self.queues.lock();
         for key in waiter.placed.lock().drain(..) {
@@ -345,7 +355,7 @@ impl Waiters {
         }
     }
 
-    /// Ends the waiting of a client, if it waits: `CLIENT UNBLOCK`.
+    /// Ends a client's wait for `CLIENT UNBLOCK`. Returns `false` if the client is not blocked.
     pub fn unblock(&self, client: u64, with_error: bool) -> bool {
         let queues = self.queues.lock();
         let waiter = queues.own.values().find(|waiter| waiter.client.id == client && waiter.is_waiting());
@@ -355,7 +365,8 @@ impl Waiters {
         true
     }
 
-    /// Users have changed: whoever waits for keys that it may not have any more is told so at once. Who is it stands with the client.
+    /// Rechecks every waiter's permissions after the users have changed, using the user stored in its [`Client`]. A
+    /// waiter that has lost access fails immediately with `NOPERM`.
     pub fn follow_users(&self, node: &Node) {
         let view = node.view();
         let waiters: Vec<Arc<Waiter>> = self.queues.lock().own.values().cloned().collect();
@@ -371,7 +382,8 @@ impl Waiters {
         }
     }
 
-    /// Slots have other owners: clients at the cluster door are sent there, and those at the gateway ask there.
+    /// Updates the waiters whose slots changed owner. Clients on the cluster port are redirected, and clients on the
+    /// gateway port retry at the new owner.
     pub fn follow(&self, before: &View, next: &View) {
         let has_moved = |slot: Slot| before.holder(slot) != next.holder(slot);
         let waiters: Vec<Arc<Waiter>> = self.queues.lock().own.values().cloned().collect();
@@ -387,7 +399,7 @@ impl Waiter {
         self.keys.iter().map(|key| slot_in(self.database, key))
     }
 
-    /// Keys of it are, or may be, elsewhere.
+    /// Retries or redirects the request, because some of its keys may have moved to another node.
     fn moved(&self, view: &View) {
         if self.listener_kind != ListenerKind::Cluster {
             return self.retry();
@@ -405,7 +417,7 @@ impl Waiter {
     }
 }
 
-/// Of a client that is about to wait.
+/// The parameters for registering a client that is about to block.
 pub(crate) struct WaitRequest<'a> {
     pub me: NodeId,
     pub client: &'a Arc<Client>,
@@ -414,26 +426,27 @@ pub(crate) struct WaitRequest<'a> {
     pub request: Vec<u8>,
 }
 
-/// A client's waiting, in its connection's hands. Dropped, the client does not wait any more.
+/// A handle to a blocked request, owned by the client's connection. Dropping it cancels the wait.
 pub struct Blocked {
     registry: Arc<Waiters>,
     waiter: Arc<Waiter>,
     pub(crate) origin: Origin,
-    /// When its time is over; none: never.
+    /// The time at which the wait times out, or `None` to wait indefinitely.
     pub(crate) until: Option<Duration>,
-    /// Somebody could not be asked: when to ask again.
+    /// The time at which to retry, if a key's owner could not be reached.
     pub(crate) retry_at: Option<Duration>,
-    /// It has been asked everywhere once.
+    /// Whether the request has been tried on all its keys at least once.
     pub(crate) has_waited: bool,
 }
 
-/// How it stands with a [`Blocked`].
+/// The result of polling a [`Blocked`] request.
 #[derive(Debug)]
 pub enum Waited {
+    /// The client is still blocked.
     Pending(Blocked),
-    /// Its reply, and what that waits for.
+    /// The wait is over. Holds the reply and its commit waits.
     Done(Vec<u8>, Vec<CommitWait>),
-    /// Other nodes are to be asked in its place.
+    /// The request must be forwarded to other nodes.
     Forward(Fanout),
 }
 
@@ -444,7 +457,7 @@ impl fmt::Debug for Blocked {
 }
 
 impl Blocked {
-    /// Ends the client's connection.
+    /// Closes the client's connection.
     pub(crate) fn hang_up(&self) {
         self.waiter.client.kill();
     }
@@ -453,7 +466,7 @@ impl Blocked {
         self.waiter.token
     }
 
-    /// Has a span told of once it is answered.
+    /// Attaches a trace span, which is reported when the request gets its reply.
     pub(crate) fn trace(&self, request: TracedRequest) {
         request.waits(&self.waiter.client);
     }
@@ -466,22 +479,23 @@ impl Blocked {
         Arc::clone(&self.waiter.request.lock())
     }
 
-    /// Its request means something else later: this is asked from now on.
+    /// Replaces the request that is used for retries. This is needed if the original would mean something else later,
+    /// as `$` does in `XREAD`.
     pub(crate) fn rewrite(&self, request: Vec<u8>) {
         *self.waiter.request.lock() = request.into();
     }
 
-    /// A node keeps a place for it, and is to hear when it is gone.
+    /// Records that `node` has registered this waiter and must be notified when the wait ends.
     pub(crate) fn is_known_at(&self, node: NodeId) {
         self.waiter.known_at.lock().insert(node);
     }
 
-    /// That node keeps none any more.
+    /// Records that `node` no longer has this waiter registered.
     pub(crate) fn is_unknown_at(&self, node: NodeId) {
         self.waiter.known_at.lock().remove(&node);
     }
 
-    /// It waits for keys that are all here.
+    /// Queues the waiter on keys that are all local.
     pub(crate) fn wait_here(&mut self, waits_for: WaitsFor) -> Result<(), WireError> {
         self.until = waits_for.until;
         self.registry.place(&self.waiter, &waits_for)?;
@@ -492,28 +506,28 @@ impl Blocked {
         Ok(())
     }
 
-    /// From now on it may be served, and be ended.
+    /// Marks the client as blocked, so that other threads can serve or unblock it.
     pub(crate) fn park(&self) {
         self.waiter.client.is_blocked.store(true, Relaxed);
         self.waiter.state.lock().is_busy = false;
     }
 
-    /// When to look again at the latest, by the node's clock.
+    /// Returns the latest time, on the node's monotonic clock, at which the request must be polled again.
     pub fn deadline(&self) -> Option<Duration> {
-        // Whoever runs its request wakes it.
+        // The thread that is running the request will wake the connection.
         if self.waiter.state.lock().is_busy {
             return None;
         }
         self.until.into_iter().chain(self.retry_at).min()
     }
 
-    /// What it keeps in memory.
+    /// Returns the approximate memory used by the blocked request, in bytes.
     pub fn bytes(&self) -> usize {
         let keys: usize = self.waiter.keys.iter().map(|key| 2 * key.len() + PLACE_BYTES).sum();
         keys + self.waiter.request.lock().len()
     }
 
-    /// Looks how it stands, on the connection's own thread.
+    /// Checks whether the wait has ended or the request must be retried. Called on the connection's own thread.
     pub fn poll(mut self, node: &Node) -> Waited {
         let now = node.now();
         {
@@ -539,18 +553,18 @@ impl Blocked {
             state.is_busy = true;
         }
         self.retry_at = None;
-        // Where it has places is found out anew.
+        // The retry determines again which queues the waiter belongs in.
         self.registry.unplace(&self.waiter);
         gateway::blocking::resume(node, self)
     }
 
-    /// The reply to how it ended.
+    /// Builds the reply for the outcome `end` and records the request's stats.
     pub(crate) fn over(self, node: &Node, end: WaitEnd) -> Waited {
         let origin = self.origin;
         let (mut reply, mut commit_waits, mut is_refused) = (Vec::new(), Vec::new(), false);
         match end {
             WaitEnd::Served(bytes, held) => (reply, commit_waits) = (bytes, held),
-            // Whatever the command: as Redis.
+            // Every blocking command replies with a null array on timeout, as in Redis.
             WaitEnd::TimedOut => Reply::new(&mut reply, origin.version).null_array(),
             WaitEnd::Failed(error) => Reply::new(&mut reply, origin.version).error(&error),
             WaitEnd::Refused(error) => {
@@ -572,7 +586,7 @@ impl Blocked {
             true => CommandOutcome::Failed,
             false => CommandOutcome::Replied,
         };
-        // How long it waited is not how long it took.
+        // Time spent blocked does not count as execution time.
         stats.record(usize::from(origin.command.id), Duration::ZERO, outcome, 1);
         if node.slow.bounds().took.is_zero() {
             origin.note_slow(node, &self.waiter.request.lock(), Stages::default(), false);
@@ -593,7 +607,7 @@ impl Drop for Blocked {
     }
 }
 
-/// All keys of a request.
+/// Returns owned copies of all the keys of a request.
 pub(crate) fn keys_of(command: &'static Command, args: dcache_protocol::resp::parse::Args<'_>) -> Vec<Box<[u8]>> {
     crate::command::keys_of(command, args).map(Box::from).collect()
 }

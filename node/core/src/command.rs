@@ -1,10 +1,12 @@
-//! Commands: what one is, and how a request finds its row of the [`table`].
+//! Command metadata, and the lookup of a request's row in the command [`table`].
 //!
-//! [`table`] is the one list; COMMAND, arity checks, key extraction, ACL categories and the gateway's fan-out come from
-//! its rows. The functions are in one file per group and named after the command (`string::get`), subcommands
-//! `container_subcommand` (`key::object_encoding`); those that differ in one word only share one (`set::joined`), which their
-//! rows tell it. Those that only read and write keys are in the crate below, [`dcache_keyspace`]; those about the node, its
-//! clients and the cluster are in [`crate::handlers`]. Where a request may run is decided before, in `route`.
+//! The table is the single source for `COMMAND`, arity checks, key extraction, ACL categories and gateway fan-out.
+//! Handlers are grouped into one file per command group and named after the command (`string::get`), or
+//! `container_subcommand` for a subcommand (`key::object_encoding`). Commands that differ only in one parameter share a
+//! handler (`set::joined`), and their rows pass that parameter.
+//!
+//! Handlers that only read and write keys are in [`dcache_keyspace`]. Handlers for the node, its clients and the
+//! cluster are in [`crate::handlers`]. The `route` module decides where a request runs before its handler is called.
 
 pub mod differences;
 mod internal_flags;
@@ -31,120 +33,151 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use std::ops::Range;
 
-/// What runs a command whose arity was checked. The reply goes to the context's `reply`. `Err` only while nothing was written there:
-/// the caller encodes the error instead.
+/// A command's handler, called after the arity check.
+///
+/// The handler writes its reply to the context's `reply`. It may return `Err` only if it has not written anything yet,
+/// because the caller then encodes the error as the reply.
 #[derive(Clone, Copy, Debug)]
 pub enum Run {
-    /// Reads and writes keys of this node, and reaches nothing else.
+    /// A handler that only has access to this node's keyspace.
     Keys(fn(&mut dcache_keyspace::Context<'_>) -> Result<(), WireError>),
+    /// A handler that has access to the node, the cluster view and the client's state.
     Node(fn(&mut Context<'_>) -> Result<(), WireError>),
 }
 
-/// One row of the table: a command, or a subcommand right after its container.
+/// A row of the command table: a command or a subcommand. Subcommand rows directly follow their container's row.
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
-    /// Lowercase; a subcommand's is `container|subcommand`.
+    /// The lowercase name. A subcommand is named `container|subcommand`.
     pub name: &'static str,
-    /// As Redis counts: the name is included (the subcommand's too); negative means at least that many.
+    /// The number of arguments, including the command and subcommand names, as in Redis. A negative value `-n` means at
+    /// least `n`.
     pub arity: i16,
+    /// The flags that `COMMAND INFO` reports.
     pub flags: Flags,
-    /// The categories that do not follow from the flags; all of them: [`Command::categories`].
+    /// The ACL categories that are not implied by the flags. [`Command::categories`] returns the complete set.
     pub groups: Categories,
+    /// The key specs, which locate the keys in a request.
     pub keys: &'static [KeySpec],
-    /// What it does to the keys of each.
+    /// The access that each key spec needs, precomputed for ACL checks.
     pub uses: KeyUses,
-    /// Hints for cluster-aware clients, as COMMAND INFO prints them.
+    /// Command tips for cluster-aware clients, as reported by `COMMAND INFO`.
     pub tips: &'static [&'static str],
+    /// The documentation that `COMMAND DOCS` reports.
     pub docs: Docs,
+    /// The gateway's routing strategy for this command.
     pub gateway: Gateway,
+    /// The command's handler.
     pub run: Run,
-    /// Position in [`COMMANDS`], for counters kept per command.
+    /// The row's index in [`COMMANDS`], used to index per-command counters.
     pub id: u16,
-    /// Whether its subcommands' rows follow.
+    /// Whether the command has subcommands, whose rows follow this one.
     pub is_container: bool,
+    /// Properties that the node uses internally and does not report to clients.
     pub internal_flags: InternalFlags,
 }
 
-/// What the gateway does with a command, since it answers for the whole cluster.
+/// The strategy that the gateway uses to run a command on behalf of the whole cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gateway {
-    /// Needs no key: the node asked answers.
+    /// The command has no keys and runs on the node that received it.
     Local,
-    /// The owner of the one key answers.
+    /// The command has one key and runs on that key's owner.
     Single,
-    /// Each owner answers for its own keys, and the answers become one. Not atomic over several owners.
+    /// Each owner runs the command for its own keys, and the replies are merged. This is not atomic across owners.
     Split(Merge),
-    /// Runs where all keys live. When no single node has them all, the node asked has their values brought and runs it on those, if it
-    /// writes one key at most; it is refused otherwise.
+    /// The command runs on the node that owns all its keys. If the keys are on several nodes, the receiving node
+    /// fetches their values and runs the command on those. That fallback is limited to renames and to non-blocking
+    /// commands that write at most one key; other requests are rejected.
     SameSlot,
-    /// The owners of the keys are tried in the order of the keys, until one has something.
+    /// The keys' owners are tried in key order until one returns a result.
     InTurn,
-    /// Every node answers for its own keys, and the answers become one.
+    /// Every node runs the command on its own keys, and the replies are combined.
     Everywhere(Gather),
-    /// At both doors: the node asked does it, and other nodes are told before it is answered.
+    /// The receiving node runs the command and notifies other nodes before it replies. This also applies on the cluster
+    /// port.
     Broadcast,
-    /// At the gateway every node answers for itself, and the figures are added up. One that does not answer is left out.
+    /// On the gateway port, every node reports its own stats and the values are summed. Nodes that do not reply are
+    /// skipped.
     Stats,
-    /// Runs on a thread for scripts of the node that has all keys; of the node asked, when it names none.
+    /// The command runs on a script thread of the node that owns all its keys, or of the receiving node if it has no
+    /// keys.
     Script,
-    /// At both doors: the node asked has the cluster agree on it.
+    /// The receiving node commits the change to the metadata log. This also applies on the cluster port.
     Proposed,
-    /// At both doors: whoever serves what the client wrote tells which copies have it.
+    /// The primaries that the client wrote to report which replicas have those writes. This also applies on the cluster
+    /// port.
     WaitForReplicas,
 }
 
-/// How the answers of a split command become one.
+/// The rule for merging the replies to a command that was split by key owner.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Merge {
-    /// Integers are added: DEL, UNLINK, EXISTS, TOUCH.
+    /// Sums the integers: `DEL`, `UNLINK`, `EXISTS`, `TOUCH`.
     Sum,
-    /// Elements go back to the places of their keys: MGET.
+    /// Puts the elements back in the order of the request's keys: `MGET`.
     InOrder,
-    /// `OK` when all are: MSET.
+    /// Replies `OK` if every owner did: `MSET`.
     Ok,
 }
 
-/// How the answers of all nodes become one.
+/// The rule for combining the replies to a command that runs on every node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Gather {
-    /// Integers are added: DBSIZE.
+    /// Sums the integers: `DBSIZE`.
     Sum,
-    /// `OK` when all are: FLUSHDB, FLUSHALL.
+    /// Replies `OK` if every node did: `FLUSHDB`, `FLUSHALL`.
     Ok,
-    /// Arrays are joined: KEYS.
+    /// Concatenates the arrays: `KEYS`.
     Concat,
-    /// One node after the other, the cursor names which: SCAN.
+    /// Visits one node at a time, with the current node encoded in the cursor: `SCAN`.
     Cursor,
-    /// Any one that is not null: RANDOMKEY, SCRIPT LOAD.
+    /// Picks any non-null reply: `RANDOMKEY`, `SCRIPT LOAD`.
     Any,
-    /// In each place of arrays of integers the greatest: SCRIPT EXISTS.
+    /// Takes the element-wise maximum of the integer arrays: `SCRIPT EXISTS`.
     Most,
-    /// `OK` when one is: SCRIPT KILL.
+    /// Replies `OK` if at least one node did: `SCRIPT KILL`.
     AnyOk,
 }
 
-/// A set of command flags; names and order as COMMAND INFO prints them. Only those that some command has.
+/// A set of command flags, with the names and order of `COMMAND INFO`. Redis flags that no command here uses are
+/// omitted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Flags(u32);
 
 impl Flags {
+    /// The empty set.
     pub const NONE: Flags = Flags(0);
+    /// The command may modify data.
     pub const WRITE: Flags = Flags(1 << 0);
+    /// The command reads keys without modifying them.
     pub const READONLY: Flags = Flags(1 << 1);
+    /// The command may allocate memory, so it can fail with `-OOM`.
     pub const DENYOOM: Flags = Flags(1 << 2);
+    /// The command is administrative. This implies the `@admin` and `@dangerous` ACL categories.
     pub const ADMIN: Flags = Flags(1 << 3);
+    /// The command cannot be called from a script.
     pub const NOSCRIPT: Flags = Flags(1 << 4);
+    /// The command may block the client.
     pub const BLOCKING: Flags = Flags(1 << 5);
+    /// Redis allows the command while it is loading its dataset.
     pub const LOADING: Flags = Flags(1 << 6);
+    /// Redis allows the command on a replica that has stale data.
     pub const STALE: Flags = Flags(1 << 7);
-    /// `MONITOR` shows it before what it does.
+    /// Redis skips its normal `MONITOR` output for the command, so that a script can be shown before the commands it
+    /// calls.
     pub const SKIP_MONITOR: Flags = Flags(1 << 8);
+    /// The command runs in constant or logarithmic time.
     pub const FAST: Flags = Flags(1 << 9);
+    /// The command is allowed before authentication.
     pub const NO_AUTH: Flags = Flags(1 << 10);
+    /// The command's key arguments are optional.
     pub const NO_MANDATORY_KEYS: Flags = Flags(1 << 11);
-    /// Where keys are depends on what is in the request.
+    /// The positions of the keys depend on the request's arguments.
     pub const MOVABLE_KEYS: Flags = Flags(1 << 12);
+    /// Redis allows the command while a long-running script keeps the server busy.
     pub const ALLOW_BUSY: Flags = Flags(1 << 13);
+    /// The command belongs to pub/sub.
     pub const PUBSUB: Flags = Flags(1 << 14);
 
     const NAMES: [&'static str; 15] = [
@@ -165,46 +198,72 @@ impl Flags {
         "pubsub",
     ];
 
+    /// Returns the union of the two sets.
     pub const fn or(self, other: Flags) -> Flags {
         Flags(self.0 | other.0)
     }
 
+    /// Returns `true` if every flag in `other` is set.
     pub const fn has(self, other: Flags) -> bool {
         self.0 & other.0 == other.0
     }
 
+    /// Returns the names of the flags that are set, in `COMMAND INFO` order.
     pub fn names(self) -> impl Iterator<Item = &'static str> + Clone {
         Flags::NAMES.iter().enumerate().filter(move |(bit, _)| self.0 & (1 << bit) != 0).map(|(_, name)| *name)
     }
 }
 
-/// A set of ACL categories, in Redis's order. Only those that hold some command.
+/// A set of ACL categories, in Redis's order. Categories that contain no command here are omitted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Categories(u32);
 
 impl Categories {
+    /// The empty set.
     pub const NONE: Categories = Categories(0);
+    /// `@keyspace`: commands on keys of any type, and on databases.
     pub const KEYSPACE: Categories = Categories(1 << 0);
+    /// `@read`: commands that read keys.
     pub const READ: Categories = Categories(1 << 1);
+    /// `@write`: commands that modify data.
     pub const WRITE: Categories = Categories(1 << 2);
+    /// `@set`: set commands.
     pub const SET: Categories = Categories(1 << 3);
+    /// `@sortedset`: sorted set commands.
     pub const SORTED_SET: Categories = Categories(1 << 4);
+    /// `@list`: list commands.
     pub const LIST: Categories = Categories(1 << 5);
+    /// `@hash`: hash commands.
     pub const HASH: Categories = Categories(1 << 6);
+    /// `@string`: string commands.
     pub const STRING: Categories = Categories(1 << 7);
+    /// `@bitmap`: bitmap commands.
     pub const BITMAP: Categories = Categories(1 << 8);
+    /// `@hyperloglog`: HyperLogLog commands.
     pub const HYPERLOGLOG: Categories = Categories(1 << 9);
+    /// `@geo`: geospatial commands.
     pub const GEO: Categories = Categories(1 << 10);
+    /// `@stream`: stream commands.
     pub const STREAM: Categories = Categories(1 << 11);
+    /// `@pubsub`: pub/sub commands.
     pub const PUBSUB: Categories = Categories(1 << 12);
+    /// `@admin`: administrative commands.
     pub const ADMIN: Categories = Categories(1 << 13);
+    /// `@fast`: commands with the [`Flags::FAST`] flag.
     pub const FAST: Categories = Categories(1 << 14);
+    /// `@slow`: all commands that are not in `@fast`.
     pub const SLOW: Categories = Categories(1 << 15);
+    /// `@blocking`: commands that may block the client.
     pub const BLOCKING: Categories = Categories(1 << 16);
+    /// `@dangerous`: commands that can disrupt the service, destroy data or expose sensitive information.
     pub const DANGEROUS: Categories = Categories(1 << 17);
+    /// `@connection`: commands that manage client connections.
     pub const CONNECTION: Categories = Categories(1 << 18);
+    /// `@transaction`: `MULTI`, `EXEC` and related commands.
     pub const TRANSACTION: Categories = Categories(1 << 19);
+    /// `@scripting`: script and function commands.
     pub const SCRIPTING: Categories = Categories(1 << 20);
+    /// `@all`: every category.
     pub const ALL: Categories = Categories((1 << 21) - 1);
 
     const NAMES: [&'static str; 21] = [
@@ -231,86 +290,106 @@ impl Categories {
         "scripting",
     ];
 
+    /// Returns the union of the two sets.
     pub const fn or(self, other: Categories) -> Categories {
         Categories(self.0 | other.0)
     }
 
+    /// Returns `true` if every category in `other` is in this set.
     pub const fn has(self, other: Categories) -> bool {
         self.0 & other.0 == other.0
     }
 
-    /// The category of this name without its `@`, in any case.
+    /// Looks up a category by its case-insensitive name, given without the leading `@`.
     pub fn named(name: &[u8]) -> Option<Categories> {
         let bit = Categories::NAMES.iter().position(|known| name.eq_ignore_ascii_case(known.as_bytes()))?;
         Some(Categories(1 << bit))
     }
 
+    /// Returns the names of the categories in this set, without the leading `@`.
     pub fn names(self) -> impl Iterator<Item = &'static str> + Clone {
         Categories::NAMES.iter().enumerate().filter(move |(bit, _)| self.0 & (1 << bit) != 0).map(|(_, name)| *name)
     }
 }
 
-/// How the keys of a request are found.
+/// The method that a [`KeySpec`] uses to locate keys in a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Find {
-    /// From one place to another.
+    /// The keys occupy a range of argument indexes.
     Range,
-    /// So many behind the number at a place.
+    /// An argument gives the number of keys, and the keys follow it.
     Count,
-    /// Behind this word, from a place on.
+    /// The key follows this keyword. The search for the keyword starts at [`KeySpec::first`].
     Word(&'static str),
-    /// The first half of what is behind STREAMS, which is looked for among options.
+    /// The keys are the first half of the arguments after the `STREAMS` option.
     Streams,
-    /// Those behind TAGSOF among the options of SET.
+    /// The keys are the arguments of the `TAGSOF` option of `SET`.
     Parts,
 }
 
-/// Where the keys of a request are, and what happens to them.
+/// A key specification: the position of some of a request's keys, and how the command accesses them.
 #[derive(Clone, Copy, Debug)]
 pub struct KeySpec {
+    /// The method for locating the keys.
     pub find: Find,
-    /// Index of the first key in the request; of the number, for [`Find::Count`]; of where to begin, for [`Find::Word`].
+    /// The index of the first key. For [`Find::Count`] this is the index of the key count, and for [`Find::Word`] the
+    /// index where the search starts.
     pub first: u8,
-    /// Index of the last: from `first` when not negative, from the request's end (-1: the last argument) when negative.
+    /// The index of the last key, relative to `first`. A negative value counts from the end of the request, where -1 is
+    /// the last argument.
     pub last: i8,
-    /// Distance between keys; 2 for key-value pairs.
+    /// The distance between consecutive keys: 2 for key-value pairs.
     pub step: u8,
-    /// As COMMAND INFO prints them: `RO`, `RW`, `OW` or `RM`, then `access`, `update`, `insert`, `delete`…
+    /// The access flags that `COMMAND INFO` reports: `RO`, `RW`, `OW` or `RM`, followed by flags such as `access`,
+    /// `update`, `insert` and `delete`.
     pub flags: &'static [&'static str],
+    /// An optional explanation of the flags, reported by `COMMAND INFO`.
     pub notes: Option<&'static str>,
 }
 
-/// What COMMAND DOCS tells.
+/// A command's documentation, as reported by `COMMAND DOCS`.
 #[derive(Clone, Copy, Debug)]
 pub struct Docs {
+    /// A one-line description.
     pub summary: &'static str,
+    /// The Redis or Valkey version that introduced the command, or the dcache version for dcache's own commands.
     pub since: &'static str,
+    /// The command group, such as `string` or `server`.
     pub group: &'static str,
+    /// The time complexity.
     pub complexity: &'static str,
-    /// Version and replacement.
+    /// For a deprecated command, the version that deprecated it and its replacement.
     pub deprecated: Option<(&'static str, &'static str)>,
+    /// The command's arguments.
     pub args: &'static [Arg],
 }
 
-/// One argument as COMMAND DOCS tells it.
+/// A command argument, as reported by `COMMAND DOCS`.
 #[derive(Clone, Copy, Debug)]
 pub struct Arg {
+    /// The argument's name.
     pub name: &'static str,
-    /// `string`, `integer`, `double`, `key`, `pattern`, `unix-time`, `pure-token`, `oneof` or `block`.
+    /// The argument's type: `string`, `integer`, `double`, `key`, `pattern`, `unix-time`, `pure-token`, `oneof` or
+    /// `block`.
     pub kind: &'static str,
+    /// For a key argument, the index of its spec in [`Command::keys`].
     pub key_spec: Option<u8>,
+    /// The keyword that precedes the argument, such as `EX`.
     pub token: Option<&'static str>,
+    /// The version that added the argument, if it is newer than the command.
     pub since: Option<&'static str>,
+    /// Whether the argument may be omitted.
     pub optional: bool,
-    /// May be given several times.
+    /// Whether the argument may be repeated.
     pub multiple: bool,
-    /// Each time with its token.
+    /// Whether the token must precede every repetition of the argument.
     pub repeats_token: bool,
+    /// The nested arguments of a `oneof` or `block`.
     pub args: &'static [Arg],
 }
 
 impl Command {
-    /// The rows of this container's subcommands; empty for any other command.
+    /// Returns the rows of this container's subcommands, or an empty slice if the command is not a container.
     pub fn subcommands(&self) -> &'static [Command] {
         let first = usize::from(self.id) + 1;
         let is_mine = |row: &Command| row.container() == Some(self.name);
@@ -318,18 +397,18 @@ impl Command {
         &COMMANDS[first..first + count]
     }
 
-    /// Whether the first word of a request of `count` words says that it is of this row: for a subcommand the second one does, and for a
-    /// long SET its options.
+    /// Returns `true` if the command name alone selects this row for a request with `count` arguments. That is not the
+    /// case for a subcommand, which depends on the second argument, or for a long `SET`, which depends on its options.
     pub fn is_named_alone(&self, count: usize) -> bool {
         !self.is_container && self.container().is_none() && !table::has_forms(self, count)
     }
 
-    /// The container's name, for a subcommand.
+    /// Returns the container's name if this row is a subcommand.
     pub fn container(&self) -> Option<&'static str> {
         self.name.split_once('|').map(|(container, _)| container)
     }
 
-    /// All its ACL categories: those of its group and those that follow from its flags.
+    /// Returns all the command's ACL categories: the explicit ones and those implied by its flags.
     pub fn categories(&self) -> Categories {
         let implied = [
             (Flags::WRITE, Categories::WRITE),
@@ -342,7 +421,8 @@ impl Command {
         if all.has(Categories::FAST) { all } else { all.or(Categories::SLOW) }
     }
 
-    /// First key, last key and step in the way of Redis before key specs: one range over all of them, 0s without keys.
+    /// Returns the first key, last key and step in the format that Redis used before key specs: one range that covers
+    /// all range specs. All three are 0 if the command has no such spec.
     pub fn legacy_keys(&self) -> (i64, i64, i64) {
         let mut ranges = self.keys.iter().filter(|spec| spec.find == Find::Range);
         let Some(first) = ranges.next() else { return (0, 0, 0) };
@@ -351,7 +431,7 @@ impl Command {
         (i64::from(first.first), end, i64::from(first.step))
     }
 
-    /// The first key of a request of this command.
+    /// Returns the first key of a request for this command.
     #[inline]
     pub fn first_key<'a>(&self, args: Args<'a>) -> Option<&'a [u8]> {
         if let [spec] = self.keys
@@ -371,26 +451,27 @@ impl Command {
         args.get(self.keys.iter().find_map(first_of)?)
     }
 
-    /// Whether a request of this command leaves the same and answers the same when it runs a second time, whatever there was
-    /// before: it sets whole values and asks nothing.
+    /// Returns `true` if the request is idempotent: it overwrites whole values unconditionally, so running it again
+    /// leaves the same state and gives the same reply.
     pub fn is_absolute(&self, args: Args<'_>) -> bool {
         let units = ["ex", "px", "exat", "pxat"];
         let is_unit = |arg: &[u8]| units.iter().any(|unit| arg.eq_ignore_ascii_case(unit.as_bytes()));
         match self.name {
             "mset" | "setex" | "psetex" => true,
-            // With an option: only a time to live and its number.
+            // The only option allowed is an expiry: one unit keyword and its value.
             "set" => args.len() == 3 || (args.len() == 5 && args.get(3).is_some_and(is_unit)),
             _ => false,
         }
     }
 
-    /// Whether each request of it is as quick as the next, whatever its key holds: then several may be timed together.
+    /// Returns `true` if the command takes about the same time whatever its key holds, so that consecutive requests can
+    /// be timed together.
     pub fn is_steady(&self) -> bool {
         self.flags.has(Flags::FAST) || self.groups.has(Categories::STRING)
     }
 
-    /// Whether its writes say themselves what they did ([`dcache_keyspace::Context::notify`]). Of others, clients that keep copies are told that all
-    /// keys of the request have changed, once it has run.
+    /// Returns `true` if the command reports its own changes through [`dcache_keyspace::Context::notify`]. After any
+    /// other write command, tracking clients receive an invalidation for every key in the request.
     pub fn reports_own_changes(&self) -> bool {
         match self.docs.group {
             "string" | "bitmap" | "hyperloglog" | "hash" | "list" | "set" | "sorted-set" | "geo" | "stream" => true,
@@ -398,35 +479,39 @@ impl Command {
         }
     }
 
+    /// Returns `true` if the command has the `readonly` flag.
     pub fn is_read(&self) -> bool {
         self.flags.has(Flags::READONLY)
     }
 
+    /// Returns `true` if the command has the `write` flag.
     pub fn is_write(&self) -> bool {
         self.flags.has(Flags::WRITE)
     }
 
-    /// Whether it may take memory.
+    /// Returns `true` if the command may allocate memory (the `denyoom` flag).
     pub fn may_allocate(&self) -> bool {
         self.flags.has(Flags::DENYOOM)
     }
 
-    /// Whether a cluster of that level has to agree on what a request of it changes.
+    /// Returns `true` if the request's change must be committed to the metadata log in a cluster at protocol level
+    /// `level`.
     pub fn needs_consensus(&self, args: Args<'_>, level: u16) -> bool {
         self.gateway == Gateway::Proposed || config::needs_consensus(self, args, level)
     }
 
-    /// Whether a request may change something: a write, or a script that may do any.
+    /// Returns `true` for write commands and for script commands that are not read-only.
     pub fn may_write(&self) -> bool {
         self.is_write() || self.gateway == Gateway::Script && !self.is_read()
     }
 
-    /// Others than the client see something of it though it writes no key: Redis replicates it.
+    /// Returns `true` if the command has the [`InternalFlags::PASSED_ON`] flag.
     pub fn is_passed_on(&self) -> bool {
         self.internal_flags.has(InternalFlags::PASSED_ON)
     }
 
-    /// Whether a request of `count` arguments, the name included, is one of this command: its arity, and whole pairs.
+    /// Returns `true` if `count` arguments, including the name, satisfy the arity and leave no key-value pair
+    /// incomplete.
     fn takes(&self, count: usize) -> bool {
         let wanted = usize::from(self.arity.unsigned_abs());
         let counts = if self.arity < 0 { count >= wanted } else { count == wanted };
@@ -435,40 +520,41 @@ impl Command {
     }
 }
 
-/// A command by its name, in any case; not a subcommand. Allocates nothing.
+/// Looks up a top-level command by its case-insensitive name, without allocating.
 pub fn lookup(name: &[u8]) -> Option<&'static Command> {
     table::find(name)
 }
 
-/// A subcommand by its own name, in any case.
+/// Looks up a subcommand of `container` by its case-insensitive name.
 pub fn lookup_subcommand(container: &Command, name: &[u8]) -> Option<&'static Command> {
     let own_name = |row: &Command| row.name.as_bytes()[container.name.len() + 1..].eq_ignore_ascii_case(name);
     container.subcommands().iter().find(|row| own_name(row))
 }
 
-/// The name of a row, for lists of clients.
+/// Returns the name of the command at index `row` for client listings, or `NULL` if there is no such row.
 pub(crate) fn name_of(row: usize) -> String {
     COMMANDS.get(row).map_or_else(|| "NULL".into(), |command| command.name.into())
 }
 
-/// The row a request asks for, its arity checked. `args` is never empty.
+/// Returns the row for a request, or an error if the command is unknown or the arity is wrong. `args` must not be
+/// empty.
 pub fn resolve(args: Args<'_>) -> Result<&'static Command, WireError> {
     find(args).ok_or_else(|| misfit(args))
 }
 
-/// The same without saying why there is none.
+/// Returns the row for a request like [`resolve`], but returns `None` instead of building an error.
 pub fn find(args: Args<'_>) -> Option<&'static Command> {
     let mut command = lookup(args.get(0)?)?;
     if command.is_container
         && let Some(subcommand) = args.get(1)
     {
-        // COMMAND alone is a command of its own; `COMMAND x` is not.
+        // `COMMAND` without arguments is a command itself, but any argument must name a subcommand.
         command = lookup_subcommand(command, subcommand)?;
     }
     command.takes(args.len()).then(|| table::form_of(command, args))
 }
 
-/// Why a request fits no row.
+/// Builds the error for a request that matches no row.
 #[cold]
 fn misfit(args: Args<'_>) -> WireError {
     let Some(command) = lookup(args.get(0).unwrap_or_default()) else { return unknown_command(args) };
@@ -481,11 +567,12 @@ fn misfit(args: Args<'_>) -> WireError {
     }
 }
 
+/// Builds the error for an unknown subcommand of `container`.
 pub fn unknown_subcommand(container: &Command, subcommand: &[u8]) -> WireError {
     WireError::UnknownSubcommand { command: container.name.to_ascii_uppercase(), subcommand: text(subcommand, 128) }
 }
 
-/// As Redis shows bytes to people: in double quotes, what is not printable as an escape.
+/// Appends `bytes` to `to` in double quotes, escaping unprintable bytes as Redis does.
 pub(crate) fn quote(bytes: &[u8], to: &mut Vec<u8>) {
     to.push(b'"');
     for byte in bytes {
@@ -503,7 +590,8 @@ pub(crate) fn quote(bytes: &[u8], to: &mut Vec<u8>) {
     to.push(b'"');
 }
 
-/// Names at most 128 bytes of the command and of its arguments, as Redis does.
+/// Builds the unknown command error. As in Redis, it quotes at most 128 bytes of the name and 128 bytes of the
+/// arguments.
 fn unknown_command(args: Args<'_>) -> WireError {
     let mut shown = Vec::new();
     let mut bytes = 0;
@@ -518,7 +606,8 @@ fn unknown_command(args: Args<'_>) -> WireError {
     WireError::UnknownCommand { command: text(args.get(0).unwrap_or_default(), 128), args: shown }
 }
 
-/// Where the keys of XREAD and XREADGROUP are; nowhere if there is no ID for each, or anything else before them.
+/// Returns the key indexes of an `XREAD` or `XREADGROUP` request. The range is empty if a key has no matching ID or an
+/// unknown option precedes `STREAMS`.
 fn streams(args: Args<'_>) -> Range<usize> {
     match stream::read::streams_at(args) {
         Some(at) if at < args.len() && (args.len() - at).is_multiple_of(2) => at..(at + args.len()) / 2,
@@ -527,19 +616,20 @@ fn streams(args: Args<'_>) -> Range<usize> {
 }
 
 impl KeySpec {
-    /// Whether a request has the keys that it says it has.
+    /// Returns `false` if the request's key count argument is invalid or exceeds the number of arguments that follow
+    /// it.
     pub fn are_all_there(&self, args: Args<'_>) -> bool {
         let count = || args.get(self.first.into()).and_then(dcache_keyspace::number::parse_integer);
         self.find != Find::Count
             || count().and_then(|count| usize::try_from(count).ok()) == Some(self.range(args).len())
     }
 
-    /// Whether its one key is the first argument of every request.
+    /// Returns `true` if this spec always matches exactly one key, the first argument after the command name.
     pub fn is_first_argument(&self) -> bool {
         (self.find, self.first, self.last) == (Find::Range, 1, 0)
     }
 
-    /// Between which indexes its keys are in a request.
+    /// Returns the range of argument indexes that contains this spec's keys.
     #[inline]
     fn range(&self, args: Args<'_>) -> Range<usize> {
         let (first, count) = (usize::from(self.first), args.len());
@@ -553,7 +643,7 @@ impl KeySpec {
         first..end.min(count)
     }
 
-    /// The same where it depends on what is in the request.
+    /// Computes [`Self::range`] for specs whose key positions depend on the arguments.
     #[cold]
     fn found(&self, args: Args<'_>) -> Range<usize> {
         let first = usize::from(self.first);
@@ -566,7 +656,7 @@ impl KeySpec {
             Find::Word(argument) => {
                 let is_it =
                     |index: &usize| args.get(*index).is_some_and(|arg| arg.eq_ignore_ascii_case(argument.as_bytes()));
-                // The last one counts, as it does for who runs it.
+                // The last occurrence of the keyword wins, as it does in the handler.
                 match (first..args.len().saturating_sub(1)).rev().find(is_it) {
                     Some(index) => index + 1..index + 2,
                     None => 0..0,
@@ -578,23 +668,23 @@ impl KeySpec {
         }
     }
 
-    /// Indexes of its keys in a request, ascending.
+    /// Returns the indexes of this spec's keys in a request, in ascending order.
     pub fn indexes(&self, args: Args<'_>) -> impl Iterator<Item = usize> + Clone + use<> {
         self.range(args).step_by(usize::from(self.step))
     }
 }
 
-/// Indexes of a request's keys, ascending within each key spec.
+/// Returns the indexes of a request's keys, ascending within each key spec.
 pub fn key_indexes<'a>(command: &'static Command, args: Args<'a>) -> impl Iterator<Item = usize> + Clone + use<'a> {
     command.keys.iter().flat_map(move |spec| spec.indexes(args))
 }
 
-/// The keys of a request whose arity was checked.
+/// Returns the keys of a request. The arity must already have been checked.
 pub fn keys_of<'a>(command: &'static Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> + Clone {
     key_indexes(command, args).filter_map(move |index| args.get(index))
 }
 
-/// Those of them that it writes.
+/// Returns the keys that a request may write.
 pub fn written_keys<'a>(command: &'static Command, args: Args<'a>) -> impl Iterator<Item = &'a [u8]> {
     let specs = command.keys.iter().filter(|spec| !spec.flags.contains(&"RO"));
     specs.flat_map(move |spec| spec.indexes(args)).filter_map(move |index| args.get(index))

@@ -1,6 +1,7 @@
-//! Commands about the node, its clients and the cluster, one file a group; and the one place where any command runs (`run`).
+//! Handlers for commands about the node, its clients and the cluster, with one file per command group.
 //!
-//! Rows of the [table](crate::command::table) name these functions. What they may know and change of a client is its [`ClientState`].
+//! The rows of the [command table](crate::command::table) refer to these handlers. Every command, including keyspace
+//! commands, is executed through the `run` submodule. Handlers read and modify a client through its [`ClientState`].
 
 pub(crate) mod acl;
 pub(crate) mod client;
@@ -31,31 +32,40 @@ use dcache_keyspace::KeyPlace;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 
-/// What a command about the node, its client or the cluster runs with. Commands on keys have a [`dcache_keyspace::Context`].
+/// The execution context of a node, client or cluster command. Keyspace commands get a [`dcache_keyspace::Context`]
+/// instead.
 pub struct Context<'a> {
+    /// The node that runs the command.
     pub node: &'a Node,
+    /// The cluster view that the command runs under.
     pub view: &'a View,
+    /// The state of the client that sent the request.
     pub client: &'a mut ClientState,
+    /// The kind of listener that received the request.
     pub listener_kind: ListenerKind,
+    /// The database that the command runs in.
     pub database: u16,
-    /// Entry time (`time.rs`), Unix milliseconds that never jump; one reading for the whole command.
+    /// The current entry time (see `time.rs`), in Unix milliseconds that never jump. It is read once for the whole
+    /// command.
     pub now_ms: u64,
-    /// Its command changes nothing.
+    /// Whether the command is read-only.
     pub only_reads: bool,
-    /// The whole request, the command's name first.
+    /// The request's arguments, starting with the command name.
     pub args: Args<'a>,
-    /// The request's first key and where it is.
+    /// The request's first key and its location.
     pub first_key: Option<(&'a [u8], &'a KeyPlace)>,
+    /// The writer for the command's reply.
     pub reply: Reply<'a>,
 }
 
 impl<'a> Context<'a> {
-    /// The argument at `index`; empty when there is none, which an arity check rules out.
+    /// Returns the argument at `index`, or an empty slice if there is none. The arity check guarantees that required
+    /// arguments exist.
     pub fn arg(&self, index: usize) -> &'a [u8] {
         self.args.get(index).unwrap_or_default()
     }
 
-    /// What a command on keys would run with.
+    /// Returns the context for running keyspace code on behalf of this request.
     #[inline]
     pub fn keys(&mut self) -> dcache_keyspace::Context<'_> {
         dcache_keyspace::Context {
@@ -66,7 +76,7 @@ impl<'a> Context<'a> {
             level: self.view.level(),
             database: self.database,
             now_ms: self.now_ms,
-            // A writer's number is above every id.
+            // Writer IDs are greater than all client IDs, so this picks the writer ID if there is one.
             client: self.client.id.max(self.client.writer),
             host: self.client.host,
             no_touch: self.client.no_touch,

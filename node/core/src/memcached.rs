@@ -1,29 +1,31 @@
-//! memcached's commands on one key: what they do to an entry, and what they answer. How they stand on the wire is in
-//! [`crate::session`]; how they reach the node that has the key, in [`crate::gateway`].
+//! The memcached commands that operate on one key: their effect on the entry, and their replies.
 //!
-//! The keys are those of database 0, and the values plain strings: what is set here is read by any Redis client, and the other way
-//! round. What memcached keeps beside a value is kept beside it here too, only if there is any:
+//! Parsing is in [`crate::session`], and forwarding to the key's owner is in [`crate::gateway`].
+//!
+//! Items are ordinary strings in database 0, so memcached and Redis clients can read each other's values. The item
+//! metadata that memcached needs is stored in a second entry, and only if it differs from the default:
 //!
 //! ```text
-//! database 0   key ─► value                           what every client sees
-//! database 16  key ─► flags · id · state · of which   only with flags, a stale mark or an id that was asked for
-//!                     value this is
+//! database 0   key ─► value                                 visible to every client
+//! database 16  key ─► flags · CAS ID · state · value hash   only for non-zero flags, a special state or a client's CAS ID
 //! ```
 //!
-//! Who is to make a value anew (`W`, `Z`) is decided by the same leases as for Redis's clients
-//! ([`Guard::lease`](dcache_engine::Guard::lease)): a client that does not has to give way to the next one.
+//! Both entries are in the same slot and change under one lock. The metadata includes a hash of its value, so it
+//! reverts to the default if a Redis client changes the value. The default CAS ID is a hash of the value. Equal values
+//! therefore have equal IDs, and `cas` succeeds only if the value still equals the one that the client read.
 //!
-//! Both lie in one slot, and change under one lock. An entry whose value was changed by a Redis client has the plain notes again,
-//! since these say of which value they are. The id (`cas`) of a plain value is made from its bytes: equal values have equal ids, and
-//! `cas` still stores only where nobody changed the value that was read.
+//! The `W` and `Z` flags, which select the client that recomputes a value, use the same leases as Redis clients
+//! ([`Guard::lease`](dcache_engine::Guard::lease)). If the lease holder does not store a value in time, the lease
+//! passes to the next client.
 //!
 //! ```text
 //! memcached/options   the flags of meta commands
-//! memcached/stats     `stats` and its kinds, from what `monitoring/memcached` counts
-//! memcached/dump      which keys there are, for `lru_crawler metadump` and `stats cachedump`
+//! memcached/stats     `stats` and its subcommands, from the counters in `monitoring/memcached`
+//! memcached/dump      key listings for `lru_crawler metadump` and `stats cachedump`
 //! ```
 //!
-//! There are no slabs, and so no commands that move them: all entries are in one class for who asks for figures by class.
+//! dcache has no slabs, so slab management commands are not supported, and per-class stats report all entries in one
+//! class.
 
 pub(crate) mod dump;
 mod options;
@@ -42,21 +44,21 @@ use options::MetaOptions;
 use std::borrow::Cow;
 use std::sync::LazyLock;
 
-/// Longest key.
+/// Maximum length of a key, in bytes.
 pub(crate) const KEY_BYTES_MAX: usize = 250;
 
-/// Longest value.
+/// Maximum length of a value, in bytes.
 pub(crate) const VALUE_BYTES_MAX: usize = crate::command::string::STRING_BYTES_MAX;
 
-/// A time to live above this many seconds is a moment.
+/// Largest `exptime` that is treated as a TTL in seconds. Larger values are Unix timestamps.
 pub(crate) const RELATIVE_SECONDS_MAX: i64 = 60 * 60 * 24 * 30;
 
 const NOTE_BYTES: usize = 4 + 8 + 1 + 8;
 const STALE: u8 = 1;
-/// An empty value that stands for one that a client is making.
+/// State flag for an empty placeholder value that a client is about to fill.
 const AWAITED: u8 = 2;
 
-/// What is kept beside a value.
+/// The memcached metadata of an item: client flags, CAS ID and state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct ItemMeta {
     flags: u32,
@@ -82,7 +84,7 @@ impl ItemMeta {
         bytes
     }
 
-    /// None when it is of another value.
+    /// Decodes stored metadata. Returns `None` if it is malformed or was written for a different value.
     fn decode(bytes: &[u8], value: &[u8]) -> Option<ItemMeta> {
         let bytes: &[u8; NOTE_BYTES] = bytes.try_into().ok()?;
         let number = |at: usize| u64::from_le_bytes(std::array::from_fn(|index| bytes[at + index]));
@@ -91,7 +93,8 @@ impl ItemMeta {
     }
 }
 
-/// The id of a plain value; never 0. The same on every node (FNV-1a over words, mixed as splitmix64 does).
+/// Returns the default CAS ID of a value, which is never 0 and is the same on every node. The hash is FNV-1a over
+/// 8-byte words, with a splitmix64-style finalizer.
 fn id_of(value: &[u8]) -> u64 {
     let mut hash = 0xcbf2_9ce4_8422_2325_u64 ^ value.len() as u64;
     for chunk in value.chunks(8) {
@@ -103,7 +106,8 @@ fn id_of(value: &[u8]) -> u64 {
     (hash ^ (hash >> 31)) >> 1 | 1
 }
 
-/// Rows for reads and writes, for routing, guarding and counting: as GET's and SET's, whose counters they have.
+/// Synthetic command rows for routing, guarding and counting memcached reads and writes. They share the counters of
+/// `GET` and `SET`.
 static ROWS: LazyLock<[Command; 2]> = LazyLock::new(|| {
     const KEY: &[KeySpec] = &[KeySpec { first: 1, last: 0, step: 1, flags: &[], notes: None, find: Find::Range }];
     let row = |name: &'static str, flags: Flags| {
@@ -121,7 +125,8 @@ static ROWS: LazyLock<[Command; 2]> = LazyLock::new(|| {
     [row("get", Flags::READONLY), row("set", Flags::WRITE.or(Flags::DENYOOM))]
 });
 
-/// The row of a verb. `mg` reads, unless it says that it may change something.
+/// Returns the read or write row for a memcached command. `mg` is a read unless it has one of the flags `N`, `R`, `T`
+/// or `E`.
 pub(crate) fn row_of<'w>(verb: &[u8], mut args: impl Iterator<Item = &'w [u8]>) -> &'static Command {
     let reads = match verb {
         b"get" | b"gets" | b"me" => true,
@@ -131,10 +136,10 @@ pub(crate) fn row_of<'w>(verb: &[u8], mut args: impl Iterator<Item = &'w [u8]>) 
     if reads { &ROWS[0] } else { &ROWS[1] }
 }
 
-/// What memcached says to a request it does not understand.
+/// memcached's reply to a malformed command line.
 pub(crate) const BAD_FORMAT: &str = "CLIENT_ERROR bad command line format\r\n";
 
-/// Why a request was not done, in memcached's words.
+/// The reason that a memcached request failed: a ready-made error line, or an error to translate.
 enum MemcachedError {
     Client(&'static str),
     Server(WireError),
@@ -148,7 +153,7 @@ impl From<WireError> for MemcachedError {
 
 type MemcachedResult<T = ()> = Result<T, MemcachedError>;
 
-/// An error of ours in memcached's words.
+/// Formats an error as a memcached `SERVER_ERROR` line.
 pub(crate) fn error_line(error: &WireError) -> String {
     match error {
         WireError::OutOfMemory => "SERVER_ERROR out of memory storing object\r\n".into(),
@@ -157,7 +162,7 @@ pub(crate) fn error_line(error: &WireError) -> String {
     }
 }
 
-/// What `cache_memlimit` answers, by the reply to the `CONFIG SET` it stands for.
+/// Converts the reply of the equivalent `CONFIG SET` into the reply to `cache_memlimit`.
 pub(crate) fn memlimit_reply(reply: &[u8]) -> String {
     if reply.starts_with(b"+") {
         return "OK\r\n".into();
@@ -186,7 +191,7 @@ fn run(context: &mut Context<'_>) -> Result<(), WireError> {
     }
 }
 
-/// One request about one key.
+/// The execution context of one request on one key.
 struct Item<'a> {
     context: dcache_keyspace::Context<'a>,
     stats: &'a MemcachedStats,
@@ -194,17 +199,17 @@ struct Item<'a> {
     namespace: NamespaceId,
 }
 
-/// How a value is looked for.
+/// The mode of an item lookup.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Lookup {
-    /// As a read: a hit or a miss, and a use.
+    /// A normal read, which counts as a hit or a miss and as an access for eviction.
     Counted,
     Unnoticed,
-    /// Also past its time. It was counted before.
+    /// A lookup that also finds an expired entry. It is not counted, because the preceding lease request was.
     Old,
 }
 
-/// What is there.
+/// An item that a lookup found.
 struct FoundItem<'a> {
     value: Cow<'a, [u8]>,
     expires_at_ms: Option<u64>,
@@ -251,7 +256,8 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// Unix milliseconds of a time to live in seconds: 0 never, negative now, large a moment.
+    /// Converts a memcached `exptime` to an expiry time in milliseconds. Zero means no expiry, a negative value has
+    /// already expired, and a value above [`RELATIVE_SECONDS_MAX`] is a Unix timestamp.
     fn moment(&self, seconds: i64) -> Option<u64> {
         match seconds {
             0 => None,
@@ -276,13 +282,13 @@ impl<'a> Item<'a> {
     }
 
     fn reserve_and_lock(&self, value_bytes: usize) -> MemcachedResult<Guard<'a>> {
-        // A note beside it takes its own key along.
+        // Also reserve space for a metadata entry, which has its own copy of the key.
         let reserve = value_bytes + self.key.len() + NOTE_BYTES + dcache_engine::ENTRY_OVERHEAD as usize;
         Ok(self.context.reserve_and_lock(self.key, self.namespace, reserve)?)
     }
 
     fn note_at(&self, guard: &mut Guard<'_>, value: &[u8]) -> ItemMeta {
-        // As old as the value may be.
+        // The metadata may have expired along with a stale value, so include expired entries.
         let entry = guard.peek_held(NOTES_DATABASE, self.key, self.context.now_ms);
         let note = entry.and_then(|entry| ItemMeta::decode(entry.value().as_string()?, value));
         note.unwrap_or_else(|| ItemMeta::plain(value))
@@ -296,17 +302,18 @@ impl<'a> Item<'a> {
         self.stats.detail(self.key, op);
     }
 
-    /// Whether there is an entry, of whatever type. Counts as nothing.
+    /// Returns `true` if the key exists, whatever its type. This does not count as an access.
     fn is_there(&self, guard: &mut Guard<'_>) -> bool {
         guard.peek(0, self.key, self.context.now_ms).is_some()
     }
 
-    /// What is there; counted as a hit or a miss, and as a use, if that is said.
+    /// Looks up the item. If `counts` is set, the lookup counts as a hit or a miss and as an access.
     fn find(&self, guard: &mut Guard<'_>, counts: bool) -> MemcachedResult<Option<FoundItem<'a>>> {
         self.find_as(guard, if counts { Lookup::Counted } else { Lookup::Unnoticed })
     }
 
-    /// Whether this client is to make a value anew that is past its time; none: there is none of that kind.
+    /// Requests the refresh lease for an expired value that is still stored, and returns whether this client got it.
+    /// Returns `None` if there is no such value.
     fn should_refresh_stale(&self, guard: &mut Guard<'_>) -> Option<bool> {
         let now_ms = self.context.now_ms;
         let expires_at_ms = guard.peek_held(0, self.key, now_ms)?.expires_at_ms()?;
@@ -315,7 +322,7 @@ impl<'a> Item<'a> {
 
     fn find_as(&self, guard: &mut Guard<'_>, reads: Lookup) -> MemcachedResult<Option<FoundItem<'a>>> {
         let now_ms = self.context.now_ms;
-        // As of long ago, or an entry that has expired would be gone before it is seen.
+        // Peek as of time 0, because an expired entry would otherwise be removed before it could be inspected.
         let before = guard.peek(0, self.key, 0).map(|entry| {
             let has_expired = entry.expires_at_ms().is_some_and(|at| at <= now_ms);
             (entry.idle_ms(now_ms) / 1000, entry.frequency() > 0, has_expired)
@@ -340,7 +347,7 @@ impl<'a> Item<'a> {
         Ok(Some(FoundItem { value: value.into(), expires_at_ms, note, idle_seconds, is_used, bytes }))
     }
 
-    /// Puts value and note. One that has expired already goes instead.
+    /// Stores a value and its metadata. If the expiry time has already passed, both are removed instead.
     fn put(
         &self,
         guard: &mut Guard<'_>,
@@ -385,7 +392,8 @@ impl<'a> Item<'a> {
         Ok(())
     }
 
-    /// What a fresh value has beside it: no mark, and an id no other has where it is not plain.
+    /// Returns the metadata for a newly written value: the default if `flags` is 0, and otherwise `flags` with a random
+    /// CAS ID.
     fn fresh(&self, flags: u32, value: &[u8]) -> ItemMeta {
         match flags {
             0 => ItemMeta::plain(value),
@@ -417,7 +425,7 @@ impl<'a> Item<'a> {
         Ok(())
     }
 
-    /// `flags exptime [id]` and data.
+    /// Handles a storage command. The arguments are `flags exptime bytes [cas]`, followed by the data.
     fn store(&mut self, verb: &[u8]) -> MemcachedResult {
         self.count(MemcachedCounter::SetCommands);
         self.detail(DetailOp::Set);
@@ -425,8 +433,8 @@ impl<'a> Item<'a> {
         self.or_forget(stored, verb == b"set")
     }
 
-    /// What found no room takes the value before it along, where it was to replace it whatever that was: clients would read the old
-    /// one for the new.
+    /// Counts a store that failed for lack of memory or an oversized value. If `replaces` is set, also deletes the old
+    /// value, so that clients do not mistake it for the new one.
     fn or_forget(&mut self, stored: MemcachedResult, replaces: bool) -> MemcachedResult {
         match stored {
             Err(MemcachedError::Server(WireError::OutOfMemory)) => self.count(MemcachedCounter::NoMemory),
@@ -477,7 +485,8 @@ impl<'a> Item<'a> {
         Ok(())
     }
 
-    /// What `cas` answers when the value is not the one that the client read.
+    /// Returns the failure reply for `cas` if the item is missing or its CAS ID is not `wanted`. Returns `None` if the
+    /// store may proceed.
     fn outdated(&self, guard: &mut Guard<'_>, wanted: Option<u64>) -> MemcachedResult<Option<&'static str>> {
         let Some(wanted) = wanted else { return Ok(None) };
         let (what, reply) = match self.find(guard, false)? {
@@ -531,7 +540,8 @@ impl<'a> Item<'a> {
         Ok(())
     }
 
-    /// The words behind a meta command's key, or behind its length. `shows` are the flags that it answers.
+    /// Parses a meta command's flags, skipping `first` arguments after the key and `ends_before` arguments at the end.
+    /// `shows` lists the flags that this command can return.
     fn options(&self, first: usize, ends_before: usize, shows: &[u8]) -> MemcachedResult<MetaOptions<'a>> {
         let args = self.context.args.iter().skip(3 + first);
         let count = self.context.args.len().saturating_sub(3 + first + ends_before);
@@ -541,7 +551,8 @@ impl<'a> Item<'a> {
     fn meta_get(&mut self) -> MemcachedResult {
         let mut options = self.options(0, 0, b"cfhklst")?;
         let expiry = options.ttl.map(|seconds| self.moment(seconds));
-        // A write makes its room before it locks; a read that might mark what it finds does not wait for any.
+        // Space must be reserved before locking, so reserve it only if the request may create an item. Other reads
+        // never wait for memory.
         let mut guard = match options.vivify {
             Some(_) => self.reserve_and_lock(0)?,
             None => self.lock(),
@@ -574,7 +585,7 @@ impl<'a> Item<'a> {
         let is_stale = found.note.state & STALE != 0 || turn.is_some();
         let left_seconds = found.expires_at_ms.map(|at| at.saturating_sub(self.context.now_ms) / 1000);
         let is_due = options.recache.is_some_and(|bound| left_seconds.is_some_and(|left| left < bound));
-        // An old value goes on ending: only a new one lives longer.
+        // Do not extend the TTL of an expired value. Only storing a new value renews it.
         if let (Some(expires_at_ms), None) = (expiry, turn) {
             self.set_expiry(&mut guard, expires_at_ms)?;
             found.expires_at_ms = expires_at_ms;
@@ -587,13 +598,13 @@ impl<'a> Item<'a> {
         drop(guard);
         let marks = [(is_others, " Z"), (is_stale, " X"), (is_own, " W")];
         let marks: String = marks.iter().filter(|(set, _)| *set).map(|(_, flag)| *flag).collect();
-        // The client has this value already.
+        // Omit the value if the client already has this version.
         options.shows_value &= options.wanted_id != Some(found.note.id);
         self.show(&options, &found, "HD", &marks);
         Ok(())
     }
 
-    /// The reply of a meta command about an entry, with what it asked to be shown.
+    /// Writes a meta command's reply for an item, including the flags that the client asked for.
     fn show(&mut self, options: &MetaOptions<'a>, found: &FoundItem<'_>, code: &str, marks: &str) {
         match options.shows_value {
             true => self.write_line(format!("VA {}", found.value.len())),
@@ -622,7 +633,8 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// The reply when no entry stands behind it: clients match replies to requests by the key and the token.
+    /// Writes a meta command's reply without an item. The key and the opaque token are still echoed, because clients
+    /// use them to match replies to requests.
     fn show_without_entry(&mut self, options: &MetaOptions<'a>, code: &str) {
         self.write_line(code);
         options.shown.iter().for_each(|flag| self.show_of_request(options, flag));
@@ -644,7 +656,7 @@ impl<'a> Item<'a> {
         }
     }
 
-    /// `datalen flags…` and data.
+    /// Handles `ms`. The arguments are `datalen flags…`, followed by the data.
     fn meta_set(&mut self) -> MemcachedResult {
         self.count(MemcachedCounter::SetCommands);
         self.detail(DetailOp::Set);
@@ -661,15 +673,15 @@ impl<'a> Item<'a> {
         }
         let expires_at_ms = options.ttl.and_then(|seconds| self.moment(seconds));
         let mut guard = self.reserve_and_lock(data.len())?;
-        // An entry that is replaced whatever it is may be of any type.
+        // An unconditional set skips the lookup, so that it can overwrite a value of any type.
         let found = match (mode, options.wanted_id) {
             (b'S', None) => None,
             _ => self.find(&mut guard, false)?,
         };
-        // `E` asks for no entry, so there is none to compare.
+        // Add mode (`E`) requires the item to be missing, so there is no CAS ID to compare.
         let wanted_id = options.wanted_id.filter(|_| mode != b'E');
         let differs = wanted_id.zip(found.as_ref()).is_some_and(|(wanted, found)| wanted != found.note.id);
-        // With `I`, what is based on an older value is stored all the same, as stale.
+        // With the `I` flag, a write with an outdated CAS ID is still stored, but marked as stale.
         let is_stale = differs && options.invalidates && matches!(mode, b'S' | b'R');
         if let (b'S' | b'R', Some(_)) = (mode, wanted_id) {
             self.count(match (&found, differs) {
@@ -687,7 +699,7 @@ impl<'a> Item<'a> {
         };
         if code != "HD" {
             drop(guard);
-            // Nothing was stored, so there is no id.
+            // Nothing was stored, so report a CAS ID of 0.
             let (note, value) = (ItemMeta { flags: 0, id: 0, state: 0 }, Cow::Borrowed(data));
             self.show(&options, &FoundItem::stored(value, None, note), code, "");
             return Ok(());
@@ -701,7 +713,7 @@ impl<'a> Item<'a> {
                 let expires_at_ms = self.context.expiry_of_write(self.namespace, expires_at_ms);
                 (Cow::Borrowed(data), options.flags, expires_at_ms)
             }
-            // What is stale already does not live longer for it.
+            // A stale write does not extend the item's TTL.
             (_, Some(found)) if is_stale => (Cow::Borrowed(data), options.flags, found.expires_at_ms),
             _ => {
                 let expires_at_ms = self.context.expiry_of_write(self.namespace, expires_at_ms);
@@ -711,7 +723,7 @@ impl<'a> Item<'a> {
         let fresh = self.fresh(flags, &value);
         let state = if is_stale { STALE } else { 0 };
         let note = ItemMeta { id: options.new_id.unwrap_or(fresh.id), state, ..fresh };
-        // The client that was told to make the value anew is still at it.
+        // A stale write must not cancel the lease of a client that is still recomputing the value.
         let keeps_lease = is_stale && guard.is_leased(0, self.key, self.context.now_ms);
         self.put(&mut guard, &value, note, expires_at_ms, "set")?;
         if keeps_lease {
@@ -836,7 +848,7 @@ impl<'a> Item<'a> {
 }
 
 impl<'a> FoundItem<'a> {
-    /// An entry that was written just now.
+    /// Describes an item that has just been written.
     fn stored(value: Cow<'a, [u8]>, expires_at_ms: Option<u64>, note: ItemMeta) -> FoundItem<'a> {
         FoundItem { value, expires_at_ms, note, idle_seconds: 0, is_used: false, bytes: 0 }
     }
@@ -851,7 +863,7 @@ fn counted_sum(is_less: bool, is_there: bool) -> MemcachedCounter {
     }
 }
 
-/// Decimal digits within `u64`.
+/// Parses a decimal `u64`.
 pub(crate) fn number_of(text: &[u8]) -> Option<u64> {
     command::key::parse_cursor(text)
 }
@@ -863,7 +875,7 @@ fn joined(is_behind: bool, value: &[u8], more: &[u8]) -> MemcachedResult<Vec<u8>
     Ok(if is_behind { [value, more].concat() } else { [more, value].concat() })
 }
 
-/// As memcached counts: up it wraps at 64 bits, down it stops at 0.
+/// Adds or subtracts `by`. As in memcached, an increment wraps at 64 bits and a decrement stops at 0.
 fn sum(value: &[u8], by: u64, is_less: bool) -> MemcachedResult<String> {
     let number = number_of(value.trim_ascii_end());
     let number =

@@ -1,20 +1,23 @@
-//! `MULTI` to `EXEC`: requests that are kept and then run together, and keys that must not have changed until then.
+//! Transactions: the commands queued between `MULTI` and `EXEC`, and the keys guarded by `WATCH`.
 //!
 //! ```text
-//! EXEC ─► all keys here       ─► atomic: every other worker's batch is over, and none begins until this is through
-//!     ─► all at one other node ─► sent there as one request, and atomic there
-//!     ─► at several (gateway)  ─► one request after the other, each atomic, as the manual says
+//! EXEC ─► all keys are local           ─► atomic: waits for the other workers' batches and blocks new ones until done
+//!      ─► all keys are on another node ─► forwarded as one request, and atomic on that node
+//!      ─► keys are on several nodes    ─► gateway only: the commands run one at a time, each atomic by itself
 //! ```
 //!
-//! Which requests run with the keys, and which beside them, is in `place.rs`; how they run in `run.rs`.
+//! `place.rs` decides where the transaction and each of its commands run, and `run.rs` runs them. On the cluster port,
+//! all keys must be in one slot, as in Redis Cluster, so only the first case applies.
 //!
-//! At the cluster door all keys are of one slot, as in Redis Cluster, so it is always the first. A worker holds its view for a batch of
-//! work; whoever holds all of them is alone on the node. That costs nothing where no transaction runs.
+//! Each worker locks its own view for the duration of a batch. A transaction gets exclusive access to the node by
+//! locking the views of all workers, so atomicity costs nothing while no transaction is running.
 //!
-//! `WATCH` keeps what the keys held as a number, made of the value, the expiry and how often the key was written
-//! ([`dcache_keyspace::changes`]). Of a large collection the number is made of a stamp that each change renews, so that none is read for
-//! it.
-//! Copies take a transaction's changes one after the other: a reader of a copy may see the first of them before the last.
+//! `WATCH` records a fingerprint of each key, computed from its value, its expiry and its write count
+//! ([`dcache_keyspace::changes`]). For a large collection, the fingerprint uses a stamp that every change updates, so
+//! that the contents need not be read.
+//!
+//! Replicas apply a transaction's changes one at a time, so a client that reads from a replica may see a partly applied
+//! transaction.
 
 mod place;
 mod run;
@@ -34,23 +37,23 @@ use dcache_protocol::{Slot, slot_in};
 use parking_lot::Mutex;
 use std::sync::{Arc, LazyLock};
 
-/// Requests and bytes of one transaction.
+/// Maximum number of requests in one transaction. `BYTES_MAX` limits their total size.
 const REQUESTS_MAX: usize = 1 << 20;
 const BYTES_MAX: usize = 256 << 20;
 
-/// Databases and keys with what they held.
+/// The watched keys, as triples of database, key and fingerprint.
 pub(crate) type Watched = Arc<Mutex<Vec<(u16, Box<[u8]>, u64)>>>;
 
-/// What a client has said since MULTI or WATCH.
+/// A client's transaction state, which exists from its first `MULTI` or `WATCH`.
 #[derive(Debug, Default)]
 pub(crate) struct Transaction {
-    /// MULTI was said.
+    /// Whether the client has sent `MULTI`.
     pub is_open: bool,
-    /// A request was refused; EXEC will be, too.
+    /// Whether a request was rejected while queuing, which makes `EXEC` fail.
     pub has_failed: bool,
     pub requests: Vec<Vec<u8>>,
     bytes: usize,
-    /// The database that what is queued next will run in, if a SELECT before it says so.
+    /// The database chosen by the last queued `SELECT`, in which subsequently queued requests will run.
     pub selected: Option<u16>,
     pub watched: Watched,
 }
@@ -68,7 +71,8 @@ impl Transaction {
     }
 }
 
-/// Requests and watched keys as they are sent to another node, or given to a script thread: see [`PeerCommand::Exec`].
+/// Encodes the watched keys and the requests as the arguments of a [`PeerCommand::Exec`], for another node or a script
+/// thread.
 pub(crate) fn to_args<'a>(
     key: &[u8],
     database: u16,
@@ -78,7 +82,7 @@ pub(crate) fn to_args<'a>(
     let watched = watched.lock();
     let mut args = vec![PeerCommand::Exec.word().to_vec(), key.to_vec(), watched.len().to_string().into_bytes()];
     args.extend(watched.iter().flat_map(|(of, key, number)| {
-        // Of another database only for a thread of this node.
+        // Keys from another database only occur when the target is a script thread on this node.
         let number = if *of == database { number.to_string() } else { format!("{number} {of}") };
         [key.to_vec(), number.into_bytes()]
     }));
@@ -90,7 +94,8 @@ fn other(text: impl Into<String>) -> WireError {
     WireError::Other(text.into())
 }
 
-/// For routing, guarding and counting a whole transaction: as EXEC, with one key.
+/// A synthetic command row for routing, guarding and counting a whole transaction. It is counted as `EXEC` and has one
+/// key.
 pub(crate) static ROW: LazyLock<Command> = LazyLock::new(|| {
     const KEY: &[KeySpec] = &[KeySpec { first: 1, last: 0, step: 1, flags: &[], notes: None, find: Find::Range }];
     let exec = command::lookup(b"exec").expect("EXEC is a command");
@@ -105,17 +110,19 @@ pub(crate) static ROW: LazyLock<Command> = LazyLock::new(|| {
     }
 });
 
-/// What stands for the reply of what was queued and is no request: that cannot be, and each request has one reply all the same.
+/// The reply for a queued request that cannot be parsed. This should never happen, but every queued request must get
+/// exactly one reply.
 pub(crate) const NOT_A_REQUEST: &str = "ERR a queued request cannot be read any more: this is a fault of the server";
 
-/// Keys to ask about, and where what they hold is kept.
+/// Remote keys whose fingerprints must be fetched, and the watch list to add them to.
 #[derive(Debug)]
 pub(crate) struct WatchedKeys {
     pub keys: Vec<Box<[u8]>>,
     pub into: Watched,
 }
 
-/// What one request stands for once it is run: its command and its arguments, if it is whole and known.
+/// Parses an encoded request and calls `run` with its command and arguments. Returns `None` if the request is
+/// incomplete or matches no command.
 pub(crate) fn with_request<T>(request: &[u8], run: impl FnOnce(&'static Command, Args<'_>) -> T) -> Option<T> {
     let mut parser = Parser::new(Limits::default());
     let Ok(Progress::Request { .. }) = parser.parse(request) else { return None };
@@ -123,13 +130,13 @@ pub(crate) fn with_request<T>(request: &[u8], run: impl FnOnce(&'static Command,
     command::find(args).map(|command| run(command, args))
 }
 
-/// The database that requests behind this one are for, if it is a SELECT.
+/// Returns the database that the request selects, or `None` if it is not a valid `SELECT`.
 pub(crate) fn selected_by(view: &View, command: &Command, args: Args<'_>) -> Option<u16> {
     let index = || args.get(1).and_then(parse_integer);
     command.internal_flags.has(InternalFlags::SELECT).then(index)?.and_then(|index| view.database_at(index))
 }
 
-/// The slots that requests of a transaction are about, as far as this node serves them.
+/// Returns the slots that a transaction's requests touch, limited to those that this node serves.
 pub(crate) fn slots_of<'a>(view: &View, database: u16, requests: impl Iterator<Item = &'a [u8]>) -> Vec<u16> {
     let (mut slots, mut among) = (Vec::new(), database);
     for request in requests {
@@ -142,7 +149,8 @@ pub(crate) fn slots_of<'a>(view: &View, database: u16, requests: impl Iterator<I
     slots
 }
 
-/// What follows [`PeerCommand::Exec`] and a key in a transaction that is sent as a whole: watched keys with their numbers, and the requests.
+/// Decodes the arguments of a [`PeerCommand::Exec`] into the watched keys, with their databases and fingerprints, and
+/// the requests.
 pub(crate) fn parts_of<'a>(
     database: u16,
     args: Args<'a>,
@@ -159,27 +167,27 @@ pub(crate) fn parts_of<'a>(
     (watched, args.iter().skip(3 + 2 * count))
 }
 
-/// Whether one of these requests is a script.
+/// Returns `true` if any of the requests calls a script or function.
 pub(crate) fn has_script<'a>(requests: impl IntoIterator<Item = &'a [u8]>) -> bool {
     let is_script = |request| with_request(request, |command, _| command.gateway == Gateway::Script).unwrap_or(false);
     requests.into_iter().any(is_script)
 }
 
-/// A number that says what a key holds, and how often it has changed. To be asked for the first time behind
-/// [`dcache_keyspace::changes::Changes::watch`].
+/// Returns the fingerprint of a key, which covers its value and its write count.
+/// [`dcache_keyspace::changes::Changes::watch`] must be called before the first fingerprint is taken.
 pub(crate) fn number_of(node: &Node, database: u16, key: &[u8]) -> u64 {
     let changes =
         u64::from(node.keyspace.changes.of(&node.keyspace, database, key)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
     value_number(node, database, key) ^ changes
 }
 
-/// A number that says what a key holds; 0 when there is none.
+/// Returns a hash of a key's value and expiry, or 0 if the key does not exist.
 fn value_number(node: &Node, database: u16, key: &[u8]) -> u64 {
     let mut guard = node.engine().lock(slot_in(database, key).number());
     let Some(entry) = guard.peek(database, key, node.unix_ms()) else { return 0 };
     let expiry = entry.expires_at_ms().unwrap_or(u64::MAX).to_le_bytes();
     let value = entry.value();
-    // Of this process alone, since another one stamps as it likes.
+    // Stamps are only comparable within one process, so mix in the incarnation.
     let stamp = value
         .stamp()
         .map_or(0, |stamp| stamp ^ node.config.incarnation.0.wrapping_mul(0x9E37_79B9_7F4A_7C15))

@@ -1,16 +1,17 @@
-//! Waiters some of whose keys are at other nodes: what the owner of a key knows of them, and what nodes tell each other.
+//! Waiters with keys on other nodes: their registrations on the keys' owners, and the messages between nodes.
 //!
 //! ```text
-//! gateway ─ "try this, or keep my client's place" ─► owner      a request like any, answered at once ([`crate::gateway::blocking`])
-//! owner   ─ "w": your client's turn ─► gateway                  which tries again, if its client is still there
-//! gateway ─ "x": my client is gone ─► owner                     which tells the next
-//! gateway ─ "waits": these of mine wait with you ─► owner       once a second; the answer names those that it does not know
+//! gateway ─ try this request, or register ─► owner     gets an immediate reply (see gateway/blocking.rs)
+//! owner   ─ "w": your client's turn ───────► gateway   which retries if its client is still blocked
+//! gateway ─ "x": my client is gone ────────► owner     which notifies the next waiter
+//! gateway ─ "waits": my waiters on you ────► owner     once a second; the reply lists those that are unknown
 //! ```
 //!
-//! So a lost message is made good within a second or two, and what a node that is gone left behind goes. An asker that is told and
-//! does not come in time is told again, and so is the next one. What is kept for askers on their way is empty to whoever waits behind
-//! them, here or elsewhere. Who waits for keys here and elsewhere at once is an asker of its own
-//! node.
+//! The periodic listing repairs a lost message within a second or two, and the registrations of a failed node expire.
+//!
+//! A registered waiter is called a requester. Once a requester has been notified, an element is reserved for it, and
+//! later waiters on any node cannot take that element. If the requester does not retry in time, it is notified again,
+//! and so is the next waiter. A client that waits for both local and remote keys is also a requester on its own node.
 
 use super::serve::WaitedKey;
 use super::{KeyQueues, QueuePlace, WaiterRef, Waiters};
@@ -24,38 +25,39 @@ use std::ops::Bound;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How long an element is kept for an asker that was told.
+/// Time for which an element stays reserved for a requester that has been notified.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(1000);
 
-/// How often a gateway says whose clients wait where.
+/// Interval at which a gateway sends each owner the list of its waiters there.
 const LIST_INTERVAL: Duration = Duration::from_millis(1000);
 
-/// A place that was not asked for again or listed for so long is one of a client that is gone.
+/// Time after which a registration expires if its gateway has neither retried nor listed it.
 const FORGET_AFTER: Duration = Duration::from_secs(10);
 
-/// Keys looked at with each background step, and how long the walk rests between its rounds.
+/// Number of keys that the periodic scan checks per background step. The scan pauses for `WALK_INTERVAL` after each
+/// full pass.
 const WALK_KEYS: usize = 64;
 const WALK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Waiters of other nodes.
+/// Maximum number of registered requesters.
 const REQUESTERS_MAX: usize = 1 << 17;
 
-/// A client that waits for keys of this node at a gateway.
+/// The registration of a gateway client that waits for keys on this node.
 pub(super) struct Registration {
     incarnation: Incarnation,
     age: u64,
     database: u16,
     keys: BTreeSet<Box<[u8]>>,
-    /// When it was told that it is its turn, if it has not come since.
+    /// The time at which the requester was notified of its turn, if it has not retried since.
     notified_at: Option<Duration>,
-    /// It did not come in time: nothing is kept for it until it does.
+    /// Whether the requester missed [`CLAIM_TIMEOUT`]. No element is reserved for it until it retries.
     is_late: bool,
-    /// It came before those that have waited longer: told again when they have come.
+    /// Whether the requester retried ahead of older waiters. It is notified again once they have been served.
     is_early: bool,
     seen_at: Duration,
 }
 
-/// Who asks: a gateway's process, and which of its clients.
+/// The identity of a waiter on a gateway: the gateway's node and process, and the waiter's token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Requester {
     pub node: NodeId,
@@ -63,7 +65,7 @@ pub(crate) struct Requester {
     pub token: u64,
 }
 
-/// Where the slow walk over all waited keys is, and what was last said to whom.
+/// The position of the periodic scan over all keys with waiters, and the time of the last listing sent to each node.
 #[derive(Default)]
 pub(super) struct WaitedKeysWalk {
     behind: Option<WaitedKey>,
@@ -72,7 +74,7 @@ pub(super) struct WaitedKeysWalk {
 }
 
 impl KeyQueues {
-    /// Whether whoever waits will take what there is for it.
+    /// Returns `true` if the waiter can be expected to take its element, so that the element should be reserved for it.
     pub(super) fn comes(&self, who: &WaiterRef, now: Duration) -> bool {
         match who {
             WaiterRef::Own(waiter) => waiter.is_free(),
@@ -91,16 +93,16 @@ impl KeyQueues {
         Some(registration)
     }
 
-    /// One of this node's waiters is gone, of which that node is to hear.
+    /// Queues a notification for `node` that a local waiter has stopped waiting.
     pub(super) fn is_gone(&mut self, node: NodeId, token: u64) {
         let gone = self.gone.entry(node).or_default();
-        // Of more it does not hear, and forgets them in time.
+        // Beyond the limit, drop the message. The registration on that node expires by itself.
         if gone.len() < REQUESTERS_MAX {
             gone.push(token);
         }
     }
 
-    /// An asker does not wait any more: those behind it may have their turn soon.
+    /// Removes a requester and schedules a check of its keys, so that the waiters behind it get their turn.
     pub(super) fn give_up(&mut self, registry: &Waiters, node: NodeId, token: u64) {
         let Some(gone) = self.withdraw(registry, (node, token)) else { return };
         let keys = gone.keys.into_iter().map(|key| (gone.database, key));
@@ -120,14 +122,14 @@ impl KeyQueues {
 }
 
 impl Waiters {
-    /// The age of an asker, which is that of a client that comes now if it has no place yet.
+    /// Returns a requester's position in the queue order, or `u64::MAX`, which sorts last, if it is not registered.
     pub fn age_of(&self, requester: Requester) -> u64 {
         let queues = self.queues.lock();
         queues.requesters.get(&(requester.node, requester.token)).map_or(u64::MAX, |registration| registration.age)
     }
 
-    /// The asker found nothing: it has a place for each key from now on, or keeps the one it has. `is_early`: there may have been
-    /// something, for clients that have waited longer.
+    /// Registers a requester that found no data for each of its keys. A requester that is already registered keeps its
+    /// position. `is_early` is `true` if there may have been data that is reserved for older waiters.
     pub fn register(
         &self,
         requester: Requester,
@@ -172,20 +174,21 @@ impl Waiters {
         put
     }
 
-    /// The asker was served, or is gone: the next may have its turn.
+    /// Removes a requester that has been served or has stopped waiting, so that the next waiter gets its turn.
     pub fn withdraw(&self, node: NodeId, token: u64) {
         self.queues.lock().give_up(self, node, token);
     }
 
-    /// Whether an asker is to be told that it is its turn, and whether an element is kept for it. `is_behind`: others have their turn
-    /// first.
+    /// Updates a requester's notification state. Returns whether to notify it now, and whether an element is reserved
+    /// for it. `is_behind` is `true` if older waiters are ahead of it.
     fn record_notification(&self, node: NodeId, token: u64, is_behind: bool, now: Duration) -> (bool, bool) {
         let mut queues = self.queues.lock();
         let Some(registration) = queues.requesters.get_mut(&(node, token)) else { return (false, false) };
         match registration.notified_at.map(|at| now.saturating_sub(at)) {
             None if registration.is_early && is_behind => (false, true),
             Some(since) if since < CLAIM_TIMEOUT => (false, !registration.is_late),
-            // When it did not come, others have their turn beside it.
+            // This is the first notification, or the requester missed its turn. In the latter case, notify it again but
+            // release its element to later waiters.
             late => {
                 (registration.notified_at, registration.is_late) = (Some(now), late.is_some());
                 (true, late.is_none())
@@ -193,7 +196,8 @@ impl Waiters {
         }
     }
 
-    /// It is the turn of one of this node's clients. That one is gone is said where it is not known.
+    /// Handles a notification from node `at` that it is a local waiter's turn. If the waiter no longer exists, that
+    /// node is informed.
     pub fn has_turn(&self, token: u64, at: NodeId) {
         let mut queues = self.queues.lock();
         match queues.own.get(&token) {
@@ -202,18 +206,19 @@ impl Waiters {
         }
     }
 
-    /// Something that node said was lost.
+    /// Retries all waiters registered on node `at`, because a notification from that node was lost.
     pub fn may_have_turns(&self, at: NodeId) {
         let queues = self.queues.lock();
         queues.own.values().filter(|waiter| waiter.known_at.lock().contains(&at)).for_each(|waiter| waiter.retry());
     }
 
-    /// Waiters that are gone, of which that node is to hear.
+    /// Removes and returns the tokens of the departed waiters that `node` must be notified of.
     pub fn take_gone(&self, node: NodeId) -> Vec<u64> {
         self.queues.lock().gone.remove(&node).unwrap_or_default()
     }
 
-    /// This node's clients that wait at that node, if it is time to say so; as bytes.
+    /// Returns the encoded tokens of the local waiters that are registered on `node`. Returns `None` if there are none
+    /// or the next listing is not due yet.
     pub fn listing(&self, node: NodeId, now: Duration) -> Option<Vec<u8>> {
         if self.own_count.load(Relaxed) == 0 {
             return None;
@@ -229,7 +234,8 @@ impl Waiters {
         (!tokens.is_empty()).then_some(tokens)
     }
 
-    /// What another node said in [`Waiters::listing`]; those that are not known here.
+    /// Refreshes the registrations in another node's [`Waiters::listing`]. Returns the encoded tokens that are not
+    /// registered here.
     pub fn receive_listing(&self, node: NodeId, incarnation: Incarnation, tokens: &[u8], now: Duration) -> Vec<u8> {
         let mut queues = self.queues.lock();
         let mut missing = Vec::new();
@@ -242,7 +248,7 @@ impl Waiters {
         missing
     }
 
-    /// The answer to a listing.
+    /// Handles the reply to a listing by retrying the waiters that node `at` does not have registered.
     pub fn receive_missing(&self, at: NodeId, tokens: &[u8]) {
         let queues = self.queues.lock();
         for waiter in tokens_of(tokens).filter_map(|token| queues.own.get(&token)) {
@@ -251,17 +257,19 @@ impl Waiters {
         }
     }
 
-    /// Askers whose node is another process now, or whose keys are not here any more, ask where they are.
+    /// Removes the requesters whose gateway has restarted or whose keys have moved away. Those that still wait retry at
+    /// the keys' current owners.
     pub(super) fn prune_requesters(&self, next: &View) {
         self.queues.lock().withdraw_each(self, |_, at, registration| {
             let is_other = at.0 != next.me && next.process_of(at.0) != Some(registration.incarnation);
             is_other || registration.keys.iter().any(|key| !next.is_mine(slot_in(registration.database, key)))
         });
-        // A process that is over keeps no places.
+        // A node that is no longer running has no registrations, so it needs no notifications.
         self.queues.lock().gone.retain(|node, _| next.process_of(*node).is_some());
     }
 
-    /// Keys to be looked at in this background step: those that are due, and a few of all.
+    /// Returns the keys to check in this background step: the scheduled ones, and the next few of the periodic scan.
+    /// Stale registrations are removed at the end of each pass.
     fn due(&self, me: NodeId, now: Duration) -> Vec<WaitedKey> {
         let mut queues = self.queues.lock();
         let mut due = std::mem::take(&mut queues.soon);
@@ -290,7 +298,8 @@ fn tokens_of(bytes: &[u8]) -> impl Iterator<Item = u64> {
 }
 
 impl Node {
-    /// Tells an asker that it is its turn, unless it was told a moment ago. Whether an element is kept for it.
+    /// Notifies a requester that it is its turn, unless it was notified recently. Returns `true` if an element is
+    /// reserved for it.
     pub(super) fn notify_requester(&self, node: NodeId, token: u64, is_behind: bool) -> bool {
         let (should_notify, is_kept) = self.blocking.record_notification(node, token, is_behind, self.now());
         if should_notify && node == self.config.id {
@@ -301,7 +310,8 @@ impl Node {
         is_kept
     }
 
-    /// The background's share: whoever was missed, or was told and did not come.
+    /// Runs one background step, which serves waiters whose wakeup was missed and handles requesters that did not retry
+    /// in time.
     #[cold]
     pub(crate) fn maintain_waiters(&self, worker: usize) {
         let due = self.blocking.due(self.config.id, self.now());

@@ -1,8 +1,8 @@
-//! Serving those who wait: what becomes of a key that a command has changed.
+//! Serves blocked clients after a command has changed their keys.
 //!
-//! Called behind the command, the transaction or the script as a whole, before its client's next request runs. The first of the
-//! queue whose kind the key is of is served, then the next, as long as there is something. What a served request changes is looked
-//! at in its turn, so moves that wait for each other follow one another; each takes a waiter away, so this ends.
+//! This runs after a whole command, transaction or script, and before that client's next request. Waiters for the key's
+//! type are served in queue order until the key has nothing left. The keys that a served request changes are checked in
+//! turn, so chains of blocked moves complete. The process terminates because each step removes a waiter.
 
 use super::{QueuePlace, Waiter, WaiterRef, Waiters};
 use crate::command::Command;
@@ -20,11 +20,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// A key of a database.
+/// A database number and a key.
 pub(crate) type WaitedKey = (u16, Box<[u8]>);
 
 impl Waiters {
-    /// Keys of a request that somebody waits for, in whatever database. A request without keys may have removed any.
+    /// Appends to `ready` the request's keys that have waiters, in any database. A request without keys may have
+    /// deleted any key, so in that case all keys with waiters that wake on deletion are appended.
     pub fn waited(&self, command: &'static Command, args: Args<'_>, ready: &mut Vec<WaitedKey>) {
         if command.keys.is_empty() {
             let queues = self.queues.lock();
@@ -38,12 +39,12 @@ impl Waiters {
         }
     }
 
-    /// A key is to be looked at with the next background step.
+    /// Schedules a key to be checked in the next background step.
     fn schedule_check(&self, key: WaitedKey) {
         self.queues.lock().soon.push(key);
     }
 
-    /// Keys for which clients older than `age` wait, each with the kinds of value that they take elements from.
+    /// Returns the keys that have waiters older than `age`, each with the value types that those waiters pop from.
     fn ahead<'a>(
         &self,
         database: u16,
@@ -67,7 +68,8 @@ impl Waiters {
         ahead
     }
 
-    /// The place behind this age in a key's queue, and whether anybody there waits for the key to be gone.
+    /// Returns the first place after the age `after` in a key's queue, with its age and whether any waiter in the queue
+    /// wakes on deletion.
     fn next_place(&self, key: &WaitedKey, after: u64) -> Option<(u64, QueuePlace, bool)> {
         let queues = self.queues.lock();
         let queue = queues.keys.get(key)?;
@@ -77,7 +79,7 @@ impl Waiters {
 }
 
 impl Node {
-    /// A command has run that may have changed its keys.
+    /// Serves the waiters on the keys of a command that has just run, if it was a write.
     #[inline]
     pub(crate) fn after_write(&self, view: &View, worker: usize, command: &'static Command, args: Args<'_>) {
         if self.blocking.has_waiters() && command.is_write() {
@@ -87,7 +89,7 @@ impl Node {
         }
     }
 
-    /// Several requests have run as one.
+    /// Serves the waiters on the keys written by a group of requests that ran atomically.
     pub(crate) fn after_writes(&self, view: &View, worker: usize, requests: &[impl AsRef<[u8]>]) {
         if !self.blocking.has_waiters() {
             return;
@@ -103,12 +105,12 @@ impl Node {
         self.serve_waiters(view, worker, ready);
     }
 
-    /// Looks at keys for which somebody waits.
+    /// Serves the waiters on the keys in `ready`.
     pub(crate) fn serve_waiters(&self, view: &View, worker: usize, ready: Vec<WaitedKey>) {
         self.serve_waiters_from(view, worker, ready, 0);
     }
 
-    /// Looks at keys for clients that wait for them and are no older than `from`.
+    /// Serves the waiters on the keys in `ready`, skipping those that are older than `from`.
     pub(crate) fn serve_waiters_from(&self, view: &View, worker: usize, ready: Vec<WaitedKey>, from: u64) {
         if ready.is_empty() {
             return;
@@ -121,8 +123,8 @@ impl Node {
         }
     }
 
-    /// Keys of a request that may wait whose elements are for clients older than `age`, which wait for them already. Those at other
-    /// nodes are told and come for theirs: who is quicker must not take them.
+    /// Returns the keys of a blocking request whose elements are reserved for waiters older than `age`. Remote waiters
+    /// need a round trip to claim their elements, and a faster client must not take them in the meantime.
     pub(crate) fn promised(
         &self,
         database: u16,
@@ -134,7 +136,7 @@ impl Node {
             return Vec::new();
         }
         let mut ahead = self.blocking.ahead(database, command::keys_of(command, args), age, self.now());
-        // An empty key may have an element in a moment.
+        // Keep missing keys too, because they may receive an element at any moment.
         ahead.retain(|(key, kinds)| self.inspect_key(key).is_none_or(|(kind, _)| kinds.contains(&kind)));
         ahead.into_iter().map(|((_, key), _)| key).collect()
     }
@@ -143,12 +145,12 @@ impl Node {
         let slot = slot_in(key.0, &key.1);
         let is_mine = view.is_mine(slot);
         let Some(_turn) = self.scripts.queue.enter_within(worker, &[slot.number()]) else {
-            // A script is on it.
+            // A script holds the slot, so check the key again later.
             return self.blocking.schedule_check(key.clone());
         };
-        // Whoever comes while this runs looks for himself.
+        // Waiters that arrive from now on check the key themselves.
         let end = self.blocking.next.load(Relaxed);
-        // Elements that are kept for askers on their way.
+        // `kept` counts the elements that are reserved for earlier waiters.
         let (mut after, mut kept) = (from.saturating_sub(1), 0);
         while let Some((age, place, is_gone_of_use)) = self.blocking.next_place(key, after) {
             if age >= end {
@@ -173,7 +175,8 @@ impl Node {
             }
             let is_behind = place.takes_turns() && kept > 0;
             match &place.waiter {
-                // The first elements are for those on their way: looked at again when they have come.
+                // The first elements are reserved for notified requesters. This waiter is checked again after they have
+                // claimed them.
                 WaiterRef::Own(_) if is_behind => kept += 1,
                 WaiterRef::Own(waiter) if waiter.claim() => self.serve_one(view, worker, waiter, ready),
                 WaiterRef::Own(_) => {}
@@ -182,7 +185,8 @@ impl Node {
         }
     }
 
-    /// The kind of a key's value, and how many waiters it can have something for.
+    /// Returns the type of a key's value and the number of waiters that it can serve, or `None` if the key does not
+    /// exist.
     fn inspect_key(&self, (database, key): &WaitedKey) -> Option<(Kind, usize)> {
         let mut guard = self.engine().lock(slot_in(*database, key).number());
         let value = guard.peek(*database, key, self.unix_ms())?.value();
@@ -191,7 +195,7 @@ impl Node {
         Some((value.kind(), count.unwrap_or(usize::MAX)))
     }
 
-    /// Runs a waiter's request, which its connection leaves alone meanwhile.
+    /// Runs a waiter's request and delivers the reply. The caller must have claimed the waiter.
     fn serve_one(&self, view: &View, worker: usize, waiter: &Arc<Waiter>, ready: &mut VecDeque<WaitedKey>) {
         let (mut out, mut commit_waits, mut changed) = (Vec::new(), Vec::new(), Vec::new());
         let request = Arc::clone(&waiter.request.lock());
@@ -199,7 +203,7 @@ impl Node {
             let slots: Vec<u16> =
                 command::keys_of(command, args).map(|key| slot_in(waiter.database, key).number()).collect();
             let Some(_turn) = self.scripts.queue.enter_within(worker, &slots) else {
-                // LOCK: its keys' lock is not held while the queues' is taken.
+                // LOCK: release `placed` before `schedule_check` locks `queues`.
                 let key = waiter.placed.lock().first().cloned();
                 if let Some(key) = key {
                     self.blocking.schedule_check((waiter.database, key));
@@ -223,7 +227,7 @@ impl Node {
         });
         match ran.unwrap_or(Err(WireError::Syntax)) {
             Ok(()) => commit_waits.iter_mut().for_each(|wait| (wait.start, wait.end) = (0, out.len())),
-            // There is nothing for it after all, or not now: it keeps its place.
+            // The waiter keeps its place, because its request found no data after all or cannot run right now.
             Err(WireError::NotServing | WireError::NoLease) => return waiter.release(),
             Err(error) => {
                 out.clear();

@@ -1,11 +1,12 @@
-//! Clients that wait on one node: order, kinds, transactions, moves that wait for each other, and how waiting ends.
+//! Single-node tests of blocking commands: ordering, value types, transactions, chained moves and the ways that a wait
+//! ends.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster};
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A client that waits for what it said.
+/// Returns a new client that is blocked on the request `line`.
 fn waiting<'a>(cluster: &'a Cluster, line: &str) -> Caller<'a> {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.request(line), "", "{line}");
@@ -278,13 +279,13 @@ fn moves_that_wait_for_each_other_follow() {
     assert_eq!((one.received(), two.received()), ("$3|foo|".into(), "$3|foo|".into()));
     assert_eq!(pusher.request("LRANGE l3 0 -1"), "*1|$3|foo|");
     assert_eq!(pusher.request("EXISTS l1 l2"), ":0|");
-    // In a circle.
+    // Two moves that form a cycle.
     let mut one = waiting(&cluster, "BRPOPLPUSH c1 c2 0");
     let mut two = waiting(&cluster, "BRPOPLPUSH c2 c1 0");
     pusher.run("RPUSH c1 foo");
     assert_eq!((one.received(), two.received()), ("$3|foo|".into(), "$3|foo|".into()));
     assert_eq!(pusher.request("LRANGE c1 0 -1"), "*1|$3|foo|");
-    // To itself.
+    // A move from a list to itself.
     let mut one = waiting(&cluster, "BRPOPLPUSH s s 0");
     pusher.run("RPUSH s foo");
     assert_eq!(one.received(), "$3|foo|");
@@ -385,7 +386,7 @@ fn what_nobody_told_is_found_by_the_background() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
     let mut client = waiting(&cluster, "BLPOP k 0");
-    // As if the push had not looked: the registry forgets for a moment that anybody waits.
+    // Simulate a missed wakeup by hiding the waiter from the push.
     let places = node.blocking.places.swap(0, std::sync::atomic::Ordering::Relaxed);
     cluster.client(0, ListenerKind::Gateway).run("RPUSH k a");
     node.blocking.places.store(places, std::sync::atomic::Ordering::Relaxed);

@@ -1,12 +1,12 @@
-//! What differs from Redis 7.2, for the list of commands that operators and developers read: in general, by command, and what is
-//! not there at all.
+//! Differences from Redis 7.2, for the command reference: general differences, per-command differences and missing
+//! commands.
 //!
-//! A row is of a command, a subcommand, or a container with all its subcommands. That the gateway answers for the whole cluster
-//! is told from the table ([`super::manual::at_gateway`]), and not again here.
+//! An entry applies to a command, a subcommand, or a container and all its subcommands. Gateway behavior is derived
+//! from the command table ([`super::manual::at_gateway`]) and is not repeated here.
 
 use super::{Command, Gateway};
 
-/// What holds for many commands: a title and its text.
+/// Differences that affect many commands, as pairs of a heading and its text.
 pub const GENERAL: &[(&str, &str)] = &[
     (
         "Two doors",
@@ -57,7 +57,7 @@ const SHARD: &str = "At the cluster door a shard channel is at the owner of its 
 const PATTERNS: &str =
     "At the cluster door patterns of BY and GET need a hash tag that leads to the slot of the sorted key.";
 
-/// What differs, sorted by name.
+/// Per-command differences, sorted by command name.
 pub const DIFFERENCES: &[(&str, &str)] = &[
     (
         "acl",
@@ -288,7 +288,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
 ];
 
-/// Commands of Redis 7.2 that are not there, sorted by name, with why or what does that here.
+/// Redis 7.2 commands that dcache does not implement, sorted by name, each with the reason or an alternative.
 pub const ABSENT: &[(&str, &str)] = &[
     ("cluster|count-failure-reports", "The metadata says which nodes are down: dcache cluster status."),
     ("cluster|links", "Nodes and their links are in dcache stats and in the metrics."),
@@ -302,19 +302,20 @@ pub const ABSENT: &[(&str, &str)] = &[
     ("restore-asking", "Keys move between nodes by a protocol of their own: dcache rebalance."),
 ];
 
-/// What differs of a command: of its container with all that it has, then its own.
+/// Returns the differences that apply to a command: first its container's, then its own.
 pub fn of(command: &Command) -> impl Iterator<Item = &'static str> + use<> {
     let names = [command.container(), Some(command.name)];
     names.into_iter().flatten().filter_map(|name| text_of(DIFFERENCES, name))
 }
 
-/// Whether it differs from Redis, or may answer another way behind a gateway to several nodes.
+/// Returns `true` if the command differs from Redis, or may behave differently on a gateway when its keys are on
+/// several nodes.
 pub fn is_different(command: &Command) -> bool {
     let is_spread = matches!(command.gateway, Gateway::Split(_) | Gateway::SameSlot | Gateway::Everywhere(_));
     is_spread || of(command).next().is_some()
 }
 
-/// Why a command of Redis is not there.
+/// Returns the reason that a Redis command is not implemented, or `None` if it is not listed in [`ABSENT`].
 pub fn why_absent(name: &str) -> Option<&'static str> {
     text_of(ABSENT, name)
 }

@@ -1,56 +1,61 @@
-//! What the node asks of a command beside what `COMMAND INFO` tells of it. A mark stands in the command's row, so that nothing else has
-//! to know commands by their names.
+//! Command properties that the node needs internally and that `COMMAND INFO` does not report.
+//!
+//! They are stored in the command's row, so that other code does not have to recognize commands by name.
 
-/// A set of marks.
+/// A set of internal command flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct InternalFlags(u32);
 
 impl InternalFlags {
+    /// The empty set.
     pub const NONE: InternalFlags = InternalFlags(0);
-    /// EXEC: runs what its client queued, and ends the transaction whatever it is answered.
+    /// The command is `EXEC`: it runs the client's queued requests and ends the transaction, whatever the reply.
     pub const EXEC: InternalFlags = InternalFlags(1 << 0);
-    /// Runs at once although its client queues a transaction.
+    /// The command runs immediately inside `MULTI` instead of being queued.
     pub const NEVER_QUEUED: InternalFlags = InternalFlags(1 << 1);
-    /// About its client's transaction alone: nobody else can tell when it ran.
+    /// The command only affects its client's transaction state, so other clients cannot observe when it runs.
     pub const TRANSACTION: InternalFlags = InternalFlags(1 << 2);
-    /// Cannot be part of a transaction.
+    /// The command is not allowed inside a transaction.
     pub const NOT_QUEUED: InternalFlags = InternalFlags(1 << 3);
-    /// SELECT: sets the database of the requests behind it.
+    /// The command is `SELECT`: it sets the database for subsequent requests.
     pub const SELECT: InternalFlags = InternalFlags(1 << 4);
-    /// About all keys of its client's database.
+    /// The command applies to all keys in the client's database.
     pub const OF_DATABASE: InternalFlags = InternalFlags(1 << 5);
-    /// May read keys that follow from a pattern.
+    /// The command may read keys derived from a pattern, as `SORT` does with `BY` and `GET`.
     pub const BY_PATTERN: InternalFlags = InternalFlags(1 << 6);
-    /// Writes two keys, one of them as the other was.
+    /// The command renames a key, so it writes both the source and the destination.
     pub const RENAMES: InternalFlags = InternalFlags(1 << 7);
-    /// Runs a function, not a script.
+    /// The command calls a library function instead of a script.
     pub const FUNCTION: InternalFlags = InternalFlags(1 << 8);
-    /// Names a script by the digest of its text.
+    /// The command identifies a script by its SHA-1 digest.
     pub const BY_DIGEST: InternalFlags = InternalFlags(1 << 9);
-    /// Others than the client see something of it though it writes no key: Redis replicates it.
+    /// The command has side effects although it is not a write command, like `PUBLISH`. Redis replicates such commands.
+    /// Read-only scripts may not call them, and `CLIENT PAUSE WRITE` delays them.
     pub const PASSED_ON: InternalFlags = InternalFlags(1 << 10);
-    /// Publishes a message or tells of subscribers, which a script may do too.
+    /// The command publishes a message or inspects subscriptions. Scripts may call it, unlike other broadcast commands.
     pub const MESSAGES: InternalFlags = InternalFlags(1 << 11);
-    /// Not shown to clients that MONITOR.
+    /// The command is not shown to `MONITOR` clients.
     pub const HIDDEN: InternalFlags = InternalFlags(1 << 12);
-    /// Runs while clients are paused: it ends the pause.
+    /// The command ends a client pause, so it must run while clients are paused.
     pub const ENDS_PAUSE: InternalFlags = InternalFlags(1 << 13);
-    /// Changes something for others: a line in the audit log.
+    /// The command affects other clients and is recorded in the audit log.
     pub const AUDITED: InternalFlags = InternalFlags(1 << 14);
 
-    /// INVALIDATE: what it says holds on all nodes before anything later of its client runs.
+    /// The command is `INVALIDATE`: it must take effect on all nodes before the client's next request runs.
     pub const INVALIDATES: InternalFlags = InternalFlags(1 << 15);
-    /// The key that it writes has the tags which its first key had.
+    /// The key that the command writes receives the tags of the request's first key.
     pub const KEEPS_TAGS: InternalFlags = InternalFlags(1 << 16);
-    /// `SET … TAGSOF`: of the keys behind the first it needs only the tags.
+    /// The row is `SET … TAGSOF`, which needs only the tags of every key after the first.
     pub const TAGS_OF_PARTS: InternalFlags = InternalFlags(1 << 17);
-    /// About the tags of its key, which nodes of the release before do not know.
+    /// The command operates on a key's tags, which nodes on the previous release do not support.
     pub const OF_TAGS: InternalFlags = InternalFlags(1 << 18);
 
+    /// Returns the union of the two sets.
     pub const fn or(self, other: InternalFlags) -> InternalFlags {
         InternalFlags(self.0 | other.0)
     }
 
+    /// Returns `true` if every flag in `other` is set.
     pub const fn has(self, other: InternalFlags) -> bool {
         self.0 & other.0 == other.0
     }

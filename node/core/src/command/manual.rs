@@ -1,10 +1,11 @@
-//! A command as people read it: its group, how it is written, and what a gateway does with it. Left out: what differs from Redis
-//! ([`super::differences`]), and how it is laid out.
+//! Text for the command reference: command groups, syntax lines and descriptions of gateway behavior.
+//!
+//! Differences from Redis are in [`super::differences`]. The CLI does the page layout.
 
 use super::{Arg, COMMANDS, Command, Gateway, Gather};
 use dcache_protocol::sort::ColdSort;
 
-/// The groups of commands, as COMMAND DOCS names them, with their titles.
+/// The command groups, as pairs of the `COMMAND DOCS` group name and a heading.
 pub const GROUPS: &[(&str, &str)] = &[
     ("generic", "Keys of any type"),
     ("string", "Strings"),
@@ -24,7 +25,8 @@ pub const GROUPS: &[(&str, &str)] = &[
     ("cluster", "Cluster"),
 ];
 
-/// The commands of a group by name, subcommands for a container that does nothing by itself.
+/// Returns the commands in `group`, sorted by name. A container that cannot run on its own is represented only by its
+/// subcommands.
 pub fn in_group(group: &str) -> Vec<&'static Command> {
     let is_shown = |command: &&Command| command.docs.group == group && !(command.is_container && command.arity < -1);
     let mut commands: Vec<&Command> = COMMANDS.iter().filter(is_shown).collect();
@@ -32,16 +34,16 @@ pub fn in_group(group: &str) -> Vec<&'static Command> {
     commands
 }
 
-/// A command as a client writes it: `CLIENT LIST` for `client|list`.
+/// Returns a command's name as a client types it: `CLIENT LIST` for `client|list`.
 pub fn title(name: &str) -> String {
     name.replace('|', " ").to_ascii_uppercase()
 }
 
-/// How a command is written, as Redis's manual has it: `SET key value [NX | XX] …`
+/// Returns a command's syntax in the notation of the Redis manual: `SET key value [NX | XX] …`
 pub fn syntax(command: &Command) -> String {
     let mut words = vec![title(command.name)];
     match command.docs.args {
-        // A row that only refuses has none.
+        // Rows for refused commands document no arguments, so derive placeholders from the arity.
         [] => {
             let named = 1 + usize::from(command.container().is_some());
             let needed = usize::from(command.arity.unsigned_abs()).saturating_sub(named);
@@ -84,7 +86,7 @@ fn join(args: &[Arg], between: &str) -> String {
     args.iter().map(written).collect::<Vec<_>>().join(between)
 }
 
-/// What a gateway does with a command.
+/// Returns a description of how the gateway runs commands with the given strategy.
 pub fn at_gateway(gateway: Gateway) -> &'static str {
     match gateway {
         Gateway::Local => "The node asked answers for itself.",

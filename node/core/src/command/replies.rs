@@ -1,4 +1,4 @@
-//! What clients hear of commands on keys, which run through a session here as they do for them.
+//! Tests of the replies to keyspace commands, sent through a session like a real client's requests.
 
 mod collection;
 mod events;

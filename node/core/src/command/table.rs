@@ -1,9 +1,12 @@
-//! THE command table: every command and subcommand, with what COMMAND, COMMAND DOCS, ACL and the gateway need to know.
+//! The command table: every command and subcommand, with the metadata for `COMMAND`, ACLs and the gateway.
 //!
-//! A subcommand's row follows its container's. Arity, flags, key positions and hints are Redis 7.2's, since clients act on
-//! them; `lease` is dcache's own, `ifeq`, `delifeq` and `client|capa` are Valkey's, `client|maint_notifications` is Redis 8's. CLUSTER's write commands
-//! and MIGRATE only name the operator's verb.
-//! Names are found through a table made at compile time, the usual ones by one comparison of eight bytes.
+//! A subcommand's row follows its container's row. Arity, flags, key positions and tips match Redis 7.2, because
+//! clients rely on them. `LEASE` is specific to dcache; `IFEQ`, `DELIFEQ` and `CLIENT CAPA` come from Valkey; and
+//! `CLIENT MAINT_NOTIFICATIONS` comes from Redis 8. `MIGRATE` and the `CLUSTER` subcommands that change the cluster
+//! only return an error that names the equivalent `dcache` command.
+//!
+//! Names are looked up in a hash table that is built at compile time. A name of up to eight bytes is compared as a
+//! single `u64`.
 
 mod bitmaps;
 mod blocking;
@@ -31,7 +34,7 @@ mod watch;
 use super::{Command, Find, Gateway, InternalFlags, KeySpec, string, uses};
 use dcache_protocol::resp::parse::Args;
 
-/// Rows by subject, in the order of their files' names here.
+/// The rows of each submodule, in the order in which they appear in [`COMMANDS`].
 const GROUPS: &[&[Command]] = &[
     connection::ROWS,
     cluster::ROWS,
@@ -56,11 +59,14 @@ const GROUPS: &[&[Command]] = &[
     tags::ROWS,
 ];
 
-/// All commands, each with its own position as its id.
+/// All commands and subcommands. Each row's `id` is its index in this array.
 pub static COMMANDS: [Command; count()] = numbered();
 
-/// `SET … TAGSOF n key…` reads further keys, so it has a row of its own for rights and routing. It is counted as SET, and clients are told
-/// of SET's row alone: a command with movable keys would cost cluster clients a question for each request.
+/// The row for `SET … TAGSOF n key…`, which reads additional keys and so needs its own key specs for ACL checks and
+/// routing.
+///
+/// It is counted as `SET` in the stats, and `COMMAND` reports only the plain `SET` row. If `SET` were reported as
+/// having movable keys, cluster clients would need an extra round trip per request to find them.
 static SET_TAGSOF: Command = {
     const SET: Command = {
         let (rows, mut at) = (numbered(), 0);
@@ -79,20 +85,20 @@ static SET_TAGSOF: Command = {
     }
 };
 
-/// Whether requests of a command with `count` words can have another row than the command's own.
+/// Returns `true` if a request for `command` with `count` arguments might need an alternative row.
 #[inline]
 pub(super) fn has_forms(command: &Command, count: usize) -> bool {
-    // SET key value TAGSOF 1 part
+    // The shortest such request is `SET key value TAGSOF 1 part`.
     count >= 6 && command.id == SET_TAGSOF.id
 }
 
-/// The row for this request of a command.
+/// Returns the row that applies to this request: `SET_TAGSOF` for a `SET` with `TAGSOF`, and otherwise `command`.
 #[inline]
 pub(super) fn form_of(command: &'static Command, args: Args<'_>) -> &'static Command {
     if has_forms(command, args.len()) && !string::parts_of_set(args).is_empty() { &SET_TAGSOF } else { command }
 }
 
-/// Whether only nodes that know tags can answer this request.
+/// Returns `true` if the request can only run on a node that supports tags.
 pub(crate) fn needs_tags(command: &'static Command, args: Args<'_>) -> bool {
     let has_flag =
         command.internal_flags.has(InternalFlags::OF_TAGS) || command.internal_flags.has(InternalFlags::TAGS_OF_PARTS);
@@ -101,14 +107,14 @@ pub(crate) fn needs_tags(command: &'static Command, args: Args<'_>) -> bool {
 
 const BUCKETS: usize = 512;
 
-/// Longest name that is found by its bytes as one number.
+/// Maximum length of a name that fits into a `u64` and can be matched with one comparison.
 pub(super) const SHORT: usize = 8;
 
-/// Open addressing by [`bucket_of`] the lowercase name: the name [`packed`], and the position + 1, or 0 for an empty bucket.
-/// Not for subcommands.
+/// An open-addressing hash table of the top-level commands, indexed by [`bucket_of`]. Each bucket holds the [`packed`]
+/// name and the row's index plus one, or 0 if the bucket is empty.
 static INDEX: [(u64, u16); BUCKETS] = index();
 
-/// The command of this name, in any case.
+/// Looks up a top-level command by its case-insensitive name.
 pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
     let packed = packed_now(name);
     let mut bucket = bucket_of(packed, name.len());
@@ -123,7 +129,8 @@ pub(super) fn find(name: &[u8]) -> Option<&'static Command> {
     }
 }
 
-/// The first [`SHORT`] bytes in lowercase, as one number: different for different names of one length that is not greater.
+/// Packs the first [`SHORT`] bytes of `name`, lowercased, into a `u64`. Among names of the same length, up to [`SHORT`]
+/// bytes, the result is unique.
 const fn packed(name: &[u8]) -> u64 {
     let mut packed = 0;
     let mut at = 0;
@@ -134,7 +141,7 @@ const fn packed(name: &[u8]) -> u64 {
     packed
 }
 
-/// The same as [`packed`] in a few steps.
+/// Computes the same value as [`packed`] without a loop, for use at run time.
 #[inline]
 pub(super) fn packed_now(name: &[u8]) -> u64 {
     let word = match *name {
@@ -151,8 +158,10 @@ pub(super) fn packed_now(name: &[u8]) -> u64 {
     lowercase(word)
 }
 
-/// Eight characters in lowercase. The highest bit of each byte tells whether it is an uppercase letter: adding carries into
-/// it from `A` on, and beyond `Z`.
+/// Lowercases eight ASCII bytes at once.
+///
+/// One addition carries into a byte's high bit if the byte is at least `A`, and another if it is above `Z`. The byte is
+/// an uppercase letter if exactly one of them carries.
 const fn lowercase(word: u64) -> u64 {
     const ONES: u64 = u64::MAX / 0xff;
     let low = word & (ONES * 0x7f);
@@ -162,7 +171,8 @@ const fn lowercase(word: u64) -> u64 {
     word | is_upper >> 2
 }
 
-/// The upper bits of a product spread best (Fibonacci hashing).
+/// Returns the first bucket to probe for a name. Uses Fibonacci hashing, which takes the product's high bits because
+/// they are the best distributed.
 const fn bucket_of(packed: u64, length: usize) -> usize {
     ((packed ^ length as u64).wrapping_mul(0x9E37_79B9_7F4A_7C15) >> (u64::BITS - BUCKETS.ilog2())) as usize
 }
@@ -216,7 +226,7 @@ const fn count() -> usize {
     count
 }
 
-/// All rows, with what follows from a row's place filled in.
+/// Concatenates all rows and fills in the derived fields: `id`, `uses` and `is_container`.
 const fn numbered() -> [Command; count()] {
     let mut rows = [GROUPS[0][0]; count()];
     let (mut at, mut group, mut row) = (0, 0, 0);
@@ -283,13 +293,13 @@ mod tests {
                 command.gateway,
                 Gateway::Single | Gateway::Split(_) | Gateway::SameSlot | Gateway::InTurn | Gateway::Script
             );
-            // A shard channel is found as a key is, and is none.
+            // A shard channel has a key spec but is not a key.
             let has_keys = !command.keys.is_empty() && command.gateway != Gateway::Broadcast;
             assert_eq!(by_key, has_keys, "{name}: the gateway routes by keys that there are");
             assert!(!command.flags.has(Flags::DENYOOM) || command.is_write(), "{name}");
             let is_placed = |spec: &&KeySpec| !matches!(spec.find, Find::Word(_) | Find::Streams);
             for spec in command.keys.iter().filter(is_placed) {
-                // Keys to the end of the request may be none, behind the first one.
+                // A range that extends to the end of the request may be empty, unless it starts at the first argument.
                 let needed = i16::from(spec.first) + i16::from(spec.last >= 0 || spec.first == 1);
                 assert!(command.arity.abs() >= needed && spec.step >= 1, "{name}: arity leaves a key out");
             }

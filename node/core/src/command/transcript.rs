@@ -1,11 +1,14 @@
-//! Transcripts: what tests say a client hears. A line is `request => reply`; in the reply a line end is a blank and a zero
-//! byte is `\0`. `~ 1500` lets so many milliseconds pass; `#` begins a remark. Those in files are replies of a Redis server.
+//! Test transcripts: lists of requests and their expected replies.
+//!
+//! Each line has the form `request => reply`. In the reply, a space stands for CRLF and `\0` for a zero byte. The line
+//! `~ 1500` advances the clock by 1500 ms, and `#` starts a comment line. The transcripts in `.txt` files were recorded
+//! from a Redis server.
 
 use crate::tests::fixture::{self, Caller};
 use std::fmt::Write;
 use std::time::Duration;
 
-/// Has the client send every request, and compares all replies at once.
+/// Sends every request in `transcript` through `client`, then reports all mismatched replies together.
 pub fn play(client: &mut Caller<'_>, transcript: &str) {
     let (mut expected, mut received) = (String::new(), String::new());
     for line in transcript.lines().map(str::trim).filter(|line| !line.is_empty() && !line.starts_with('#')) {

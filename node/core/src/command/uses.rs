@@ -1,17 +1,18 @@
-//! What a command does to keys, as rights ask it: found once from the words of its key specs, since every request of a user with limits
-//! is checked.
+//! The access that a command needs to its keys, for ACL checks.
+//!
+//! It is computed from the key spec flags at compile time, because every request from a restricted user is checked.
 
 use super::{Command, KeySpec};
 use dcache_protocol::resp::parse::Args;
 
-/// What is done to the keys of one spec.
+/// The access that a command needs to the keys of one key spec.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Uses(u8);
 
-/// Key specs that a command has at most.
+/// Maximum number of key specs per command.
 const SPECS_MAX: usize = 4;
 
-/// The uses of each spec of a command.
+/// The access needed for each of a command's key specs.
 pub type KeyUses = [Uses; SPECS_MAX];
 
 pub(super) const NO_USES: KeyUses = [Uses(0); SPECS_MAX];
@@ -19,9 +20,9 @@ pub(super) const NO_USES: KeyUses = [Uses(0); SPECS_MAX];
 impl Uses {
     const READS: Uses = Uses(1 << 0);
     const WRITES: Uses = Uses(1 << 1);
-    /// Found where a key is, and none: a shard channel.
+    /// The argument has a key spec but is not a key. This applies to shard channels.
     const NO_KEY: Uses = Uses(1 << 2);
-    /// Depends on the request.
+    /// The access depends on the request's options.
     const VARIES: Uses = Uses(1 << 3);
 
     const fn has(self, other: Uses) -> bool {
@@ -70,19 +71,20 @@ pub(super) const fn of_specs(specs: &[KeySpec]) -> KeyUses {
 }
 
 impl Command {
-    /// Its key specs, each with what this request does to its keys.
+    /// Returns the command's key specs, each with the access that this request needs to its keys.
     #[inline]
     pub(crate) fn key_uses(&'static self, args: Args<'_>) -> impl Iterator<Item = (&'static KeySpec, Uses)> {
         self.keys.iter().zip(self.uses).map(move |(spec, uses)| match uses.has(Uses::VARIES) {
             false => (spec, uses),
-            // As most: no option has it read its key.
+            // Fast path: a `SET` without options never reads its key.
             true if args.len() == 3 && self.name == "set" => (spec, Uses::WRITES),
             true => (spec, Uses::of_flags(actual_flags(self, spec, args))),
         })
     }
 }
 
-/// What a request does to keys of a spec. SET reads its key only with GET or IFEQ, and BITFIELD writes only with SET or INCRBY.
+/// Returns the flags of `spec` that apply to this particular request. `SET` reads its key only with `GET` or `IFEQ`,
+/// and `BITFIELD` writes only with `SET` or `INCRBY`.
 pub(crate) fn actual_flags(command: &Command, spec: &KeySpec, request: Args<'_>) -> &'static [&'static str] {
     if !spec.flags.contains(&"variable_flags") {
         return spec.flags;

@@ -1,7 +1,8 @@
-//! `ACL`: users and their rules, which the whole cluster has. `ACL CAT` is in [`super::docs`], since it tells of the table.
+//! Handlers for `ACL`, which manages the cluster-wide users and their rules.
 //!
-//! What only looks is answered here. `SETUSER` and `DELUSER` go through a script thread and the metadata log (`script/change.rs`), and are
-//! answered when all nodes act on them. The log of refusals is the node's own.
+//! Read-only subcommands run here. `SETUSER` and `DELUSER` are proposed to the metadata log by a script thread
+//! (`script/change.rs`), and reply once all nodes have applied them. `ACL LOG` is local to each node. `ACL CAT` is in
+//! [`super::docs`], because it describes the command table.
 
 use super::Context;
 use crate::access::acl_log::{AclLogEntry, DenialContext, DenialReason};
@@ -50,12 +51,12 @@ pub fn acl_list(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// The user that the argument at an index names.
+/// Looks up a user by name.
 fn named<'v>(view: &'v View, name: &[u8]) -> Option<&'v Arc<Permissions>> {
     std::str::from_utf8(name).ok().and_then(|name| view.users.find(name))
 }
 
-/// `ACL GETUSER name`
+/// Handles `ACL GETUSER name`.
 pub fn acl_getuser(context: &mut Context<'_>) -> Result<(), WireError> {
     let Some(user) = named(context.view, context.arg(2)) else {
         context.reply.null();
@@ -82,7 +83,7 @@ pub fn acl_getuser(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Redis has no such field, so it is there only where it says something.
+/// Writes the `namespaces` field. Redis has no such field, so it is omitted when empty.
 fn write_namespaces(reply: &mut Reply<'_>, selector: &Selector) {
     if !selector.namespaces.is_empty() {
         reply.bulk("namespaces");
@@ -102,7 +103,7 @@ fn write_selector(reply: &mut Reply<'_>, selector: &Selector) {
     }
 }
 
-/// What `ACL SETUSER` has the cluster agree on. The error goes behind `ERR `.
+/// Builds the metadata change for an `ACL SETUSER` request. An error message does not include the `ERR ` prefix.
 pub(crate) fn change_of_user(view: &View, args: Args<'_>) -> Result<Change, String> {
     let name = std::str::from_utf8(args.get(2).unwrap_or_default()).map_err(|_| "a user's name has to be UTF-8")?;
     check_user_name(name)?;
@@ -115,7 +116,8 @@ pub(crate) fn change_of_user(view: &View, args: Args<'_>) -> Result<Change, Stri
     let argv = args.iter().skip(3).map(text).collect::<Result<Vec<String>, String>>()?;
     let typed = joined_rules(&argv)?;
     let is_whole = |rule: &str| !rule.starts_with(['>', '<']);
-    // Passwords may be any bytes, and are never part of a selector.
+    // Passwords may contain arbitrary bytes, so they are taken from the raw arguments. They never occur inside a
+    // selector.
     let mut secrets = args.iter().skip(3).filter(|arg| matches!(arg.first(), Some(b'>' | b'<')));
     let mut rules = Vec::with_capacity(typed.len());
     let mut user = users::find(&view.metadata.users, name).map_or_else(User::default, |user| user.rules.clone());
@@ -131,7 +133,7 @@ pub(crate) fn change_of_user(view: &View, args: Args<'_>) -> Result<Change, Stri
     Ok(Change::SetUsers { rules: UserRules::from([(name.to_owned(), rules)]), roles: UserRoles::new() })
 }
 
-/// The same of `ACL DELUSER`, and how many there are.
+/// Builds the metadata change for an `ACL DELUSER` request. Also returns how many of the named users exist.
 pub(crate) fn change_to_delete(view: &View, args: Args<'_>) -> Result<(usize, Change), String> {
     let names: Vec<String> = args.iter().skip(2).map(|name| String::from_utf8_lossy(name).into_owned()).collect();
     if names.iter().any(|name| name == DEFAULT_USER) {
@@ -141,7 +143,8 @@ pub(crate) fn change_to_delete(view: &View, args: Args<'_>) -> Result<(usize, Ch
     Ok((count, Change::DeleteUsers { names }))
 }
 
-/// What `CONFIG SET requirepass` has the cluster agree on: the one password of `default`, or none.
+/// Builds the metadata change for `CONFIG SET requirepass`, which replaces the passwords of the `default` user. An
+/// empty password means `nopass`.
 pub(crate) fn change_of_password(password: &[u8]) -> Change {
     let rules = match password {
         b"" => vec!["nopass".into()],
@@ -150,18 +153,19 @@ pub(crate) fn change_of_password(password: &[u8]) -> Change {
     Change::SetUsers { rules: UserRules::from([(DEFAULT_USER.to_owned(), rules)]), roles: UserRoles::new() }
 }
 
-/// The session has these agreed on; nobody runs them in place.
+/// Rejects `ACL SETUSER` and `ACL DELUSER` when they are run inline. The session normally proposes them to the metadata
+/// log without calling this handler.
 pub fn acl_change(_: &mut Context<'_>) -> Result<(), WireError> {
     Err(other("ERR users cannot be changed within a transaction that runs as a whole"))
 }
 
-/// What they are for is done: users are kept by all nodes as soon as they are set.
+/// Handles `ACL LOAD` and `ACL SAVE`, which have no effect because all nodes store users as soon as they are set.
 pub fn acl_kept(context: &mut Context<'_>) -> Result<(), WireError> {
     context.reply.ok();
     Ok(())
 }
 
-/// `ACL DRYRUN user command [argument ...]`
+/// Handles `ACL DRYRUN user command [argument ...]`.
 pub fn acl_dryrun(context: &mut Context<'_>) -> Result<(), WireError> {
     let shown = |arg: &[u8]| dcache_keyspace::text(arg, 128);
     let name = context.arg(2);
@@ -178,14 +182,14 @@ pub fn acl_dryrun(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Why a request that is only looked at would not run.
+/// The reason that a request failed a dry run.
 pub(crate) enum DryRun {
     NoCommand,
     Wrong(WireError),
     Denied(String),
 }
 
-/// Whether a user may run a request.
+/// Checks whether `user` may run `request`, without running it.
 pub(crate) fn dry_run(user: &Permissions, request: Args<'_>, scope: Scope<'_>) -> Result<(), DryRun> {
     let command = resolve(request).map_err(|error| match error {
         WireError::WrongArity { .. } => DryRun::Wrong(error),
@@ -202,7 +206,8 @@ pub(crate) fn dry_run(user: &Permissions, request: Args<'_>, scope: Scope<'_>) -
 }
 
 impl Node {
-    /// Why a user may not run a request, if so. The error: it is none.
+    /// Returns the reason that `user` may not run `request`, or `None` if it is allowed. Returns an error if the user
+    /// is unknown or the request is invalid.
     pub fn why_denied(&self, user: &str, request: &[&[u8]]) -> Result<Option<String>, String> {
         let view = self.view();
         let user = view.users.find(user).ok_or("there is no such user")?;
@@ -220,7 +225,7 @@ impl Node {
         }
     }
 
-    /// What users were refused on this node, the newest first.
+    /// Returns this node's ACL log entries, newest first.
     pub fn user_refusals(&self) -> Vec<UserRefusal> {
         let node = self.view().my_node().map(|node| node.name.clone()).unwrap_or_default();
         let describe = |entry: AclLogEntry| UserRefusal {
@@ -237,12 +242,12 @@ impl Node {
     }
 }
 
-/// Bits of a password that `ACL GENPASS` makes: without a number, and at most.
+/// Default size of a password generated by `ACL GENPASS`, in bits.
 const PASSWORD_BITS: usize = 256;
 const PASSWORD_BITS_MAX: usize = 4096;
 
-/// `ACL GENPASS [bits]`: a password for any use, in hexadecimal digits. It does not come from the node's own
-/// randomness, which follows from a seed.
+/// Handles `ACL GENPASS [bits]`, which returns a random password in hexadecimal. It uses the secure random source,
+/// because the node's general-purpose generator is seeded and predictable.
 pub fn acl_genpass(context: &mut Context<'_>) -> Result<(), WireError> {
     let bits = match context.args.get(2) {
         None => Some(PASSWORD_BITS),
@@ -263,10 +268,10 @@ pub fn acl_genpass(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Entries that `ACL LOG` tells without a number.
+/// Number of entries that `ACL LOG` returns by default.
 const ENTRIES: usize = 10;
 
-/// `ACL LOG [count|RESET]`
+/// Handles `ACL LOG [count|RESET]`.
 pub fn acl_log(context: &mut Context<'_>) -> Result<(), WireError> {
     let log = &context.node.acl_log;
     let most = match context.args.get(2) {
@@ -311,7 +316,7 @@ fn write_log_entry(reply: &mut Reply<'_>, entry: &AclLogEntry, now_ms: u64) {
     }
 }
 
-/// Has the client be a user if the password is right. `AUTH` and `HELLO` say so.
+/// Authenticates the client as `name`. Called by `AUTH` and `HELLO`.
 pub(super) fn log_in(context: &mut Context<'_>, name: &[u8], password: &[u8]) -> Result<(), WireError> {
     match named(context.view, name).filter(|user| user.account.accepts(password, context.node.unix_ms())).cloned() {
         Some(user) => {

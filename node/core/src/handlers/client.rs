@@ -1,7 +1,8 @@
-//! Commands about clients: who is there, ending them, pausing them, looking on at them, and what they track.
+//! Handlers for `MONITOR` and the `CLIENT` subcommands that list, kill, pause and unblock clients or configure
+//! tracking.
 //!
-//! Clients are this node's own: another node's are listed and ended there. Tracking is of the whole cluster's keys, whichever node a
-//! client is connected to.
+//! These commands only see this node's clients. Tracking, however, covers keys on all nodes, whichever node the client
+//! is connected to.
 
 use super::Context;
 use super::pubsub::broadcast;
@@ -24,7 +25,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// How long clients may be paused.
+/// Maximum duration of a `CLIENT PAUSE`.
 const PAUSE_MAX: Duration = Duration::from_secs(24 * 3600);
 
 fn other(text: impl Into<String>) -> WireError {
@@ -39,12 +40,12 @@ fn shown(arg: &[u8]) -> String {
     String::from_utf8_lossy(&arg[..arg.len().min(128)]).into_owned()
 }
 
-/// Which clients are meant: all that fit everything that is said.
+/// The filters of `CLIENT LIST` or `CLIENT KILL`. A client must match all of them.
 #[derive(Default)]
 struct Filter<'a> {
     ids: Option<BTreeSet<u64>>,
     is_pubsub: Option<bool>,
-    /// A type of Redis that no client here is of.
+    /// Whether the filter names a Redis client type that dcache does not have, such as `master`.
     matches_none: bool,
     remote: Option<&'a [u8]>,
     local: Option<&'a [u8]>,
@@ -109,7 +110,7 @@ impl<'a> Filter<'a> {
     }
 }
 
-/// An id, in the words of `CLIENT LIST`, whose filters begin at `LIST_FIRST`, or of `CLIENT KILL`.
+/// Parses a client ID. `first` is the index of the first filter and selects the wording of the error.
 fn id_of(value: &[u8], first: usize) -> Result<u64, WireError> {
     let id = parse_integer(value).and_then(|id| u64::try_from(id).ok()).filter(|id| *id > 0);
     id.ok_or_else(|| match first {
@@ -118,10 +119,10 @@ fn id_of(value: &[u8], first: usize) -> Result<u64, WireError> {
     })
 }
 
-/// Where filters begin; that of `CLIENT KILL` is written apart, so that the two are told from each other.
+/// Index of the first filter argument in `CLIENT LIST` and `CLIENT KILL`.
 const LIST_FIRST: usize = 2;
 
-/// `CLIENT LIST` with any of ID, TYPE, USER, ADDR, LADDR, MAXAGE, SKIPME, all of which must fit.
+/// Handles `CLIENT LIST`, with the optional filters `ID`, `TYPE`, `USER`, `ADDR`, `LADDR`, `MAXAGE` and `SKIPME`.
 pub fn client_list(context: &mut Context<'_>) -> Result<(), WireError> {
     let filter = Filter::parse(context, LIST_FIRST)?;
     let (now, me) = (context.node.now(), context.client.id);
@@ -143,7 +144,8 @@ fn line_of(context: &Context<'_>, client: &Client) -> String {
     client.line(context.node.now(), name_of)
 }
 
-/// `CLIENT KILL addr`, or with the filters of `CLIENT LIST`; this client only when it says `SKIPME no`.
+/// Handles `CLIENT KILL`, with either an address or the filters of `CLIENT LIST`. The filter form skips the calling
+/// client unless `SKIPME no` is given.
 pub fn client_kill(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.args.len() == 3 {
         let address = context.arg(2);
@@ -166,7 +168,7 @@ pub fn client_kill(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Ends a client; this one only after it was told.
+/// Closes a client's connection. The calling client is closed only after it has received its reply.
 fn kill(context: &mut Context<'_>, client: &Arc<Client>) {
     if client.id == context.client.id {
         context.client.closing = true;
@@ -175,7 +177,7 @@ fn kill(context: &mut Context<'_>, client: &Arc<Client>) {
     }
 }
 
-/// `CLIENT PAUSE timeout [WRITE|ALL]`: requests of this node's clients wait, those of other nodes do not.
+/// Handles `CLIENT PAUSE timeout [WRITE|ALL]`. Only this node's clients are paused.
 pub fn client_pause(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.args.len() > 4 {
         return Err(unknown_subcommand_or_arity("CLIENT", context.arg(1)));
@@ -192,7 +194,7 @@ pub fn client_pause(context: &mut Context<'_>) -> Result<(), WireError> {
     let node = context.node;
     let until = node.now() + Duration::from_millis(timeout).min(PAUSE_MAX);
     let mut pause = node.pause.lock();
-    // The longer and the wider of two pauses hold.
+    // If a pause is already active, keep the later deadline and the stricter mode.
     let before = pause.filter(|pause| pause.until > node.now());
     *pause = Some(Pause {
         until: before.map_or(until, |before| before.until.max(until)),
@@ -210,7 +212,8 @@ pub fn client_unpause(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `CLIENT UNBLOCK id [TIMEOUT|ERROR]`: a client of this node that waits is answered as if its time were over, or an error.
+/// Handles `CLIENT UNBLOCK id [TIMEOUT|ERROR]`, which wakes a blocked client of this node with a timeout reply or an
+/// error.
 pub fn client_unblock(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.args.get(3).is_some_and(|reason| !is(reason, "timeout") && !is(reason, "error")) {
         return Err(other("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
@@ -225,7 +228,7 @@ pub fn client_unblock(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Shows the client what others run on this node.
+/// Handles `MONITOR`, which streams the commands that run on this node to the client.
 pub fn monitor(context: &mut Context<'_>) -> Result<(), WireError> {
     if let Some(client) = &context.client.client {
         client.is_monitor.store(true, Relaxed);
@@ -236,7 +239,7 @@ pub fn monitor(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`
+/// Handles `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
 pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     let Some(client) = context.client.client.clone() else { return Err(WireError::Syntax) };
     let mut requested = parse_tracking(context)?;
@@ -288,7 +291,7 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     context.client.set_tracking(Some(requested));
     context.client.is_special = true;
     context.reply.ok();
-    // Before the client is told that it tracks, so that no change is missed.
+    // The other nodes must know about the tracking before the client gets its reply, or a change could be missed.
     if let Some(addition) = context.node.review_tracking() {
         let requests = context.node.announce(context.view, &[addition]);
         broadcast(context, Broadcast { requests, policy: ReplyPolicy::Needed });
@@ -343,7 +346,7 @@ fn check_prefixes(requested: &[Box<[u8]>], known: &[Box<[u8]>]) -> Result<(), Wi
     Ok(())
 }
 
-/// `CLIENT CACHING YES|NO`: about the next request.
+/// Handles `CLIENT CACHING YES|NO`, which applies to the next request.
 pub fn client_caching(context: &mut Context<'_>) -> Result<(), WireError> {
     let mode = context.client.tracking.as_deref_mut().filter(|mode| mode.opts_in || mode.opts_out);
     let Some(mode) = mode else {
@@ -362,14 +365,15 @@ pub fn client_caching(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `CLIENT TRACEPARENT 00-…`: the next request that is no CLIENT is a part of this span, or the transaction that begins with it.
+/// Handles `CLIENT TRACEPARENT 00-…`, which sets the parent span of the next request other than `CLIENT`. If that
+/// request begins a transaction, the parent applies to the transaction.
 pub fn client_traceparent(context: &mut Context<'_>) -> Result<(), WireError> {
     let parent = TraceParent::parse(context.arg(2)).map_err(|why| {
         other(format!(
             "ERR invalid traceparent: {why}; expected 00-<trace id>-<span id>-<flags>, as in W3C Trace Context"
         ))
     })?;
-    // Without anybody to tell, or when the trace is not recorded, there is nothing to do.
+    // Ignore the parent if the trace is not sampled or span reporting is off.
     let is_reported = parent.is_sampled && context.node.spans.is_on();
     context.client.parent = is_reported.then(|| Box::new(parent));
     context.client.is_special |= is_reported;
@@ -402,7 +406,7 @@ pub fn client_trackinginfo(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let mut prefixes = mode.map(|mode| mode.prefixes.clone()).unwrap_or_default();
     if prefixes.is_empty() && mode.is_some_and(|mode| mode.broadcasts) {
-        // Every key begins with it.
+        // Report the empty prefix, which matches every key.
         prefixes.push(Box::default());
     }
     let reply = &mut context.reply;
@@ -461,7 +465,8 @@ pub fn client_help(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// How this node shows itself at a door: clients of the cluster door see a cluster.
+/// Returns `true` if the client's listener presents the node as part of a cluster, which all but the gateway listener
+/// do.
 pub(super) fn is_cluster(context: &Context<'_>) -> bool {
     context.listener_kind != ListenerKind::Gateway
 }

@@ -1,13 +1,16 @@
-//! What a cluster-aware client asks: the topology as Redis Cluster tells it, and slots' keys.
+//! Handlers for cluster-aware clients: the topology in Redis Cluster's format, and the keys in a slot.
 //!
-//! The only file where Redis's words for dcache's things ("shard", "master", "replica") appear, because clients demand them.
-//! Every node is shown as a master with the slots it is primary of; backups are never shown, since one address that is
-//! master here and replica there breaks half of the clients. A node that is down keeps its slots in these answers: clients
-//! such as Jedis refuse a table with holes.
+//! The replies use Redis's terms ("shard", "master", "replica") because clients require them. Every node is shown as a
+//! master with the slots that it is primary for. Replicas are never shown, because many clients break if one address is
+//! a master for some slots and a replica for others. A node that is down keeps its slots in these replies, because
+//! clients such as Jedis reject a slot table with gaps.
 //!
-//! `SLOTS`, `SHARDS` and `NODES` are encoded once a view ([`crate::view::topology`]), from the metadata alone, so that all nodes answer
-//! the same bytes in one epoch (clients vote on them); only the `myself` flag of `NODES` differs. What changes the cluster
-//! is an operator's business and names its `dcache` verb. The gateway door presents one standalone node and has none of this.
+//! The replies to `SLOTS`, `SHARDS` and `NODES` are encoded once per view ([`crate::view::topology`]), using only the
+//! metadata. All nodes therefore return the same bytes within an epoch, apart from the `myself` flag in `NODES`. This
+//! matters because some clients compare the replies of several nodes.
+//!
+//! Subcommands that would change the cluster return an error that names the equivalent `dcache` command. The gateway
+//! port presents a standalone server and rejects all of these commands.
 
 use super::Context;
 use crate::clients::listener_kind::ListenerKind;
@@ -19,10 +22,10 @@ use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{Epoch, NodeId, SLOTS, Slot, SlotRange, slot_of};
 use std::fmt::Write;
 
-/// Most keys one `CLUSTER GETKEYSINSLOT` answers with, whatever it asks for.
+/// Maximum number of keys that `CLUSTER GETKEYSINSLOT` returns, regardless of the requested count.
 const KEYS_MAX: usize = 1 << 20;
 
-/// `CLUSTER SLOTS`: one entry a range, in slot order.
+/// Encodes the reply to `CLUSTER SLOTS`: one entry per slot range, in slot order.
 fn encode_slots(nodes: &[ViewNode], reply: &mut Reply<'_>) {
     let mut ranges: Vec<(SlotRange, &ViewNode)> =
         nodes.iter().flat_map(|node| node.slots.iter().map(move |range| (*range, node))).collect();
@@ -40,7 +43,7 @@ fn encode_slots(nodes: &[ViewNode], reply: &mut Reply<'_>) {
     }
 }
 
-/// `CLUSTER SHARDS`: one entry a node that has slots, by node id.
+/// Encodes the reply to `CLUSTER SHARDS`: one entry per node that has slots, in node ID order.
 fn encode_shards(nodes: &[ViewNode], reply: &mut Reply<'_>) {
     let with_slots = || nodes.iter().filter(|node| !node.slots.is_empty());
     reply.array(with_slots().count());
@@ -81,7 +84,7 @@ fn encode_shard_node(node: &ViewNode, reply: &mut Reply<'_>) {
     text(reply, "health", if node.is_up { "online" } else { "fail" });
 }
 
-/// One line of `CLUSTER NODES`. Ping times are nobody's here: heartbeats are not between every two nodes.
+/// Formats one line of `CLUSTER NODES`. Ping times are always 0, because not every pair of nodes exchanges heartbeats.
 fn node_line(node: &ViewNode, epoch: Epoch, me: NodeId) -> String {
     let hostname = if is_hostname(&node.host) { format!(",{}", node.host) } else { String::new() };
     let myself = if node.id == me { "myself," } else { "" };
@@ -104,7 +107,7 @@ fn is_hostname(host: &str) -> bool {
     host.parse::<std::net::IpAddr>().is_err()
 }
 
-/// Refuses on the gateway door, which presents one standalone node.
+/// Returns an error on the gateway and memcached listeners, which present a standalone server.
 fn require_cluster(context: &Context<'_>) -> Result<(), WireError> {
     match context.listener_kind {
         ListenerKind::Gateway | ListenerKind::Memcached => {
@@ -114,7 +117,8 @@ fn require_cluster(context: &Context<'_>) -> Result<(), WireError> {
     }
 }
 
-/// Refuses also before the first state of the metadata is known: a client would take no slots for the cluster's.
+/// Performs the [`require_cluster`] check, and also returns an error until the node has received the cluster metadata.
+/// Otherwise a client would conclude that the cluster has no slots.
 fn require_topology(context: &Context<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     match context.view.nodes() {
@@ -145,7 +149,8 @@ pub fn cluster_nodes(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// As Redis with `cluster-require-full-coverage no`: the state is ok while this node serves requests.
+/// Handles `CLUSTER INFO`. The state is `ok` as long as any slot is served, as in Redis with
+/// `cluster-require-full-coverage no`.
 pub fn cluster_info(context: &mut Context<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     let view = context.view;
@@ -181,7 +186,7 @@ pub fn cluster_myid(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Every node is a shard of its own, so its id names the shard too.
+/// Handles `CLUSTER MYSHARDID`. Every node is its own shard, so the shard ID is the node ID.
 pub fn cluster_myshardid(context: &mut Context<'_>) -> Result<(), WireError> {
     cluster_myid(context)
 }
@@ -220,7 +225,7 @@ pub fn cluster_getkeysinslot(context: &mut Context<'_>) -> Result<(), WireError>
     Ok(())
 }
 
-/// Keys of a slot that the client may be told of.
+/// Returns up to `most` of the keys in `slot` that the client's user is allowed to see.
 fn keys_shown(context: &mut Context<'_>, slot: Slot, most: usize) -> Vec<Vec<u8>> {
     let keys = context.keys();
     let shown = keys.shown();
@@ -237,7 +242,8 @@ fn slot_arg(arg: &[u8], error: &str) -> Result<Slot, WireError> {
     slot.ok_or_else(|| WireError::Other(format!("ERR {error}")))
 }
 
-/// No node shows replicas, so there are none to list; only an unknown id is an error.
+/// Handles `CLUSTER REPLICAS`. The list is always empty, because replicas are not shown to clients. An unknown node ID
+/// is an error.
 pub fn cluster_replicas(context: &mut Context<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     let id = String::from_utf8_lossy(context.arg(2)).into_owned();
@@ -248,7 +254,8 @@ pub fn cluster_replicas(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `CLUSTER MEET`, `ADDSLOTS`, `SETSLOT`, `MIGRATE` and the others that change the cluster: operators do that with `dcache`.
+/// Rejects `CLUSTER MEET`, `ADDSLOTS`, `SETSLOT` and the other commands that change the cluster. The error names the
+/// `dcache` command to use.
 pub fn cluster_operator(context: &mut Context<'_>) -> Result<(), WireError> {
     let name = String::from_utf8_lossy(context.arg(0)).to_ascii_uppercase();
     if name != "CLUSTER" {
@@ -262,7 +269,7 @@ pub fn cluster_operator(context: &mut Context<'_>) -> Result<(), WireError> {
 
 const STATUS_COMMAND: &str = "dcache cluster status";
 
-/// Which `dcache` verb does what these subcommands are for.
+/// The `dcache` command to suggest for each rejected `CLUSTER` subcommand.
 const OPERATOR_VERBS: &[(&str, &str)] = &[
     ("ADDSLOTS", "dcache cluster init (it places every slot; see dcache cluster status -o wide)"),
     ("ADDSLOTSRANGE", "dcache cluster init (it places every slot; see dcache cluster status -o wide)"),
@@ -301,14 +308,16 @@ pub fn cluster_help(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// A hint of clients in the middle of Redis's slot migration; here a slot has one owner at any time.
+/// Handles `ASKING`, which clients send during a Redis slot migration. It has no effect, because a slot always has
+/// exactly one owner.
 pub fn asking(context: &mut Context<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     context.reply.ok();
     Ok(())
 }
 
-/// Copies here that are new enough answer reads, and what they cannot answer is forwarded.
+/// Handles `READONLY`, which lets sufficiently up-to-date local replicas serve the client's reads. Reads that they
+/// cannot serve are forwarded.
 pub fn readonly(context: &mut Context<'_>) -> Result<(), WireError> {
     require_cluster(context)?;
     context.client.reads_replicas = true;
@@ -497,7 +506,7 @@ mod tests {
         assert_eq!(client.node.stats().errors().get("MOVED"), Some(&1));
     }
 
-    /// The metadata in which node 1 has everything.
+    /// Returns metadata in which node 1 owns every partition.
     fn all_moved() -> Arc<dcache_cluster::metadata::Metadata> {
         let mut metadata = fixture::metadata(2);
         metadata.epoch = Epoch(metadata.epoch.0 + 1);
@@ -505,7 +514,8 @@ mod tests {
         Arc::new(metadata)
     }
 
-    /// The old owner may know first, and a client between two nodes that name each other gives up after 5 to 16 `MOVED`.
+    /// The old owner may learn of a switchover first. If it replied with `MOVED`, the two nodes would redirect to each
+    /// other, and clients give up after 5 to 16 redirections.
     #[test]
     fn what_was_handed_over_is_passed_on_until_its_new_owner_has_heard_of_it() {
         let cluster = Cluster::new(2);
@@ -544,7 +554,7 @@ mod tests {
         assert!(matches!(step, Step::Forward(_)), "{step:?}");
     }
 
-    /// A write that waited in the socket of a node that stood still must not run long after its client gave up.
+    /// A write that sat in the socket of a stalled node must not run long after its client gave up.
     #[test]
     fn what_was_taken_over_while_this_node_stood_still_is_not_passed_on() {
         let cluster = Cluster::new(2);
@@ -558,7 +568,7 @@ mod tests {
         assert_eq!(client.call(&["SET", &key, "v"]), format!("-MOVED {slot} 10.0.0.2:7400\r\n"));
     }
 
-    /// The metadata of an epoch in which what node 0 has is to have a copy on node 1, or has none.
+    /// Returns metadata for `epoch`. If `has_replicas` is set, node 0's partitions get a replica on node 1.
     fn of_epoch(epoch: u64, has_replicas: bool) -> dcache_cluster::metadata::Metadata {
         let mut metadata = fixture::metadata(2);
         metadata.epoch = Epoch(epoch);
@@ -569,7 +579,7 @@ mod tests {
         metadata
     }
 
-    /// A step of a client's next request, which is not answered by it.
+    /// Sends a request, asserts that it gets no immediate reply, and returns the session's next step.
     fn step_of(client: &mut fixture::Caller<'_>, args: &[&str]) -> Step {
         let (mut request, mut reply) = (Vec::new(), Vec::new());
         encode_request(args, &mut request);
@@ -578,7 +588,7 @@ mod tests {
         step
     }
 
-    /// However long ago another one waited, which was sent elsewhere then.
+    /// The wait of an earlier request that was eventually forwarded must not count against a later request.
     #[test]
     fn a_request_that_waits_gets_all_of_its_time() {
         let cluster = Cluster::new(2);
@@ -599,7 +609,8 @@ mod tests {
         without_lease(&mut client);
     }
 
-    /// Before requests go to who is primary now, this node may have thrown away what was only here: a miss would be a lie.
+    /// A demoted node may discard its unreplicated keys before it starts routing to the new primary. A local read in
+    /// that window would return a false miss.
     #[test]
     fn nothing_is_read_where_another_node_has_become_primary() {
         let cluster = Cluster::new(2);

@@ -1,5 +1,8 @@
-//! `CONFIG`: settings under Redis's names. What a client may change it changes on all nodes, as the cluster agrees; `maxmemory` and
-//! `maxmemory-policy` in the namespace of its database. What operators change has an error that names the verb.
+//! Handlers for `CONFIG`, which exposes settings under their Redis names.
+//!
+//! A change made by a client is committed to the metadata log and applies to all nodes. `maxmemory` and
+//! `maxmemory-policy` apply to the namespace of the client's database. For a setting that only operators can change,
+//! `CONFIG SET` returns an error that names the `dcache` command to use.
 
 use super::Context;
 use super::client::is_cluster;
@@ -22,7 +25,7 @@ use dcache_protocol::size::parse_size;
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::user::DEFAULT_USER;
 
-/// A setting that can be read, and how it is changed.
+/// A setting that `CONFIG GET` reports, and the way to change it.
 struct ConfigParameter {
     name: &'static str,
     value: String,
@@ -31,9 +34,9 @@ struct ConfigParameter {
 
 #[derive(Clone, Copy)]
 enum ChangedBy {
-    /// By an operator, with this verb.
+    /// An operator changes the setting with this command.
     Operator(&'static str),
-    /// By a client, for all nodes.
+    /// A client can change the setting for all nodes.
     Cluster(&'static SettingRow),
 }
 
@@ -42,7 +45,7 @@ const NOT_ON_DISK: &str = "dcache namespace set NAME --persist, or dcache snapsh
 const BY_ITSELF: &str = "it by itself in a request, or dcache user passwd default";
 const ALWAYS: &str = "dcache node start (values are always freed in the background)";
 
-/// Every setting `CONFIG GET` knows, by name.
+/// Returns all the settings that `CONFIG GET` supports, sorted by name.
 fn settings(context: &Context<'_>) -> Vec<ConfigParameter> {
     use ChangedBy::Operator;
     let (host, port) = super::info::my_address(context);
@@ -82,7 +85,7 @@ fn settings(context: &Context<'_>) -> Vec<ConfigParameter> {
         setting("slave-read-only", "yes".into(), "dcache cluster status"),
         setting("tracking-table-max-keys", crate::notifications::tracking::KEYS_MAX.to_string(), NODE_START),
     ];
-    // Those that have no name in Redis are for operators alone.
+    // Skip the settings that have no Redis equivalent. Only operators can access those.
     for row in settings::ROWS.iter().filter(|row| !matches!(row.kind, SettingKind::Cluster(_))) {
         let value = row.read(node, &context.view.metadata);
         let names = [row.name].into_iter().chain(row.aliases.iter().copied());
@@ -96,13 +99,14 @@ fn settings(context: &Context<'_>) -> Vec<ConfigParameter> {
     settings
 }
 
-/// No node knows the text of a password.
+/// Returns the value to report for `requirepass`: a placeholder if a password is set, because nodes store only password
+/// hashes.
 fn password_of(view: &View) -> String {
     let default = view.users.find(DEFAULT_USER);
     if default.is_some_and(|user| !user.account.rules.passwords.is_empty()) { "(set)".into() } else { String::new() }
 }
 
-/// `CONFIG GET pattern [pattern ...]`
+/// Handles `CONFIG GET pattern [pattern ...]`.
 pub fn config_get(context: &mut Context<'_>) -> Result<(), WireError> {
     let is_requested = |setting: &ConfigParameter| {
         context.args.iter().skip(2).any(|pattern| glob::matches(pattern, setting.name.as_bytes(), Case::Insensitive))
@@ -116,7 +120,8 @@ pub fn config_get(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `CONFIG SET name value [name value ...]`: all or nothing. What only operators change may be set to what it already is.
+/// Handles `CONFIG SET name value [name value ...]`. If any setting is invalid, none is changed. An operator-only
+/// setting is accepted if the value equals its current value.
 pub fn config_set(context: &mut Context<'_>) -> Result<(), WireError> {
     if !context.args.len().is_multiple_of(2) {
         return Err(WireError::Syntax);
@@ -158,7 +163,8 @@ pub fn config_set(context: &mut Context<'_>) -> Result<(), WireError> {
             }
         }
     }
-    // Nothing can wait here: this node acts on it at once, the others when the cluster has agreed.
+    // This handler cannot wait for a commit. The changes apply on this node immediately, and on the other nodes once
+    // the proposal is committed.
     let (node, now) = (context.node, context.node.now());
     let user = context.client.access.user().map(|user| user.name.to_string()).unwrap_or_default();
     for change in changes {
@@ -185,16 +191,16 @@ fn changed_settings(values: SettingValues, by: &str) -> ClusterCommand {
     ClusterCommand::ChangeSettings { values, by: by.into(), revision: None }
 }
 
-/// Why a setting cannot have a value, as Redis says it behind `ERR `.
+/// Formats Redis's error for a rejected value, without the `ERR ` prefix.
 fn failed(name: &str, why: &str) -> String {
     format!("CONFIG SET failed (possibly related to argument '{name}') - {why}")
 }
 
-/// Settings of a namespace: the one of the client's database.
+/// The settings that apply to the namespace of the client's database.
 const OF_NAMESPACE: [&str; 2] = ["maxmemory", "maxmemory-policy"];
 
-/// Whether a request is a `CONFIG SET` that is answered when the cluster has agreed: all of it is one change. With others beside them, and
-/// within a transaction, nothing can wait for that.
+/// Returns `true` if the request is a `CONFIG SET` that maps to a single metadata change, so that its reply can wait
+/// for the commit. A request that mixes different kinds of settings cannot wait, and runs through [`config_set`].
 pub(crate) fn needs_consensus(command: &Command, args: Args<'_>, level: u16) -> bool {
     let names = || args.iter().skip(2).step_by(2);
     let is_of_namespace = |name: &[u8]| OF_NAMESPACE.iter().any(|of| name.eq_ignore_ascii_case(of.as_bytes()));
@@ -205,18 +211,19 @@ pub(crate) fn needs_consensus(command: &Command, args: Args<'_>, level: u16) -> 
             || level >= SETTINGS && names().all(|name| row_of(name).is_some()))
 }
 
-/// The setting of all nodes that `CONFIG` knows by a name.
+/// Looks up a cluster-wide setting that `CONFIG` exposes under `name`.
 fn row_of(name: &[u8]) -> Option<&'static SettingRow> {
     let row = std::str::from_utf8(name).ok().and_then(settings::find)?;
     (!matches!(row.kind, SettingKind::Cluster(_))).then_some(row)
 }
 
-/// Whether it sets the password of `default`, and nothing else.
+/// Returns `true` if the request sets `requirepass` and nothing else.
 fn is_of_password(args: Args<'_>) -> bool {
     args.len() == 4 && args.get(2).is_some_and(|name| name.eq_ignore_ascii_case(b"requirepass"))
 }
 
-/// What the cluster is to agree on for such a `CONFIG SET`; none: it is so. The error goes behind `ERR `.
+/// Builds the metadata change for a `CONFIG SET` that [`needs_consensus`]. Returns `None` if nothing would change. An
+/// error message does not include the `ERR ` prefix.
 pub(crate) fn proposed_change(
     node: &Node,
     database: u16,
@@ -246,7 +253,7 @@ pub(crate) fn proposed_change(
     Ok(Some(changed_settings(values, by)))
 }
 
-/// The namespace as such a `CONFIG SET` has it.
+/// Applies the arguments of a `CONFIG SET` request to the database's namespace. See [`namespace_with`].
 fn changed_namespace(node: &Node, database: u16, args: Args<'_>) -> Result<Option<NamespaceSpec>, String> {
     let argv: Vec<&[u8]> = args.iter().skip(2).collect();
     if !argv.len().is_multiple_of(2) {
@@ -255,7 +262,8 @@ fn changed_namespace(node: &Node, database: u16, args: Args<'_>) -> Result<Optio
     namespace_with(node, database, &argv)
 }
 
-/// The same by names and values of such settings.
+/// Returns the spec of the database's namespace with the name-value pairs in `args` applied, or `None` if they change
+/// nothing.
 fn namespace_with(node: &Node, database: u16, args: &[&[u8]]) -> Result<Option<NamespaceSpec>, String> {
     let view = node.view();
     let before = view.namespace(view.namespace_of(database, b""));
@@ -307,16 +315,17 @@ fn is_already(setting: &ConfigParameter, value: &[u8]) -> bool {
         (Ok(now), Ok(requested)) => now == requested,
         _ => false,
     };
-    // LRU and FIFO read as the same policy of Redis; asking for it leaves either as it is.
+    // LRU and FIFO are both reported as the same Redis policy, so setting that policy leaves either one unchanged.
     setting.value.eq_ignore_ascii_case(value) || same_size()
 }
 
-/// A node's file is its operator's.
+/// Rejects `CONFIG REWRITE`, because dcache never modifies a node's configuration file.
 pub fn config_rewrite(_: &mut Context<'_>) -> Result<(), WireError> {
     Err(WireError::Other("ERR The server is running without a config file".into()))
 }
 
-/// `INFO` counts anew. Reports and metrics go on: two readers must not disturb each other.
+/// Handles `CONFIG RESETSTAT` by recording a new baseline for `INFO`. The underlying counters are not reset, so metrics
+/// and reports are unaffected.
 pub fn config_resetstat(context: &mut Context<'_>) -> Result<(), WireError> {
     let node = context.node;
     let commands = COMMANDS.iter().map(|command| {
@@ -459,11 +468,11 @@ mod tests {
             assert_eq!(client.run(&format!("CONFIG SET {name} {usual}")), "+OK\r\n");
             assert!(encoding(&mut client).contains(small), "{setting}");
         }
-        // Trimming to about a length takes a hundred nodes.
+        // Approximate trimming removes at most 100 stream nodes per call.
         client.run("CONFIG SET stream-node-max-entries 1");
         (0..102).for_each(|_| drop(client.run("XADD s * f v")));
         assert_eq!(client.request("XTRIM s MAXLEN ~ 1"), ":100|");
-        // As near as there is.
+        // Unsupported values are replaced with the closest supported behavior.
         client.run("CONFIG SET hash-max-listpack-entries 1000000 stream-node-max-entries 0");
         assert!(client.request("CONFIG GET hash-max-listpack-entries").contains("|65535|"));
         assert!(client.request("CONFIG GET stream-node-max-entries").contains("|100|"));
@@ -479,7 +488,7 @@ mod tests {
         assert_eq!(other.request("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$10|noeviction|");
         assert_eq!(client.request("CONFIG SET maxmemory 0"), "+OK|");
         assert_eq!(other.request("CONFIG GET maxmemory"), "*2|$9|maxmemory|$8|67108864|");
-        // Beside settings of the node, and within a transaction.
+        // They can also be set together with other settings, and inside a transaction.
         assert_eq!(client.request("CONFIG SET timeout 10 maxmemory 2mb maxmemory-policy allkeys-lfu"), "+OK|");
         cluster.commit();
         assert_eq!(client.request("CONFIG GET timeout"), "*2|$7|timeout|$2|10|");

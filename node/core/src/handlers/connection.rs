@@ -1,8 +1,8 @@
-//! Commands about the connection itself: greeting, database, names, and what its client asked for. Not here: other clients
-//! ([`super::client`]).
+//! Handlers for commands that affect the caller's own connection: the handshake, authentication, database selection,
+//! names and options.
 //!
-//! All of them are answered by the node that was asked, for itself: `CLIENT LIST` shows and `CLIENT KILL` ends clients of this
-//! node only. Who a client is stands in `access.rs`.
+//! All of them run on the node that receives them. Commands that affect other clients are in [`super::client`], and a
+//! client's identity is managed in `access.rs`.
 
 use super::{Context, acl, pubsub};
 use crate::access::AccessChecks;
@@ -15,7 +15,7 @@ use dcache_protocol::resp::reply::Version;
 use dcache_protocol::user::DEFAULT_USER;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Longest name a client may give itself or its library, in bytes.
+/// Maximum length of a client name, library name or library version, in bytes.
 const NAME_BYTES_MAX: usize = 1024;
 
 const HELLO_BEFORE_LOGIN: &str = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH \
@@ -30,7 +30,8 @@ fn is(arg: &[u8], argument: &str) -> bool {
     arg.eq_ignore_ascii_case(argument.as_bytes())
 }
 
-/// `HELLO [protover [AUTH username password] [SETNAME name]]`; nothing changes unless all of it is valid.
+/// Handles `HELLO [protover [AUTH username password] [SETNAME name]]`. Nothing changes unless the whole request is
+/// valid.
 pub fn hello(context: &mut Context<'_>) -> Result<(), WireError> {
     let mut version = context.client.version;
     if context.args.len() > 1 {
@@ -44,7 +45,7 @@ pub fn hello(context: &mut Context<'_>) -> Result<(), WireError> {
         let more = context.args.len() - 1 - index;
         let option = context.arg(index);
         if is(option, "auth") && more >= 2 {
-            // The last one counts, as in Redis.
+            // If `AUTH` is repeated, the last one wins, as in Redis.
             login = Some((context.arg(index + 1), context.arg(index + 2)));
             index += 3;
         } else if is(option, "setname") && more >= 1 {
@@ -128,13 +129,13 @@ pub fn echo(context: &mut Context<'_>) -> Result<(), WireError> {
 
 pub fn quit(context: &mut Context<'_>) -> Result<(), WireError> {
     context.client.closing = true;
-    // Whoever has to do with it finds it gone from now on, and not only once its connection has ended.
+    // Unregister now, so that other clients see this one as gone before its connection has actually closed.
     context.node.clients().unregister(context.client.id);
     context.reply.ok();
     Ok(())
 }
 
-/// Back to how the connection began.
+/// Handles `RESET`, which restores the connection to its initial state.
 pub fn reset(context: &mut Context<'_>) -> Result<(), WireError> {
     if let Some(client) = &context.client.client {
         client.names.lock().name.clear();
@@ -210,7 +211,7 @@ fn client_name(name: &[u8]) -> Result<String, WireError> {
     printable(name, "Client names")
 }
 
-/// A name that cannot break the lines of `CLIENT LIST`: printable ASCII without spaces.
+/// Validates a name. It must be printable ASCII without spaces, so that it cannot break the format of `CLIENT LIST`.
 fn printable(value: &[u8], what: &str) -> Result<String, WireError> {
     if value.len() > NAME_BYTES_MAX {
         return Err(other(format!("ERR {what} cannot be longer than {NAME_BYTES_MAX} bytes.")));
@@ -221,7 +222,7 @@ fn printable(value: &[u8], what: &str) -> Result<String, WireError> {
     Ok(String::from_utf8_lossy(value).into_owned())
 }
 
-/// `ON` or `OFF`.
+/// Parses an `ON` or `OFF` argument.
 fn switch(arg: &[u8]) -> Result<bool, WireError> {
     match (is(arg, "on"), is(arg, "off")) {
         (true, _) => Ok(true),
@@ -230,7 +231,7 @@ fn switch(arg: &[u8]) -> Result<bool, WireError> {
     }
 }
 
-/// Client buffers are never freed to make room here, so the wish is noted for `CLIENT LIST` and always granted.
+/// Handles `CLIENT NO-EVICT`. Clients are never evicted to free memory, so the flag is only recorded for `CLIENT LIST`.
 pub fn client_no_evict(context: &mut Context<'_>) -> Result<(), WireError> {
     let on = switch(context.arg(2))?;
     if let Some(client) = &context.client.client {
@@ -240,7 +241,8 @@ pub fn client_no_evict(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Holds for keys this node has; a request passed on to another node touches there.
+/// Handles `CLIENT NO-TOUCH`. It applies only to this node's keys: a forwarded request still counts as an access on the
+/// owner.
 pub fn client_no_touch(context: &mut Context<'_>) -> Result<(), WireError> {
     let on = switch(context.arg(2))?;
     context.client.no_touch = on;
@@ -251,8 +253,11 @@ pub fn client_no_touch(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `CLIENT MAINT_NOTIFICATIONS ON|OFF [option value ...]`: whether to be told [`crate::notifications::topology`]. Options say in which form a client
-/// would like addresses; it gets those of `CLUSTER SLOTS`. A gateway has no such news, and as little of the subcommand.
+/// Handles `CLIENT MAINT_NOTIFICATIONS ON|OFF [option value ...]`, which enables or disables
+/// [`crate::notifications::topology`] pushes.
+///
+/// The options select an address format and are ignored: the pushes use the addresses from `CLUSTER SLOTS`. The gateway
+/// port has no topology to report, so it treats the subcommand as unknown.
 pub fn client_maint_notifications(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.listener_kind == ListenerKind::Gateway {
         let name = String::from_utf8_lossy(context.arg(1));
@@ -270,7 +275,7 @@ pub fn client_maint_notifications(context: &mut Context<'_>) -> Result<(), WireE
     Ok(())
 }
 
-/// The session takes back the replies a client does not want; here only the wish is noted.
+/// Handles `CLIENT REPLY`. This only records the mode; the session discards the unwanted replies.
 pub fn client_reply(context: &mut Context<'_>) -> Result<(), WireError> {
     let mode = context.arg(2);
     if is(mode, "on") {
@@ -288,7 +293,7 @@ pub fn client_reply(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Capabilities a client announces; none changes what it is answered.
+/// Handles `CLIENT CAPA`. Capabilities are accepted and ignored.
 pub fn client_capa(context: &mut Context<'_>) -> Result<(), WireError> {
     context.reply.ok();
     Ok(())

@@ -1,4 +1,5 @@
-//! `DEBUG`: what test suites need of it, on nodes that were started with `--debug-commands`.
+//! Handlers for the `DEBUG` subcommands that test suites need. They are only available on nodes started with
+//! `--debug-commands`.
 
 use super::Context;
 use dcache_keyspace::help;
@@ -8,7 +9,7 @@ use dcache_protocol::error::WireError;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Longest sleep.
+/// Maximum duration of a `DEBUG SLEEP`.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 fn other(text: impl Into<String>) -> WireError {
@@ -22,14 +23,14 @@ fn check(context: &Context<'_>) -> Result<(), WireError> {
     Err(other("ERR DEBUG command not allowed: start the node with --debug-commands to allow it"))
 }
 
-/// How long a `DEBUG SLEEP seconds` is to take.
+/// Parses the argument of `DEBUG SLEEP seconds`, capping it at [`SLEEP_MAX`].
 pub(crate) fn sleep_of(seconds: &[u8]) -> Option<Duration> {
     let seconds: f64 = std::str::from_utf8(seconds).ok()?.parse().ok()?;
     let sleep = Duration::try_from_secs_f64(seconds).ok()?;
     Some(sleep.min(SLEEP_MAX))
 }
 
-/// The session has waited by now, and this node's other clients with it.
+/// Replies to `DEBUG SLEEP`. The session has already done the waiting, with this node's other clients paused.
 pub fn debug_sleep(context: &mut Context<'_>) -> Result<(), WireError> {
     check(context)?;
     sleep_of(context.arg(2)).ok_or(WireError::NotFloat)?;
@@ -37,7 +38,7 @@ pub fn debug_sleep(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `DEBUG SET-ACTIVE-EXPIRE 0|1`: whether expired entries go before they are looked for.
+/// Handles `DEBUG SET-ACTIVE-EXPIRE 0|1`, which controls whether expired entries are removed in the background.
 pub fn debug_set_active_expire(context: &mut Context<'_>) -> Result<(), WireError> {
     check(context)?;
     let on = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)? != 0;
@@ -62,7 +63,7 @@ pub fn debug_object(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// What is not there of it, and why.
+/// Rejects a `DEBUG` subcommand that dcache does not support.
 pub fn debug_refused(context: &mut Context<'_>) -> Result<(), WireError> {
     check(context)?;
     let name = String::from_utf8_lossy(context.arg(1)).to_ascii_uppercase();

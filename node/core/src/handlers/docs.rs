@@ -1,4 +1,5 @@
-//! COMMAND and ACL CAT: the command table as clients ask for it. Shapes are Redis 7.2's, in both protocol versions.
+//! Handlers for `COMMAND` and `ACL CAT`, which expose the command table to clients. The reply formats match Redis 7.2
+//! in RESP2 and RESP3.
 
 use super::Context;
 use crate::command::{
@@ -10,12 +11,13 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 
-/// What a container runs: nothing, since its arity asks for a subcommand and that has a row of its own.
+/// Returns an arity error. This is the placeholder handler for containers, whose requests always resolve to a
+/// subcommand's row.
 pub fn container(context: &mut Context<'_>) -> Result<(), WireError> {
     Err(WireError::WrongArity { command: dcache_keyspace::text(context.arg(0), 128).to_ascii_lowercase() })
 }
 
-/// COMMAND: every command with its subcommands.
+/// Handles `COMMAND`, which describes every command and its subcommands.
 pub fn command(context: &mut Context<'_>) -> Result<(), WireError> {
     all_infos(&mut context.reply);
     Ok(())
@@ -75,7 +77,7 @@ pub fn command_getkeysandflags(context: &mut Context<'_>) -> Result<(), WireErro
     Ok(())
 }
 
-/// The command of a whole request that is somebody else's, if it is one and has keys.
+/// Resolves the request embedded in `COMMAND GETKEYS`. Returns an error if it is invalid or its command takes no keys.
 fn command_with_keys(request: Args<'_>) -> Result<&'static Command, WireError> {
     let other = |text: &str| WireError::Other(format!("ERR {text}"));
     match resolve(request) {
@@ -128,7 +130,7 @@ pub fn command_help(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// ACL CAT: the categories, or the commands of one.
+/// Handles `ACL CAT`, which lists the categories or the commands in one category.
 pub fn acl_cat(context: &mut Context<'_>) -> Result<(), WireError> {
     let names: Vec<&str> = match context.args.len() {
         2 => Categories::ALL.names().collect(),
@@ -153,7 +155,7 @@ fn names_in(category: Categories) -> Vec<&'static str> {
     COMMANDS.iter().filter(|command| command.categories().has(category)).map(|command| command.name).collect()
 }
 
-/// A command, or a subcommand as `container|subcommand`, in any case.
+/// Looks up a command, or a subcommand written as `container|subcommand`, ignoring case.
 fn named(name: &[u8]) -> Option<&'static Command> {
     match name.iter().position(|byte| *byte == b'|') {
         Some(bar) => lookup_subcommand(lookup(&name[..bar])?, &name[bar + 1..]),
@@ -166,7 +168,7 @@ fn all_infos(reply: &mut Reply<'_>) {
     commands().for_each(|command| info(reply, command));
 }
 
-/// What COMMAND INFO tells of one command.
+/// Writes the `COMMAND INFO` entry for one command.
 fn info(reply: &mut Reply<'_>, command: &Command) {
     reply.array(10);
     reply.bulk(command.name);
@@ -246,7 +248,7 @@ fn set_of<'n>(reply: &mut Reply<'_>, names: impl IntoIterator<Item = impl AsRef<
     names.for_each(|name| reply.simple(name.as_ref()));
 }
 
-/// What COMMAND DOCS tells of one command, its name first.
+/// Writes a command's name followed by its `COMMAND DOCS` entry.
 fn docs(reply: &mut Reply<'_>, command: &Command) {
     let docs = &command.docs;
     let subcommands = command.subcommands();

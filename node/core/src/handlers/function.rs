@@ -1,5 +1,7 @@
-//! `FUNCTION`, as far as it only looks: what libraries there are, and which function runs. What changes them goes through a script
-//! thread and the metadata log (`script/change.rs`), and `FCALL` through a script thread (`script/functions.rs`).
+//! Handlers for the `FUNCTION` subcommands that do not change libraries.
+//!
+//! Changes to libraries are proposed to the metadata log by a script thread (`script/change.rs`). `FCALL` also runs on
+//! a script thread (`script/functions.rs`).
 
 use super::Context;
 use super::scripting::killed;
@@ -15,7 +17,8 @@ fn other(text: impl Into<String>) -> WireError {
     WireError::Other(text.into())
 }
 
-/// The session has these agreed on; nobody runs them in place.
+/// Rejects a library change that is run inline. The session normally proposes it to the metadata log without calling
+/// this handler.
 pub fn change(_: &mut Context<'_>) -> Result<(), WireError> {
     Err(other("ERR libraries of functions cannot be changed in a transaction"))
 }
@@ -71,12 +74,12 @@ fn write_library(context: &mut Context<'_>, name: &str, library: &Library, has_c
     }
 }
 
-/// How many functions there are.
+/// Returns the number of functions in all libraries.
 pub fn count(libraries: &Libraries) -> usize {
     libraries.values().map(|library| library.functions.len()).sum()
 }
 
-/// Bytes of all libraries.
+/// Returns the total size of all libraries in bytes.
 pub fn bytes(libraries: &Libraries) -> u64 {
     libraries.values().map(|library| library.bytes() as u64).sum()
 }

@@ -1,8 +1,12 @@
-//! `INFO`, and what `CONFIG` tells of the same: the address of the door, the limit and the policy.
+//! The `INFO` handler, and the values that it shares with `CONFIG`: the listener address, memory limit and eviction
+//! policy.
 //!
-//! It has Redis's sections and field names, since clients and exporters parse them, and only fields whose value is known
-//! here; a section of its own has the figures per namespace. What is written here is one node's; at the gateway all nodes write theirs,
-//! and `joined.rs` makes them one. Memory's limit and policy are those of the namespace that the client's database is.
+//! `INFO` uses Redis's section and field names because clients and exporters parse them. It omits fields for which
+//! dcache has no value, and adds a section with per-namespace stats. The memory limit and eviction policy come from the
+//! namespace of the client's database.
+//!
+//! This module reports on one node. On the gateway port, every node produces its own output and `joined.rs` merges the
+//! results.
 
 pub(crate) mod joined;
 
@@ -23,7 +27,7 @@ use std::sync::atomic::Ordering::Relaxed;
 
 type WriteSection = fn(&Context<'_>, &mut InfoLines);
 
-/// The sections, in the order they are shown, and whether `INFO` alone shows them.
+/// The sections in output order, each with its name, whether it is a default section, and its writer.
 const SECTIONS: &[(&str, bool, WriteSection)] = &[
     ("Server", true, server_section),
     ("Clients", true, clients_section),
@@ -42,7 +46,7 @@ const SECTIONS: &[(&str, bool, WriteSection)] = &[
     ("Namespaces", true, namespaces_section),
 ];
 
-/// `field:value` lines.
+/// A buffer of `field:value` lines.
 struct InfoLines(String);
 
 impl InfoLines {
@@ -51,7 +55,7 @@ impl InfoLines {
     }
 }
 
-/// `INFO [section ...]`; `all` and `everything` show every section, unknown names none.
+/// Handles `INFO [section ...]`. `all` and `everything` select every section, and unknown names are ignored.
 pub fn info(context: &mut Context<'_>) -> Result<(), WireError> {
     let requested: Vec<&[u8]> = context.args.iter().skip(1).collect();
     let wants = |name: &str| requested.iter().any(|arg| arg.eq_ignore_ascii_case(name.as_bytes()));
@@ -73,7 +77,7 @@ fn my_record<'a>(context: &Context<'a>) -> Option<&'a NodeRecord> {
     context.view.metadata.nodes.get(&context.view.me)
 }
 
-/// Host and port of the door the client came through.
+/// Returns the advertised host and port for the client's listener: the gateway address or the cluster address.
 pub(super) fn my_address<'a>(context: &Context<'a>) -> (&'a str, &'a str) {
     let address = my_record(context).map_or("", |record| match context.listener_kind {
         ListenerKind::Gateway | ListenerKind::Memcached => record.addresses.gateway.as_str(),
@@ -133,7 +137,7 @@ fn clients_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("total_blocking_keys_on_nokey", when_gone);
 }
 
-/// Redis tells nothing of this; the names are those of managed services that run it.
+/// Writes the `SSL` section. Redis has no such section, so the field names come from managed Redis services.
 fn ssl_section(context: &Context<'_>, lines: &mut InfoLines) {
     let certificate = context.node.certificate.lock().clone();
     lines.add("ssl_enabled", if certificate.is_some() { "yes" } else { "no" });
@@ -201,23 +205,23 @@ fn memory_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("lazyfree_pending_objects", 0);
 }
 
-/// The namespace of the client's database, where no prefix says otherwise.
+/// Returns the namespace of the keys in the client's database that match no namespace prefix.
 fn namespace<'a>(context: &Context<'a>) -> &'a NamespaceSpec {
     context.view.namespace(context.view.namespace_of(context.database, b""))
 }
 
-/// Its policy, in Redis's words.
+/// Returns the Redis name of the eviction policy of the client's namespace.
 pub(super) fn policy(context: &Context<'_>) -> &'static str {
     namespace(context).eviction.redis_policy()
 }
 
-/// The most memory its keys may take.
+/// Returns the memory limit of the client's namespace on this node, in bytes.
 pub(super) fn memory_limit(context: &Context<'_>) -> u64 {
     let limit = context.node.engine().limit_bytes();
     namespace(context).memory_max_bytes.map_or(limit, |most| most.min(limit))
 }
 
-/// As Redis writes bytes for people: `1.50M`.
+/// Formats a size in Redis's human-readable style, such as `1.50M`.
 pub(super) fn human(bytes: u64) -> String {
     let units = [(40, "T"), (30, "G"), (20, "M"), (10, "K")];
     match units.iter().find(|(shift, _)| bytes >> shift > 0) {
@@ -226,7 +230,8 @@ pub(super) fn human(bytes: u64) -> String {
     }
 }
 
-/// Nothing is written to disk, so nothing is ever loading or saving.
+/// Writes the `Persistence` section. dcache does not use Redis's RDB or AOF persistence, so it never reports loading or
+/// saving.
 fn persistence_section(context: &Context<'_>, lines: &mut InfoLines) {
     let traffic = context.node.traffic();
     lines.add("rdb_changes_since_last_save", traffic.sets + traffic.deletes);
@@ -309,7 +314,8 @@ fn stats_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("dcache_served_for_peers", since(|t| t.served_for_peers));
 }
 
-/// Copies are dcache's own business and are not shown: every node is a master without replicas.
+/// Writes the `Replication` section. dcache's own replication is not exposed, so every node appears as a master without
+/// replicas.
 fn replication_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("role", "master");
     lines.add("connected_slaves", 0);
@@ -324,7 +330,7 @@ fn replication_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("repl_backlog_histlen", 0);
 }
 
-/// What the whole process took of the processors.
+/// Writes the `CPU` section: the CPU time used by the whole process.
 fn cpu_section(context: &Context<'_>, lines: &mut InfoLines) {
     let [system, user] = context.node.cpu_seconds();
     lines.add("used_cpu_sys", format_args!("{system:.6}"));
@@ -333,7 +339,7 @@ fn cpu_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("used_cpu_user_children", "0.000000");
 }
 
-/// There are none; clients look whether the section is there.
+/// Writes the empty `Modules` section. Clients check that the section exists.
 fn modules_section(_: &Context<'_>, _: &mut InfoLines) {}
 
 fn commandstats_section(context: &Context<'_>, lines: &mut InfoLines) {
@@ -371,7 +377,8 @@ fn latencystats_section(context: &Context<'_>, lines: &mut InfoLines) {
     }
 }
 
-/// Errors that were told since the figures were reset, by their first word. What a script fails by is told once.
+/// Returns the number of error replies since the last `CONFIG RESETSTAT`, by error code. An error that aborts a script
+/// is counted once.
 fn errors_since(base: &InfoBase, context: &Context<'_>) -> Vec<(Box<str>, u64)> {
     let since = |(code, count): (Box<str>, u64)| {
         let before = base.errors.get(&code).copied().unwrap_or(0);
@@ -391,12 +398,14 @@ fn cluster_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("cluster_enabled", u8::from(context.listener_kind != ListenerKind::Gateway));
 }
 
-/// Entries looked at for a mean time to live, at once and in all.
+/// Number of entries to scan per step when estimating the mean TTL. At most `TTL_SAMPLES_MAX` steps are taken.
 const TTL_SAMPLE: usize = 1000;
 const TTL_SAMPLES_MAX: usize = 16;
 
-/// The mean time to live, in milliseconds, of keys that have one, by database as it is called inside. An estimate: a walk begins in the
-/// first slots, over which keys spread like over any others, and ends soon after each of these databases was met.
+/// Estimates the mean TTL, in milliseconds, of the keys that have one, indexed by internal database number.
+///
+/// The scan starts at the first slots, which are a representative sample because keys are spread evenly. It stops once
+/// it has sampled each of `databases`.
 fn mean_ttls(context: &Context<'_>, databases: &[u16]) -> BTreeMap<u16, u64> {
     let mut sums: BTreeMap<u16, (u64, u64)> = BTreeMap::new();
     let mut cursor = 0;
@@ -425,7 +434,7 @@ fn keyspace_section(context: &Context<'_>, lines: &mut InfoLines) {
         let inside = context.view.database(database);
         let keys = served_keys(context, inside);
         if keys > 0 {
-            // Those of copies are among them: of the keys served there are at most so many.
+            // The engine's count includes replica keys, so cap it at the number of keys that this node serves.
             let expires = context.node.engine().count_expiring(inside).min(keys);
             let ttl = if expires == 0 { 0 } else { ttls.get(&inside).copied().unwrap_or(0) };
             write!(lines.0, "db{database}:keys={keys},expires={expires},avg_ttl={ttl}\r\n")
@@ -434,7 +443,7 @@ fn keyspace_section(context: &Context<'_>, lines: &mut InfoLines) {
     }
 }
 
-/// One line a namespace, as `Keyspace` has one a database.
+/// Writes the `Namespaces` section: one line per namespace, in the style of the `Keyspace` section.
 fn namespaces_section(context: &Context<'_>, lines: &mut InfoLines) {
     for stats in context.node.namespace_stats() {
         let max = stats.memory_max_bytes.unwrap_or(0);
@@ -467,7 +476,7 @@ pub(super) mod tests {
     use dcache_protocol::Match;
     use std::time::Duration;
 
-    /// The fields of `INFO`, by name.
+    /// Runs `INFO` and returns its fields by name.
     pub(in crate::handlers) fn info_of(client: &mut Caller<'_>, sections: &str) -> BTreeMap<String, String> {
         let reply = client.run(&format!("INFO {sections}"));
         let fields = reply.lines().filter_map(|line| line.split_once(':'));

@@ -1,5 +1,7 @@
-//! `INVALIDATE`: what has a tag, begins with some bytes or has a name is gone on all nodes once it is answered, or, where that is said softly,
-//! past its time. What is done for that is in [`crate::invalidation`]; here is what the request says.
+//! The `INVALIDATE` handler, which invalidates values by tag, key prefix or key.
+//!
+//! By the time the client gets its reply, the values are invalid on all nodes, or stale if `SOFT` was given. This
+//! module only parses the request; [`crate::invalidation`] carries it out.
 
 use super::Context;
 use dcache_engine::InvalidationTarget;
@@ -8,22 +10,22 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::level::TAGS;
 use dcache_protocol::resp::value::encode_request;
 
-/// Names in one request at most.
+/// Maximum number of tags, prefixes or keys in one request.
 const NAMES_MAX: usize = 10_000;
 
-/// Longest beginning of keys, and longest id.
+/// Maximum length of a key prefix, in bytes.
 const PREFIX_BYTES_MAX: usize = 1024;
 const ID_BYTES_MAX: usize = 256;
 
-/// What a request ends.
+/// The work that an `INVALIDATE` request asks for.
 #[derive(Debug)]
 pub(crate) enum Invalidates {
     Recorded {
         targets: Vec<InvalidationTarget>,
-        /// Names the event: one that was done is not done again.
+        /// An optional ID that names the event. An invalidation whose ID has already been applied is skipped.
         id: Option<Box<[u8]>>,
     },
-    /// A request that deletes keys.
+    /// An encoded `UNLINK` or `STALE` request for the named keys.
     Keys(Vec<u8>),
 }
 

@@ -1,4 +1,5 @@
-//! `SLOWLOG`, `COMMANDLOG` and `LATENCY`: this node's requests that stood out, and how long each command takes.
+//! Handlers for `SLOWLOG`, `COMMANDLOG` and `LATENCY`, which report this node's slow and large requests and its command
+//! latencies.
 
 use super::Context;
 use crate::command::{COMMANDS, Command, lookup, lookup_subcommand};
@@ -13,7 +14,7 @@ fn other(text: impl Into<String>) -> WireError {
     WireError::Other(text.into())
 }
 
-/// `SLOWLOG GET [count]`; -1: all.
+/// Handles `SLOWLOG GET [count]`. A count of -1 returns all entries.
 pub fn slowlog_get(context: &mut Context<'_>) -> Result<(), WireError> {
     let most = match context.args.get(2) {
         None => 10,
@@ -143,7 +144,7 @@ pub fn latency_reset(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// A line for each sample, oldest first, as long as it took.
+/// Handles `LATENCY GRAPH`, which draws one bar per sample, oldest first, with a length proportional to its latency.
 pub fn latency_graph(context: &mut Context<'_>) -> Result<(), WireError> {
     const WIDTH: u64 = 60;
     let latencies = context.node.slow.latencies();
@@ -186,7 +187,8 @@ pub fn latency_doctor(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `LATENCY HISTOGRAM [command ...]`: for each command that was called, its calls by powers of two of microseconds.
+/// Handles `LATENCY HISTOGRAM [command ...]`. For each command that was called, it returns cumulative call counts in
+/// power-of-two microsecond buckets.
 pub fn latency_histogram(context: &mut Context<'_>) -> Result<(), WireError> {
     let names: Vec<&[u8]> = context.args.iter().skip(2).collect();
     let is_requested = |command: &Command| {
@@ -198,7 +200,7 @@ pub fn latency_histogram(context: &mut Context<'_>) -> Result<(), WireError> {
                     (Some(container), Some(own)) => lookup_subcommand(container, own),
                     (container, _) => container,
                 };
-                // A container means all its subcommands.
+                // Naming a container selects all its subcommands.
                 found.is_some_and(|found| {
                     found.id == command.id || found.is_container && command.container() == Some(found.name)
                 })

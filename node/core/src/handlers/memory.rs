@@ -1,4 +1,4 @@
-//! `MEMORY`: what a key is charged, and what the node's memory went to.
+//! Handlers for `MEMORY`, which reports the memory charged for a key and the node's overall memory usage.
 
 use super::info::human;
 use super::server::served_keys;
@@ -8,10 +8,11 @@ use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 
-/// What an entry usually takes beside key and value: a header of 7 bytes, and 10 of a table.
+/// Typical overhead of an entry in addition to its key and value: a 7-byte header and 10 bytes in the hash table.
 const OVERHEAD_BYTES: u64 = 17;
 
-/// Strings are not sampled, so SAMPLES changes nothing; it is checked as Redis does.
+/// Handles `MEMORY USAGE`. The size is known without sampling, so `SAMPLES` is only validated, as Redis would, and then
+/// ignored.
 pub fn memory_usage(context: &mut dcache_keyspace::Context<'_>) -> Result<(), WireError> {
     let key = context.arg(2);
     let mut args = context.args.iter().skip(3);
@@ -28,7 +29,7 @@ pub fn memory_usage(context: &mut dcache_keyspace::Context<'_>) -> Result<(), Wi
     Ok(())
 }
 
-/// Bytes of one field of `MEMORY STATS`.
+/// Handles `MEMORY STATS`, which returns a breakdown of the node's memory usage.
 pub fn memory_stats(context: &mut Context<'_>) -> Result<(), WireError> {
     let node = context.node;
     let (used, resident) = (node.engine().used_bytes(), node.resident_bytes());
@@ -70,7 +71,7 @@ pub fn memory_stats(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     context.reply.bulk("fragmentation.bytes");
     context.reply.integer(resident as i64 - used as i64);
-    // What entries take beside key and value; there is no table of its own for those that expire.
+    // Report the per-entry overhead of each database. There is no separate hash table for keys with a TTL.
     for (database, keys) in counts {
         context.reply.bulk(format!("db.{database}"));
         context.reply.map(2);
@@ -101,7 +102,7 @@ pub fn memory_doctor(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// What is not used is given back as it falls free; there is nothing to hasten.
+/// Handles `MEMORY PURGE`, which has no effect because unused memory is released automatically.
 pub fn memory_purge(context: &mut Context<'_>) -> Result<(), WireError> {
     context.reply.ok();
     Ok(())
@@ -149,7 +150,7 @@ mod tests {
     fn memory_usage_is_what_the_key_is_charged() {
         let cluster = Cluster::new(1);
         let client = &mut cluster.client(0, ListenerKind::Gateway);
-        // A header of 7 bytes, one more for a length above 255, and 10 of a table.
+        // The overhead is a 7-byte header, one more byte for a length above 255, and 10 bytes in the hash table.
         client.run("SET a 1");
         assert_eq!(client.run("MEMORY USAGE a"), ":19\r\n");
         client.run(&format!("SET a {}", "x".repeat(1000)));

@@ -1,8 +1,9 @@
-//! Pub/sub: channels and patterns, which are the whole cluster's, and shard channels, which are where their slot is.
+//! Pub/sub handlers. Channels and patterns are cluster-wide, and shard channels belong to a slot.
 //!
-//! Any node takes subscribers and messages, at both doors. `PUBLISH` answers at the gateway how many subscribers there are in the
-//! whole cluster, and at the cluster door, as Redis Cluster does, how many this node has. A shard channel's subscribers are at its
-//! slot's owner or at any gateway. `PUBSUB` tells at the gateway of the subscribers of all nodes, and at the cluster door of this node's own.
+//! Any node accepts subscriptions and messages on both the gateway and cluster ports. On the gateway port, `PUBLISH`
+//! and `PUBSUB` count the subscribers of the whole cluster. On the cluster port they count only this node's
+//! subscribers, as in Redis Cluster. A client can subscribe to a shard channel on the owner of its slot or on any
+//! gateway port.
 
 use super::Context;
 use crate::clients::listener_kind::ListenerKind;
@@ -52,7 +53,8 @@ fn begin(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireEr
     Ok(())
 }
 
-/// Redis counts channels and patterns together, and shard channels apart.
+/// Returns the subscription count for a confirmation message. As in Redis, channels and patterns are counted together,
+/// and shard channels separately.
 fn count_of(client: &crate::clients::Client, kind: SubscriptionKind) -> usize {
     match kind {
         SubscriptionKind::Shard => client.subscriptions_of(SubscriptionKind::Shard),
@@ -78,7 +80,7 @@ pub fn sunsubscribe(context: &mut Context<'_>) -> Result<(), WireError> {
     end(context, SubscriptionKind::Shard)
 }
 
-/// Those that are named, or all.
+/// Unsubscribes from the names in the request, or from all names of this `kind` if none are given.
 fn end(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireError> {
     let Some(client) = context.client.client.clone() else { return Err(needs_connection()) };
     let word = kind.words().1;
@@ -113,7 +115,7 @@ fn spread(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireE
     Ok(())
 }
 
-/// Has other nodes hear of it before the client is answered.
+/// Schedules requests to other nodes, which the session sends before it replies to the client.
 pub(super) fn broadcast(context: &mut Context<'_>, broadcast: Broadcast) {
     if !broadcast.requests.is_empty() {
         context.client.broadcast = Some(Box::new(broadcast));
@@ -164,7 +166,7 @@ pub fn pubsub_numpat(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Has other nodes tell of their subscribers, too.
+/// Schedules a query for the other nodes' subscriptions, whose results are merged into the reply.
 fn query_all<'a>(
     context: &mut Context<'_>,
     question: &[&'a [u8]],
@@ -180,7 +182,7 @@ fn requests_for_all<'a>(
     question: &[&'a [u8]],
     more: impl IntoIterator<Item = &'a [u8]>,
 ) -> PeerRequests {
-    // Within a transaction or a script nobody asks others.
+    // Other nodes are not queried from a transaction or script that runs without the client's connection.
     match context.listener_kind == ListenerKind::Gateway && context.client.client.is_some() {
         true => context.node.subscriber_queries(context.view, question, more),
         false => PeerRequests::new(),
@@ -208,7 +210,7 @@ pub fn pubsub_help(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Whether a client that speaks RESP2 may send this while it is subscribed.
+/// Returns `true` if a RESP2 client may run `command` while it is subscribed.
 pub(crate) fn is_for_subscribers(command: &Command) -> bool {
     let names = [
         "ping",
@@ -224,7 +226,7 @@ pub(crate) fn is_for_subscribers(command: &Command) -> bool {
     names.contains(&command.name)
 }
 
-/// Whether it is subscribed, and so is answered in another form.
+/// Returns `true` if the client uses RESP2 and has subscriptions, which changes the format of some replies.
 pub(super) fn is_in_subscriber_mode(context: &Context<'_>) -> bool {
     let is_resp2 = context.client.version == dcache_protocol::resp::reply::Version::Resp2;
     is_resp2 && context.client.is_special && context.client.client.as_ref().is_some_and(|c: &Arc<_>| c.is_subscriber())

@@ -1,7 +1,7 @@
-//! How a command runs on this node, whoever asks for it: a client here, another node, or a script.
+//! Executes a command on this node, on behalf of a local client, another node or a script.
 //!
 //! ```text
-//! may it run? ([`crate::replication::guard`]) ─► its row's function ─► what it did to keys is told ─► what its reply waits for
+//! check that it may run (replication::guard) ─► call the handler ─► publish key events ─► record the reply's commit waits
 //! ```
 
 use super::Context;
@@ -18,7 +18,7 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use std::time::Duration;
 
-/// A command that is about to run here, with everything but its client and its reply.
+/// A command that is about to run on this node, with all its inputs except the client state and the reply buffer.
 #[derive(Clone, Copy)]
 pub(crate) struct Invocation<'a> {
     pub node: &'a Node,
@@ -27,17 +27,19 @@ pub(crate) struct Invocation<'a> {
     pub command: &'static Command,
     pub args: Args<'a>,
     pub database: u16,
-    /// Of the first key.
+    /// The location of the request's first key.
     pub place: Option<KeyPlace>,
-    /// Monotonic: when it came, or later, but not after it begins. Only copied partitions ask for it.
+    /// A monotonic time between the request's arrival and the start of its execution. Only used for replicated
+    /// partitions.
     pub now: Duration,
     pub now_ms: u64,
-    /// What it does to keys is told with what runs behind it.
+    /// Whether key events are held back, to be delivered together with those of later commands.
     pub defers_events: bool,
 }
 
 impl Invocation<'_> {
-    /// Runs it and appends its reply. `Err`: nothing is appended, and the error is to stand in the reply's place.
+    /// Runs the command and appends its reply to `out`. On error, nothing is appended and the caller must send the
+    /// error as the reply.
     #[inline]
     pub fn run(
         &self,
@@ -69,7 +71,8 @@ impl Invocation<'_> {
         ended
     }
 
-    /// The same where nothing has copies, or a copy answers.
+    /// Runs the command like [`Self::run`], but without the replication guard. Used when nothing is replicated, and for
+    /// reads served by a replica.
     #[inline]
     pub fn run_unguarded(&self, client: &mut ClientState, out: &mut Vec<u8>) -> Result<(), WireError> {
         let start = out.len();
@@ -81,7 +84,8 @@ impl Invocation<'_> {
             self.node.after_command(self.command, self.args, !self.defers_events);
         }
         if result.is_err() {
-            // A write whose room another thread took after the old value was answered.
+            // A write can fail after it has written the old value to the reply, if another thread took the memory that
+            // it needed.
             out.truncate(start);
         }
         result

@@ -1,4 +1,4 @@
-//! `SCRIPT`, and what is said where a script is asked for in a place that runs none.
+//! Handlers for the `SCRIPT` subcommands, and the placeholder handler for the `EVAL` family.
 
 use super::Context;
 use crate::script::Killed;
@@ -6,7 +6,8 @@ use crate::script::cache;
 use dcache_keyspace::help;
 use dcache_protocol::error::WireError;
 
-/// The session gives scripts to the script threads; nobody runs them in place.
+/// Rejects a script call that is run inline. The session normally hands it to a script thread without calling this
+/// handler.
 pub fn eval(_: &mut Context<'_>) -> Result<(), WireError> {
     Err(other("ERR This Redis command is not allowed from script"))
 }
@@ -52,7 +53,7 @@ pub fn script_kill(context: &mut Context<'_>) -> Result<(), WireError> {
     killed(context, false)
 }
 
-/// Ends what runs long: functions, or else scripts.
+/// Stops the long-running functions if `functions` is set, and otherwise the long-running scripts.
 pub(super) fn killed(context: &mut Context<'_>, functions: bool) -> Result<(), WireError> {
     match context.node.scripts.kill(functions, context.node.now()) {
         Killed::Yes => {

@@ -1,7 +1,8 @@
-//! Commands about the node as a server that are no family of their own: `DBSIZE`, `FLUSHDB`, `TIME`, `ROLE` and the like, and
-//! those that are not a client's business.
+//! Handlers for miscellaneous server commands, such as `DBSIZE`, `FLUSHDB`, `TIME` and `ROLE`, and for the
+//! administrative commands that dcache rejects.
 //!
-//! `INFO` is in [`super::info`], `CONFIG` in [`super::config`], `MEMORY` in [`super::memory`], `ACL` in [`super::acl`].
+//! `INFO` is in [`super::info`], `CONFIG` in [`super::config`], `MEMORY` in [`super::memory`] and `ACL` in
+//! [`super::acl`].
 
 use super::Context;
 use dcache_keyspace::{help, key, number};
@@ -18,12 +19,14 @@ pub fn dbsize(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// A user who may use some namespaces only has no more than these of a database.
+/// Returns `true` if the user is restricted to certain namespaces, so that database-wide commands must cover only
+/// those.
 fn has_limits(context: &Context<'_>) -> bool {
     context.client.access.database_limits.is_some()
 }
 
-/// Copies of other nodes' keys are theirs to count.
+/// Returns the number of keys in `database` that this node serves. Replica keys are excluded, because their primaries
+/// count them.
 pub(super) fn served_keys(context: &Context<'_>, database: u16) -> u64 {
     match context.view.has_replicas() {
         false => context.node.engine().count(database),
@@ -41,7 +44,7 @@ pub fn flushdb(context: &mut Context<'_>) -> Result<(), WireError> {
         context.reply.ok();
         return Ok(());
     }
-    // What memcached's clients have beside their values goes along.
+    // Flushing database 0 also flushes the memcached item metadata for its keys.
     let notes = (context.database == 0).then_some(dcache_protocol::namespace::NOTES_DATABASE);
     for database in [context.database].into_iter().chain(notes) {
         match context.view.has_replicas() {
@@ -55,7 +58,8 @@ pub fn flushdb(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Drops what this node serves, and with it the further copies of it, but no copy of what others serve.
+/// Deletes the keys that this node is primary for, on their replicas too. Keys that this node holds as a replica are
+/// left alone.
 fn clear_own(context: &Context<'_>, database: Option<u16>) -> Result<(), WireError> {
     let is_alone =
         |slot: &Slot| context.view.is_mine(*slot) && !context.view.is_replicated(context.view.partition_of(*slot));
@@ -83,7 +87,7 @@ pub fn flushall(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// `[ASYNC|SYNC]`; either way everything is gone when the reply is.
+/// Validates the optional `ASYNC` or `SYNC` argument. In both modes, the keys are gone before the reply is sent.
 fn check_flush_type(context: &Context<'_>) -> Result<(), WireError> {
     let known = |arg: &[u8]| arg.eq_ignore_ascii_case(b"async") || arg.eq_ignore_ascii_case(b"sync");
     if context.args.len() > 2 || !context.args.iter().skip(1).all(known) {
@@ -93,7 +97,8 @@ fn check_flush_type(context: &Context<'_>) -> Result<(), WireError> {
 }
 
 pub fn time(context: &mut Context<'_>) -> Result<(), WireError> {
-    // Looked up for each request, and later each time: clients count with it, and make names of it.
+    // Read the clock for every request, and never return the same value twice, because clients use the result for
+    // measurements and unique names.
     let now_us = context.node.time.unix_us(context.node.now());
     let (seconds, microseconds) = (now_us / 1_000_000, now_us % 1_000_000);
     context.reply.array(2);
@@ -110,7 +115,7 @@ pub fn role(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Where nothing is copied; otherwise it is `gateway::replica_wait`'s.
+/// Handles `WAIT` in a cluster without replicas. Otherwise `gateway::replica_wait` handles it.
 pub fn wait(context: &mut Context<'_>) -> Result<(), WireError> {
     number::parse_integer(context.arg(1)).ok_or(WireError::NotInteger)?;
     let timeout = number::parse_integer(context.arg(2));
@@ -124,7 +129,7 @@ pub fn wait(context: &mut Context<'_>) -> Result<(), WireError> {
     }
 }
 
-/// `WAITAOF numlocal numreplicas timeout`: nothing is ever on disk, so there is nothing to wait for.
+/// Handles `WAITAOF numlocal numreplicas timeout`. dcache has no AOF, so it replies immediately.
 pub fn waitaof(context: &mut Context<'_>) -> Result<(), WireError> {
     let other = |text: &str| WireError::Other(format!("ERR {text}"));
     let number = |index: usize| number::parse_integer(context.arg(index)).ok_or(WireError::NotInteger);
@@ -152,7 +157,7 @@ pub fn lolwut(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// When this node started, as Redis answers where nothing was saved since.
+/// Handles `LASTSAVE` by returning the node's start time, as Redis does if it has not saved since startup.
 pub fn lastsave(context: &mut Context<'_>) -> Result<(), WireError> {
     let uptime_ms = crate::clients::millis(context.node.uptime());
     let started = context.node.wall_ms().saturating_sub(uptime_ms) / 1000;
@@ -160,7 +165,7 @@ pub fn lastsave(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Nobody loads modules here.
+/// Handles `MODULE LIST`. The list is always empty, because modules are not supported.
 pub fn module_list(context: &mut Context<'_>) -> Result<(), WireError> {
     context.reply.array(0);
     Ok(())
@@ -171,7 +176,7 @@ pub fn module_help(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// What is not a client's business, or not there, and why.
+/// Rejects an administrative command with an error that names the dcache equivalent.
 pub fn refused(context: &mut Context<'_>) -> Result<(), WireError> {
     let name = String::from_utf8_lossy(context.arg(0)).to_ascii_uppercase();
     let verb = match name.as_str() {
@@ -184,7 +189,8 @@ pub fn refused(context: &mut Context<'_>) -> Result<(), WireError> {
     Err(WireError::UseVerb { what: name, verb })
 }
 
-/// Two nodes cannot swap what is in all their databases at the same moment.
+/// Handles `SWAPDB`. Only swapping a database with itself succeeds, because several nodes cannot swap databases
+/// atomically.
 pub fn swapdb(context: &mut Context<'_>) -> Result<(), WireError> {
     for index in [1, 2] {
         let which = if index == 1 { "first" } else { "second" };

@@ -1,5 +1,7 @@
-//! What is known of one client while its requests run: its protocol, database, transaction, tracking, and what the request that ran
-//! last asks of others. Left out: the client as other clients see it (`clients.rs`).
+//! The per-client state that commands use: protocol version, database, transaction, tracking, and follow-up work left
+//! by the last request.
+//!
+//! The information that other clients can see about a client is in `clients.rs`.
 
 use crate::access::Access;
 use crate::access::permissions::Permissions;
@@ -23,68 +25,77 @@ use dcache_protocol::resp::reply::Version;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// What a command may know and change of the client it runs for.
+/// The state of a client that its commands can read and modify.
 #[derive(Debug)]
 pub struct ClientState {
-    /// 0 for a request of another node.
+    /// The client ID, or 0 for a request from another node.
     pub id: u64,
-    /// A hash of the client's address without its port; 0: it is not known.
+    /// A hash of the client's address without the port, or 0 if it is unknown.
     pub(crate) host: u64,
-    /// See [`dcache_protocol::peer::DataHeader::writer`].
+    /// The cluster-wide ID that identifies this client's writes for `NOLOOP` tracking. See
+    /// [`dcache_protocol::peer::DataHeader::writer`].
     pub(crate) writer: u64,
+    /// The RESP version of the client's replies.
     pub version: Version,
+    /// The selected database.
     pub database: u16,
-    /// Reads of this client leave the eviction order alone.
+    /// Whether the client's reads leave the eviction order unchanged (`CLIENT NO-TOUCH`).
     pub no_touch: bool,
     pub(crate) access: Access,
-    /// Copies that are new enough may answer reads of this client: `READONLY`.
+    /// Whether sufficiently up-to-date replicas may serve the client's reads (`READONLY`).
     pub reads_replicas: bool,
+    /// The reply mode set by `CLIENT REPLY`.
     pub replies: Replies,
-    /// It wants [`crate::notifications::topology`], and has been sent so many.
+    /// The number of the last [`crate::notifications::topology`] push sent to the client, or `None` if it has not
+    /// enabled them.
     pub(crate) topology_pushes: Option<u64>,
-    /// The connection ends once the reply is written.
+    /// Whether to close the connection after the reply is written.
     pub closing: bool,
-    /// What it said of the file that SYNC sends.
+    /// The `REPLCONF` options and the state of the client's `SYNC` request.
     pub(crate) file: FileRequest,
-    /// It is subscribed, tracks, is in a transaction, or named a parent: look before a request runs.
+    /// Whether requests need extra checks before they run, because the client may be subscribed, tracking, in a
+    /// transaction or traced.
     pub(crate) is_special: bool,
     pub(crate) tracking: Option<Box<Mode>>,
-    /// The span that the next request is a part of.
+    /// The parent span for the next request.
     pub(crate) parent: Option<Box<TraceParent>>,
-    /// What other nodes are to hear of the request that ran last.
+    /// The requests to send to other nodes on behalf of the last request.
     pub(crate) broadcast: Option<Box<Broadcast>>,
-    /// What the request that ran last invalidates.
+    /// The invalidation that the last request asked for.
     pub(crate) invalidates: Option<Invalidates>,
     pub(crate) transaction: Option<Box<Transaction>>,
-    /// What is to be asked of other nodes for the request that ran last.
+    /// The remote keys from the last `WATCH`, whose fingerprints must be fetched from their owners.
     pub(crate) watch_request: Option<Box<WatchedKeys>>,
-    /// Keys whose elements are not for the request about to run, since other clients have waited for them longer.
+    /// Keys whose elements the next request must not take, because they are reserved for clients that have waited
+    /// longer.
     pub(crate) promised: Vec<Box<[u8]>>,
-    /// What the request that ran last would wait for.
+    /// The keys and deadline that the last request would block on.
     pub(crate) waits_for: Option<Box<WaitsFor>>,
-    /// A request that finds nothing may have it wait.
+    /// Whether a blocking command that finds no data may block the client.
     pub(crate) may_wait: bool,
-    /// An EXEC that is not through.
+    /// The remaining steps of an `EXEC` in progress.
     pub(crate) unfinished_exec: Option<Box<UnfinishedExec>>,
-    /// None for a request of another node.
+    /// The client's registry entry, or `None` for a request from another node.
     pub(crate) client: Option<Arc<Client>>,
-    /// What `WAIT` is about.
+    /// The partitions that the client has written to, for `WAIT`.
     pub(crate) written: WrittenPartitions,
-    /// The next request's place behind scripts.
+    /// The next request's reservation in the slot queues, which orders it after earlier scripts.
     pub(crate) ticket: Option<Ticket>,
-    /// Its requests that are not answered yet; none for a request of another node.
+    /// The client's outstanding requests, or `None` for a request from another node.
     pub(crate) order: Option<Arc<RequestOrder>>,
 }
 
-/// Which replies a client wants: `CLIENT REPLY`.
+/// The reply mode of a client, set by `CLIENT REPLY`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Replies {
+    /// Every reply is sent.
     #[default]
     All,
+    /// No replies are sent.
     None,
-    /// Not the reply of the request after this one.
+    /// The reply to the next request is suppressed.
     SkipNext,
-    /// Not the reply of this request.
+    /// The reply to the current request is suppressed.
     Skip,
 }
 
@@ -103,7 +114,7 @@ impl Replies {
 }
 
 impl ClientState {
-    /// For a request that another node forwarded, or that runs as if.
+    /// Creates the state for a request that has no local connection, such as one forwarded by another node.
     pub(crate) fn of_peer(database: u16, version: Version) -> ClientState {
         ClientState {
             id: 0,
@@ -136,12 +147,13 @@ impl ClientState {
         }
     }
 
-    /// The host as other nodes are told it: only where it is of use, since nodes of the release before cannot read it.
+    /// Returns the host hash to send with a forwarded request. It is 0 unless a namespace needs it for the fill guard,
+    /// because nodes on the previous release cannot parse it.
     pub(crate) fn forwarded_host(&self, view: &View) -> u64 {
         if view.by_key().has_fills() { self.host } else { 0 }
     }
 
-    /// Whether a request of it is not answered yet.
+    /// Returns `true` if any of the client's requests is still waiting for its reply.
     #[inline]
     pub(crate) fn has_open_requests(&self) -> bool {
         self.order.as_ref().is_some_and(|order| order.is_open())
@@ -152,7 +164,7 @@ impl ClientState {
         self.tracking = mode.map(Box::new);
     }
 
-    /// Forgets what was said since MULTI or WATCH.
+    /// Discards the queued commands and the watched keys.
     pub(crate) fn end_transaction(&mut self) {
         self.transaction = None;
         if let Some(mode) = &mut self.tracking {
@@ -164,8 +176,8 @@ impl ClientState {
         }
     }
 
-    /// A request is answered by an error and never runs. As in Redis, EXEC ends its transaction whatever it is answered, and a
-    /// transaction that lacks a request fails.
+    /// Updates the transaction state after a request was rejected without running. As in Redis, a rejected `EXEC` still
+    /// ends the transaction, and any other rejection makes an open transaction fail.
     pub(crate) fn note_refused(&mut self, command: &Command) {
         match &mut self.transaction {
             Some(_) if command.internal_flags.has(InternalFlags::EXEC) => self.end_transaction(),
@@ -188,13 +200,14 @@ impl ClientState {
         }
     }
 
-    /// Has the client be this user from now on.
+    /// Switches the client to `user`.
     pub(crate) fn log_in(&mut self, user: &Arc<Permissions>) {
         self.access.log_in(user);
         self.show_user();
     }
 
-    /// Has the client be who it was when it connected.
+    /// Restores the identity that the client had when it connected: the default one, or the user named by its
+    /// certificate.
     pub(crate) fn log_out(&mut self, view: &View) {
         self.access = Access::begin(&view.users);
         if let Some(user) = self.client.as_ref().and_then(|client| client.certified_user(&view.users)) {

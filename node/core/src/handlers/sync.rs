@@ -1,8 +1,10 @@
-//! SYNC and REPLCONF, as far as `redis-cli --rdb` needs them: a file of all keys, after which the connection ends. The connection writes it;
-//! here it is only asked for.
+//! Handlers for `SYNC` and `REPLCONF`, limited to the subset that `redis-cli --rdb` uses.
 //!
-//! Left out: what changes afterwards. So no Redis server can be a replica, and one that tries is refused before it is sent everything again
-//! and again.
+//! `SYNC` sends an RDB file of all keys and then closes the connection. The handler only records the request, and the
+//! connection writes the file.
+//!
+//! No replication stream follows the file, so a Redis server cannot be a replica. One that tries is rejected early,
+//! because it would otherwise request the full file over and over.
 
 use super::Context;
 use crate::clients::listener_kind::ListenerKind;
@@ -12,18 +14,19 @@ fn is(arg: &[u8], argument: &str) -> bool {
     arg.eq_ignore_ascii_case(argument.as_bytes())
 }
 
-/// What a client said of the file that it wants.
+/// A client's `REPLCONF` options and the state of its `SYNC` request.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct FileRequest {
-    /// It finds the file's end by a mark: the length is not known before.
+    /// Whether the client accepts a file that ends with an EOF marker. This is required because the length is not known
+    /// in advance.
     supports_eof_marker: bool,
-    /// It is a server that would follow.
+    /// Whether the client is a Redis server that is trying to replicate.
     is_server: bool,
-    /// It is waiting for the file.
+    /// Whether the client has sent `SYNC` and is waiting for the file.
     pub(crate) is_made: bool,
 }
 
-/// `REPLCONF option value ...`
+/// Handles `REPLCONF option value ...`.
 pub fn replconf(context: &mut Context<'_>) -> Result<(), WireError> {
     let args: Vec<&[u8]> = context.args.iter().skip(1).collect();
     let (pairs, rest) = args.as_chunks::<2>();
@@ -33,7 +36,7 @@ pub fn replconf(context: &mut Context<'_>) -> Result<(), WireError> {
     let file = &mut context.client.file;
     for [option, value] in pairs {
         match () {
-            // Whatever else a client can do is of no use here.
+            // Capabilities other than `eof` are ignored.
             () if is(option, "capa") => file.supports_eof_marker |= is(value, "eof"),
             () if is(option, "rdb-only") => {}
             () if is(option, "listening-port") => {
@@ -50,7 +53,7 @@ pub fn replconf(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Asks for the file, which is the reply.
+/// Handles `SYNC` by recording the request. The RDB file takes the place of a reply.
 pub fn sync(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.client.file.is_server {
         return Err(no_replica());

@@ -1,4 +1,4 @@
-//! `MULTI`, `DISCARD`, `WATCH` and `UNWATCH`. What `EXEC` does is in [`crate::transaction`].
+//! Handlers for `MULTI`, `DISCARD`, `WATCH` and `UNWATCH`. `EXEC` is implemented in [`crate::transaction`].
 
 use super::Context;
 use crate::transaction::{Watched, WatchedKeys, number_of};
@@ -7,7 +7,7 @@ use dcache_protocol::slot_in;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Keys one client may watch.
+/// Maximum number of keys that one client can watch.
 const WATCHED_MAX: usize = 1 << 16;
 
 pub fn multi(context: &mut Context<'_>) -> Result<(), WireError> {
@@ -34,7 +34,7 @@ pub fn discard(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// The session runs it where there is a MULTI before it.
+/// Rejects an `EXEC` without `MULTI`. Inside a transaction, the session runs `EXEC` without calling this handler.
 pub fn exec(_: &mut Context<'_>) -> Result<(), WireError> {
     Err(WireError::Other("ERR EXEC without MULTI".into()))
 }
@@ -48,14 +48,15 @@ pub fn unwatch(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// For `CLIENT LIST`.
+/// Publishes the number of watched keys for `CLIENT LIST`.
 fn note_watched(context: &Context<'_>, count: usize) {
     if let Some(client) = &context.client.client {
         client.watched.store(count as u32, Relaxed);
     }
 }
 
-/// What the keys hold here is kept at once; what they hold elsewhere is asked.
+/// Handles `WATCH`. Fingerprints of local keys are recorded immediately, and the session fetches those of remote keys
+/// from their owners.
 pub fn watch(context: &mut Context<'_>) -> Result<(), WireError> {
     let (node, database) = (context.node, context.database);
     let transaction = context.client.transaction.get_or_insert_default();

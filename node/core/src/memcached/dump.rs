@@ -1,5 +1,7 @@
-//! Which keys a node has for memcached's clients: `lru_crawler metadump` and `stats cachedump`. A node shows what it serves itself, so
-//! that a tool that asks every node sees each key once. The walk goes on step by step, between which other clients are served.
+//! Key listings for memcached's `lru_crawler metadump` and `stats cachedump`.
+//!
+//! A node lists only the keys that it serves, so a tool that queries every node sees each key once. The scan runs in
+//! steps, and other clients are served in between.
 
 use super::{ItemMeta, NOTES_DATABASE};
 use crate::node::Node;
@@ -7,13 +9,13 @@ use crate::view::View;
 use dcache_protocol::Slot;
 use std::fmt::Write;
 
-/// Entries looked at in one step.
+/// Number of entries to scan per step.
 const STEP: usize = 256;
 
-/// Most bytes that `stats cachedump` shows, as memcached's.
+/// Maximum size of the output of `stats cachedump` in bytes, as in memcached.
 const CACHED_BYTES_MAX: usize = 2 << 20;
 
-/// A client's walk over the keys.
+/// The state of a client's key listing.
 #[derive(Debug)]
 pub(crate) struct Dump {
     cursor: u64,
@@ -22,13 +24,14 @@ pub(crate) struct Dump {
 
 #[derive(Debug)]
 enum DumpKind {
-    /// Lines of `name=value` pairs.
+    /// `lru_crawler metadump`: one line of `name=value` pairs per key.
     Meta,
-    /// `ITEM key [size b; expiry s]`, so many items and bytes more.
+    /// `stats cachedump`: lines of the form `ITEM key [size b; expiry s]`. The fields are the remaining item and byte
+    /// budgets.
     Cached { items: usize, bytes: usize },
 }
 
-/// An entry that is shown.
+/// An entry to include in the listing.
 struct DumpedEntry {
     key: Vec<u8>,
     slot: u16,
@@ -41,13 +44,13 @@ impl Dump {
         Dump { cursor: 0, kind: DumpKind::Meta }
     }
 
-    /// At most so many items; 0: all that fit.
+    /// Starts a `stats cachedump` of at most `items` items. If `items` is 0, only the byte limit applies.
     pub fn cached(items: usize) -> Dump {
         let items = if items == 0 { usize::MAX } else { items };
         Dump { cursor: 0, kind: DumpKind::Cached { items, bytes: CACHED_BYTES_MAX } }
     }
 
-    /// Appends the next lines. False: these were the last.
+    /// Appends the next batch of lines. Returns `false` once the listing is complete.
     pub fn step(&mut self, node: &Node, view: &View, out: &mut Vec<u8>) -> bool {
         let now_ms = node.unix_ms();
         let mut found = Vec::new();
@@ -66,7 +69,7 @@ impl Dump {
         is_continuation
     }
 
-    /// False when that was enough.
+    /// Appends the line for one entry. Returns `false`, without appending, if the item or byte limit has been reached.
     fn show(&mut self, node: &Node, entry: &DumpedEntry, now_ms: u64, out: &mut Vec<u8>) -> bool {
         let expires_at = entry.expires_at_ms.map(|at| at / 1000);
         let DumpKind::Cached { items, bytes } = &mut self.kind else {
@@ -106,7 +109,7 @@ fn show_meta(node: &Node, entry: &DumpedEntry, now_ms: u64, out: &mut Vec<u8>) {
     out.extend_from_slice(line.as_bytes());
 }
 
-/// A key as it stands in a URL, so that a line stays one whatever is in the key.
+/// Percent-encodes a key, so that it cannot break the line format.
 fn encoded(key: &[u8]) -> String {
     let mut text = String::with_capacity(key.len());
     for byte in key {

@@ -1,24 +1,24 @@
-//! The flags of meta commands: one letter each, some with a token right behind it.
+//! Parser for the flags of memcached meta commands. Each flag is one letter, optionally followed directly by a token.
 
 use super::{MemcachedError, MemcachedResult, number_of};
 use dcache_keyspace::number::parse_integer;
 
-/// Most words of a meta command, its name and key included.
+/// Maximum number of words in a meta command, including its name and key.
 const ARGS_MAX: usize = 20;
 
-/// Longest token that a client gets back as it sent it, its letter included.
+/// Maximum length of an opaque token, including the `O`, in bytes.
 const OPAQUE_BYTES_MAX: usize = 32;
 
-/// What a meta command's flags say.
+/// The parsed flags of a meta command.
 #[derive(Default)]
 pub(super) struct MetaOptions<'a> {
     pub is_quiet: bool,
     pub shows_value: bool,
-    /// The entry is looked at and does not count as used.
+    /// Whether the read leaves the item's access stats unchanged (`u`).
     pub is_untouched: bool,
-    /// Flags that are shown in the reply, in the order they were given.
+    /// The flags to return in the reply, in request order.
     pub shown: Vec<&'a [u8]>,
-    /// The key as it was sent, when that was in base64.
+    /// The key as the client sent it, if it was base64-encoded.
     pub key_as_sent: Option<&'a [u8]>,
     pub flags: u32,
     pub ttl: Option<i64>,
@@ -34,7 +34,8 @@ pub(super) struct MetaOptions<'a> {
 }
 
 impl<'a> MetaOptions<'a> {
-    /// `shows` are the letters that this command answers; the others are taken and not answered.
+    /// Parses the flags in `args`. `shows` lists the return flags that this command supports; other return flags are
+    /// accepted and ignored.
     pub fn parse(args: impl Iterator<Item = &'a [u8]>, shows: &[u8]) -> MemcachedResult<MetaOptions<'a>> {
         let mut options = MetaOptions { delta: 1, ..MetaOptions::default() };
         let bad = || MemcachedError::Client("CLIENT_ERROR bad token in command line format\r\n");
@@ -62,7 +63,7 @@ impl<'a> MetaOptions<'a> {
                     options.shown.push(&arg[..1]);
                 }
                 b'b' | b'c' | b'f' | b'h' | b'k' | b'l' | b's' | b't' => {}
-                // Put there by the session: the key before it was decoded.
+                // The session adds this flag to pass along the original base64 key.
                 b'K' => options.key_as_sent = Some(token),
                 b'F' => options.flags = u32::try_from(number()?).map_err(|_| bad())?,
                 b'T' => options.ttl = Some(seconds()?),
@@ -75,7 +76,7 @@ impl<'a> MetaOptions<'a> {
                 b'M' => options.mode = Some(*token.first().ok_or_else(bad)?),
                 b'J' => options.initial = number()?,
                 b'D' => options.delta = number()?,
-                // For proxies on the way.
+                // These are hints for proxies and are ignored.
                 b'P' | b'L' => {}
                 _ => return Err(MemcachedError::Client("CLIENT_ERROR invalid flag\r\n")),
             }

@@ -1,5 +1,8 @@
-//! `stats` and its kinds, under memcached's names, which exporters and tools read. Figures of keys are of those this node serves,
-//! whoever asked for them; those of commands, of what memcached's clients did to them.
+//! The memcached `stats` command and its subcommands.
+//!
+//! The stats use memcached's names, which exporters and other tools rely on. Key stats cover the keys that this node
+//! serves, whichever protocol accessed them. Command stats count only the operations of memcached clients on those
+//! keys.
 
 use super::VALUE_BYTES_MAX;
 use crate::clients::listener_kind::ListenerKind;
@@ -11,7 +14,7 @@ use dcache_protocol::{Eviction, NamespaceSpec, Slot, VERSION};
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// `STAT name value` lines.
+/// A buffer of `STAT name value` lines.
 #[derive(Default)]
 struct StatLines(String);
 
@@ -26,7 +29,7 @@ impl StatLines {
     }
 }
 
-/// The namespace of keys without a prefix of another one.
+/// Returns the namespace of the keys in database 0 that match no namespace prefix.
 fn namespace(view: &View) -> &NamespaceSpec {
     view.namespace(view.namespace_of(0, b""))
 }
@@ -36,7 +39,7 @@ fn memory_limit(node: &Node, view: &View) -> u64 {
     namespace(view).memory_max_bytes.map_or(limit, |most| most.min(limit))
 }
 
-/// Keys that memcached's clients can ask this node's cache for.
+/// Returns the number of keys in database 0 that this node serves.
 fn items(node: &Node, view: &View) -> u64 {
     match view.has_replicas() {
         false => node.engine().count(0),
@@ -44,13 +47,13 @@ fn items(node: &Node, view: &View) -> u64 {
     }
 }
 
-/// Of keys and values alone, and of the memory taken for them.
+/// Returns the total size of all keys and values, and the memory used to store them, in bytes.
 fn bytes(node: &Node) -> (u64, u64) {
     let stats = node.engine().stats();
     (stats.iter().map(|f| f.stored_bytes).sum(), stats.iter().map(|f| f.bytes).sum())
 }
 
-/// `stats reset`. Reports, metrics and `INFO` go on.
+/// Handles `stats reset`. Reports, metrics and `INFO` are not affected.
 pub(crate) fn reset(node: &Node) {
     node.memcached.reset();
     *node.memcached.node_base.lock() = NodeTotals {
@@ -60,7 +63,7 @@ pub(crate) fn reset(node: &Node) {
     };
 }
 
-/// `stats`
+/// Builds the reply to `stats`.
 pub(crate) fn general(node: &Node, view: &View) -> String {
     let base = node.memcached.node_base.lock();
     let now = node.traffic();
@@ -115,8 +118,8 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     lines.add("total_items", count(MemcachedCounter::ItemsStored));
     lines.add("evictions", since(|t| t.evictions));
     lines.add("reclaimed", since(|t| t.expirations));
-    // What never happens here: clients are always taken, nobody logs in, entries that were flushed are gone at once, and memory is
-    // not moved between classes.
+    // These counters are always 0. Logins are not counted here, the listener is never disabled, flushed entries are
+    // removed immediately, and there are no slabs to move.
     for name in [
         "auth_cmds",
         "auth_errors",
@@ -137,7 +140,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     lines.end()
 }
 
-/// `stats settings`; `listener` is the address that the client reached.
+/// Builds the reply to `stats settings`. `listener` is the local address that the client connected to.
 pub(crate) fn settings(node: &Node, view: &View, listener: &str) -> String {
     let yes = |is| if is { "yes" } else { "no" };
     let (host, port) = listener.rsplit_once(':').unwrap_or((listener, "0"));
@@ -171,7 +174,7 @@ pub(crate) fn settings(node: &Node, view: &View, listener: &str) -> String {
     lines.end()
 }
 
-/// `stats items`: all of them are in one class.
+/// Builds the reply to `stats items`, with all items in one slab class.
 pub(crate) fn by_class(node: &Node, view: &View) -> String {
     let count = items(node, view);
     let mut lines = StatLines::default();
@@ -187,7 +190,7 @@ pub(crate) fn by_class(node: &Node, view: &View) -> String {
     lines.end()
 }
 
-/// `stats slabs`: one class, whose chunks are as large as an entry is on average.
+/// Builds the reply to `stats slabs`, with one slab class whose chunk size is the average entry size.
 pub(crate) fn slabs(node: &Node, view: &View) -> String {
     const PAGE_BYTES: u64 = 1 << 20;
     let (entries, (_, taken)) = (items(node, view), bytes(node));
@@ -220,14 +223,14 @@ pub(crate) fn slabs(node: &Node, view: &View) -> String {
     lines.end()
 }
 
-/// `stats sizes`: entries are not counted by size.
+/// Builds the reply to `stats sizes`, which reports that size tracking is disabled.
 pub(crate) fn sizes() -> String {
     let mut lines = StatLines::default();
     lines.add("sizes_status", "disabled");
     lines.end()
 }
 
-/// `stats conns`: the clients of this door.
+/// Builds the reply to `stats conns`, which lists the clients of the memcached port.
 pub(crate) fn connections(node: &Node) -> String {
     let now_ms = crate::clients::millis(node.now());
     let mut lines = StatLines::default();

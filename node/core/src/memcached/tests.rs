@@ -1,11 +1,11 @@
-//! memcached's protocol in lines as they are said.
+//! Wire-level tests of the memcached text protocol.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::session::Step;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use std::time::Duration;
 
-/// Lines said one after the other, each with its answer; `|` ends a line.
+/// Sends each request in order and checks its reply. `|` stands for CRLF.
 fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
     for (request, expected) in script {
         assert_eq!(client.memcached(request), *expected, "{request}");
@@ -55,7 +55,7 @@ fn classic_commands_answer_as_memcached_does() {
             ("set a 0 0 -1|", "CLIENT_ERROR bad command line format|"),
             ("set a 0 0 1|toolong|get q|", "CLIENT_ERROR bad data chunk|END|"),
             ("stats items|", "END|"),
-            // One answer for one request, whatever is wrong with it.
+            // A malformed request still gets exactly one reply.
             ("cas a 0 0 6|barva2|get q|", "CLIENT_ERROR bad command line format|END|"),
             ("set a 0 0 1 x|y|get a|", "STORED|VALUE a 0 1|y|END|"),
             ("delete a 10|", "CLIENT_ERROR bad command line format.  Usage: delete <key> [noreply]|"),
@@ -140,7 +140,7 @@ fn meta_commands_show_what_is_asked() {
             ("ms c 1 C98|z|", "EX|"),
             ("ms none 1 C98|z|", "NF|"),
             ("ms c 1 C99 c E100|z|", "HD c100|"),
-            // Who names the value it has gets no other one than a newer.
+            // With `C`, the value is only returned if it differs from the client's version.
             ("mg c C100 v c|", "HD c100|"),
             ("mg c C99 v c|", "VA 1 c100|z|"),
             ("md c C7|", "EX|"),
@@ -158,7 +158,7 @@ fn meta_commands_show_what_is_asked() {
     assert_eq!(client.memcached("me none|"), "EN|");
     assert_eq!(client.memcached("mg a !|"), "CLIENT_ERROR invalid flag|");
     assert_eq!(client.memcached("mg a R|"), "CLIENT_ERROR bad token in command line format|");
-    // "foo" in base64.
+    // `Zm9v` is "foo" in base64.
     assert_eq!(client.memcached("ms Zm9v 3 b|abc|"), "HD|");
     assert_eq!(client.memcached("get foo|"), "VALUE foo 0 3|abc|END|");
     assert_eq!(client.memcached("mg Zm9v b k v|"), "VA 3 kZm9v b|abc|");
@@ -188,7 +188,7 @@ fn meta_replies_tell_which_request_they_are_of() {
             ("mg k v v|", "CLIENT_ERROR duplicate flag|"),
             ("mg k O123456789012345678901234567890123|", "CLIENT_ERROR opaque token too long|"),
             ("ms k|", "CLIENT_ERROR bad command line format|"),
-            // `u` leaves no trace.
+            // A read with `u` does not mark the item as fetched.
             ("mg k h u|", "HD h0|"),
             ("mg k h v|", "VA 1 h0|a|"),
             ("mg k h|", "HD h1|"),
@@ -237,7 +237,7 @@ fn a_get_has_as_many_keys_as_its_client_wants() {
         let values: String = keys.iter().map(|key| format!("VALUE {key} 0 1\r\nx\r\n")).collect();
         let expected = format!("{values}END\r\n").into_bytes();
         assert!(client.send(line.as_bytes()) == expected, "{nodes} nodes");
-        // As it comes from a socket.
+        // Send it again in socket-sized chunks.
         let replies: Vec<u8> = line.as_bytes().chunks(16 << 10).flat_map(|chunk| client.send(chunk)).collect();
         assert!(replies == expected, "{nodes} nodes, in pieces");
     }
@@ -263,7 +263,7 @@ fn a_value_that_does_not_fit_takes_the_one_before_it_along() {
     client.memcached("set a 0 0 3|old|");
     assert_eq!(client.memcached(&format!("ms a {}|{long}|", long.len())), refused);
     assert_eq!(client.memcached("get a|"), "END|");
-    // Longer than any value: it is not even read.
+    // A value above the maximum size is rejected before its data is read.
     client.memcached("set a 0 0 3|old|");
     assert_eq!(client.memcached("set a 0 0 600000000|"), "SERVER_ERROR object too large for cache|");
     assert_eq!(cluster.client(0, ListenerKind::Memcached).memcached("get a|"), "END|");
@@ -272,7 +272,7 @@ fn a_value_that_does_not_fit_takes_the_one_before_it_along() {
 #[test]
 fn other_protocols_are_told_that_this_is_not_theirs() {
     let cluster = Cluster::new(1);
-    // GET of `Hello` in memcached's binary protocol, with the client's mark `mark`.
+    // A binary protocol GET for the key `Hello`, with `mark` as its opaque field.
     let header = [&[0x80, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 5][..], b"mark", &[0; 8]].concat();
     let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(client.send(&header[..23]), b"");
@@ -322,7 +322,7 @@ fn a_flush_can_come_later() {
     assert_eq!(client.memcached("flush_all x|"), "CLIENT_ERROR invalid exptime argument|");
 }
 
-/// The lines of `stats`, by name.
+/// Runs `stats` and returns the values by name.
 fn stats_of(client: &mut Caller<'_>, kind: &str) -> std::collections::BTreeMap<String, String> {
     let reply = client.memcached(&format!("stats{kind}|"));
     let lines = reply.split('|').filter_map(|line| line.strip_prefix("STAT ")?.split_once(' '));
@@ -461,11 +461,11 @@ fn one_client_wins_the_right_to_make_a_value_anew() {
             ("mg a v|", "VA 0 Z||"),
             ("ms a 3 T90|new|", "HD|"),
             ("mg a N30 v t|", "VA 3 t90|new|"),
-            // Soon to expire: one is told to make it anew in time.
+            // If the item expires soon, one client wins the lease to refresh it early.
             ("mg a R30 v|", "VA 3|new|"),
             ("mg a R100 v|", "VA 3 W|new|"),
             ("mg a R100 v|", "VA 3 Z|new|"),
-            // Stale: shown, and one is told.
+            // A stale item is still returned, and one client wins the lease to refresh it.
             ("ms a 3 E50|old|", "HD|"),
             ("md a I T30|", "HD|"),
             ("mg a v t|", "VA 3 t30 X W|old|"),
@@ -474,7 +474,7 @@ fn one_client_wins_the_right_to_make_a_value_anew() {
             ("mg a v t|", "VA 4 t30 Z X|late|"),
             ("ms a 4|next|", "HD|"),
             ("mg a v|", "VA 4|next|"),
-            // What was made from an older value is stored as stale.
+            // A write with an outdated CAS ID is stored as stale.
             ("ms a 3 E60|one|", "HD|"),
             ("ms a 3 C59 I|two|", "HD|"),
             ("mg a v|", "VA 3 X W|two|"),
@@ -482,7 +482,7 @@ fn one_client_wins_the_right_to_make_a_value_anew() {
             ("mg a v s|", "VA 0 s0||"),
         ],
     );
-    // Who was told does nothing: after its lease another client is told.
+    // If the winner never stores a value, its lease expires and another client wins.
     play(&mut client, &[("mg b N90 v|", "VA 0 W||"), ("mg b N90 v|", "VA 0 Z||")]);
     fixture::pass(Duration::from_secs(10));
     play(&mut client, &[("mg b N90 v|", "VA 0 W||"), ("mg b N90 v|", "VA 0 Z||")]);

@@ -1,12 +1,13 @@
-//! Where a transaction runs, and which of its requests run there.
+//! Decides which node runs a transaction, and which of its requests run there.
 //!
 //! ```text
-//! WATCH a · SET a · PUBLISH c · DBSIZE · EXEC     a is at n2
-//!   n2, together     a is as it was? · SET a · DBSIZE of n2
-//!   then here        PUBLISH c · DBSIZE of all others, added to n2's
+//! WATCH a · SET a · PUBLISH c · DBSIZE · EXEC     a is on n2
+//!   atomically on n2   check that a is unchanged · SET a · DBSIZE of n2
+//!   then locally       PUBLISH c · DBSIZE of all other nodes, added to n2's
 //! ```
 //!
-//! So requests without a key cost no transaction its atomicity, and none of them has run when EXEC answers that a watched key changed.
+//! Requests without keys therefore do not cost a transaction its atomicity, and none of them has run if `EXEC` fails
+//! because a watched key changed.
 
 use super::{Transaction, selected_by, with_request};
 use crate::clients::listener_kind::ListenerKind;
@@ -17,38 +18,39 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{NodeId, slot_in};
 
-/// Where the requests with keys run.
+/// The location where a transaction's requests with keys run.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TransactionPlace {
     Local,
     Remote(RemoteTarget),
-    /// On several nodes: one request after the other.
+    /// The keys are on several nodes, so the requests run one at a time.
     Split,
 }
 
-/// One other node.
+/// The remote node that owns all of a transaction's keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct RemoteTarget {
     pub node: NodeId,
-    /// One of the keys, and the one database of all of them.
+    /// One of the transaction's keys, for routing. All the keys are in `database`.
     pub key: Box<[u8]>,
     pub database: u16,
 }
 
-/// Where one request of a transaction runs.
+/// The location where one request of a transaction runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestPlace {
-    /// With the others, where the keys are.
+    /// The request runs in the atomic part, on the node that owns the keys.
     Together,
-    /// With the others for what that node has, and then on all other nodes.
+    /// The request runs in the atomic part for that node's keys, and afterwards on all other nodes.
     Everywhere,
-    /// SELECT, where the others run without the client: there for those behind it, and then here for the client.
+    /// The request is a `SELECT`, and the atomic part runs outside the client's session. It runs there for the sake of
+    /// later requests, and again in the session to update the client.
     Select,
-    /// Here, once the others have run.
+    /// The request runs in the client's session after the atomic part.
     Apart,
 }
 
-/// Where these requests can run together, as things are.
+/// Decides where a transaction runs under the current view. Returns an error if it cannot run at all.
 pub(crate) fn place_of(
     view: &View,
     listener_kind: ListenerKind,
@@ -57,7 +59,7 @@ pub(crate) fn place_of(
 ) -> Result<TransactionPlace, WireError> {
     let watched = transaction.watched.lock();
     let mut keys: Vec<(u16, Box<[u8]>)> = watched.iter().map(|(database, key, _)| (*database, key.clone())).collect();
-    // Those of requests that may be about any key.
+    // The databases used by requests that may touch any key.
     let mut databases = Vec::new();
     let mut among = database;
     for request in &transaction.requests {
@@ -78,7 +80,7 @@ pub(crate) fn place_of(
     if listener_kind == ListenerKind::Cluster && slots().any(|slot| Some(slot) != first) {
         return Err(WireError::CrossSlot);
     }
-    // A key that nobody serves refuses all of it, before any of it ran.
+    // If any key is not served, reject the whole transaction before any of it runs.
     slots().try_for_each(|slot| route::to_owner(view, slot).map(drop))?;
     if listener_kind == ListenerKind::Cluster {
         return match first.map(|slot| (slot, view.owner(slot))) {
@@ -106,7 +108,8 @@ pub(crate) fn place_of(
     ))
 }
 
-/// Where each request runs; `is_with_client`: the others run in the client's own session.
+/// Decides where each request of a transaction runs. `is_with_client` is `true` if the atomic part runs in the client's
+/// own session.
 pub(crate) fn shares_of(
     view: &View,
     listener_kind: ListenerKind,
@@ -138,11 +141,11 @@ pub(crate) fn shares_of(
                 RequestPlace::Select
             }
             Gateway::Local if !is_with_client => RequestPlace::Apart,
-            // Other nodes hear of it before it is answered.
+            // These commands contact other nodes before replying, which the atomic part cannot do.
             Gateway::Broadcast | Gateway::Stats if !is_with_client || view.nodes().len() > 1 => RequestPlace::Apart,
             _ => RequestPlace::Together,
         }
     };
-    // What is no request is answered where it stands.
+    // An unparsable request stays in the atomic part, which replies to it with an error.
     requests.iter().map(|request| with_request(request, &mut share).unwrap_or(RequestPlace::Together)).collect()
 }

@@ -1,11 +1,12 @@
-//! Requests that run together: EXEC on the node that has their keys, for a client of this node, for another node's, or on a script thread.
+//! Runs the atomic part of a transaction on the node that owns its keys: for a local client, for a peer, or on a script
+//! thread.
 //!
 //! ```text
-//! nothing watched has changed? ─► there is room for all of them? ─► one after the other, each with its reply
+//! check the watched keys ─► check the memory limits ─► run each request in order and append its reply
 //! ```
 //!
-//! Whoever calls this sees to it that nothing else runs on those keys meanwhile, and says how a single request runs. Left out: where
-//! a transaction runs (`place.rs`).
+//! The caller must ensure exclusive access to the keys, and supplies the function that runs a single request.
+//! `place.rs` decides where a transaction runs.
 
 use super::{NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
@@ -24,22 +25,22 @@ use dcache_protocol::slot_in;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A transaction that is about to run here.
+/// A transaction that is about to run on this node.
 pub(crate) struct LocalTransaction<'a> {
     pub node: &'a Node,
     pub view: &'a View,
     pub worker: usize,
     pub version: Version,
-    /// That of the first request.
+    /// The database of the first request.
     pub database: u16,
-    /// Whose it is, for the slow log.
+    /// The client that sent the transaction, for the slow log and error reports.
     pub client: Option<Arc<Client>>,
-    /// Databases, keys and what they held.
+    /// The watched keys, as triples of database, key and fingerprint.
     pub watched: Vec<(u16, &'a [u8], u64)>,
     pub requests: Vec<&'a [u8]>,
 }
 
-/// One request of it.
+/// A parsed request of a transaction.
 pub(crate) struct QueuedRequest<'a> {
     pub bytes: &'a [u8],
     pub command: &'static Command,
@@ -47,12 +48,12 @@ pub(crate) struct QueuedRequest<'a> {
     pub database: u16,
 }
 
-/// Runs one request and appends its reply.
+/// A callback that runs one request and appends its reply.
 pub(crate) type RunOne<'r> =
     dyn FnMut(&QueuedRequest<'_>, &mut Vec<u8>, &mut Vec<CommitWait>) -> Result<(), WireError> + 'r;
 
 impl LocalTransaction<'_> {
-    /// Appends the reply to EXEC. `Err`: nothing has changed, and nothing is appended.
+    /// Runs the transaction and appends the reply to `EXEC`. On error, no data has changed and nothing is appended.
     pub fn run(
         &self,
         out: &mut Vec<u8>,
@@ -95,7 +96,8 @@ impl LocalTransaction<'_> {
         Ok(())
     }
 
-    /// `Err`: the node does not serve its keys at this moment, and all of the transaction may begin anew.
+    /// Runs one request and records its stats. Returns an error only if this node does not currently serve the keys and
+    /// `may_restart` is set, in which case the whole transaction can be retried.
     fn run_one(
         &self,
         queued: &QueuedRequest<'_>,
@@ -147,7 +149,8 @@ impl LocalTransaction<'_> {
         self.watched.iter().all(|(database, key, _)| self.view.is_mine(slot_in(*database, key))) && self.all(is_mine)
     }
 
-    /// As Redis, which refuses the whole of it.
+    /// Returns `true` if any request would be rejected for lack of memory. As in Redis, this rejects the whole
+    /// transaction.
     fn is_out_of_memory(&self) -> bool {
         let is_any_full = self.view.namespaces().any(|(id, _)| self.node.engine().is_full(id));
         let has_capacity = |command: &'static Command, args: Args<'_>, database| {
@@ -156,7 +159,7 @@ impl LocalTransaction<'_> {
         is_any_full && !self.all(has_capacity)
     }
 
-    /// Whether this is so of all requests, each in its database.
+    /// Returns `true` if the predicate holds for every request, given the database that the request runs in.
     fn all(&self, is_so: impl Fn(&'static Command, Args<'_>, u16) -> bool) -> bool {
         let mut database = self.database;
         self.requests.iter().all(|request| {

@@ -1,5 +1,7 @@
-//! What is left of an EXEC once its requests with keys have run together: the others, one after the other, and the one reply that all of
-//! them make. Also a transaction on keys of several nodes, of which nothing runs together.
+//! The steps of an `EXEC` that remain after its atomic part has run.
+//!
+//! The remaining requests run one at a time, and their replies are interleaved with those of the atomic part to form
+//! one array. The same steps run a transaction whose keys are on several nodes, which has no atomic part.
 
 use super::RequestPlace;
 use crate::handlers::{ClientState, Replies};
@@ -11,10 +13,10 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A reply that a session makes a part of another one, and what it waits for.
+/// A slot for a reply and its commit waits, which the session later embeds in a larger reply.
 pub(crate) type PartialReply = Arc<Mutex<Option<(Vec<u8>, Vec<CommitWait>)>>>;
 
-/// What the one node has answered that was asked before all others, and what that waits for.
+/// The reply from the node that ran a cluster-wide request first, with its commit waits.
 #[derive(Clone, Debug)]
 pub(crate) struct FirstReply {
     pub from: NodeId,
@@ -22,16 +24,17 @@ pub(crate) struct FirstReply {
     pub commit_waits: Vec<CommitWait>,
 }
 
-/// An EXEC that is not through.
+/// An `EXEC` that still has steps to run.
 #[derive(Debug)]
 pub(crate) struct UnfinishedExec {
     together: Option<AtomicRun>,
     steps: VecDeque<ExecStep>,
-    /// Which replies the client wanted when it said EXEC.
+    /// The client's reply mode at the time of `EXEC`.
     pub replies: Replies,
 }
 
-/// Requests that run together, here or at another node, and all requests of the transaction with where each runs.
+/// The atomic part of a transaction, on this node or another, together with all the transaction's requests and where
+/// each runs.
 #[derive(Debug)]
 struct AtomicRun {
     reply: PartialReply,
@@ -41,14 +44,15 @@ struct AtomicRun {
 
 #[derive(Debug)]
 pub(crate) enum ExecStep {
-    /// A piece of the reply, and what it waits for.
+    /// A finished part of the reply, with its commit waits.
     Replied(Vec<u8>, Vec<CommitWait>),
-    /// A request by itself, and what one node has answered to it already, where it is for all nodes.
+    /// A request to run on its own. For a cluster-wide request, this includes the reply of the node that has already
+    /// run it.
     Run(Vec<u8>, Option<FirstReply>),
 }
 
 impl UnfinishedExec {
-    /// Takes the next step; none: the EXEC is through.
+    /// Removes and returns the next step, or `None` if the `EXEC` is complete.
     pub fn next_step(&mut self, version: Version) -> Option<ExecStep> {
         if let Some(together) = self.together.take() {
             self.steps = together.steps(version);
@@ -56,19 +60,19 @@ impl UnfinishedExec {
         self.steps.pop_front()
     }
 
-    /// A step could not be done yet, and is the next one again.
+    /// Returns a step that could not run yet to the front of the queue.
     pub fn put_back(&mut self, step: ExecStep) {
         self.steps.push_front(step);
     }
 
-    /// Every request by itself.
+    /// Creates the steps for a transaction with no atomic part, in which every request runs on its own.
     pub fn of_requests(requests: Vec<Vec<u8>>, state: &ClientState) -> Box<UnfinishedExec> {
         let header = ExecStep::Replied(header(requests.len(), state.version), Vec::new());
         let steps = std::iter::once(header).chain(requests.into_iter().map(|request| ExecStep::Run(request, None)));
         Box::new(UnfinishedExec { together: None, steps: steps.collect(), replies: state.replies })
     }
 
-    /// What is to follow the requests that run together at `node`, whose reply will be in `reply`.
+    /// Creates the steps that follow an atomic part on `node`. The atomic part's reply must be stored in `reply`.
     pub fn behind(
         reply: &PartialReply,
         node: NodeId,
@@ -89,9 +93,10 @@ fn header(length: usize, version: Version) -> Vec<u8> {
 }
 
 impl AtomicRun {
-    /// What is left to do. A reply that is no array says that nothing has run, and is the whole reply.
+    /// Builds the remaining steps from the atomic part's reply. If that reply is not the expected array, nothing ran
+    /// and it becomes the whole reply.
     fn steps(self, version: Version) -> VecDeque<ExecStep> {
-        // The connection goes on once it is answered.
+        // The connection only resumes after the reply has been stored.
         let (reply, commit_waits) = self.reply.lock().take().unwrap_or_default();
         let count = self.requests.iter().filter(|(_, share)| *share != RequestPlace::Apart).count();
         let Some(elements) = elements_of(&reply, &commit_waits, count, version) else {
@@ -113,7 +118,8 @@ impl AtomicRun {
     }
 }
 
-/// The elements of an array of this length, each with what it waits for.
+/// Splits an array reply into its `count` elements, each with its own commit waits. Returns `None` if the reply is not
+/// an array of that length.
 fn elements_of(
     reply: &[u8],
     commit_waits: &[CommitWait],

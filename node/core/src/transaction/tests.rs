@@ -1,4 +1,4 @@
-//! Transactions on one node and over several.
+//! Transaction tests, on one node and across nodes.
 
 mod together;
 
@@ -200,7 +200,7 @@ fn a_transaction_is_whole_while_its_slot_moves() {
     assert_eq!(client.request(&format!("GET {key}")), "$1|2|");
 }
 
-/// A request that makes a large collection of 2000 elements at `big`.
+/// Returns a request that creates a 2000-element collection at the key `big`.
 fn filled(command: &str) -> String {
     let elements = (0..2000).map(|number| match command {
         "HSET" | "ZADD" => format!(" {number} {number}"),

@@ -1,10 +1,11 @@
-//! What is told of commands is told of ones that there are, and says of each of Redis 7.2's whether it is there.
+//! Checks that the documented differences refer to existing commands, and that every Redis 7.2 command is either
+//! implemented or listed as absent.
 
 use super::*;
 use crate::command::{Arg, COMMANDS};
 use std::collections::BTreeSet;
 
-/// COMMAND LIST of Redis 7.2 with all subcommands.
+/// The output of `COMMAND LIST` on Redis 7.2, including subcommands.
 const REDIS: &str = include_str!("redis.txt");
 
 fn names() -> BTreeSet<&'static str> {

@@ -1,5 +1,7 @@
-//! Commands on collections as a client hears them: the replies of a Redis server in both versions of the protocol, then what that
-//! server, a 7.0, does not have, and what only dcache does.
+//! Reply tests for collection commands.
+//!
+//! The transcripts were recorded from Redis 7.0 in RESP2 and RESP3. The other tests cover later Redis features and
+//! behavior specific to dcache.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
@@ -19,7 +21,7 @@ fn replies_in_resp3_are_those_of_redis() {
     play(&mut client, include_str!("collection3.txt"));
 }
 
-/// Of later releases than the one whose replies are above.
+/// Covers Redis releases later than the one that the transcripts were recorded from.
 #[test]
 fn numbers_and_counts_are_read_as_redis_reads_them() {
     let cluster = Cluster::new(1);
@@ -105,7 +107,7 @@ fn a_new_collection_has_its_namespaces_expiry_and_keeps_it() {
     );
 }
 
-/// Passing every limit, and every form a collection takes, without a change that a client sees.
+/// Grows each collection past its size limits and through each encoding, and checks that its contents are unaffected.
 #[test]
 fn collections_grow_large_and_say_so() {
     let cluster = Cluster::new(1);
@@ -169,7 +171,7 @@ fn collections_grow_large_and_say_so() {
     assert_eq!(met.len(), 1000);
 }
 
-/// As long as a node of a release before is in the cluster, copies could not be told.
+/// Collections cannot be replicated while the cluster contains a node on the previous release.
 #[test]
 fn collections_wait_for_the_last_node_of_the_release_before() {
     let cluster = Cluster::new(1);
@@ -204,7 +206,7 @@ fn keys_of_several_nodes_are_refused_where_several_may_change() {
     );
 }
 
-/// A request of more arguments than are read ahead goes on where its first piece ended.
+/// For a request with more arguments than the read-ahead handles, parsing resumes where the previous chunk ended.
 #[test]
 fn many_arguments_may_come_in_pieces() {
     let cluster = Cluster::new(1);

@@ -1,4 +1,4 @@
-//! Events of keys as subscribers hear them, on this node and on others.
+//! Tests of the keyspace notifications that subscribers receive, on the same node and on other nodes.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Cluster, key_of};

@@ -1,4 +1,4 @@
-//! Key commands as a client hears them: the replies of a Redis server, then what only dcache does.
+//! Reply tests for generic key commands: a transcript recorded from Redis, then behavior specific to dcache.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
@@ -14,7 +14,7 @@ fn replies_are_those_of_redis() {
     play(&mut cluster.client(0, ListenerKind::Gateway), include_str!("key.txt"));
 }
 
-/// All keys a whole SCAN answers, and how many steps it took.
+/// Runs a `SCAN` to completion. Returns all the keys and the number of calls it took.
 fn scan(client: &mut Caller<'_>, options: &str) -> (Vec<String>, usize) {
     let text = |value: &Value| match value {
         Value::Bulk(bytes) => String::from_utf8(bytes.clone()).expect("keys of these tests are text"),
@@ -172,7 +172,7 @@ fn how_a_value_is_kept_depends_on_the_policy_of_its_namespace() {
     assert!(frequency(client).expect("a number") > before);
     client.run("SET lfu:b 1");
     assert_eq!(client.request("OBJECT FREQ lfu:b"), ":5|", "where Redis begins");
-    // What comes from another server has been used there.
+    // `RESTORE` carries over the idle time or access frequency from the source server.
     let dumped = client.send(b"DUMP a\r\n");
     let start = dumped.iter().position(|byte| *byte == b'\n').expect("a length") + 1;
     let dumped = &dumped[start..dumped.len() - 2];

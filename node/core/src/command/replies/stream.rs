@@ -1,4 +1,4 @@
-//! Commands on streams as a client hears them: replies of a Redis server, what is told of changes, and who waits.
+//! Reply tests for stream commands: Redis compatibility, keyspace notifications and blocking reads.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;
@@ -117,7 +117,7 @@ fn a_dump_brings_a_stream_back_whole() {
     assert!(client.run("MEMORY USAGE s").starts_with(':'));
 }
 
-/// A client that waits for what it said.
+/// Returns a new client that is blocked on the request `line`.
 fn waiting<'a>(cluster: &'a Cluster, line: &str) -> Caller<'a> {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.request(line), "", "{line}");
@@ -240,7 +240,7 @@ fn streams_of_several_nodes_make_one_reply() {
     assert_eq!(client.request(&format!("XREAD COUNT 5 STREAMS {names} 2-1 0 +")), format!("*1|*2|{newest}"));
     client.run("HELLO 3");
     assert_eq!(client.request(&format!("XREAD STREAMS {names} 0 0 0")), format!("%2|{first}{last}"));
-    // Behind the ones that were the last when the client began to wait.
+    // `$` stands for each stream's last ID at the time the client blocked.
     let mut waiting = cluster.client(1, ListenerKind::Gateway);
     assert_eq!(waiting.request(&format!("XREAD BLOCK 0 STREAMS {names} $ $ $")), "");
     cluster.exchange_interests();

@@ -1,4 +1,4 @@
-//! String commands as a client hears them: the replies of a Redis server, then what only dcache does.
+//! Reply tests for string commands: a transcript recorded from Redis, then behavior specific to dcache.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::transcript::play;

@@ -1,4 +1,4 @@
-//! Rows of commands of bitmaps and of estimates of numbers of things.
+//! Command table rows for bitmaps and HyperLogLog.
 
 use super::row::{KEY, block, docs, integer, key_arg, keys, oneof, pure_token, row, string_arg};
 use crate::command::{Arg, Categories, Command, Flags, Gateway, InternalFlags, Run, bitmap, hyperloglog};

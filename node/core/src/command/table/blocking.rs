@@ -1,4 +1,4 @@
-//! Rows of commands that wait for lists and sorted sets.
+//! Command table rows for the blocking list and sorted set commands.
 
 use super::row::{KEY, command, counted_keys, docs, double, integer, key_arg, keys, oneof, pure_token};
 use crate::command::{Arg, Categories, Command, Docs, Flags, Gateway, KeySpec, Run, blocking};

@@ -1,4 +1,4 @@
-//! Rows of commands about the cluster.
+//! Command table rows for `CLUSTER`, `READONLY`, `READWRITE` and `ASKING`.
 
 use super::row::{command, docs, integer, string_arg};
 use crate::command::{Categories, Command, Docs, Flags, Run};

@@ -1,4 +1,4 @@
-//! Rows of commands of the connection: who it is, what it speaks, COMMAND and CLIENT.
+//! Command table rows for connection management: `HELLO`, `AUTH`, `SELECT`, `CLIENT` and related commands.
 
 use super::row::{block, command, docs, integer, oneof, pure_token, string_arg};
 use crate::command::{Categories, Command, Docs, Flags, Gateway, InternalFlags, Run};

@@ -1,4 +1,4 @@
-//! Rows of functions: `FCALL`, and `FUNCTION` with what it has of subcommands.
+//! Command table rows for `FCALL` and the `FUNCTION` subcommands.
 
 use super::row::{command, docs, oneof, pure_token, string_arg};
 use super::scripting::{ARGS, CHANGED, READ, READ_ONLY, RUN, run};
@@ -16,7 +16,7 @@ const fn fcall(row: Command) -> Command {
     row
 }
 
-/// What the cluster agrees on.
+/// Builds the row for a subcommand whose change is committed to the metadata log.
 const fn change(
     name: &'static str,
     arity: i16,
@@ -34,7 +34,7 @@ const fn change(
     }
 }
 
-/// What the node asked tells.
+/// Builds the row for a subcommand that runs on the receiving node and does not change any library.
 const fn read_only(
     name: &'static str,
     arity: i16,

@@ -1,4 +1,4 @@
-//! Rows of commands of places.
+//! Command table rows for the geospatial commands.
 
 use super::row::{KEY, block, docs, double, integer, key_arg, key_behind, keys, oneof, pure_token, row, string_arg};
 use crate::command::{Arg, Categories, Command, Docs, Flags, Gateway, Run, geo};

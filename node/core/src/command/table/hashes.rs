@@ -1,4 +1,4 @@
-//! Rows of commands of hashes.
+//! Command table rows for hashes.
 
 use super::row::{KEY, block, docs, double, integer, keys, oneof, pattern, pure_token, row, string_arg, unix_time};
 use crate::command::{Arg, Categories, Command, Docs, Flags, KeySpec, Run, hash};

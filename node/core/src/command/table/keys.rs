@@ -1,4 +1,4 @@
-//! Rows of commands of keys, whatever they hold.
+//! Command table rows for commands that apply to keys of any type.
 
 use super::row::{KEY, command, docs, integer, key_arg, keys, oneof, pattern, pure_token, string_arg, unix_time};
 use crate::command::{Categories, Command, Flags, Gateway, Gather, InternalFlags, Merge, Run, key};

@@ -1,4 +1,4 @@
-//! Rows of LEASE, which hands out the right to make a value anew.
+//! Command table rows for `LEASE`, which grants one client the right to recompute a value.
 
 use super::row::{KEY, command, docs, integer, keys};
 use crate::command::{Categories, Command, Flags, Gateway, Run, lease};
@@ -26,7 +26,7 @@ pub(super) const ROWS: &[Command] = &[
             "Answers a value, whether it is fresh, stale or missing, a token for whoever is to make it anew, and for how long that holds.",
             &[KEY, integer("milliseconds").token("WAIT").optional()],
         ),
-        // Not marked as a read: no copy may answer, since leases are with the primary.
+        // The `readonly` flag is omitted so that replicas never serve this command: only the primary tracks leases.
         ..command("lease|get", -3, Flags::BLOCKING, Categories::STRING.or(Categories::READ), Run::Keys(lease::get))
     },
 ];

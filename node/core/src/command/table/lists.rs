@@ -1,4 +1,4 @@
-//! Rows of commands of lists.
+//! Command table rows for lists.
 
 use super::row::{KEY, counted_keys, docs, integer, key_arg, keys, oneof, pure_token, row, string_arg};
 use crate::command::{Arg, Categories, Command, Docs, Flags, Gateway, KeySpec, Run, list};

@@ -1,4 +1,4 @@
-//! Rows of commands of several types: SORT, LCS, DUMP and RESTORE.
+//! Command table rows for `SORT`, `LCS`, `DUMP` and `RESTORE`.
 
 use super::row::{KEY, block, docs, integer, key_arg, key_behind, keys, oneof, pattern, pure_token, row, string_arg};
 use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Run, dump, lcs, sort};

@@ -1,4 +1,4 @@
-//! Rows of pub/sub: subscribing, publishing, and who is subscribed.
+//! Command table rows for pub/sub.
 
 use super::row::{command, docs, keys, pattern, string_arg};
 use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Run};

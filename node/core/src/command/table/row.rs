@@ -1,4 +1,4 @@
-//! What rows are written with: a command that needs nothing, its keys, its docs. Not here: the rows.
+//! Constructors for command table rows, key specs and argument documentation.
 
 use crate::command::{Arg, Categories, Command, Docs, Find, Flags, Gateway, InternalFlags, KeySpec, Run, uses};
 
@@ -35,17 +35,17 @@ pub(super) const fn keys(first: u8, last: i8, step: u8, flags: &'static [&'stati
     KeySpec { find: Find::Range, first, last, step, flags, notes: None }
 }
 
-/// So many keys as the number at `index` says, behind it.
+/// Builds a spec for keys that follow a key count at `index`.
 pub(super) const fn counted_keys(index: u8, flags: &'static [&'static str]) -> KeySpec {
     KeySpec { find: Find::Count, first: index, last: 0, step: 1, flags, notes: None }
 }
 
-/// The key behind a word.
+/// Builds a spec for the key that follows the keyword `word`, which is searched for starting at index `from`.
 pub(super) const fn key_behind(word: &'static str, from: u8, flags: &'static [&'static str]) -> KeySpec {
     KeySpec { find: Find::Word(word), first: from, last: 0, step: 1, flags, notes: None }
 }
 
-/// A row of one key, which its owner runs.
+/// Builds the row for a single-key command, which runs on the key's owner.
 #[allow(clippy::too_many_arguments)]
 pub(super) const fn row(
     name: &'static str,
@@ -132,7 +132,7 @@ impl Arg {
         Arg { multiple: true, ..self }
     }
 
-    /// May be given several times, each with its token.
+    /// Marks the argument as repeatable, with its token before every repetition.
     pub(super) const fn repeated(self) -> Arg {
         Arg { multiple: true, repeats_token: true, ..self }
     }

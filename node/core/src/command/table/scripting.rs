@@ -1,4 +1,4 @@
-//! Rows of commands of Lua scripts: EVAL and its kin, SCRIPT. What they do is in `handlers/scripting.rs`.
+//! Command table rows for Lua scripting: the `EVAL` family and `SCRIPT`. The handlers are in `handlers/scripting.rs`.
 
 use super::row::{command, counted_keys, docs, integer, key_arg, oneof, pure_token, string_arg};
 use crate::command::{Arg, Categories, Command, Flags, Gateway, Gather, InternalFlags, KeySpec, Run};

@@ -1,4 +1,4 @@
-//! Rows of commands about the node.
+//! Command table rows for server administration: `INFO`, `CONFIG`, `MEMORY`, `COMMAND`, `ACL` and related commands.
 
 use super::row::{KEY, block, command, docs, integer, keys, oneof, pattern, pure_token, string_arg};
 use crate::command::{Categories, Command, Flags, Gateway, Gather, InternalFlags, Run};

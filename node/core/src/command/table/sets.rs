@@ -1,4 +1,4 @@
-//! Rows of commands of sets.
+//! Command table rows for sets.
 
 use super::row::{KEY, counted_keys, docs, integer, key_arg, keys, pattern, row, string_arg};
 use crate::command::collection::SetOperation;

@@ -1,4 +1,4 @@
-//! Rows of commands of sorted sets.
+//! Command table rows for sorted sets.
 
 use super::row::{
     KEY, block, counted_keys, docs, double, integer, key_arg, keys, oneof, pattern, pure_token, row, string_arg,

@@ -1,4 +1,4 @@
-//! Rows of commands of streams.
+//! Command table rows for streams.
 
 use super::row::{KEY, arg, block, command, docs, integer, key_arg, keys, oneof, pure_token, row, string_arg};
 use crate::command::stream::{self, groups, info, read};
@@ -45,7 +45,7 @@ const fn about(since: &'static str, complexity: &'static str, summary: &'static 
     docs("stream", since, complexity, summary, args)
 }
 
-/// A row of a subcommand, whose key is behind its name.
+/// Builds the row for a subcommand whose key follows the subcommand name.
 const fn sub(name: &'static str, arity: i16, flags: Flags, how: &'static [KeySpec], docs: Docs, run: Run) -> Command {
     row(name, arity, flags, Categories::STREAM, how, docs, run)
 }

@@ -1,4 +1,4 @@
-//! Rows of commands of strings.
+//! Command table rows for strings.
 
 use super::row::{KEY, block, command, docs, double, integer, keys, oneof, pure_token, string_arg, unix_time};
 use crate::command::{Categories, Command, Docs, Flags, Gateway, KeySpec, Merge, Run, string};

@@ -1,4 +1,4 @@
-//! Rows of commands of tags, which Redis has not.
+//! Command table rows for tags and invalidation, which Redis does not have.
 
 use super::row::{KEY, command, docs, keys, oneof, pure_token, string_arg};
 use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Merge, Run};

@@ -1,4 +1,4 @@
-//! Rows of transactions.
+//! Command table rows for transactions.
 
 use super::row::{command, docs, key_arg, keys};
 use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Run};

@@ -1,4 +1,4 @@
-//! Rows of what is watched: slow requests, latencies, and what others run.
+//! Command table rows for diagnostics: `SLOWLOG`, `COMMANDLOG`, `LATENCY`, `MONITOR`, `SYNC` and `DEBUG`.
 
 use super::row::{KEY, command, docs, integer, keys, string_arg};
 use crate::command::{Categories, Command, Flags, Gateway, InternalFlags, Run};

@@ -1,4 +1,4 @@
-//! `ACL`, logging in, and what users may do, as clients see it.
+//! Client-level tests of `ACL`, authentication and permission checks.
 
 mod namespaces;
 
@@ -54,7 +54,7 @@ fn a_user_set_at_one_node_logs_in_at_another_and_may_do_what_its_rules_say() {
     ] {
         assert_eq!(app.request(line), reply, "{line}");
     }
-    // New rules hold from the next request on, and after `off` it stays logged in.
+    // New rules apply from the next request. A client stays logged in after its user is set to `off`.
     set(&mut admin, "app ~x off >other <secret");
     assert_eq!(app.request("GET x"), "$-1|");
     assert_eq!(app.request("AUTH app other"), wrong);

@@ -1,10 +1,10 @@
-//! Clients listed, ended, paused, looked on at and told what changed.
+//! Tests of listing, killing, pausing and monitoring clients, and of client tracking.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
 use std::sync::atomic::Ordering::Relaxed;
 
-/// Three clients, and which of them are alive after the first one said `line`.
+/// Connects three clients and sends `line` from the first. Returns the reply and which clients are still connected.
 fn after(line: &str) -> (String, [bool; 3]) {
     let cluster = Cluster::new(1);
     let mut clients = [ListenerKind::Gateway, ListenerKind::Gateway, ListenerKind::Cluster]
@@ -189,7 +189,7 @@ fn a_monitor_is_shown_a_request_once_however_often_it_is_tried() {
     let mut metadata = fixture::metadata(2);
     metadata.epoch.0 += 1;
     metadata.table.iter_mut().for_each(|partition| *partition = fixture::copied(0, 1));
-    // It has no lease yet.
+    // The node has no lease yet, so the write is retried.
     cluster.publish(&metadata);
     let mut monitor = cluster.client(0, ListenerKind::Gateway);
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -417,7 +417,7 @@ fn what_this_node_had_others_write_is_told_before_they_tell_it() {
     cluster.client(0, ListenerKind::Gateway).run(&format!("MSET {one} v {other} v"));
     let output = reader.pushes();
     assert!(output.contains(&invalidated(&one)) && output.contains(&invalidated(&other)), "{output}");
-    // The keys' nodes have yet to tell of these writes.
+    // Deliver the owners' pending invalidations for these writes.
     cluster.exchange_interests();
     reader.run("CLIENT TRACKING OFF");
     reader.run("CLIENT TRACKING ON NOLOOP");
@@ -443,7 +443,7 @@ fn noloop_holds_for_keys_of_other_nodes_and_hides_no_write_of_others() {
         for write in ["SET KEY v", "MSET KEY v elsewhere v", "DEL KEY"] {
             client.run(&format!("GET {key}"));
             client.run(&write.replace("KEY", &key));
-            // Read again before the key's node has told of the write.
+            // Read the key again before its owner has reported the write.
             client.run(&format!("GET {key}"));
             cluster.exchange_interests();
             assert_eq!(client.pushes(), "", "{mode} {write} at node {node}");

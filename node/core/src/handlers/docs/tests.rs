@@ -1,4 +1,4 @@
-//! COMMAND as a client hears it: the replies of a Redis server, and that all rows can be told.
+//! Tests of `COMMAND`: replies recorded from Redis, and coverage of every row in the command table.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{COMMANDS, Command, transcript::play};

@@ -1,14 +1,14 @@
-//! `INFO` of several nodes as one: what a gateway answers for its cluster.
+//! Merges the `INFO` output of several nodes into the gateway's cluster-wide reply.
 //!
-//! Whatever is counted or held is added up, so that an exporter behind a load balancer reads the same whichever gateway answers, and no
-//! counter goes back. What describes a node, as its version or its port, is that of the node asked. Ratios are computed anew. Percentiles
-//! cannot be joined: the longest of all nodes stands for them.
+//! Counters and gauges are summed, so that an exporter behind a load balancer sees the same values on every gateway and
+//! counters never decrease. Fields that describe a node, such as its version or port, come from the receiving node.
+//! Ratios are recomputed. Percentiles cannot be merged, so the maximum over all nodes is reported.
 
 use super::human;
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 
-/// Fields that are added up. Those of the section `Namespaces` and the like, which have several figures, are below.
+/// Fields that are summed. Fields with several values, as in the `Namespaces` section, are merged by [`parts`].
 const ADDED: &[&str] = &[
     "acl_access_denied_auth",
     "acl_access_denied_channel",
@@ -61,7 +61,7 @@ const ADDED: &[&str] = &[
     "used_memory_vm_total",
 ];
 
-/// Fields of which the greatest stands for all.
+/// Fields that report the maximum over all nodes.
 const GREATEST: &[&str] = &[
     "client_recent_max_input_buffer",
     "client_recent_max_output_buffer",
@@ -72,12 +72,12 @@ const GREATEST: &[&str] = &[
     "uptime_in_seconds",
 ];
 
-/// Sections whose fields are there once there is something to tell: another node may have more of them.
+/// Sections whose set of fields depends on the data, so that another node may have fields that this node lacks.
 const OPEN_SECTIONS: [&str; 5] = ["Commandstats", "Errorstats", "Latencystats", "Keyspace", "Namespaces"];
 
 type InfoFields<'a> = Vec<(&'a str, &'a str)>;
 
-/// The sections of a text, in its order.
+/// Parses `INFO` output into its sections, in order.
 fn sections(text: &str) -> Vec<(&str, InfoFields<'_>)> {
     let mut sections: Vec<(&str, InfoFields<'_>)> = Vec::new();
     for line in text.split("\r\n") {
@@ -90,7 +90,7 @@ fn sections(text: &str) -> Vec<(&str, InfoFields<'_>)> {
     sections
 }
 
-/// The first text is that of the node asked.
+/// Merges the `INFO` output of several nodes. The first text must be the receiving node's.
 pub(crate) fn join(texts: &[String]) -> String {
     let nodes: Vec<BTreeMap<&str, InfoFields<'_>>> =
         texts.iter().map(|text| sections(text).into_iter().collect()).collect();
@@ -101,7 +101,7 @@ pub(crate) fn join(texts: &[String]) -> String {
         if OPEN_SECTIONS.contains(&section) {
             let more = others.clone().flatten().map(|(name, _)| *name);
             names.extend(more.filter(|name| !own.iter().any(|(known, _)| known == name)));
-            // Databases by their number.
+            // Sort databases numerically, so that `db10` comes after `db2`.
             names.cold_sort_by_key(|name| (if section == "Keyspace" { name.len() } else { 0 }, *name));
             names.dedup();
         }
@@ -130,7 +130,7 @@ fn number(text: &str) -> f64 {
     text.parse().unwrap_or(0.0)
 }
 
-/// With as many digits as the first has.
+/// Formats `value` with as many decimal places as `first` has.
 fn as_first(first: &str, value: f64) -> String {
     let digits = first.split_once('.').map_or(0, |(_, digits)| digits.len());
     format!("{value:.digits$}")
@@ -148,7 +148,8 @@ fn greatest(values: &[String]) -> String {
     values.iter().max_by(|a, b| number(a).total_cmp(&number(b))).cloned().unwrap_or_default()
 }
 
-/// What says the same as fields before it: a size for people, or a ratio of two.
+/// Recomputes a field that is derived from the already merged fields in `before`: a human-readable size or a ratio.
+/// Returns `None` for other fields.
 fn ratio(name: &str, before: &[(&str, String)]) -> Option<String> {
     let of = |name: &str| before.iter().find(|(of, _)| *of == name).map(|(_, value)| number(value));
     if let Some(bytes) = name.strip_suffix("_human") {
@@ -162,7 +163,7 @@ fn ratio(name: &str, before: &[(&str, String)]) -> Option<String> {
     }
 }
 
-/// Several figures in one field: `calls=1,usec=7`.
+/// Merges a field that holds several values, such as `calls=1,usec=7`.
 fn parts(values: &[String]) -> String {
     let nodes: Vec<BTreeMap<&str, &str>> =
         values.iter().map(|value| value.split(',').filter_map(|part| part.split_once('=')).collect()).collect();
@@ -179,7 +180,7 @@ fn parts(values: &[String]) -> String {
                 as_first(first, nodes.iter().map(of_node).sum::<f64>() / sum("expires").max(1.0))
             }
             "p50" | "p99" | "p99.9" => greatest(&all),
-            // A policy.
+            // Non-numeric values, such as a policy name, are taken from the first node.
             _ if first.parse::<f64>().is_err() => first.into(),
             _ => added(&all),
         };

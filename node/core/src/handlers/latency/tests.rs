@@ -1,4 +1,4 @@
-//! The logs of requests that stood out.
+//! Tests of the slow log, the command logs and latency monitoring.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::Cluster;

@@ -1,4 +1,4 @@
-//! Pub/sub in words on the wire, over one node and several.
+//! Wire-level pub/sub tests, on one node and across nodes.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::sub_request::ForwardError;

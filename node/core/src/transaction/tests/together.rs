@@ -1,4 +1,5 @@
-//! What runs with the keys of a transaction and what beside them, wherever the keys are: answers are those of one server.
+//! Tests that a transaction replies like a single server, wherever its keys are and whichever of its requests run
+//! outside the atomic part.
 
 use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::{self, Caller, Cluster, key_of};
@@ -133,7 +134,7 @@ fn multi_asks_the_memory_of_the_node_that_has_the_key() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("CONFIG SET maxmemory-policy noeviction");
     let value = "x".repeat(60_000);
-    // The first node alone is full then.
+    // Fill only the first node.
     for number in 0.. {
         if client.call(&["SET", &format!("{{{here}}}{number}"), &value]).starts_with("-OOM") {
             break;

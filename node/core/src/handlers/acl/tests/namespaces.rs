@@ -1,11 +1,11 @@
-//! Users that may use some namespaces only.
+//! Tests of users that are restricted to certain namespaces.
 
 use super::{set, *};
 use dcache_protocol::{Epoch, Match, NamespaceSpec};
 
 const NO_KEY: &str = "-NOPERM No permissions to access a key|";
 
-/// `carts` has the keys that begin with `c:`, `seven` database 7.
+/// Builds a cluster with two namespaces: `carts` for the prefix `c:`, and `seven` for database 7.
 fn cluster(nodes: usize) -> Cluster {
     let cluster = Cluster::new(nodes);
     let mut metadata = crate::tests::fixture::metadata(nodes);
@@ -18,7 +18,7 @@ fn cluster(nodes: usize) -> Cluster {
     cluster
 }
 
-/// `c:` before a tag that is at the node.
+/// Returns a key in `carts` whose hash tag places it on `node`.
 fn cart_of(node: usize, nodes: usize) -> String {
     format!("c:{{{}}}", key_of(node, nodes, 0))
 }
@@ -44,7 +44,7 @@ fn keys_have_to_be_in_a_namespace_of_the_user() {
             (&format!("SET {cart} 1"), "+OK|"),
             (&format!("COPY {cart} {cart} DB 7"), ":1|"),
             (&format!("DEL {cart}"), ":1|"),
-            // What a SELECT leads to counts, in a transaction too.
+            // Permissions follow the selected database, including a `SELECT` queued in a transaction.
             ("SELECT 7", "+OK|"),
             ("SET x 1", "+OK|"),
             ("MOVE x 0", NO_KEY),
@@ -78,7 +78,7 @@ fn a_whole_database_is_what_the_user_may_use_of_it() {
         let cluster = cluster(nodes);
         let mut admin = cluster.client(0, listener_kind);
         set(&mut admin, "u on nopass ~* +@all namespace=carts");
-        // May look at more than it may empty.
+        // This user may scan more keys than it may flush.
         set(&mut admin, "v on nopass ~* +@all -flushall -scan namespace=carts (~* +scan)");
         let carts: Vec<String> = (0..nodes).map(|node| cart_of(node, nodes)).collect();
         let others: Vec<String> = (0..nodes).map(|node| key_of(node, nodes, 1)).collect();
