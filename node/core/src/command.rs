@@ -698,7 +698,7 @@ mod tests {
     use crate::tests::fixture::Cluster;
 
     #[test]
-    fn requests_that_fit_no_row_are_told_so() {
+    fn unknown_commands_and_wrong_arity_are_rejected() {
         let cluster = Cluster::new(1);
         let long = "x".repeat(300);
         let shown = &long[..128];
@@ -723,7 +723,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_and_categories_are_named_as_redis_does() {
+    fn flag_and_category_names_match_redis() {
         let names = |command: &str| {
             let command = lookup(command.as_bytes()).expect("a command");
             let categories: Vec<&str> = command.categories().names().collect();

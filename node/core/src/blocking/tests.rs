@@ -21,7 +21,7 @@ fn field(client: &mut Caller<'_>, name: &str) -> String {
 }
 
 #[test]
-fn who_came_first_is_served_first() {
+fn blocked_clients_are_served_in_order() {
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut clients: Vec<Caller<'_>> = (0..4).map(|_| waiting(&cluster, "BLPOP k 0")).collect();
@@ -49,7 +49,7 @@ fn who_came_first_is_served_first() {
 }
 
 #[test]
-fn what_is_said_behind_a_request_that_waits_is_answered_behind_it() {
+fn pipelined_requests_wait_behind_blocked_request() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.request("PING\r\nBLPOP k 0\r\nPING\r\nBLPOP k 0\r\nPING"), "+PONG|");
@@ -61,7 +61,7 @@ fn what_is_said_behind_a_request_that_waits_is_answered_behind_it() {
 }
 
 #[test]
-fn each_command_answers_as_its_like_and_in_both_protocols() {
+fn served_replies_match_nonblocking_commands() {
     for (version, line, push, received) in [
         (2, "BRPOP k 0", "RPUSH k a b", "*2|$1|k|$1|b|"),
         (2, "BLMOVE k t LEFT RIGHT 0", "RPUSH k a b", "$1|a|"),
@@ -82,7 +82,7 @@ fn each_command_answers_as_its_like_and_in_both_protocols() {
 }
 
 #[test]
-fn a_client_waits_until_its_time_is_over() {
+fn blocked_client_times_out() {
     for (version, null) in [(2, "*-1|"), (3, "_|")] {
         for line in ["BLPOP a b 1.5", "BLMOVE a b LEFT LEFT 1.5", "BZPOPMIN a 1.5", "BLMPOP 1.5 1 a LEFT"] {
             let cluster = Cluster::new(1);
@@ -99,7 +99,7 @@ fn a_client_waits_until_its_time_is_over() {
 }
 
 #[test]
-fn arguments_are_looked_at_before_anybody_waits() {
+fn arguments_are_validated_before_blocking() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("SET s x");
@@ -125,7 +125,7 @@ fn arguments_are_looked_at_before_anybody_waits() {
 }
 
 #[test]
-fn values_of_another_kind_serve_nobody() {
+fn values_of_another_type_do_not_wake_clients() {
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut list = waiting(&cluster, "BLPOP k 0");
@@ -141,7 +141,7 @@ fn values_of_another_kind_serve_nobody() {
 }
 
 #[test]
-fn every_way_a_list_comes_to_be_serves() {
+fn creating_a_list_wakes_blocked_clients() {
     for script in [
         "RPUSH o a|RENAME o k",
         "RPUSH o a|RENAMENX o k",
@@ -189,7 +189,7 @@ fn every_way_a_list_comes_to_be_serves() {
 }
 
 #[test]
-fn a_transaction_serves_when_it_is_over() {
+fn waiters_are_served_after_transaction_ends() {
     let cluster = Cluster::new(1);
     let mut client = waiting(&cluster, "BLPOP k 0");
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
@@ -212,7 +212,7 @@ fn a_transaction_serves_when_it_is_over() {
 }
 
 #[test]
-fn nobody_waits_in_a_transaction() {
+fn blocking_commands_do_not_block_in_multi() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("RPUSH x a b");
@@ -233,7 +233,7 @@ fn nobody_waits_in_a_transaction() {
 }
 
 #[test]
-fn the_first_of_a_client_s_keys_wins() {
+fn first_ready_key_in_request_order_wins() {
     let cluster = Cluster::new(1);
     let mut client = waiting(&cluster, "BLPOP a b c 0");
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
@@ -248,7 +248,7 @@ fn the_first_of_a_client_s_keys_wins() {
 }
 
 #[test]
-fn several_clients_of_several_keys_share_what_comes() {
+fn multi_key_waiters_share_pushed_elements() {
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut clients: Vec<Caller<'_>> = [
@@ -270,7 +270,7 @@ fn several_clients_of_several_keys_share_what_comes() {
 }
 
 #[test]
-fn moves_that_wait_for_each_other_follow() {
+fn chained_blocked_moves_complete() {
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut one = waiting(&cluster, "BLMOVE l1 l2 RIGHT LEFT 0");
@@ -293,7 +293,7 @@ fn moves_that_wait_for_each_other_follow() {
 }
 
 #[test]
-fn a_move_to_a_value_of_another_kind_fails_and_leaves_what_is_there() {
+fn move_to_wrong_type_fails_without_popping() {
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     pusher.run("SET target nolist");
@@ -306,7 +306,7 @@ fn a_move_to_a_value_of_another_kind_fails_and_leaves_what_is_there() {
 }
 
 #[test]
-fn clients_are_unblocked_by_others() {
+fn clients_can_be_unblocked_or_killed() {
     let cluster = Cluster::new(1);
     let mut other = cluster.client(0, ListenerKind::Gateway);
     let mut client = waiting(&cluster, "BLPOP k 0");
@@ -329,7 +329,7 @@ fn clients_are_unblocked_by_others() {
 }
 
 #[test]
-fn watched_keys_change_when_a_waiter_is_served_and_not_before() {
+fn blocked_move_affects_watch_only_when_served() {
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut watcher = cluster.client(0, ListenerKind::Gateway);
@@ -347,7 +347,7 @@ fn watched_keys_change_when_a_waiter_is_served_and_not_before() {
 }
 
 #[test]
-fn silent_clients_wait_too_and_hear_nothing() {
+fn client_with_replies_off_blocks_silently() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("CLIENT REPLY OFF");
@@ -359,7 +359,7 @@ fn silent_clients_wait_too_and_hear_nothing() {
 }
 
 #[test]
-fn a_request_that_waited_is_counted_once() {
+fn blocked_request_is_counted_once() {
     let cluster = Cluster::new(1);
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
     let mut client = waiting(&cluster, "BLPOP k 0");
@@ -370,7 +370,7 @@ fn a_request_that_waited_is_counted_once() {
 }
 
 #[test]
-fn what_expired_serves_nobody() {
+fn expired_key_does_not_wake_clients() {
     let cluster = Cluster::new(1);
     let mut client = waiting(&cluster, "BLPOP k 0");
     let mut pusher = cluster.client(0, ListenerKind::Gateway);
@@ -382,7 +382,7 @@ fn what_expired_serves_nobody() {
 }
 
 #[test]
-fn what_nobody_told_is_found_by_the_background() {
+fn background_scan_recovers_missed_wakeup() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
     let mut client = waiting(&cluster, "BLPOP k 0");

@@ -129,7 +129,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_is_in_a_group_that_is_shown() {
+    fn every_command_belongs_to_a_listed_group() {
         let mut shown: Vec<&str> =
             GROUPS.iter().flat_map(|(group, _)| in_group(group)).map(|command| command.name).collect();
         let mut all: Vec<&str> = COMMANDS
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_are_written_as_in_the_manual_of_redis() {
+    fn syntax_matches_redis_manual() {
         assert_eq!(syntax_of("get"), "GET key");
         assert_eq!(syntax_of("del"), "DEL key [key ...]");
         assert_eq!(syntax_of("mset"), "MSET key value [key value ...]");
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_without_arguments_says_how_many_it_needs() {
+    fn undocumented_arguments_are_derived_from_arity() {
         assert_eq!(syntax_of("cluster|meet"), "CLUSTER MEET argument argument [argument ...]");
         assert_eq!(syntax_of("shutdown"), "SHUTDOWN [argument ...]");
         assert_eq!(syntax_of("config|help"), "CONFIG HELP");
@@ -169,7 +169,7 @@ mod tests {
     }
 
     #[test]
-    fn brackets_of_every_command_are_closed() {
+    fn syntax_brackets_are_balanced() {
         for command in &COMMANDS {
             let syntax = syntax(command);
             for (open, close) in [('[', ']'), ('<', '>')] {

@@ -255,7 +255,7 @@ mod tests {
     use std::collections::BTreeSet;
 
     #[test]
-    fn every_command_is_found_in_any_case_and_nothing_else_is() {
+    fn lookup_is_case_insensitive_and_exact() {
         for command in COMMANDS.iter().filter(|command| command.container().is_none()) {
             for name in [command.name.to_string(), command.name.to_ascii_uppercase()] {
                 assert_eq!(lookup(name.as_bytes()).map(|found| found.id), Some(command.id), "{name}");
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_do_not_contradict_themselves() {
+    fn rows_are_consistent() {
         let names: BTreeSet<&str> = COMMANDS.iter().map(|command| command.name).collect();
         assert_eq!(names.len(), COMMANDS.len(), "a name is there twice");
         for (command, id) in COMMANDS.iter().zip(0..) {
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_where_the_row_says() {
+    fn key_specs_locate_keys() {
         use dcache_protocol::resp::parse::{Limits, Parser, Progress};
         let keys = |line: &str| -> Vec<String> {
             let input = format!("{line}\r\n");

@@ -360,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_are_told_as_redis_does() {
+    fn cluster_slots_matches_redis() {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(0, ListenerKind::Cluster);
         let node = |number: usize, map: &str| {
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn shards_are_told_as_redis_does() {
+    fn cluster_shards_matches_redis() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Cluster);
         let expected = |outer: &str, inner: &str| {
@@ -391,7 +391,7 @@ mod tests {
     }
 
     #[test]
-    fn all_nodes_tell_the_same_bytes_and_cover_every_slot() {
+    fn topology_is_complete_and_identical_on_all_nodes() {
         let cluster = Cluster::new(3);
         for metadata in [fixture::metadata(3), with_second_down()] {
             cluster.publish(&metadata);
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_lines_of_masters_and_one_is_myself() {
+    fn cluster_nodes_lists_masters_and_marks_myself() {
         let cluster = Cluster::new(3);
         let mut metadata = with_second_down();
         let mut idle = fixture::record(3);
@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn info_says_what_is_served() {
+    fn cluster_info_reports_served_slots() {
         let cluster = Cluster::new(3);
         let mut client = cluster.client(0, ListenerKind::Cluster);
         let head = |reply: String| reply.lines().skip(1).take(9).map(String::from).collect::<Vec<String>>();
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_does_not_know_its_cluster_yet_shows_no_empty_one() {
+    fn node_without_metadata_replies_loading() {
         let cluster = Cluster::new(2);
         cluster.nodes[0].publish(Arc::new(dcache_cluster::metadata::Metadata::empty()), None);
         let mut client = cluster.client(0, ListenerKind::Cluster);
@@ -489,7 +489,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_elsewhere_are_redirected() {
+    fn remote_keys_are_redirected() {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(0, ListenerKind::Cluster);
         let [mine, other] = [0, 1].map(|number| key_of(number, 2, 0));
@@ -517,7 +517,7 @@ mod tests {
     /// The old owner may learn of a switchover first. If it replied with `MOVED`, the two nodes would redirect to each
     /// other, and clients give up after 5 to 16 redirections.
     #[test]
-    fn what_was_handed_over_is_passed_on_until_its_new_owner_has_heard_of_it() {
+    fn old_owner_forwards_requests_after_switchover() {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Cluster);
@@ -542,7 +542,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_handed_over_soon_after_the_start_is_passed_on_too() {
+    fn switchover_soon_after_startup_also_forwards() {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Cluster);
@@ -556,7 +556,7 @@ mod tests {
 
     /// A write that sat in the socket of a stalled node must not run long after its client gave up.
     #[test]
-    fn what_was_taken_over_while_this_node_stood_still_is_not_passed_on() {
+    fn stalled_node_does_not_forward_after_failover() {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Cluster);
@@ -590,7 +590,7 @@ mod tests {
 
     /// The wait of an earlier request that was eventually forwarded must not count against a later request.
     #[test]
-    fn a_request_that_waits_gets_all_of_its_time() {
+    fn paused_request_gets_its_full_timeout() {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -612,7 +612,7 @@ mod tests {
     /// A demoted node may discard its unreplicated keys before it starts routing to the new primary. A local read in
     /// that window would return a false miss.
     #[test]
-    fn nothing_is_read_where_another_node_has_become_primary() {
+    fn demoted_primary_does_not_serve_reads() {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Cluster);
@@ -629,7 +629,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_keys_are_counted_and_listed() {
+    fn keys_in_slot_are_counted_and_listed() {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(0, ListenerKind::Cluster);
         let key = key_of(0, 2, 0);
@@ -647,7 +647,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_forty_digits() {
+    fn node_ids_have_forty_digits() {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(1, ListenerKind::Cluster);
         assert_eq!(client.run("CLUSTER MYID"), format!("$40\r\n{}\r\n", id(1).redis_id()));
@@ -659,7 +659,7 @@ mod tests {
     }
 
     #[test]
-    fn what_operators_do_names_their_verb() {
+    fn rejected_subcommands_name_the_dcache_command() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(
@@ -692,7 +692,7 @@ mod tests {
     }
 
     #[test]
-    fn the_gateway_door_has_no_cluster() {
+    fn gateway_port_rejects_cluster_commands() {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         for line in [

@@ -368,7 +368,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn idle_clients_are_ended_after_the_time_that_is_set_and_subscribers_are_not() {
+    fn idle_timeout_closes_clients_but_not_subscribers() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let mut idle = cluster.client(0, ListenerKind::Gateway);
@@ -384,7 +384,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_change_together_or_not_at_all() {
+    fn config_set_is_all_or_nothing() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         for (line, reply) in [
@@ -440,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_one_block_follows_the_settings_that_clients_of_redis_know() {
+    fn compact_encoding_limits_follow_redis_settings() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let long = "x".repeat(12);
@@ -479,7 +479,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_and_policy_are_those_of_the_namespace() {
+    fn maxmemory_and_policy_apply_to_the_namespace() {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(client.request("CONFIG SET maxmemory 1mb maxmemory-policy noeviction"), "+OK|");
@@ -515,7 +515,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_change_only_to_what_they_are() {
+    fn fixed_settings_accept_their_current_value() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         for (line, reply) in [

@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn hello_greets_in_the_version_it_agrees_on() {
+    fn hello_replies_in_the_negotiated_protocol() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(client.run("HELLO"), hello_of("*14", 2, 1, "standalone"));
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_hello_changes_nothing() {
+    fn invalid_hello_changes_nothing() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         for (line, error) in [
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn there_is_one_user_without_a_password() {
+    fn default_user_has_no_password() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(
@@ -373,7 +373,7 @@ mod tests {
     }
 
     #[test]
-    fn databases_are_sixteen_on_the_gateway_and_one_on_the_cluster_door() {
+    fn gateway_has_sixteen_databases_and_cluster_port_one() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         for (index, reply) in [
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn reset_starts_anew() {
+    fn reset_restores_initial_state() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         client.run("HELLO 3 SETNAME me");
@@ -406,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_listed_as_redis_does() {
+    fn client_list_matches_redis_format() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         assert_eq!(client.run("CLIENT ID"), ":1\r\n");
@@ -453,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn switches_are_on_or_off() {
+    fn switches_accept_only_on_or_off() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         for name in ["NO-EVICT", "NO-TOUCH"] {

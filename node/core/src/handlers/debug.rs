@@ -94,7 +94,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn debug_is_for_nodes_that_allow_it() {
+    fn debug_requires_debug_commands_flag() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let refused = "-ERR DEBUG command not allowed: start the node with --debug-commands to allow it|";

@@ -488,7 +488,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn info_has_the_sections_that_are_asked_for() {
+    fn info_returns_requested_sections() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let default = [
@@ -519,7 +519,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn info_has_what_clients_read() {
+    fn info_includes_fields_that_clients_read() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let other = cluster.client(0, ListenerKind::Cluster);
@@ -577,7 +577,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn commands_are_counted_and_resetstat_starts_anew() {
+    fn commands_are_counted_until_resetstat() {
         let cluster = Cluster::new(2);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let mine = key_of(0, 2, 0);
@@ -608,7 +608,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn namespaces_have_their_own_figures() {
+    fn namespaces_have_separate_stats() {
         let cluster = Cluster::new(1);
         let mut metadata = fixture::metadata(1);
         let spec = NamespaceSpec {
@@ -638,7 +638,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn info_speaks_of_the_namespace_of_the_client_s_database() {
+    fn info_reports_namespace_of_selected_database() {
         let cluster = Cluster::new(1);
         let mut metadata = fixture::metadata(1);
         let spec = NamespaceSpec {
@@ -660,7 +660,7 @@ pub(super) mod tests {
     }
 
     #[test]
-    fn bytes_for_people_are_redis_s() {
+    fn human_sizes_match_redis() {
         for (bytes, text) in
             [(0, "0B"), (1023, "1023B"), (1024, "1.00K"), (1_572_864, "1.50M"), (5 << 30, "5.00G"), (1 << 40, "1.00T")]
         {

@@ -137,7 +137,7 @@ mod tests {
     use crate::tests::fixture::Cluster;
 
     #[test]
-    fn databases_with_keys_have_their_overhead() {
+    fn memory_stats_reports_overhead_of_nonempty_databases() {
         let cluster = Cluster::new(1);
         let client = &mut cluster.client(0, ListenerKind::Gateway);
         client.run("MSET a 1 b 2");
@@ -147,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_usage_is_what_the_key_is_charged() {
+    fn memory_usage_reports_charged_bytes() {
         let cluster = Cluster::new(1);
         let client = &mut cluster.client(0, ListenerKind::Gateway);
         // The overhead is a 7-byte header, one more byte for a length above 255, and 10 bytes in the hash table.

@@ -217,7 +217,7 @@ mod tests {
     use std::time::Duration;
 
     #[test]
-    fn databases_are_key_spaces_of_their_own() {
+    fn databases_are_separate_keyspaces() {
         let cluster = Cluster::new(3);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn databases_are_counted_and_flushed_each() {
+    fn databases_are_counted_and_flushed_separately() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         client.run("SET a v");
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn small_answers() {
+    fn simple_server_commands_reply_like_redis() {
         let cluster = Cluster::new(1);
         let mut client = cluster.client(0, ListenerKind::Gateway);
         fixture::pass(Duration::from_millis(5));

@@ -13,7 +13,7 @@ fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
 }
 
 #[test]
-fn classic_commands_answer_as_memcached_does() {
+fn classic_commands_reply_like_memcached() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     play(
@@ -72,7 +72,7 @@ fn classic_commands_answer_as_memcached_does() {
 }
 
 #[test]
-fn ids_let_only_one_of_two_writers_through() {
+fn cas_lets_only_one_writer_succeed() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     for flags in [0, 7] {
@@ -91,7 +91,7 @@ fn ids_let_only_one_of_two_writers_through() {
 }
 
 #[test]
-fn keys_are_those_of_redis_s_clients() {
+fn keys_are_shared_with_redis_clients() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     let mut redis = cluster.client(0, ListenerKind::Gateway);
@@ -114,7 +114,7 @@ fn keys_are_those_of_redis_s_clients() {
 }
 
 #[test]
-fn meta_commands_show_what_is_asked() {
+fn meta_commands_return_requested_flags() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     play(
@@ -166,7 +166,7 @@ fn meta_commands_show_what_is_asked() {
 }
 
 #[test]
-fn meta_replies_tell_which_request_they_are_of() {
+fn meta_replies_echo_key_and_opaque_token() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     play(
@@ -197,7 +197,7 @@ fn meta_replies_tell_which_request_they_are_of() {
 }
 
 #[test]
-fn a_client_that_wants_no_reply_gets_none() {
+fn noreply_suppresses_all_replies() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     for line in [
@@ -225,7 +225,7 @@ fn a_client_that_wants_no_reply_gets_none() {
 }
 
 #[test]
-fn a_get_has_as_many_keys_as_its_client_wants() {
+fn get_accepts_thousands_of_keys() {
     for nodes in [1, 3] {
         let cluster = Cluster::new(nodes);
         let mut client = cluster.client(0, ListenerKind::Memcached);
@@ -244,7 +244,7 @@ fn a_get_has_as_many_keys_as_its_client_wants() {
 }
 
 #[test]
-fn a_value_that_does_not_fit_takes_the_one_before_it_along() {
+fn failed_set_removes_the_old_value() {
     let cluster = Cluster::new(1);
     let mut metadata = fixture::metadata(1);
     let default = metadata.namespaces.values_mut().next().expect("there is a default namespace");
@@ -270,7 +270,7 @@ fn a_value_that_does_not_fit_takes_the_one_before_it_along() {
 }
 
 #[test]
-fn other_protocols_are_told_that_this_is_not_theirs() {
+fn other_protocols_are_rejected() {
     let cluster = Cluster::new(1);
     // A binary protocol GET for the key `Hello`, with `mark` as its opaque field.
     let header = [&[0x80, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 5][..], b"mark", &[0; 8]].concat();
@@ -292,7 +292,7 @@ fn other_protocols_are_told_that_this_is_not_theirs() {
 }
 
 #[test]
-fn a_flush_can_come_later() {
+fn flush_all_can_be_delayed() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
@@ -330,7 +330,7 @@ fn stats_of(client: &mut Caller<'_>, kind: &str) -> std::collections::BTreeMap<S
 }
 
 #[test]
-fn stats_count_what_was_done() {
+fn stats_count_each_operation() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     let script = "set a 0 0 1|1|get a none|incr a 2|decr a 1|incr none 1|decr none 1|touch a 9|touch none 9|gat 9 a|\
@@ -374,7 +374,7 @@ fn stats_count_what_was_done() {
 }
 
 #[test]
-fn stats_have_the_kinds_that_tools_ask_for() {
+fn stats_supports_common_subcommands() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(stats_of(&mut client, " slabs")["active_slabs"], "0");
@@ -434,7 +434,7 @@ fn keys_can_be_listed() {
 }
 
 #[test]
-fn the_memory_limit_can_be_changed() {
+fn cache_memlimit_changes_memory_limit() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(client.memcached("cache_memlimit 16|"), "OK|");
@@ -450,7 +450,7 @@ fn the_memory_limit_can_be_changed() {
 }
 
 #[test]
-fn one_client_wins_the_right_to_make_a_value_anew() {
+fn only_one_client_wins_the_refresh_lease() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Memcached);
     play(
@@ -491,7 +491,7 @@ fn one_client_wins_the_right_to_make_a_value_anew() {
 }
 
 #[test]
-fn any_node_answers_for_any_key() {
+fn any_node_serves_any_key() {
     let cluster = Cluster::new(3);
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();
     let mut client = cluster.client(0, ListenerKind::Memcached);
@@ -519,7 +519,7 @@ fn any_node_answers_for_any_key() {
 }
 
 #[test]
-fn requests_may_be_cut_anywhere_and_be_anything() {
+fn parser_handles_split_and_random_input() {
     let cluster = Cluster::new(1);
     let script = b"set a 1 0 5\r\nab\r\nc\r\nget a\r\nmg a v\r\nincr a 1\r\n";
     let expected =
@@ -554,7 +554,7 @@ fn requests_may_be_cut_anywhere_and_be_anything() {
 }
 
 #[test]
-fn who_sends_much_and_no_line_is_no_client() {
+fn long_unterminated_line_is_rejected_except_for_get() {
     let cluster = Cluster::new(1);
     for (begin, is_client) in [("incr", false), ("", false), ("get", true), ("  gets", true)] {
         let mut client = cluster.client(0, ListenerKind::Memcached);
@@ -566,7 +566,7 @@ fn who_sends_much_and_no_line_is_no_client() {
 }
 
 #[test]
-fn operators_see_requests_and_errors_of_its_clients_too() {
+fn memcached_requests_appear_in_traces_and_errors() {
     let cluster = Cluster::new(1);
     let node = &cluster.nodes[0];
     let mut client = cluster.client(0, ListenerKind::Memcached);

@@ -12,7 +12,7 @@ fn play(client: &mut Caller<'_>, script: &[(&str, &str)]) {
 }
 
 #[test]
-fn requests_are_kept_and_run_together() {
+fn commands_are_queued_and_run_together() {
     let cluster = Cluster::new(1);
     for listener_kind in [ListenerKind::Gateway, ListenerKind::Cluster] {
         let mut client = cluster.client(0, listener_kind);
@@ -63,7 +63,7 @@ fn requests_are_kept_and_run_together() {
 }
 
 #[test]
-fn watched_keys_that_changed_keep_everything_from_running() {
+fn changed_watched_key_aborts_transaction() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(0, ListenerKind::Gateway);
@@ -99,7 +99,7 @@ fn watched_keys_that_changed_keep_everything_from_running() {
 }
 
 #[test]
-fn what_a_transaction_publishes_is_told_behind_its_reply() {
+fn published_messages_arrive_after_exec_reply() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("HELLO 3");
@@ -112,7 +112,7 @@ fn what_a_transaction_publishes_is_told_behind_its_reply() {
 }
 
 #[test]
-fn the_cluster_door_takes_keys_of_one_slot_of_its_own() {
+fn cluster_port_requires_one_local_slot() {
     let cluster = Cluster::new(2);
     let (one, two, elsewhere) = (key_of(0, 2, 0), key_of(0, 2, 1), key_of(1, 2, 0));
     let mut client = cluster.client(0, ListenerKind::Cluster);
@@ -128,7 +128,7 @@ fn the_cluster_door_takes_keys_of_one_slot_of_its_own() {
 }
 
 #[test]
-fn a_gateway_runs_it_where_the_keys_are() {
+fn gateway_runs_transaction_on_key_owner() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let (here, there, third) = (key_of(0, 3, 0), key_of(1, 3, 0), key_of(2, 3, 0));
@@ -178,7 +178,7 @@ fn a_gateway_runs_it_where_the_keys_are() {
 }
 
 #[test]
-fn a_transaction_is_whole_while_its_slot_moves() {
+fn transaction_stays_atomic_while_its_slot_moves() {
     let cluster = Cluster::new(2);
     let key = key_of(1, 2, 0);
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -210,7 +210,7 @@ fn filled(command: &str) -> String {
 }
 
 #[test]
-fn changes_of_collections_are_noticed_large_or_small() {
+fn watch_detects_changes_to_small_and_large_collections() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(0, ListenerKind::Gateway);
@@ -252,7 +252,7 @@ fn changes_of_collections_are_noticed_large_or_small() {
 }
 
 #[test]
-fn requests_on_collections_run_together() {
+fn collection_commands_run_together() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(0, ListenerKind::Gateway);
@@ -286,7 +286,7 @@ fn requests_on_collections_run_together() {
 }
 
 #[test]
-fn without_memory_left_writes_are_refused_before_anything_runs() {
+fn oom_rejects_transaction_before_anything_runs() {
     let cluster = Cluster::new(1);
     let (mut client, mut operator) =
         (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));

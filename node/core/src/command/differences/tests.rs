@@ -13,7 +13,7 @@ fn names() -> BTreeSet<&'static str> {
 }
 
 #[test]
-fn rows_are_sorted_and_say_something() {
+fn entries_are_sorted_and_well_formed() {
     for rows in [DIFFERENCES, ABSENT] {
         assert!(rows.is_sorted_by(|(one, _), (next, _)| one < next));
         for (name, text) in rows {
@@ -23,14 +23,14 @@ fn rows_are_sorted_and_say_something() {
 }
 
 #[test]
-fn what_differs_is_there() {
+fn differences_refer_to_existing_commands() {
     let names = names();
     let unknown: Vec<&str> = DIFFERENCES.iter().map(|(name, _)| *name).filter(|name| !names.contains(name)).collect();
     assert_eq!(unknown, [""; 0]);
 }
 
 #[test]
-fn a_command_of_redis_is_there_or_absent_and_not_both() {
+fn each_redis_command_is_either_implemented_or_absent() {
     let names = names();
     let redis: BTreeSet<&str> = REDIS.split_ascii_whitespace().collect();
     let absent: BTreeSet<&str> = ABSENT.iter().map(|(name, _)| *name).collect();
@@ -42,7 +42,7 @@ fn a_command_of_redis_is_there_or_absent_and_not_both() {
 }
 
 #[test]
-fn what_is_not_redis_7_2_says_whose_it_is() {
+fn features_newer_than_redis_7_2_name_their_origin() {
     let redis: BTreeSet<&str> = REDIS.split_ascii_whitespace().collect();
     let reported = |command: &Command| {
         of(command).any(|text| ["Redis 7.4", "Redis 8", "Valkey"].iter().any(|whose| text.contains(whose)))
@@ -64,7 +64,7 @@ fn what_is_not_redis_7_2_says_whose_it_is() {
 }
 
 #[test]
-fn a_subcommand_has_what_is_told_of_its_container() {
+fn subcommand_inherits_differences_of_its_container() {
     let of =
         |name: &str| of(COMMANDS.iter().find(|command| command.name == name).expect("a command")).collect::<Vec<_>>();
     assert_eq!(of("acl|log").len(), 2);
@@ -75,7 +75,7 @@ fn a_subcommand_has_what_is_told_of_its_container() {
 }
 
 #[test]
-fn what_refuses_says_so() {
+fn refused_commands_are_documented_as_refused() {
     for command in COMMANDS.iter().filter(|command| command.docs.summary.starts_with("Refused")) {
         assert!(of(command).any(|text| text.starts_with("Refused")), "{}", command.name);
     }

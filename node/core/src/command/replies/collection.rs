@@ -8,13 +8,13 @@ use crate::command::transcript::play;
 use crate::tests::fixture::{self, Cluster};
 
 #[test]
-fn replies_are_those_of_redis() {
+fn replies_match_redis() {
     let cluster = Cluster::new(1);
     play(&mut cluster.client(0, ListenerKind::Gateway), include_str!("collection.txt"));
 }
 
 #[test]
-fn replies_in_resp3_are_those_of_redis() {
+fn resp3_replies_match_redis() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("HELLO 3");
@@ -23,7 +23,7 @@ fn replies_in_resp3_are_those_of_redis() {
 
 /// Covers Redis releases later than the one that the transcripts were recorded from.
 #[test]
-fn numbers_and_counts_are_read_as_redis_reads_them() {
+fn numbers_and_counts_are_parsed_like_redis() {
     let cluster = Cluster::new(1);
     play(
         &mut cluster.client(0, ListenerKind::Gateway),
@@ -37,7 +37,7 @@ fn numbers_and_counts_are_read_as_redis_reads_them() {
 }
 
 #[test]
-fn fields_expire_one_by_one() {
+fn hash_fields_expire_individually() {
     let cluster = Cluster::new(1);
     play(
         &mut cluster.client(0, ListenerKind::Gateway),
@@ -82,7 +82,7 @@ fn fields_expire_one_by_one() {
 }
 
 #[test]
-fn a_new_collection_has_its_namespaces_expiry_and_keeps_it() {
+fn new_collection_gets_and_keeps_default_ttl() {
     let cluster = Cluster::new(1);
     let mut metadata = fixture::metadata(1);
     metadata.epoch.0 += 1;
@@ -109,7 +109,7 @@ fn a_new_collection_has_its_namespaces_expiry_and_keeps_it() {
 
 /// Grows each collection past its size limits and through each encoding, and checks that its contents are unaffected.
 #[test]
-fn collections_grow_large_and_say_so() {
+fn growing_collections_change_encoding() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let long = "x".repeat(65);
@@ -173,7 +173,7 @@ fn collections_grow_large_and_say_so() {
 
 /// Collections cannot be replicated while the cluster contains a node on the previous release.
 #[test]
-fn collections_wait_for_the_last_node_of_the_release_before() {
+fn collection_writes_require_all_nodes_upgraded() {
     let cluster = Cluster::new(1);
     let mut metadata = fixture::metadata(1);
     metadata.epoch.0 += 1;
@@ -187,7 +187,7 @@ fn collections_wait_for_the_last_node_of_the_release_before() {
 }
 
 #[test]
-fn keys_of_several_nodes_are_refused_where_several_may_change() {
+fn cross_node_multi_key_writes_are_rejected() {
     let cluster = Cluster::new(2);
     let (here, there) = (fixture::key_of(0, 2, 0), fixture::key_of(1, 2, 0));
     let cross = "-CROSSSLOT Keys in request don't hash to the same slot";
@@ -208,7 +208,7 @@ fn keys_of_several_nodes_are_refused_where_several_may_change() {
 
 /// For a request with more arguments than the read-ahead handles, parsing resumes where the previous chunk ended.
 #[test]
-fn many_arguments_may_come_in_pieces() {
+fn long_request_may_arrive_in_chunks() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let members: Vec<String> = (0..3000).map(|number| format!("member:{number}")).collect();

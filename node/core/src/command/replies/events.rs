@@ -5,7 +5,7 @@ use crate::tests::fixture::{self, Cluster, key_of};
 use std::time::Duration;
 
 #[test]
-fn commands_tell_what_they_did_to_a_key() {
+fn commands_publish_keyspace_events() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut listener = cluster.client(0, ListenerKind::Gateway);
@@ -51,7 +51,7 @@ fn commands_tell_what_they_did_to_a_key() {
 }
 
 #[test]
-fn changes_of_collections_tell_what_redis_tells() {
+fn collection_events_match_redis() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut listener = cluster.client(0, ListenerKind::Gateway);
@@ -86,7 +86,7 @@ fn changes_of_collections_tell_what_redis_tells() {
 }
 
 #[test]
-fn a_client_that_asks_every_node_hears_an_event_once() {
+fn cluster_port_subscribers_get_only_local_events() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -114,7 +114,7 @@ fn a_client_that_asks_every_node_hears_an_event_once() {
 }
 
 #[test]
-fn events_of_every_node_are_told_at_every_node() {
+fn gateway_subscribers_get_events_from_all_nodes() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let mut client = cluster.client(0, ListenerKind::Gateway);

@@ -9,7 +9,7 @@ use dcache_protocol::{Eviction, Match, NamespaceSpec};
 use std::collections::BTreeSet;
 
 #[test]
-fn replies_are_those_of_redis() {
+fn replies_match_redis() {
     let cluster = Cluster::new(1);
     play(&mut cluster.client(0, ListenerKind::Gateway), include_str!("key.txt"));
 }
@@ -38,7 +38,7 @@ fn scan(client: &mut Caller<'_>, options: &str) -> (Vec<String>, usize) {
 }
 
 #[test]
-fn a_scan_visits_every_key_of_its_database() {
+fn scan_visits_every_key_in_database() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     let names: BTreeSet<String> = (0..500).map(|n| format!("key:{n}")).collect();
@@ -63,7 +63,7 @@ fn a_scan_visits_every_key_of_its_database() {
 }
 
 #[test]
-fn cursors_of_strangers_end_somewhere() {
+fn scan_handles_arbitrary_cursors() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Cluster);
     client.run("SET a 1");
@@ -74,7 +74,7 @@ fn cursors_of_strangers_end_somewhere() {
 }
 
 #[test]
-fn keys_are_those_that_are_left() {
+fn keys_and_randomkey_return_only_live_keys() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     play(
@@ -95,7 +95,7 @@ fn keys_are_those_that_are_left() {
 }
 
 #[test]
-fn walks_pass_over_slots_that_went_to_another_node() {
+fn key_iteration_skips_slots_moved_away() {
     let cluster = Cluster::new(2);
     let key = fixture::key_of(0, 2, 0);
     let client = &mut cluster.client(0, ListenerKind::Cluster);
@@ -109,7 +109,7 @@ fn walks_pass_over_slots_that_went_to_another_node() {
 }
 
 #[test]
-fn expired_keys_are_gone_for_every_command() {
+fn expired_keys_are_missing_for_every_command() {
     let cluster = Cluster::new(1);
     play(
         &mut cluster.client(0, ListenerKind::Gateway),
@@ -134,7 +134,7 @@ fn expired_keys_are_gone_for_every_command() {
 }
 
 #[test]
-fn how_a_value_is_kept_depends_on_the_policy_of_its_namespace() {
+fn object_stats_depend_on_eviction_policy() {
     let cluster = Cluster::new(1);
     let mut metadata = fixture::metadata(1);
     metadata.epoch.0 += 1;
@@ -190,7 +190,7 @@ fn how_a_value_is_kept_depends_on_the_policy_of_its_namespace() {
 }
 
 #[test]
-fn renames_keep_the_value_or_refuse() {
+fn rename_and_copy_preserve_large_value() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     let value = "x".repeat(20 << 20);
@@ -203,7 +203,7 @@ fn renames_keep_the_value_or_refuse() {
 }
 
 #[test]
-fn help_lists_the_subcommands() {
+fn help_lists_all_subcommands() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     for container in ["OBJECT", "MEMORY", "COMMAND", "ACL"] {
@@ -221,7 +221,7 @@ fn help_lists_the_subcommands() {
 }
 
 #[test]
-fn large_collections_change_their_name_and_database_and_stay_where_there_is_no_room() {
+fn large_collection_moves_or_stays_intact_on_oom() {
     let cluster = Cluster::new(1);
     let mut metadata = fixture::metadata(1);
     metadata.epoch.0 += 1;

@@ -33,7 +33,7 @@ fn entries_are_added_read_and_deleted() {
 }
 
 #[test]
-fn groups_give_each_entry_to_one_consumer() {
+fn group_delivers_each_entry_to_one_consumer() {
     let cluster = Cluster::new(1);
     play(
         &mut cluster.client(0, ListenerKind::Gateway),
@@ -68,7 +68,7 @@ fn groups_give_each_entry_to_one_consumer() {
 }
 
 #[test]
-fn what_is_pending_is_looked_at_as_far_as_redis_looks() {
+fn pending_entry_scan_limits_match_redis() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("XGROUP CREATE s g $ MKSTREAM");
@@ -98,7 +98,7 @@ fn what_is_pending_is_looked_at_as_far_as_redis_looks() {
 }
 
 #[test]
-fn a_dump_brings_a_stream_back_whole() {
+fn copy_and_rename_preserve_whole_stream() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     for line in
@@ -126,7 +126,7 @@ fn waiting<'a>(cluster: &'a Cluster, line: &str) -> Caller<'a> {
 }
 
 #[test]
-fn who_waits_for_a_stream_hears_what_is_new() {
+fn blocked_readers_receive_new_entries() {
     let cluster = Cluster::new(1);
     let mut writer = cluster.client(0, ListenerKind::Gateway);
     writer.run("XADD s 1-1 f 1");
@@ -174,7 +174,7 @@ fn who_waits_for_a_stream_hears_what_is_new() {
 }
 
 #[test]
-fn what_a_command_did_to_a_stream_is_told() {
+fn stream_commands_publish_keyspace_events() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut listener = cluster.client(0, ListenerKind::Gateway);
@@ -218,7 +218,7 @@ fn what_a_command_did_to_a_stream_is_told() {
 }
 
 #[test]
-fn streams_of_several_nodes_make_one_reply() {
+fn cross_node_stream_reads_are_merged() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let keys: Vec<String> = (0..3).map(|node| key_of(node, 3, 0)).collect();

@@ -25,19 +25,19 @@ fn namespace(default_ttl_ms: Option<u64>, max_ttl_ms: Option<u64>) -> NamespaceS
 }
 
 #[test]
-fn replies_are_those_of_redis() {
+fn replies_match_redis() {
     let cluster = Cluster::new(1);
     play(&mut cluster.client(0, ListenerKind::Gateway), include_str!("string.txt"));
 }
 
 #[test]
-fn the_cluster_door_replies_the_same() {
+fn cluster_port_replies_match_redis() {
     let cluster = Cluster::new(1);
     play(&mut cluster.client(0, ListenerKind::Cluster), include_str!("string.txt"));
 }
 
 #[test]
-fn values_are_compared_before_they_are_changed() {
+fn ifeq_and_delifeq_compare_before_writing() {
     let cluster = Cluster::new(1);
     play(
         &mut cluster.client(0, ListenerKind::Gateway),
@@ -89,7 +89,7 @@ fn values_expire() {
 }
 
 #[test]
-fn a_namespace_gives_its_default_ttl_to_writes_without_one() {
+fn namespace_default_ttl_applies_to_writes_without_ttl() {
     let cluster = with_namespace(namespace(Some(60_000), None));
     play(
         &mut cluster.client(0, ListenerKind::Gateway),
@@ -134,7 +134,7 @@ fn a_namespace_gives_its_default_ttl_to_writes_without_one() {
 }
 
 #[test]
-fn a_jitter_shortens_times_to_live_by_up_to_its_share_and_not_all_alike() {
+fn jitter_shortens_ttls_randomly_within_its_limit() {
     let spec = NamespaceSpec { ttl_jitter_percent: Some(20), ..namespace(Some(100_000), None) };
     let cluster = with_namespace(spec);
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -157,7 +157,7 @@ fn a_jitter_shortens_times_to_live_by_up_to_its_share_and_not_all_alike() {
 }
 
 #[test]
-fn a_namespace_cuts_what_would_last_longer_than_its_maximum() {
+fn namespace_max_ttl_caps_longer_ttls() {
     let cluster = with_namespace(namespace(None, Some(60_000)));
     play(
         &mut cluster.client(0, ListenerKind::Gateway),
@@ -196,7 +196,7 @@ fn a_namespace_cuts_what_would_last_longer_than_its_maximum() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_and_changes_nothing() {
+fn oversized_write_is_rejected_without_changes() {
     let spec = NamespaceSpec { eviction: Eviction::None, memory_max_bytes: Some(32 << 10), ..namespace(None, None) };
     let cluster = with_namespace(spec);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
@@ -214,7 +214,7 @@ fn what_does_not_fit_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn numbers_longer_than_usual_fit_too() {
+fn incrbyfloat_handles_very_long_numbers() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     let reply = client.run("INCRBYFLOAT f 1e4000");
@@ -223,7 +223,7 @@ fn numbers_longer_than_usual_fit_too() {
 }
 
 #[test]
-fn any_bytes_are_values_and_keys() {
+fn keys_and_values_are_binary_safe() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     let bytes: Vec<u8> = (0..=255).collect();
@@ -239,7 +239,7 @@ fn any_bytes_are_values_and_keys() {
 }
 
 #[test]
-fn keys_of_several_slots_run_on_a_node_that_has_them_all() {
+fn gateway_allows_cross_slot_keys_on_one_node() {
     let cluster = Cluster::new(1);
     play(
         &mut cluster.client(0, ListenerKind::Gateway),

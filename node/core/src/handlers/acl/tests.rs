@@ -13,7 +13,7 @@ fn set(client: &mut Caller<'_>, user: &str) {
 }
 
 #[test]
-fn passwords_have_the_bits_that_are_asked_for_and_do_not_repeat() {
+fn genpass_returns_distinct_passwords_of_requested_size() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut password = |request: &str| {
@@ -33,7 +33,7 @@ fn passwords_have_the_bits_that_are_asked_for_and_do_not_repeat() {
 }
 
 #[test]
-fn a_user_set_at_one_node_logs_in_at_another_and_may_do_what_its_rules_say() {
+fn user_and_rules_apply_on_other_nodes() {
     let cluster = Cluster::new(2);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "app on >secret ~app:* +@all -@dangerous");
@@ -64,7 +64,7 @@ fn a_user_set_at_one_node_logs_in_at_another_and_may_do_what_its_rules_say() {
 }
 
 #[test]
-fn requests_pay_for_scripts_only_while_there_are_some() {
+fn script_slot_checks_apply_only_while_scripts_run() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let queue = &cluster.nodes[0].scripts.queue;
@@ -85,7 +85,7 @@ fn requests_pay_for_scripts_only_while_there_are_some() {
 }
 
 #[test]
-fn users_are_told_in_redis_s_words() {
+fn acl_replies_match_redis_format() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.request("ACL LIST"), "*1|$51|user default on nopass sanitize-payload ~* &* +@all|");
@@ -126,7 +126,7 @@ fn users_are_told_in_redis_s_words() {
 }
 
 #[test]
-fn a_dry_run_tells_what_would_be_refused() {
+fn dryrun_reports_denials() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     set(&mut client, "u +@all -flushall ~a &c");
@@ -151,7 +151,7 @@ fn a_dry_run_tells_what_would_be_refused() {
 }
 
 #[test]
-fn who_may_not_debug_is_told_that_whatever_follows() {
+fn denied_debug_takes_precedence_over_unknown_subcommand() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert!(client.request("DEBUG NOSUCH").starts_with("-ERR unknown subcommand"));
@@ -163,7 +163,7 @@ fn who_may_not_debug_is_told_that_whatever_follows() {
 }
 
 #[test]
-fn with_a_password_nobody_is_served_before_it_is_given() {
+fn requirepass_requires_authentication_on_new_connections() {
     let cluster = Cluster::new(2);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     let mut before = cluster.client(1, ListenerKind::Gateway);
@@ -194,7 +194,7 @@ fn with_a_password_nobody_is_served_before_it_is_given() {
 }
 
 #[test]
-fn exec_runs_what_is_still_allowed_and_says_why_not_the_rest() {
+fn exec_rechecks_permissions_for_each_command() {
     let cluster = Cluster::new(2);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "u on nopass ~* +@all");
@@ -224,7 +224,7 @@ fn exec_runs_what_is_still_allowed_and_says_why_not_the_rest() {
 }
 
 #[test]
-fn scripts_have_the_rights_of_their_caller_wherever_they_run() {
+fn scripts_use_caller_permissions_on_any_node() {
     let cluster = Cluster::new(2);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "u on nopass ~key:* +@all");
@@ -249,7 +249,7 @@ fn scripts_have_the_rights_of_their_caller_wherever_they_run() {
 }
 
 #[test]
-fn subscribers_that_lose_a_channel_are_ended_and_others_are_not() {
+fn only_subscribers_losing_a_channel_are_disconnected() {
     let cluster = Cluster::new(2);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "u on nopass +@all &news:* &one");
@@ -270,7 +270,7 @@ fn subscribers_that_lose_a_channel_are_ended_and_others_are_not() {
 }
 
 #[test]
-fn whoever_waits_for_a_key_that_it_loses_is_told_and_takes_nothing() {
+fn blocked_client_losing_key_access_gets_error() {
     let cluster = Cluster::new(2);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     for number in [0, 1] {
@@ -287,7 +287,7 @@ fn whoever_waits_for_a_key_that_it_loses_is_told_and_takes_nothing() {
 }
 
 #[test]
-fn what_is_refused_is_logged_once_with_its_count() {
+fn repeated_denials_share_one_log_entry() {
     let cluster = Cluster::new(1);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "u on >x ~a +get +multi");
@@ -306,7 +306,7 @@ fn what_is_refused_is_logged_once_with_its_count() {
 }
 
 #[test]
-fn sort_reads_no_keys_by_patterns_for_who_may_not_read_all() {
+fn sort_patterns_require_access_to_all_keys() {
     let cluster = Cluster::new(1);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     admin.run("RPUSH l 2 1");
@@ -323,7 +323,7 @@ fn sort_reads_no_keys_by_patterns_for_who_may_not_read_all() {
 }
 
 #[test]
-fn nobody_is_shown_a_password() {
+fn passwords_never_appear_in_diagnostics() {
     let cluster = Cluster::new(1);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     let mut monitor = cluster.client(0, ListenerKind::Gateway);

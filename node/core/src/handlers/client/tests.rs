@@ -41,7 +41,7 @@ fn clients_are_killed_by_address_id_and_filter() {
 }
 
 #[test]
-fn a_killed_client_is_woken_and_closes_before_its_next_request() {
+fn killed_client_closes_before_its_next_request() {
     let cluster = Cluster::new(1);
     let mut killer = cluster.client(0, ListenerKind::Gateway);
     let mut victim = cluster.client(0, ListenerKind::Gateway);
@@ -55,7 +55,7 @@ fn a_killed_client_is_woken_and_closes_before_its_next_request() {
 }
 
 #[test]
-fn filters_choose_whom_list_shows() {
+fn client_list_applies_filters() {
     let cluster = Cluster::new(1);
     let mut one = cluster.client(0, ListenerKind::Gateway);
     let mut two = cluster.client(0, ListenerKind::Cluster);
@@ -80,7 +80,7 @@ fn filters_choose_whom_list_shows() {
 }
 
 #[test]
-fn a_pause_holds_requests_back_until_it_ends() {
+fn pause_delays_requests_until_it_ends() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(0, ListenerKind::Gateway);
@@ -122,7 +122,7 @@ fn a_pause_holds_requests_back_until_it_ends() {
 }
 
 #[test]
-fn a_pause_of_writes_lets_transactions_and_scripts_pass_that_only_read() {
+fn write_pause_allows_read_only_transactions_and_scripts() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(0, ListenerKind::Gateway);
@@ -140,7 +140,7 @@ fn a_pause_of_writes_lets_transactions_and_scripts_pass_that_only_read() {
 }
 
 #[test]
-fn waitaof_answers_as_a_server_without_that_file() {
+fn waitaof_replies_like_redis_without_aof() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.request("WAITAOF 0 0 0"), "*2|:0|:0|");
@@ -148,7 +148,7 @@ fn waitaof_answers_as_a_server_without_that_file() {
 }
 
 #[test]
-fn a_monitor_is_shown_what_others_run_and_no_secrets() {
+fn monitor_shows_commands_but_not_secrets() {
     let cluster = Cluster::new(1);
     let mut monitor = cluster.client(0, ListenerKind::Gateway);
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -184,7 +184,7 @@ fn a_monitor_is_shown_what_others_run_and_no_secrets() {
 }
 
 #[test]
-fn a_monitor_is_shown_a_request_once_however_often_it_is_tried() {
+fn monitor_shows_retried_request_once() {
     let cluster = Cluster::new(2);
     let mut metadata = fixture::metadata(2);
     metadata.epoch.0 += 1;
@@ -203,7 +203,7 @@ fn invalidated(key: &str) -> String {
 }
 
 #[test]
-fn who_tracks_is_told_once_of_each_key_it_read() {
+fn tracking_invalidates_each_read_key_once() {
     let cluster = Cluster::new(1);
     let mut reader = cluster.client(0, ListenerKind::Gateway);
     let mut writer = cluster.client(0, ListenerKind::Gateway);
@@ -249,7 +249,7 @@ fn who_tracks_is_told_once_of_each_key_it_read() {
 }
 
 #[test]
-fn what_a_transaction_reads_is_tracked_wherever_it_runs() {
+fn transaction_reads_are_tracked_on_any_node() {
     let cluster = Cluster::new(2);
     let [here, there] = [0, 1].map(|node| key_of(node, 2, 0));
     for mode in ["", " OPTIN"] {
@@ -287,7 +287,7 @@ fn what_a_transaction_reads_is_tracked_wherever_it_runs() {
 }
 
 #[test]
-fn modes_of_tracking_are_redis_s() {
+fn tracking_modes_match_redis() {
     let cluster = Cluster::new(1);
     let mut reader = cluster.client(0, ListenerKind::Gateway);
     let mut writer = cluster.client(0, ListenerKind::Gateway);
@@ -350,7 +350,7 @@ fn modes_of_tracking_are_redis_s() {
 }
 
 #[test]
-fn changes_are_told_to_another_connection_that_speaks_resp2() {
+fn invalidations_are_redirected_to_resp2_connection() {
     let cluster = Cluster::new(1);
     let mut listener = cluster.client(0, ListenerKind::Gateway);
     let mut reader = cluster.client(0, ListenerKind::Gateway);
@@ -372,7 +372,7 @@ fn changes_are_told_to_another_connection_that_speaks_resp2() {
 }
 
 #[test]
-fn keys_of_other_nodes_are_tracked_through_any_gateway() {
+fn remote_keys_are_tracked_through_any_gateway() {
     use crate::tests::fixture::{self, key_of};
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
@@ -402,7 +402,7 @@ fn keys_of_other_nodes_are_tracked_through_any_gateway() {
 }
 
 #[test]
-fn what_this_node_had_others_write_is_told_before_they_tell_it() {
+fn forwarded_writes_invalidate_locally_before_owner_reports() {
     use crate::tests::fixture::key_of;
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
@@ -428,7 +428,7 @@ fn what_this_node_had_others_write_is_told_before_they_tell_it() {
 }
 
 #[test]
-fn noloop_holds_for_keys_of_other_nodes_and_hides_no_write_of_others() {
+fn noloop_suppresses_only_own_writes_across_nodes() {
     use crate::tests::fixture::key_of;
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
@@ -455,7 +455,7 @@ fn noloop_holds_for_keys_of_other_nodes_and_hides_no_write_of_others() {
 }
 
 #[test]
-fn a_node_that_could_not_be_told_of_a_change_forgets_everything() {
+fn lost_invalidation_invalidates_all_tracked_keys() {
     use crate::tests::fixture::{self, key_of};
     let cluster = Cluster::new(2);
     cluster.exchange_interests();
@@ -476,7 +476,7 @@ fn a_node_that_could_not_be_told_of_a_change_forgets_everything() {
 }
 
 #[test]
-fn only_what_changed_of_collections_is_told() {
+fn only_modified_collections_are_invalidated() {
     let cluster = Cluster::new(1);
     let mut reader = cluster.client(0, ListenerKind::Gateway);
     let mut writer = cluster.client(0, ListenerKind::Gateway);

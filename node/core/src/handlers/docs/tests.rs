@@ -7,7 +7,7 @@ use dcache_protocol::resp::parse::Limits;
 use dcache_protocol::resp::value::{Value, parse_value};
 
 #[test]
-fn replies_are_those_of_redis() {
+fn replies_match_redis() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     play(client, include_str!("replies.txt"));
@@ -47,7 +47,7 @@ fn top_level() -> Vec<&'static Command> {
 }
 
 #[test]
-fn command_tells_every_row() {
+fn command_describes_every_row() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.run("COMMAND COUNT"), format!(":{}\r\n", top_level().len()));
@@ -70,7 +70,7 @@ fn command_tells_every_row() {
 }
 
 #[test]
-fn command_docs_tell_every_row() {
+fn command_docs_cover_every_row() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     client.run("HELLO 3");
@@ -109,7 +109,7 @@ fn check_docs(fields: &Value, command: &Command) {
 }
 
 #[test]
-fn categories_hold_the_commands_of_redis() {
+fn acl_categories_list_their_commands() {
     let cluster = Cluster::new(1);
     let client = &mut cluster.client(0, ListenerKind::Gateway);
     let names = |reply: String| array(&value(&reply)).iter().map(|name| text(name).to_string()).collect::<Vec<_>>();

@@ -198,7 +198,7 @@ mod tests {
     use crate::tests::fixture::{Cluster, key_of};
 
     #[test]
-    fn figures_of_nodes_become_one() {
+    fn stats_of_several_nodes_are_merged() {
         let one = "# Server\r\ntcp_port:1\r\nuptime_in_seconds:5\r\n\r\n# Memory\r\nused_memory:1024\r\nused_memory_human:1.00K\r\n\
                    used_memory_rss:2048\r\nmem_fragmentation_ratio:2.00\r\n\r\n# CPU\r\nused_cpu_sys:0.250000\r\n\r\n# Commandstats\r\n\
                    cmdstat_get:calls=1,usec=10,usec_per_call=10.00,rejected_calls=0,failed_calls=0\r\n\r\n# Keyspace\r\n\
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn each_gateway_answers_for_the_cluster_and_each_cluster_door_for_its_node() {
+    fn gateway_reports_cluster_and_cluster_port_reports_node() {
         let cluster = Cluster::new(2);
         let mut clients = [0, 1].map(|node| cluster.client(node, ListenerKind::Gateway));
         for node in 0..2 {

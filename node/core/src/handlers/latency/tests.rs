@@ -4,7 +4,7 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::tests::fixture::Cluster;
 
 #[test]
-fn slow_requests_are_kept_newest_first() {
+fn slow_requests_are_logged_newest_first() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("CLIENT SETNAME me");
@@ -35,7 +35,7 @@ fn slow_requests_are_kept_newest_first() {
 }
 
 #[test]
-fn what_ran_in_a_transaction_or_after_it_waited_is_kept_by_itself() {
+fn queued_and_blocked_commands_are_logged_individually() {
     let cluster = Cluster::new(1);
     let (mut client, mut waiting) =
         (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
@@ -57,7 +57,7 @@ fn what_ran_in_a_transaction_or_after_it_waited_is_kept_by_itself() {
 }
 
 #[test]
-fn large_requests_and_replies_are_kept() {
+fn large_requests_and_replies_are_logged() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.run("CONFIG SET commandlog-request-larger-than 1000 commandlog-reply-larger-than 1000");
@@ -76,7 +76,7 @@ fn large_requests_and_replies_are_kept() {
 }
 
 #[test]
-fn latencies_are_told() {
+fn latency_subcommands_report_samples() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.request("LATENCY LATEST"), "*0|");

@@ -7,7 +7,7 @@ use dcache_cluster::metadata::Metadata;
 use dcache_protocol::Epoch;
 
 #[test]
-fn confirmations_and_messages_are_redis_s_in_both_versions() {
+fn pubsub_replies_match_redis_in_both_protocols() {
     let cluster = Cluster::new(1);
     let mut one = cluster.client(0, ListenerKind::Gateway);
     let mut two = cluster.client(0, ListenerKind::Cluster);
@@ -32,7 +32,7 @@ fn confirmations_and_messages_are_redis_s_in_both_versions() {
 }
 
 #[test]
-fn a_subscriber_of_resp2_may_do_little_else() {
+fn resp2_subscriber_is_limited_to_pubsub_commands() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(client.request("PING"), "+PONG|");
@@ -59,7 +59,7 @@ fn a_subscriber_of_resp2_may_do_little_else() {
 }
 
 #[test]
-fn messages_reach_subscribers_of_every_node_through_any_node_and_no_other_node() {
+fn messages_go_only_to_nodes_with_subscribers() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     let mut one = cluster.client(0, ListenerKind::Gateway);
@@ -86,7 +86,7 @@ fn messages_reach_subscribers_of_every_node_through_any_node_and_no_other_node()
 }
 
 #[test]
-fn a_node_that_was_not_told_hears_of_it_later() {
+fn unreachable_node_learns_of_subscription_later() {
     let cluster = Cluster::new(2);
     cluster.exchange_interests();
     cluster.broken.borrow_mut().insert(fixture::id(1), ForwardError::TimedOut);
@@ -100,7 +100,7 @@ fn a_node_that_was_not_told_hears_of_it_later() {
 }
 
 #[test]
-fn shard_channels_are_where_their_slot_is() {
+fn shard_channels_follow_their_slot() {
     let cluster = Cluster::new(2);
     cluster.exchange_interests();
     let channel = key_of(1, 2, 0);
@@ -139,7 +139,7 @@ fn shard_channels_are_where_their_slot_is() {
 }
 
 #[test]
-fn pubsub_tells_of_this_node() {
+fn pubsub_reports_local_subscriptions() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let mut other = cluster.client(0, ListenerKind::Gateway);
@@ -158,7 +158,7 @@ fn pubsub_tells_of_this_node() {
 }
 
 #[test]
-fn a_subscriber_that_does_not_read_is_ended() {
+fn subscriber_that_does_not_read_is_disconnected() {
     let cluster = Cluster::new(1);
     let mut slow = cluster.client(0, ListenerKind::Gateway);
     let mut publisher = cluster.client(0, ListenerKind::Gateway);
@@ -174,7 +174,7 @@ fn a_subscriber_that_does_not_read_is_ended() {
 }
 
 #[test]
-fn subscribers_of_all_nodes_are_told_at_the_gateway() {
+fn gateway_reports_subscribers_of_all_nodes() {
     let cluster = Cluster::new(3);
     let mut one = cluster.client(1, ListenerKind::Gateway);
     let mut two = cluster.client(2, ListenerKind::Gateway);

@@ -14,7 +14,7 @@ fn exec(client: &mut Caller<'_>, requests: &[&str]) -> String {
 }
 
 #[test]
-fn requests_without_keys_take_no_transaction_apart() {
+fn keyless_commands_do_not_split_a_transaction() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
     for owner in 0..3 {
@@ -48,7 +48,7 @@ fn requests_without_keys_take_no_transaction_apart() {
 }
 
 #[test]
-fn what_is_for_all_nodes_has_its_place_among_the_others() {
+fn cluster_wide_commands_keep_their_order() {
     let cluster = Cluster::new(3);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     for owner in 0..3 {
@@ -63,7 +63,7 @@ fn what_is_for_all_nodes_has_its_place_among_the_others() {
 }
 
 #[test]
-fn nothing_is_published_by_a_transaction_that_does_not_run() {
+fn aborted_transaction_publishes_nothing() {
     let cluster = Cluster::new(2);
     let mut subscriber = cluster.client(1, ListenerKind::Gateway);
     subscriber.run("SUBSCRIBE c");
@@ -81,7 +81,7 @@ fn nothing_is_published_by_a_transaction_that_does_not_run() {
 }
 
 #[test]
-fn select_holds_from_its_place_on() {
+fn select_applies_to_subsequent_commands() {
     let cluster = Cluster::new(2);
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
@@ -103,7 +103,7 @@ fn select_holds_from_its_place_on() {
 }
 
 #[test]
-fn without_memory_left_nothing_runs_wherever_the_keys_are() {
+fn oom_aborts_transaction_on_any_owner() {
     let cluster = Cluster::new(2);
     let oom = "OOM command not allowed when used memory > 'maxmemory'.";
     for owner in 0..2 {
@@ -128,7 +128,7 @@ fn without_memory_left_nothing_runs_wherever_the_keys_are() {
 }
 
 #[test]
-fn multi_asks_the_memory_of_the_node_that_has_the_key() {
+fn queuing_checks_memory_of_the_key_owner() {
     let cluster = Cluster::new(2);
     let (here, there) = (key_of(0, 2, 0), key_of(1, 2, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -146,7 +146,7 @@ fn multi_asks_the_memory_of_the_node_that_has_the_key() {
 }
 
 #[test]
-fn requests_run_together_are_counted_wherever_that_is() {
+fn commands_are_counted_on_the_executing_node() {
     let cluster = Cluster::new(2);
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
@@ -163,7 +163,7 @@ fn requests_run_together_are_counted_wherever_that_is() {
 }
 
 #[test]
-fn a_write_that_leaves_the_value_as_it_was_is_a_change() {
+fn rewriting_the_same_value_counts_as_change() {
     let cluster = Cluster::new(2);
     for owner in 0..2 {
         let key = key_of(owner, 2, 0);
@@ -184,7 +184,7 @@ fn a_write_that_leaves_the_value_as_it_was_is_a_change() {
 }
 
 #[test]
-fn a_slot_that_nobody_serves_refuses_all_of_it() {
+fn unserved_slot_rejects_whole_transaction() {
     let cluster = Cluster::new(3);
     let (here, lost) = (key_of(0, 3, 0), key_of(1, 3, 0));
     let mut metadata = fixture::metadata(3);
@@ -205,7 +205,7 @@ fn a_slot_that_nobody_serves_refuses_all_of_it() {
 }
 
 #[test]
-fn a_script_without_keys_is_of_its_own_database() {
+fn keyless_script_runs_in_its_own_database() {
     let cluster = Cluster::new(2);
     for owner in 0..2 {
         let (key, other) = (key_of(owner, 2, 0), key_of(owner, 2, 1));
@@ -219,7 +219,7 @@ fn a_script_without_keys_is_of_its_own_database() {
 }
 
 #[test]
-fn clients_that_track_hear_of_it_before_it_is_answered() {
+fn tracking_clients_are_notified_before_exec_replies() {
     let cluster = Cluster::new(2);
     cluster.exchange_interests();
     for owner in 0..2 {

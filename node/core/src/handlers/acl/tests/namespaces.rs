@@ -24,7 +24,7 @@ fn cart_of(node: usize, nodes: usize) -> String {
 }
 
 #[test]
-fn keys_have_to_be_in_a_namespace_of_the_user() {
+fn keys_must_be_in_an_allowed_namespace() {
     let cluster = cluster(2);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "u on nopass ~* +@all namespace=carts,seven");
@@ -73,7 +73,7 @@ fn keys_have_to_be_in_a_namespace_of_the_user() {
 }
 
 #[test]
-fn a_whole_database_is_what_the_user_may_use_of_it() {
+fn database_wide_commands_see_only_allowed_namespaces() {
     for (nodes, listener_kind) in [(1, ListenerKind::Gateway), (3, ListenerKind::Gateway), (1, ListenerKind::Cluster)] {
         let cluster = cluster(nodes);
         let mut admin = cluster.client(0, listener_kind);
@@ -128,7 +128,7 @@ fn a_whole_database_is_what_the_user_may_use_of_it() {
 }
 
 #[test]
-fn memcached_s_flush_is_not_for_users_with_some_namespaces() {
+fn memcached_flush_is_denied_to_restricted_users() {
     let cluster = cluster(1);
     let mut admin = cluster.client(0, ListenerKind::Gateway);
     set(&mut admin, "default resetpass >x");
