@@ -212,7 +212,7 @@ struct KeyQueues {
 
 impl fmt::Debug for Waiters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("Registry").field("places", &self.places).finish_non_exhaustive()
+        f.debug_struct("Waiters").field("places", &self.places).finish_non_exhaustive()
     }
 }
 
@@ -234,7 +234,7 @@ impl KeyQueues {
     fn put(&mut self, registry: &Waiters, at: (u16, &[u8]), age: u64, place: QueuePlace) -> Result<(), WireError> {
         let (database, key) = at;
         if registry.places.load(Relaxed) >= PLACES_MAX || self.bytes + key.len() > BYTES_MAX {
-            return Err(WireError::Other("ERR too many clients wait for keys".into()));
+            return Err(WireError::Other("ERR too many blocked clients".into()));
         }
         let queue = self.keys.entry((database, key.into())).or_default();
         let when_gone = usize::from(place.when_gone);
@@ -291,7 +291,7 @@ impl Waiters {
     pub fn begin(self: &Arc<Self>, origin: Origin, request: WaitRequest<'_>) -> Result<Blocked, WireError> {
         let keys: Vec<Box<[u8]>> = request.keys;
         if keys.len() > KEYS_MAX {
-            return Err(WireError::Other(format!("ERR a client may wait for {KEYS_MAX} keys")));
+            return Err(WireError::Other(format!("ERR a client can block on at most {KEYS_MAX} keys")));
         }
         let waiter = Arc::new(Waiter {
             token: self.next.fetch_add(1, Relaxed),

@@ -340,7 +340,7 @@ impl<'a> Item<'a> {
             return Ok(None);
         };
         let Ok(value) = string_of(entry.value()) else {
-            return Err(MemcachedError::Client("SERVER_ERROR the key holds another type of Redis than a string\r\n"));
+            return Err(MemcachedError::Client("SERVER_ERROR the key holds a Redis value that is not a string\r\n"));
         };
         let (value, expires_at_ms, bytes) = (value.to_vec(), entry.expires_at_ms(), entry.charged_bytes());
         let note = self.note_at(guard, &value);

@@ -64,7 +64,7 @@ impl Transaction {
         self.bytes += request.len();
         if self.requests.len() >= REQUESTS_MAX || self.bytes > BYTES_MAX {
             self.has_failed = true;
-            return Err(other("ERR the transaction has more than fits one"));
+            return Err(other("ERR the transaction is too large"));
         }
         self.requests.push(request);
         Ok(())
@@ -105,14 +105,14 @@ pub(crate) static ROW: LazyLock<Command> = LazyLock::new(|| {
         groups: Categories::TRANSACTION,
         keys: KEY,
         gateway: Gateway::Single,
-        run: Run::Node(|_| Err(other("ERR a transaction is not run as one command"))),
+        run: Run::Node(|_| Err(other("ERR a transaction cannot be run as a single command"))),
         ..*exec
     }
 });
 
 /// The reply for a queued request that cannot be parsed. This should never happen, but every queued request must get
 /// exactly one reply.
-pub(crate) const NOT_A_REQUEST: &str = "ERR a queued request cannot be read any more: this is a fault of the server";
+pub(crate) const NOT_A_REQUEST: &str = "ERR internal error: a queued request could not be parsed";
 
 /// Remote keys whose fingerprints must be fetched, and the watch list to add them to.
 #[derive(Debug)]

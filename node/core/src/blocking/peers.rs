@@ -141,7 +141,7 @@ impl Waiters {
         let at = (requester.node, requester.token);
         let mut queues = self.queues.lock();
         if queues.requesters.len() >= REQUESTERS_MAX && !queues.requesters.contains_key(&at) {
-            return Err(WireError::Other("ERR too many clients wait for keys".into()));
+            return Err(WireError::Other("ERR too many blocked clients".into()));
         }
         let mut registration = queues.requesters.remove(&at).unwrap_or_else(|| Registration {
             incarnation: requester.incarnation,

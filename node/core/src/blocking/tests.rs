@@ -30,7 +30,7 @@ fn blocked_clients_are_served_in_order() {
         ("4".into(), "1".into())
     );
     assert_eq!(pusher.run("CLIENT LIST").matches(" flags=b ").count(), 4);
-    assert_eq!(pusher.request("RPUSH k a b"), ":2|", "the length before anybody is served");
+    assert_eq!(pusher.request("RPUSH k a b"), ":2|", "RPUSH returns the length before any waiter is served");
     assert_eq!(pusher.request("LLEN k"), ":0|");
     let received: Vec<String> = clients.iter_mut().map(Caller::received).collect();
     assert_eq!(received, ["*2|$1|k|$1|a|", "*2|$1|k|$1|b|", "", ""]);
@@ -43,9 +43,9 @@ fn blocked_clients_are_served_in_order() {
         ("0".into(), "0".into())
     );
     assert!(!pusher.node.blocking.has_waiters());
-    assert_eq!(pusher.request("RPUSH k d"), ":1|", "who is gone takes nothing");
+    assert_eq!(pusher.request("RPUSH k d"), ":1|", "disconnected clients take no elements");
     assert_eq!(pusher.request("LLEN k"), ":1|");
-    assert_eq!(pusher.request("BLPOP k 0"), "*2|$1|k|$1|d|", "what is there is answered at once");
+    assert_eq!(pusher.request("BLPOP k 0"), "*2|$1|k|$1|d|", "an existing element is returned immediately");
 }
 
 #[test]
@@ -120,7 +120,7 @@ fn arguments_are_validated_before_blocking() {
         assert_eq!(client.request(line), expected, "{line}");
     }
     let many: String = (0..=super::KEYS_MAX).map(|n| format!(" k{n}")).collect();
-    assert_eq!(client.request(&format!("BLPOP{many} 0")), "-ERR a client may wait for 4096 keys|");
+    assert_eq!(client.request(&format!("BLPOP{many} 0")), "-ERR a client can block on at most 4096 keys|");
     assert!(!client.node.blocking.has_waiters());
 }
 
@@ -197,7 +197,7 @@ fn waiters_are_served_after_transaction_ends() {
         pusher.run(line);
     }
     assert_eq!(pusher.request("EXEC"), "*2|:1|:1|");
-    assert_eq!(client.received(), "", "nothing is left");
+    assert_eq!(client.received(), "", "the transaction left no element");
     for line in ["MULTI", "LPUSH k a", "DEL k", "LPUSH k b"] {
         pusher.run(line);
     }
@@ -208,7 +208,7 @@ fn waiters_are_served_after_transaction_ends() {
         pusher.run(line);
     }
     assert_eq!(pusher.request("EXEC"), "*3|:1|:2|:3|");
-    assert_eq!(client.received(), "*2|$1|k|$1|c|", "the first as it is then");
+    assert_eq!(client.received(), "*2|$1|k|$1|c|", "the client gets the head of the list as it is after EXEC");
 }
 
 #[test]
@@ -312,7 +312,7 @@ fn clients_can_be_unblocked_or_killed() {
     let mut client = waiting(&cluster, "BLPOP k 0");
     let id = client.session.id();
     assert_eq!(other.request(&format!("CLIENT UNBLOCK {id}")), ":1|");
-    assert_eq!(other.request(&format!("CLIENT UNBLOCK {id}")), ":0|", "it is over already");
+    assert_eq!(other.request(&format!("CLIENT UNBLOCK {id}")), ":0|", "the client is already unblocked");
     assert_eq!(client.received(), "*-1|");
     client.run("BLPOP k 0");
     assert_eq!(other.request(&format!("CLIENT UNBLOCK {id} ERROR")), ":1|");

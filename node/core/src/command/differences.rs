@@ -9,171 +9,220 @@ use super::{Command, Gateway};
 /// Differences that affect many commands, as pairs of a heading and its text.
 pub const GENERAL: &[(&str, &str)] = &[
     (
-        "Two doors",
-        "The gateway looks like one standalone Redis with 16 databases and answers for the whole cluster. The cluster door is for \
-         cluster-aware clients: it has database 0, wants all keys of a request in one slot, and answers for the node alone.",
+        "Two ports",
+        "The gateway port behaves like one standalone Redis server with 16 databases and serves the whole \
+             cluster. The cluster port is for cluster-aware clients: it has only database 0, requires all keys \
+             of a request to be in one slot, and serves only that node's keys.",
     ),
     (
-        "Commands on several keys",
-        "With all keys in one slot, as those of one hash tag or of a pinned database, they are atomic as in Redis. With keys in \
-         several slots of one node they go from key to key, and another client may come between. MULTI makes them one on a node. \
-         Where a gateway brought values of several nodes together, the event of the key that was written is restore.",
+        "Multi-key commands",
+        "If all keys are in one slot, for example because they share a hash tag or are in a pinned \
+             database, these commands are atomic, as in Redis. If the keys are in several slots of one node, \
+             they are processed one at a time, and other clients' commands may run in between. Use MULTI to \
+             make such a command atomic on one node. If a gateway had to fetch values from several nodes, the \
+             keyspace event for the written key is restore.",
     ),
     (
         "Namespaces",
-        "A namespace may give keys a time to live that have none, bound a time to live, and bound memory: a write that does not \
-         fit then evicts, or answers -OOM with the policy none.",
+        "A namespace can set a default TTL, a maximum TTL and a memory limit. A write that exceeds the \
+             memory limit evicts keys, or fails with -OOM if the eviction policy is none.",
     ),
     (
         "Errors",
-        "A key whose owner is down answers -CLUSTERDOWN at the gateway too; a write whose answer was lost on the way answers \
-         -TIMEOUT, and may have happened; one with too few copies in sync answers -NOREPLICAS.",
+        "A request for a key whose owner is down fails with -CLUSTERDOWN, on the gateway port too. A write \
+             whose reply was lost between nodes fails with -TIMEOUT and may have been applied. A write with \
+             too few in-sync replicas fails with -NOREPLICAS.",
     ),
     (
-        "Bounds",
-        "A request has at most 1,048,576 arguments of at most 512 MiB. No client's unread replies and messages may be without a \
-         bound.",
+        "Limits",
+        "A request can have at most 1,048,576 arguments, each at most 512 MiB. Client output buffers \
+             always have a limit.",
     ),
     (
-        "Events",
-        "notify-keyspace-events set on one node holds for all. Subscribers at any gateway hear of the keys of all nodes; at the cluster \
-         door of those of its node, as in Redis Cluster, whose clients subscribe at each.",
+        "Keyspace events",
+        "Setting notify-keyspace-events on one node applies it to all nodes. Subscribers on any gateway \
+             port receive events for the keys of all nodes. Subscribers on a cluster port receive only that \
+             node's events, so they must subscribe on every node, as in Redis Cluster.",
     ),
 ];
 
-const REDIS_7_4: &str = "From Redis 7.4.";
-const REDIS_8: &str = "From Redis 8.";
-const VALKEY_8_1: &str = "From Valkey 8.1. Of the node asked.";
-const KEPT: &str = "Answers OK: users are kept by all nodes as soon as they are set, and there is no file.";
-const NOT_ON_DISK: &str = "Refused: see dcache namespace set --persist and dcache snapshot.";
-const OF_NODE: &str = "Of the node asked.";
-const REPLICAS: &str =
-    "Refused: nodes hold copies of each other's keys. See dcache cluster init --copies and dcache cluster failover.";
-const PLACED: &str = "Refused: slots are placed by dcache cluster init, and moved by dcache rebalance.";
-const FLUSH: &str = "With ASYNC and with SYNC everything is gone when the reply is there.";
-const CHANGES: &str = "Answered when all nodes act on what the cluster agreed on.";
-const MESSAGES: &str = "Messages of the whole cluster, whichever node the client is connected to, at most once each.";
-const SHARD: &str = "At the cluster door a shard channel is at the owner of its slot; at the gateway at any node.";
+const REDIS_7_4: &str = "Added in Redis 7.4.";
+const REDIS_8: &str = "Added in Redis 8.";
+const VALKEY_8_1: &str = "Added in Valkey 8.1. Applies only to the receiving node.";
+const KEPT: &str =
+    "Has no effect and returns OK: there is no ACL file, and all nodes store users as soon as they are set.";
+const NOT_ON_DISK: &str = "Refused: use dcache namespace set --persist or dcache snapshot.";
+const OF_NODE: &str = "Applies only to the receiving node.";
+const REPLICAS: &str = "Refused: nodes replicate each other's keys automatically. See dcache cluster init --replicas and \
+         dcache cluster failover.";
+const PLACED: &str = "Refused: dcache cluster init assigns slots, and dcache rebalance moves them.";
+const FLUSH: &str = "ASYNC behaves like SYNC: everything is deleted before the reply is sent.";
+const CHANGES: &str = "Replies once all nodes have applied the committed change.";
+const MESSAGES: &str = "Receives messages from the whole cluster, whichever node the client is connected to. Each message is \
+     delivered at most once.";
+const SHARD: &str = "On the cluster port, a shard channel is served by the owner of its slot. On the gateway port, any node \
+     serves it.";
 const PATTERNS: &str =
-    "At the cluster door patterns of BY and GET need a hash tag that leads to the slot of the sorted key.";
+    "On the cluster port, BY and GET patterns need a hash tag that maps to the same slot as the sorted key.";
 
 /// Per-command differences, sorted by command name.
 pub const DIFFERENCES: &[(&str, &str)] = &[
     (
         "acl",
-        "Users are of the whole cluster and are there after a restart. There are 1,000 at most, and rules are UTF-8. A client that waits for \
-         a key is told at once when it may not have it any more.",
+        "Users are cluster-wide and survive restarts. There can be at most 1,000 users, and rules must be \
+             valid UTF-8. A blocked client gets an error as soon as it loses access to a key that it is \
+             waiting for.",
     ),
     ("acl|deluser", CHANGES),
     ("acl|load", KEPT),
     (
         "acl|log",
-        "Of the node asked; what a script is refused stands at the node of its keys. dcache user log joins all.",
+        "Shows only the receiving node's log. Denials inside a script are logged on the node that owns the \
+             script's keys. dcache user log merges the logs of all nodes.",
     ),
     ("acl|save", KEPT),
     ("acl|setuser", CHANGES),
-    ("asking", "Changes nothing: a slot has one owner at any time."),
-    ("auth", "A wrong password is answered after 100 ms."),
+    ("asking", "Has no effect, because a slot has exactly one owner at any time."),
+    ("auth", "The reply to a wrong password is delayed by 100 ms."),
     ("bgrewriteaof", NOT_ON_DISK),
     ("bgsave", NOT_ON_DISK),
-    ("client|capa", "From Valkey 8. Any capability is taken, and none changes an answer."),
-    ("client|id", "Ids count per node: clients of two nodes may have the same."),
-    ("client|kill", "Ends clients of the node asked. MAXAGE is from Redis 7.4; TYPE MASTER and REPLICA fit nobody."),
+    ("client|capa", "Added in Valkey 8. Any capability is accepted, and none affects replies."),
+    ("client|id", "IDs are assigned per node, so clients of different nodes may have the same ID."),
+    (
+        "client|kill",
+        "Closes only clients of the receiving node. MAXAGE was added in Redis 7.4. TYPE MASTER and TYPE \
+         REPLICA match no clients.",
+    ),
     (
         "client|list",
-        "Lists clients of the node asked, with the filters of CLIENT KILL too. fd is -1, and fields of memory that have no like here \
-         are 0.",
+        "Lists only clients of the receiving node, and also accepts the filters of CLIENT KILL. fd is \
+             always -1, and memory fields that have no equivalent in dcache are 0.",
     ),
     (
         "client|maint_notifications",
-        "From Redis 8. At the cluster door in RESP3 only; the gateway answers as if it were not there.",
+        "Added in Redis 8. Available only on the cluster port with RESP3. The gateway port treats it as an \
+             unknown subcommand.",
     ),
-    ("client|no-evict", "Always granted, and only shown in CLIENT LIST: no client is ended to free memory for others."),
-    ("client|no-touch", "Holds for keys of the node asked, not for what the gateway passes on."),
-    ("client|pause", "Pauses clients of the node asked, for 24 hours at most. Keys go on expiring."),
+    (
+        "client|no-evict",
+        "Has no effect except on the flags in CLIENT LIST, because clients are never evicted to free memory.",
+    ),
+    ("client|no-touch", "Applies only to keys on the receiving node, not to requests that the gateway forwards."),
+    (
+        "client|pause",
+        "Pauses only clients of the receiving node, for at most 24 hours. Keys still expire during the pause.",
+    ),
     (
         "client|tracking",
-        "Keys of all nodes are tracked, whichever node the client is connected to. It may name 1,024 prefixes; REDIRECT is to a client \
-         of the same node. With NOLOOP a key stays tracked after the client's own write. An invalidation that a client's own request \
-         causes may come before that request's reply.",
+        "Tracks keys on all nodes, whichever node the client is connected to. A client can register up to \
+             1,024 prefixes. The REDIRECT target must be a client of the same node. With NOLOOP, a key remains \
+             tracked after the client's own write. An invalidation caused by a client's own request may arrive \
+             before that request's reply.",
     ),
     ("client|unpause", OF_NODE),
-    ("cluster", "At the cluster door only; the gateway answers as a Redis without cluster support."),
+    (
+        "cluster",
+        "Available only on the cluster port. The gateway port replies like a Redis server with cluster support \
+         disabled.",
+    ),
     ("cluster|addslots", PLACED),
     ("cluster|addslotsrange", PLACED),
-    ("cluster|bumpepoch", "Refused: epochs grow with the metadata by themselves."),
+    ("cluster|bumpepoch", "Refused: the epoch increases automatically when the metadata changes."),
     ("cluster|delslots", PLACED),
     ("cluster|delslotsrange", PLACED),
-    ("cluster|failover", "Refused: dcache cluster failover NODE hands over what a node serves."),
+    ("cluster|failover", "Refused: use dcache cluster failover NODE to switch over a node's partitions."),
     ("cluster|flushslots", PLACED),
-    ("cluster|forget", "Refused: dcache cluster remove NODE and dcache cluster forget NODE do that."),
-    ("cluster|getkeysinslot", "Answers 1,048,576 keys at most."),
-    ("cluster|info", "The state is ok while the node serves requests; counts of messages are 0."),
-    ("cluster|meet", "Refused: dcache cluster init and dcache cluster add do that."),
-    ("cluster|myshardid", "Every node is a shard of its own: its id."),
-    ("cluster|nodes", "Every node is a master with the slots it serves. Copies are not shown, and ping times are 0."),
-    ("cluster|replicas", "Always empty: copies are not shown to clients."),
+    ("cluster|forget", "Refused: use dcache cluster remove NODE or dcache cluster forget NODE."),
+    ("cluster|getkeysinslot", "Returns at most 1,048,576 keys."),
+    ("cluster|info", "The state is ok as long as the node serves requests. Message counters are always 0."),
+    ("cluster|meet", "Refused: use dcache cluster init or dcache cluster add."),
+    ("cluster|myshardid", "Returns the node ID, because every node is its own shard."),
+    (
+        "cluster|nodes",
+        "Every node is listed as a master with the slots that it serves. Replicas are not shown, and ping \
+         times are 0.",
+    ),
+    ("cluster|replicas", "Always empty, because replicas are not shown to clients."),
     ("cluster|replicate", REPLICAS),
-    ("cluster|reset", "Refused: dcache cluster destroy does that."),
-    ("cluster|saveconfig", "Refused: metadata is saved by itself."),
-    ("cluster|set-config-epoch", "Refused: epochs grow with the metadata by themselves."),
+    ("cluster|reset", "Refused: use dcache cluster destroy."),
+    ("cluster|saveconfig", "Refused: metadata is saved automatically."),
+    ("cluster|set-config-epoch", "Refused: the epoch increases automatically when the metadata changes."),
     ("cluster|setslot", PLACED),
-    ("cluster|shards", "Every node is a shard with one master. Copies are not shown."),
-    ("cluster|slots", "Each range has one node. Copies are not shown."),
+    ("cluster|shards", "Every node is listed as a shard with one master. Replicas are not shown."),
+    ("cluster|slots", "Each range lists one node. Replicas are not shown."),
     ("commandlog", VALKEY_8_1),
-    ("command|docs", "The history of commands is left out."),
-    ("config|get", "Knows the settings that clients ask for, of the node asked."),
-    ("config|resetstat", "INFO counts anew; metrics and reports do not."),
-    ("config|rewrite", "Refused: a node's file is its operator's."),
+    ("command|docs", "The history field is omitted."),
+    ("config|get", "Supports the settings that clients commonly query, and returns the receiving node's values."),
+    ("config|resetstat", "INFO counters are reset. Metrics and reports are not affected."),
+    ("config|rewrite", "Refused: dcache never modifies a node's configuration file."),
     (
         "config|set",
-        "Changes maxmemory and maxmemory-policy of the database's namespace, requirepass and notify-keyspace-events, on all nodes; so too \
-         acllog-max-len, client-output-buffer-limit, timeout, the settings of COMMANDLOG, SLOWLOG and LATENCY, and up to which size a \
-         collection is one block. Of others the error names the dcache verb.",
+        "Changes apply to all nodes. The supported settings are maxmemory and maxmemory-policy (for the \
+             current database's namespace), requirepass, notify-keyspace-events, acllog-max-len, \
+             client-output-buffer-limit, timeout, the COMMANDLOG, SLOWLOG and LATENCY settings, and the size \
+             limits for compact collections. For other settings, the error names the dcache command to use.",
     ),
-    ("copy", "Between a pinned database and another one -CROSSSLOT, unless one node has both keys."),
-    ("debug", "Only on nodes started with --debug-commands. OBJECT, SET-ACTIVE-EXPIRE and SLEEP are there."),
-    ("debug|jmap", "Refused: there is nothing to map."),
-    ("debug|object", "The address is 0 and the encoding raw, whatever the value is."),
-    ("delifeq", "From Valkey 9."),
+    (
+        "copy",
+        "Copying between a pinned database and another database fails with -CROSSSLOT unless one node owns \
+         both keys.",
+    ),
+    (
+        "debug",
+        "Available only on nodes started with --debug-commands. OBJECT, SET-ACTIVE-EXPIRE and SLEEP are \
+         supported.",
+    ),
+    ("debug|jmap", "Refused: dcache has no equivalent."),
+    ("debug|object", "The address and the lru field are always 0."),
+    ("delifeq", "Added in Valkey 9."),
     (
         "dump",
-        "Writes what Redis from 7.0 on reads; hashes with fields that expire as Redis 7.4. When consumers of a stream were last given \
-         anything is left out, as by 7.0.",
+        "The payload can be read by Redis 7.0 and later. Hashes with field TTLs use the Redis 7.4 format. \
+             As in Redis 7.0, the active time of stream consumers is omitted.",
     ),
     (
         "eval",
-        "Atomic on the slots of its keys, and others go on meanwhile. Over several nodes its keys have one slot, as those of one \
-         hash tag or of a pinned database. A key that it does not name in KEYS may be of another node, where each call is by itself: other \
-         clients may come between. Memory is never exceeded: with allow-oom a script runs, and a write of it that does not fit is refused.",
+        "A script is atomic on the slots of its keys, and requests for other slots continue to run. In a \
+             multi-node cluster, its keys must be in one slot, for example by sharing a hash tag or being in a \
+             pinned database. A key that is not declared in KEYS may be on another node. Each call on such a \
+             key runs separately, so other clients' commands may run in between. The memory limit is never \
+             exceeded: a script with allow-oom starts, but any write that does not fit is rejected.",
     ),
-    ("evalsha", "A script that was loaded on one node can be called on all."),
+    ("evalsha", "A script loaded on one node can be called on any node."),
     (
         "exec",
-        "Atomic where one node has all keys, whatever requests without keys stand between them. Over several nodes the gateway runs one \
-         request after the other, each by itself. With watched keys there, nothing runs and the answer is -EXECABORT.",
+        "Atomic if one node owns all the keys, even if the transaction also contains commands without \
+             keys. If the keys are on several nodes, the gateway runs the commands one at a time, which is not \
+             atomic. If such a transaction has watched keys, nothing runs and the reply is -EXECABORT.",
     ),
     ("failover", REPLICAS),
     (
         "fcall",
-        "As EVAL. What a library keeps between calls in its own variables each thread for scripts keeps for itself.",
+        "The differences listed for EVAL apply. Each script thread has its own copy of the variables that \
+             a library keeps between calls.",
     ),
     ("flushall", FLUSH),
     ("flushdb", FLUSH),
     (
         "function",
-        "Libraries are of the whole cluster and are there after a restart; those that a node had before it was taken into a \
-         cluster are gone. There are 64 libraries, each of 512 KiB and 1,024 functions at most, 2 MiB in all; code is UTF-8.",
+        "Libraries are cluster-wide and survive restarts. A node's libraries are discarded when it joins a \
+             cluster. There can be at most 64 libraries with a total size of 2 MiB. Each is limited to 512 KiB \
+             and 1,024 functions, and its code must be valid UTF-8.",
     ),
     ("function|delete", CHANGES),
-    ("function|flush", "With ASYNC and with SYNC everything is gone when the reply is there."),
-    ("function|kill", "Ends functions of all nodes, any that run for more than 20 ms."),
+    ("function|flush", "ASYNC behaves like SYNC: everything is deleted before the reply is sent."),
+    ("function|kill", "Stops every function that has run for more than 20 ms, on all nodes."),
     ("function|load", CHANGES),
     ("function|restore", CHANGES),
-    ("function|stats", "Tells of the function that has run longest on the node asked, whatever scripts run beside it."),
+    (
+        "function|stats",
+        "Reports the longest-running function on the receiving node, even if other scripts are running at the \
+         same time.",
+    ),
     (
         "hello",
-        "The version is that of the Redis whose answers are given, as in INFO, which has dcache_version too. The role is master.",
+        "The version is the Redis version that dcache is compatible with, as in INFO, which also reports \
+             dcache_version. The role is always master.",
     ),
     ("hexpire", REDIS_7_4),
     ("hexpireat", REDIS_7_4),
@@ -185,121 +234,154 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("hpexpireat", REDIS_7_4),
     ("hpexpiretime", REDIS_7_4),
     ("hpttl", REDIS_7_4),
-    ("hscan", "NOVALUES is from Redis 7.4."),
+    ("hscan", "NOVALUES was added in Redis 7.4."),
     ("hsetex", REDIS_8),
     ("httl", REDIS_7_4),
     (
         "info",
-        "Fields that are known here under Redis's names, others with dcache_ before them, and a section for namespaces. A gateway tells \
-         the figures of the whole cluster, the cluster door those of its node. Nothing is ever loading or saving, and every node is a master without replicas.",
+        "Fields with a Redis equivalent use the Redis name, and other fields have the prefix dcache_. \
+             There is an extra section for namespaces. The gateway port reports statistics for the whole \
+             cluster, and the cluster port for its own node. The server never reports loading or saving, and \
+             every node appears as a master without replicas.",
     ),
-    ("lastsave", NOT_ON_DISK),
+    ("lastsave", "Returns the node's start time, regardless of snapshots and persistence."),
     ("latency", OF_NODE),
-    ("latency|doctor", "Tells counts, means and the longest of each event, in its own words."),
-    ("latency|graph", "Draws a line for each sample, as long as it took."),
+    ("latency|doctor", "Reports the sample count, mean and maximum of each event. The wording differs from Redis."),
+    ("latency|graph", "Draws one horizontal bar per sample, proportional to its latency."),
     (
         "lcs",
-        "The product of both lengths is 33,554,432 at most; beyond, the error is the one Redis has for strings too long.",
+        "The product of the two string lengths is limited to 33,554,432. Larger inputs get the error that \
+             Redis returns for strings that are too long.",
     ),
-    ("lease", "Is dcache's own, as the option LEASE of SET. See dcache help invalidation."),
-    ("lolwut", "Names the version and draws nothing."),
+    ("lease", "Specific to dcache, like the LEASE option of SET. See dcache help invalidation."),
+    ("lolwut", "Prints the version without any artwork."),
     ("memory", OF_NODE),
-    ("memory|doctor", "Tells what is used and resident, in its own words."),
-    ("memory|malloc-stats", "Says that entries are kept in pages of the node's own."),
-    ("memory|purge", "Changes nothing: memory is given back as it falls free."),
-    ("memory|stats", "The fields that are known here; there is none of a database."),
-    ("memory|usage", "What the key is charged of its namespace's memory. SAMPLES is checked and changes nothing."),
-    ("migrate", "Refused: dcache rebalance and dcache cluster add move keys between nodes."),
-    ("monitor", "Shows what clients of the node asked run."),
-    ("move", "Refused between a pinned database and another one: COPY the key, then delete it."),
-    ("multi", "A transaction has at most 1,048,576 requests of 256 MiB together."),
+    ("memory|doctor", "Reports used and resident memory. The wording differs from Redis."),
+    ("memory|malloc-stats", "Only reports that entries are stored in pages that the node manages itself."),
+    ("memory|purge", "Has no effect, because unused memory is released automatically."),
+    (
+        "memory|stats",
+        "Returns a subset of the Redis fields. The overhead of each database is estimated from its key count.",
+    ),
+    (
+        "memory|usage",
+        "Returns the bytes that the key counts against its namespace's memory. SAMPLES is validated but ignored.",
+    ),
+    ("migrate", "Refused: use dcache rebalance or dcache cluster add to move keys between nodes."),
+    ("monitor", "Shows only the commands run by clients of the receiving node."),
+    ("move", "Refused between a pinned database and another database. Use COPY, then delete the original key."),
+    ("multi", "A transaction is limited to 1,048,576 commands and 256 MiB in total."),
     (
         "object|encoding",
-        "A string with a time to live that was changed in parts is told by its value, as int or embstr, and not as raw.",
+        "A string with a TTL that was modified in place is reported as int or embstr, depending on its \
+             value, instead of raw.",
     ),
-    ("object|freq", "What the policy lfu counts, up to 255, where the key's namespace has that policy."),
-    ("object|idletime", "Begins anew after 49 days without a use."),
-    ("object|refcount", "Always 1: no value is shared."),
-    ("persist", "In a namespace with a largest time to live the key gets that one."),
+    (
+        "object|freq",
+        "Returns the access counter of the lfu policy, at most 255, if the key's namespace uses that policy.",
+    ),
+    ("object|idletime", "Wraps around to zero after 49 days without an access."),
+    ("object|refcount", "Always 1, because values are never shared."),
+    ("persist", "If the namespace has a maximum TTL, the key gets that TTL instead."),
     ("psubscribe", MESSAGES),
     (
         "publish",
-        "Answers at the gateway how many subscribers the whole cluster has, at the cluster door how many the node has.",
+        "Returns the number of subscribers in the whole cluster on the gateway port, and the number on the \
+             receiving node on the cluster port.",
     ),
-    ("pubsub", "At the cluster door it tells of subscribers at the node asked, as in Redis Cluster."),
-    ("randomkey", "Each node that has keys is as likely as another, however many it has."),
+    ("pubsub", "On the cluster port, it covers only the receiving node's subscribers, as in Redis Cluster."),
+    ("randomkey", "Every node that has keys is equally likely to be chosen, regardless of how many keys it has."),
     (
         "readonly",
-        "At the cluster door, of any node: copies that are new enough answer, and what they cannot is passed on.",
+        "Works on the cluster port of any node. Sufficiently up-to-date replicas serve reads, and reads \
+             that they cannot serve are forwarded.",
     ),
-    ("readwrite", "At the cluster door only, as in Redis Cluster."),
-    ("replconf", "Knows what redis-cli --rdb says, and no more."),
+    ("readwrite", "Available only on the cluster port, as in Redis Cluster."),
+    ("replconf", "Supports only the options that redis-cli --rdb sends."),
     ("replicaof", REPLICAS),
     (
         "restore",
-        "Reads streams of Redis 5.0 to 7.4, and what else 7.0 to 7.4 write, but not small hashes with fields that expire.",
+        "Reads streams dumped by Redis 5.0 to 7.4, and other types dumped by Redis 7.0 to 7.4, except for \
+             small hashes with field TTLs.",
     ),
-    ("role", "Always a master without replicas."),
+    ("role", "Always reports a master without replicas."),
     ("save", NOT_ON_DISK),
-    ("scan", "The gateway goes from node to node, and the cursor names the node. A step visits 10,000 keys at most."),
-    ("script|debug", "Refused: scripts cannot be debugged here."),
+    (
+        "scan",
+        "The gateway scans one node at a time, and the cursor encodes the current node. One call visits at \
+         most 10,000 keys.",
+    ),
+    ("script|debug", "Refused: script debugging is not supported."),
     ("script|flush", FLUSH),
     (
         "script|kill",
-        "Ends scripts of all nodes, any that run for more than 20 ms. script-time-max, 30 s by default, ends any script, written \
-         or not.",
+        "Stops every script that has run for more than 20 ms, on all nodes. Any script that exceeds \
+             script-time-max (30 s by default) is stopped, even if it has written data.",
     ),
     (
         "set",
-        "IFEQ is from Valkey 8.1. LEASE is dcache's own: nil, and nothing set, once anything has happened to the key since LEASE GET.",
+        "IFEQ was added in Valkey 8.1. LEASE is specific to dcache: if the key has changed in any way \
+             since LEASE GET, SET stores nothing and returns nil.",
     ),
-    ("shutdown", "Refused: SIGTERM ends a node in order; dcache cluster drain NODE moves its keys before."),
+    (
+        "shutdown",
+        "Refused: send SIGTERM to stop a node gracefully. Run dcache cluster drain NODE first to move its keys.",
+    ),
     ("slaveof", REPLICAS),
     (
         "slowlog",
-        "Of the node asked, which keeps 100,000 entries at most. A request that it had another node answer counts with the time there and back.",
+        "Applies only to the receiving node, which keeps at most 100,000 entries. The duration of a \
+             forwarded request includes the round trip to the other node.",
     ),
     ("sort", PATTERNS),
     ("sort_ro", PATTERNS),
     ("spublish", SHARD),
     ("ssubscribe", SHARD),
     ("subscribe", MESSAGES),
-    ("swapdb", "Refused: databases are spread over nodes, which cannot swap them at one moment."),
+    ("swapdb", "Refused: databases are distributed across nodes and cannot be swapped atomically."),
     (
         "sync",
-        "Sends redis-cli --rdb a file of the keys of all nodes, and nothing afterwards: no Redis is a replica of dcache. Each value is as it \
-         was when it was read. The connection ends without the file's end mark when partitions go to other nodes meanwhile.",
+        "Sends redis-cli --rdb one file with the keys of all nodes. No replication stream follows, so \
+             Redis cannot be a replica of dcache. The file is not a point-in-time snapshot: each value is \
+             written as it was when read. If partitions move during the transfer, the connection closes \
+             without the end-of-file marker.",
     ),
-    ("time", "The time of most nodes' clocks; a node never tells the same microsecond twice."),
-    ("wait", "Counts the other nodes that have all that the connection wrote. It waits for an hour at most."),
+    ("time", "Returns the median of the nodes' clocks. A node never returns the same microsecond twice."),
+    ("wait", "Counts the other nodes that have received all of the connection's writes. Waits for at most one hour."),
     (
         "waitaof",
-        "Answers at once: no write is on disk when it is answered, whatever namespaces keep there. WAIT tells how many copies have it.",
+        "Returns immediately, because writes are acknowledged before they reach disk, even in persistent \
+             namespaces. Use WAIT to check how many replicas have a write.",
     ),
     (
         "watch",
-        "65,536 keys at most. What groups and consumers of a stream do counts as a change. Seldom a transaction does not run though none \
-         of its keys has changed, as when a node was replaced: then try again, as after any change.",
+        "At most 65,536 keys can be watched. Changes to a stream's groups and consumers count as changes \
+             to the key. In rare cases, such as after a node is replaced, a transaction is aborted although \
+             none of its keys changed. Retry it as after any other conflict.",
     ),
-    ("xinfo|stream", "radix-tree-nodes is one more than radix-tree-keys: there is no radix tree."),
+    ("xinfo|stream", "There is no radix tree, so radix-tree-nodes is always radix-tree-keys plus one."),
     (
         "xreadgroup",
-        "When a consumer last asked, and was given nothing, is not told to copies: after a failover its idle time may be longer.",
+        "A read that returns no entries does not update the consumer's idle time on replicas, so the idle \
+             time may be higher after a failover.",
     ),
 ];
 
 /// Redis 7.2 commands that dcache does not implement, sorted by name, each with the reason or an alternative.
 pub const ABSENT: &[(&str, &str)] = &[
-    ("cluster|count-failure-reports", "The metadata says which nodes are down: dcache cluster status."),
-    ("cluster|links", "Nodes and their links are in dcache stats and in the metrics."),
-    ("cluster|slaves", "CLUSTER REPLICAS answers the same, and is empty: copies are not shown to clients."),
-    ("module|load", "There are no modules."),
-    ("module|loadex", "There are no modules."),
-    ("module|unload", "There are no modules."),
-    ("pfdebug", "For tests of Redis itself."),
-    ("pfselftest", "For tests of Redis itself."),
-    ("psync", "Nodes copy by a protocol of their own: no Redis is a replica of one, and none of a Redis."),
-    ("restore-asking", "Keys move between nodes by a protocol of their own: dcache rebalance."),
+    ("cluster|count-failure-reports", "Use dcache cluster status to see which nodes are down."),
+    ("cluster|links", "Use dcache stats or the metrics to inspect nodes and their peer connections."),
+    (
+        "cluster|slaves",
+        "CLUSTER REPLICAS is the equivalent. It is always empty, because replicas are not shown to clients.",
+    ),
+    ("module|load", "Modules are not supported."),
+    ("module|loadex", "Modules are not supported."),
+    ("module|unload", "Modules are not supported."),
+    ("pfdebug", "Only used for testing Redis itself."),
+    ("pfselftest", "Only used for testing Redis itself."),
+    ("psync", "Nodes replicate with their own protocol, so Redis and dcache cannot be replicas of each other."),
+    ("restore-asking", "Nodes move keys with their own protocol. Use dcache rebalance."),
 ];
 
 /// Returns the differences that apply to a command: first its container's, then its own.

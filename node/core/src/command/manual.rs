@@ -16,7 +16,7 @@ pub const GROUPS: &[(&str, &str)] = &[
     ("stream", "Streams"),
     ("bitmap", "Bitmaps"),
     ("hyperloglog", "HyperLogLog"),
-    ("geo", "Places"),
+    ("geo", "Geospatial"),
     ("pubsub", "Pub/sub"),
     ("transactions", "Transactions"),
     ("scripting", "Scripts and functions"),
@@ -89,34 +89,42 @@ fn join(args: &[Arg], between: &str) -> String {
 /// Returns a description of how the gateway runs commands with the given strategy.
 pub fn at_gateway(gateway: Gateway) -> &'static str {
     match gateway {
-        Gateway::Local => "The node asked answers for itself.",
-        Gateway::Single => "The owner of the key runs it.",
+        Gateway::Local => "Runs locally on the node that receives it.",
+        Gateway::Single => "Runs on the node that owns the key.",
         Gateway::Split(_) => {
-            "Each owner runs it for its own keys, and the answers become one. Over several nodes or slots that is not at one moment, \
-             and an error may tell that a part was done."
+            "Each owner runs it for its own keys, and the replies are merged. It is not atomic across \
+                 nodes or slots, and it may be partly applied when an error is returned."
         }
         Gateway::SameSlot => {
-            "The owner of all keys runs it. When they are on several nodes, the node asked fetches their values, runs it and sends off what \
-             it wrote, which is not at one moment; -CROSSSLOT where it may write several keys, or wait for them."
+            "Runs on the node that owns all the keys. If they are on several nodes, the receiving node \
+                 fetches their values, runs the command and writes the result back, which is not atomic. In \
+                 that case, a command that may write several keys or block fails with -CROSSSLOT."
         }
-        Gateway::InTurn => "The owners of the keys are tried in the order of the keys.",
+        Gateway::InTurn => "The owners of the keys are tried in key order.",
         Gateway::Script => {
-            "The owner of the keys runs it; -CROSSSLOT when they are of several slots, unless one node owns all slots or the database \
-             is pinned."
+            "Runs on the node that owns the keys. Keys in different slots fail with -CROSSSLOT, unless one \
+                 node owns all slots or the database is pinned."
         }
-        Gateway::Everywhere(Gather::Cursor) => "One node after the other answers for its own keys.",
-        Gateway::Everywhere(Gather::Any) => "Every node is asked, and the answer of one is taken.",
-        Gateway::Everywhere(_) => "Every node runs it for its own keys, not at one moment, and the answers become one.",
+        Gateway::Everywhere(Gather::Cursor) => "One node at a time returns its own keys.",
+        Gateway::Everywhere(Gather::Any) => "Runs on every node, and one of the replies is returned.",
+        Gateway::Everywhere(_) => {
+            "Every node runs it for its own keys, and the replies are merged. It is not atomic across nodes."
+        }
         Gateway::Proposed => {
-            "The node asked has the cluster agree on it, at the cluster door too, and answers when it acts on what was agreed."
+            "The receiving node commits the change to the cluster metadata and replies once it has applied \
+                 the change. This also applies on the cluster port."
         }
         Gateway::Broadcast => {
-            "The node asked does it, together with the nodes that it concerns, at the cluster door too."
+            "Runs on the receiving node, which coordinates with the other affected nodes. This also \
+                 applies on the cluster port."
         }
         Gateway::Stats => {
-            "All nodes answer for themselves, and their figures are added up. A node that is down is left out."
+            "Every node reports its own statistics, and the values are summed. Nodes that are down are \
+                 skipped."
         }
-        Gateway::WaitForReplicas => "The owners of what the client wrote are asked, at the cluster door too.",
+        Gateway::WaitForReplicas => {
+            "Queries the owners of the keys that the client wrote. This also applies on the cluster port."
+        }
     }
 }
 

@@ -272,7 +272,7 @@ mod tests {
         for container in COMMANDS.iter().filter(|command| command.container().is_none()) {
             for row in container.subcommands() {
                 seen += 1;
-                let own = row.name.split_once('|').expect("a subcommand's name has a bar").1;
+                let own = row.name.split_once('|').expect("a subcommand's name contains a pipe").1;
                 assert_eq!(lookup_subcommand(container, own.to_uppercase().as_bytes()).map(|r| r.id), Some(row.id));
             }
         }
@@ -282,7 +282,7 @@ mod tests {
     #[test]
     fn rows_are_consistent() {
         let names: BTreeSet<&str> = COMMANDS.iter().map(|command| command.name).collect();
-        assert_eq!(names.len(), COMMANDS.len(), "a name is there twice");
+        assert_eq!(names.len(), COMMANDS.len(), "duplicate command name");
         for (command, id) in COMMANDS.iter().zip(0..) {
             let name = command.name;
             assert_eq!(command.id, id);
@@ -295,13 +295,13 @@ mod tests {
             );
             // A shard channel has a key spec but is not a key.
             let has_keys = !command.keys.is_empty() && command.gateway != Gateway::Broadcast;
-            assert_eq!(by_key, has_keys, "{name}: the gateway routes by keys that there are");
+            assert_eq!(by_key, has_keys, "{name}: a command must be routed by key exactly if it has keys");
             assert!(!command.flags.has(Flags::DENYOOM) || command.is_write(), "{name}");
             let is_placed = |spec: &&KeySpec| !matches!(spec.find, Find::Word(_) | Find::Streams);
             for spec in command.keys.iter().filter(is_placed) {
                 // A range that extends to the end of the request may be empty, unless it starts at the first argument.
                 let needed = i16::from(spec.first) + i16::from(spec.last >= 0 || spec.first == 1);
-                assert!(command.arity.abs() >= needed && spec.step >= 1, "{name}: arity leaves a key out");
+                assert!(command.arity.abs() >= needed && spec.step >= 1, "{name}: the arity does not cover every key");
             }
         }
     }
@@ -314,7 +314,7 @@ mod tests {
             let mut parser = Parser::new(Limits::default());
             assert!(matches!(parser.parse(input.as_bytes()), Ok(Progress::Request { .. })));
             let args = parser.args(input.as_bytes());
-            let command = crate::command::resolve(args).expect("a request that is right");
+            let command = crate::command::resolve(args).expect("a valid request");
             keys_of(command, args).map(|key| String::from_utf8_lossy(key).into_owned()).collect()
         };
         assert_eq!(keys("GET a"), ["a"]);

@@ -18,16 +18,16 @@ pub fn play(client: &mut Caller<'_>, transcript: &str) {
         }
         let (request, reply) = line.split_once(" =>").expect("request => reply");
         let actual = client.run(request).replace("\r\n", " ").replace('\0', "\\0");
-        writeln!(expected, "{request} => {}", reply.trim()).expect("strings take everything");
-        writeln!(received, "{request} => {}", actual.trim()).expect("strings take everything");
+        writeln!(expected, "{request} => {}", reply.trim()).expect("writing to a String cannot fail");
+        writeln!(received, "{request} => {}", actual.trim()).expect("writing to a String cannot fail");
     }
-    assert!(!expected.is_empty(), "a transcript says something");
+    assert!(!expected.is_empty(), "the transcript contains no requests");
     if received != expected {
         let wrong: Vec<String> = expected
             .lines()
             .zip(received.lines())
             .filter(|(expected, received)| expected != received)
-            .map(|(expected, received)| format!("expected {expected}\n   heard {received}"))
+            .map(|(expected, received)| format!("expected {expected}\n     got {received}"))
             .collect();
         panic!("{} replies differ\n{}", wrong.len(), wrong.join("\n"));
     }

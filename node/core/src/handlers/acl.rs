@@ -105,7 +105,7 @@ fn write_selector(reply: &mut Reply<'_>, selector: &Selector) {
 
 /// Builds the metadata change for an `ACL SETUSER` request. An error message does not include the `ERR ` prefix.
 pub(crate) fn change_of_user(view: &View, args: Args<'_>) -> Result<Change, String> {
-    let name = std::str::from_utf8(args.get(2).unwrap_or_default()).map_err(|_| "a user's name has to be UTF-8")?;
+    let name = std::str::from_utf8(args.get(2).unwrap_or_default()).map_err(|_| "user name must be valid UTF-8")?;
     check_user_name(name)?;
     let text = |arg: &[u8]| match std::str::from_utf8(arg) {
         Err(_) if !arg.starts_with(b">") && !arg.starts_with(b"<") => {
@@ -156,7 +156,7 @@ pub(crate) fn change_of_password(password: &[u8]) -> Change {
 /// Rejects `ACL SETUSER` and `ACL DELUSER` when they are run inline. The session normally proposes them to the metadata
 /// log without calling this handler.
 pub fn acl_change(_: &mut Context<'_>) -> Result<(), WireError> {
-    Err(other("ERR users cannot be changed within a transaction that runs as a whole"))
+    Err(other("ERR users cannot be changed inside an atomic transaction"))
 }
 
 /// Handles `ACL LOAD` and `ACL SAVE`, which have no effect because all nodes store users as soon as they are set.
@@ -210,7 +210,7 @@ impl Node {
     /// is unknown or the request is invalid.
     pub fn why_denied(&self, user: &str, request: &[&[u8]]) -> Result<Option<String>, String> {
         let view = self.view();
-        let user = view.users.find(user).ok_or("there is no such user")?;
+        let user = view.users.find(user).ok_or("no such user")?;
         let mut bytes = Vec::new();
         encode_request(request, &mut bytes);
         let mut parser = Parser::new(Limits::default());
@@ -220,7 +220,7 @@ impl Node {
         match dry_run(user, parser.args(&bytes), Scope::new(view.by_key(), 0)) {
             Ok(()) => Ok(None),
             Err(DryRun::Denied(why)) => Ok(Some(why)),
-            Err(DryRun::NoCommand) => Err(format!("there is no command {:?}", dcache_keyspace::text(request[0], 128))),
+            Err(DryRun::NoCommand) => Err(format!("unknown command {:?}", dcache_keyspace::text(request[0], 128))),
             Err(DryRun::Wrong(error)) => Err(error.to_string().trim_start_matches("ERR ").into()),
         }
     }
@@ -344,18 +344,18 @@ pub fn acl_help(context: &mut Context<'_>) -> Result<(), WireError> {
         &mut context.reply,
         "ACL",
         &[
-            ("CAT [<category>]", "List the categories, or the commands of <category>."),
-            ("DELUSER <username> [<username> ...]", "Delete users, on all nodes."),
-            ("DRYRUN <username> <command> [<arg> ...]", "Tell whether a user could run a command."),
-            ("GENPASS [<bits>]", "Generate a secure password of 256 bits, or of <bits>."),
+            ("CAT [<category>]", "List the categories, or the commands in <category>."),
+            ("DELUSER <username> [<username> ...]", "Delete users on all nodes."),
+            ("DRYRUN <username> <command> [<arg> ...]", "Check whether a user is allowed to run a command."),
+            ("GENPASS [<bits>]", "Generate a secure password of <bits> bits (default: 256)."),
             ("GETUSER <username>", "Describe a user."),
             ("LIST", "List the users and their rules."),
-            ("LOAD", "Changes nothing: all nodes act on what was set."),
-            ("LOG [<count>|RESET]", "List what users were refused on this node."),
-            ("SAVE", "Changes nothing: all nodes keep what was set."),
-            ("SETUSER <username> <attribute> [<attribute> ...]", "Create a user or change its rules, on all nodes."),
-            ("USERS", "List the names of the users."),
-            ("WHOAMI", "Answer the user of this connection."),
+            ("LOAD", "Has no effect: user changes already apply on all nodes."),
+            ("LOG [<count>|RESET]", "List the denied commands and failed logins on this node, or clear the list."),
+            ("SAVE", "Has no effect: user changes are already stored on all nodes."),
+            ("SETUSER <username> <attribute> [<attribute> ...]", "Create a user or change its rules on all nodes."),
+            ("USERS", "List the user names."),
+            ("WHOAMI", "Return the name of this connection's user."),
         ],
     );
     Ok(())

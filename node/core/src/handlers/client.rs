@@ -277,7 +277,7 @@ pub fn client_tracking(context: &mut Context<'_>) -> Result<(), WireError> {
     requested.prefixes.extend(known);
     requested.prefixes.cold_sort();
     if requested.prefixes.len() > PREFIXES_MAX {
-        return Err(other(format!("ERR a client may name {PREFIXES_MAX} prefixes")));
+        return Err(other(format!("ERR a client can track at most {PREFIXES_MAX} prefixes")));
     }
     if requested.no_loop && context.view.level() >= WRITERS {
         let seed = context.node.config().incarnation.0 ^ context.node.random();
@@ -438,10 +438,10 @@ pub fn client_help(context: &mut Context<'_>) -> Result<(), WireError> {
                 "KILL <option> <value> [<option> <value> [...]]",
                 "Kill connections. Options are: ADDR (<ip:port>|<unixsocket>:0), LADDR (<ip:port>|<unixsocket>:0), TYPE (NORMAL|MASTER|REPLICA|PUBSUB), USER <username>, SKIPME (YES|NO), ID <client-id>, MAXAGE <seconds>",
             ),
-            ("LIST [options ...]", "Return information about client connections. Options are those of KILL."),
+            ("LIST [options ...]", "Return information about client connections. Accepts the same options as KILL."),
             (
                 "MAINT_NOTIFICATIONS (ON|OFF)",
-                "Be told when the slots of a node that is down are served by another one.",
+                "Enable or disable notifications when another node takes over the slots of a failed node.",
             ),
             ("NO-EVICT (ON|OFF)", "Protect current client connection from eviction."),
             ("NO-TOUCH (ON|OFF)", "Will not touch LRU/LFU stats when this mode is on."),
@@ -452,7 +452,7 @@ pub fn client_help(context: &mut Context<'_>) -> Result<(), WireError> {
             ("REPLY (ON|OFF|SKIP)", "Control the replies sent to the current connection."),
             ("SETINFO <option> <value>", "Set client meta attr. Options are LIB-NAME and LIB-VER."),
             ("SETNAME <name>", "Assign the name <name> to the current connection."),
-            ("TRACEPARENT <traceparent>", "Name the span of a trace that the next request is a part of."),
+            ("TRACEPARENT <traceparent>", "Set the parent trace span for the next request."),
             (
                 "TRACKING (ON|OFF) [REDIRECT <id>] [BCAST] [PREFIX <prefix> [...]] [OPTIN] [OPTOUT] [NOLOOP]",
                 "Control server assisted client side caching.",

@@ -97,7 +97,7 @@ fn node_line(node: &ViewNode, epoch: Epoch, me: NodeId) -> String {
         node.peers_port,
     );
     for range in &node.slots {
-        write!(line, " {range}").expect("a String takes everything");
+        write!(line, " {range}").expect("writing to a String cannot fail");
     }
     line.push('\n');
     line
@@ -271,19 +271,19 @@ const STATUS_COMMAND: &str = "dcache cluster status";
 
 /// The `dcache` command to suggest for each rejected `CLUSTER` subcommand.
 const OPERATOR_VERBS: &[(&str, &str)] = &[
-    ("ADDSLOTS", "dcache cluster init (it places every slot; see dcache cluster status -o wide)"),
-    ("ADDSLOTSRANGE", "dcache cluster init (it places every slot; see dcache cluster status -o wide)"),
-    ("BUMPEPOCH", "dcache cluster status (epochs grow with the metadata by themselves)"),
-    ("DELSLOTS", "dcache cluster init (it places every slot; see dcache cluster status -o wide)"),
-    ("DELSLOTSRANGE", "dcache cluster init (it places every slot; see dcache cluster status -o wide)"),
+    ("ADDSLOTS", "dcache cluster init (it assigns all slots; see dcache cluster status -o wide)"),
+    ("ADDSLOTSRANGE", "dcache cluster init (it assigns all slots; see dcache cluster status -o wide)"),
+    ("BUMPEPOCH", "dcache cluster status (the epoch increases automatically)"),
+    ("DELSLOTS", "dcache cluster init (it assigns all slots; see dcache cluster status -o wide)"),
+    ("DELSLOTSRANGE", "dcache cluster init (it assigns all slots; see dcache cluster status -o wide)"),
     ("FAILOVER", "dcache cluster status"),
-    ("FLUSHSLOTS", "dcache cluster init (it places every slot; see dcache cluster status -o wide)"),
+    ("FLUSHSLOTS", "dcache cluster init (it assigns all slots; see dcache cluster status -o wide)"),
     ("FORGET", "dcache cluster status"),
     ("MEET", "dcache cluster init -f cluster.yaml"),
     ("REPLICATE", "dcache cluster init -f cluster.yaml"),
     ("RESET", "dcache cluster destroy"),
-    ("SAVECONFIG", "dcache cluster status (metadata is saved by itself)"),
-    ("SET-CONFIG-EPOCH", "dcache cluster status (epochs grow with the metadata by themselves)"),
+    ("SAVECONFIG", "dcache cluster status (metadata is saved automatically)"),
+    ("SET-CONFIG-EPOCH", "dcache cluster status (the epoch increases automatically)"),
     ("SETSLOT", "dcache cluster status -o wide"),
 ];
 
@@ -346,7 +346,7 @@ mod tests {
     use std::sync::Arc;
 
     fn value_of(reply: &str) -> Value {
-        parse_value(reply.as_bytes(), &Limits::default()).expect("a reply").expect("a whole reply").0
+        parse_value(reply.as_bytes(), &Limits::default()).expect("a reply").expect("a complete reply").0
     }
 
     fn array_of(value: &Value) -> &[Value] {
@@ -413,7 +413,7 @@ mod tests {
                 let entry = array_of(entry);
                 assert_eq!(entry[0].as_integer(), Some(next));
                 next = entry[1].as_integer().expect("last slot") + 1;
-                assert_eq!(entry.len(), 3, "one node a range");
+                assert_eq!(entry.len(), 3, "one node per range");
             }
             assert_eq!(next, 16384);
         }
@@ -449,7 +449,10 @@ mod tests {
         assert_eq!(lines(2), expected(2));
         let slots = cluster.client(0, ListenerKind::Cluster).run("CLUSTER SLOTS");
         let shards = cluster.client(0, ListenerKind::Cluster).run("CLUSTER SHARDS");
-        assert!(!slots.contains("cache-4") && !shards.contains("cache-4"), "nodes without slots are in NODES only");
+        assert!(
+            !slots.contains("cache-4") && !shards.contains("cache-4"),
+            "nodes without slots appear only in CLUSTER NODES"
+        );
         assert!(shards.contains("$6\r\nhealth\r\n$4\r\nfail\r\n"));
     }
 
@@ -502,7 +505,7 @@ mod tests {
         let tagged = format!("{{{mine}}}.2");
         assert_eq!(client.call(&["MGET", &mine, &tagged]), "*2\r\n$1\r\nv\r\n$-1\r\n");
         assert_eq!(client.call(&["DBSIZE"]), ":1\r\n");
-        assert_eq!(cluster.carried.get(), 0, "nothing is forwarded from this door");
+        assert_eq!(cluster.carried.get(), 0, "the cluster port does not forward these requests");
         assert_eq!(client.node.stats().errors().get("MOVED"), Some(&1));
     }
 
@@ -538,7 +541,11 @@ mod tests {
         assert_eq!(client.call(&["GET", &key]), "$1\r\nv\r\n");
         fixture::pass(HANDING_OVER);
         let slot = slot_of(key.as_bytes());
-        assert_eq!(client.call(&["GET", &key]), format!("-MOVED {slot} 10.0.0.2:7400\r\n"), "for good");
+        assert_eq!(
+            client.call(&["GET", &key]),
+            format!("-MOVED {slot} 10.0.0.2:7400\r\n"),
+            "the node redirects once the forwarding period is over"
+        );
     }
 
     #[test]
@@ -602,7 +609,7 @@ mod tests {
         without_lease(&mut client);
         let elsewhere = dcache_cluster::metadata::Metadata { epoch: Epoch(7), ..(*all_moved()).clone() };
         cluster.publish(&elsewhere);
-        assert_eq!(client.call(&["SET", &key, "v"]), "+OK\r\n", "passed on");
+        assert_eq!(client.call(&["SET", &key, "v"]), "+OK\r\n", "the request is forwarded");
         fixture::pass(client.node.failure_timeout().gateway_retry() * 2);
         cluster.publish(&of_epoch(8, false));
         cluster.publish(&of_epoch(9, true));
@@ -625,7 +632,7 @@ mod tests {
         assert!(matches!(step, Step::Pause), "{step:?}");
         cluster.publish(&dcache_cluster::metadata::Metadata { epoch: Epoch(7), ..(*all_moved()).clone() });
         assert_eq!(cluster.client(1, ListenerKind::Cluster).call(&["SET", &key, "v"]), "+OK\r\n");
-        assert_eq!(client.call(&["GET", &key]), "$1\r\nv\r\n", "by whoever is primary now");
+        assert_eq!(client.call(&["GET", &key]), "$1\r\nv\r\n", "served by the new primary");
     }
 
     #[test]
@@ -664,7 +671,8 @@ mod tests {
         let mut client = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(
             client.run("CLUSTER MEET 10.0.0.9 7400"),
-            "-ERR CLUSTER MEET is not a client's business in dcache; use: dcache cluster init -f cluster.yaml\r\n"
+            "-ERR CLUSTER MEET is not available to clients in dcache; use: dcache cluster init -f \
+                 cluster.yaml\r\n"
         );
         for line in [
             "ADDSLOTS 1",
@@ -684,7 +692,7 @@ mod tests {
             let name = line.split(' ').next().expect("a word");
             let reply = client.run(&format!("cluster {line}"));
             assert!(
-                reply.starts_with(&format!("-ERR CLUSTER {name} is not a client's business in dcache; use: dcache ")),
+                reply.starts_with(&format!("-ERR CLUSTER {name} is not available to clients in dcache; use: dcache ")),
                 "{reply}"
             );
             assert!(OPERATOR_VERBS.iter().any(|(known, _)| *known == name), "{name}");

@@ -42,7 +42,7 @@ enum ChangedBy {
 
 const NODE_START: &str = "dcache node start";
 const NOT_ON_DISK: &str = "dcache namespace set NAME --persist, or dcache snapshot schedule";
-const BY_ITSELF: &str = "it by itself in a request, or dcache user passwd default";
+const BY_ITSELF: &str = "a separate CONFIG SET request with only this setting, or dcache user passwd default";
 const ALWAYS: &str = "dcache node start (values are always freed in the background)";
 
 /// Returns all the settings that `CONFIG GET` supports, sorted by name.
@@ -60,7 +60,7 @@ fn settings(context: &Context<'_>) -> Vec<ConfigParameter> {
         setting("cluster-require-full-coverage", "no".into(), "dcache cluster status"),
         setting("databases", if is_cluster { "1".into() } else { DATABASES.to_string() }, NODE_START),
         setting("io-threads", node.config().workers.to_string(), "dcache node start --workers COUNT"),
-        setting("latency-tracking", "yes".into(), "dcache top (latencies are always counted)"),
+        setting("latency-tracking", "yes".into(), "dcache top (latency tracking is always on)"),
         setting("lazyfree-lazy-eviction", "yes".into(), ALWAYS),
         setting("lazyfree-lazy-expire", "yes".into(), ALWAYS),
         setting("lazyfree-lazy-server-del", "yes".into(), ALWAYS),
@@ -281,7 +281,10 @@ fn namespace_with(node: &Node, database: u16, args: &[&[u8]]) -> Result<Option<N
                 let bytes = bytes.ok_or_else(|| failed("argument must be a memory value"))?;
                 let most = node.engine().limit_bytes();
                 if bytes > most {
-                    let why = format!("this node has {most} bytes for entries; use: dcache node start --memory SIZE");
+                    let why = format!(
+                        "this node has {most} bytes for entries; to raise the limit, use dcache node start \
+                         --memory SIZE"
+                    );
                     return Err(failed(&why));
                 }
                 after.memory_max_bytes = Some(bytes).filter(|bytes| (1..most).contains(bytes));
@@ -294,7 +297,7 @@ fn namespace_with(node: &Node, database: u16, args: &[&[u8]]) -> Result<Option<N
                     "allkeys-random" => Eviction::Random,
                     "noeviction" => Eviction::None,
                     "volatile-lru" | "volatile-lfu" | "volatile-random" | "volatile-ttl" => {
-                        return Err(failed("dcache evicts keys whether or not they expire; use an allkeys policy"));
+                        return Err(failed("dcache evicts keys whether or not they have a TTL; use an allkeys policy"));
                     }
                     _ => {
                         let why = "argument(s) must be one of the following: allkeys-lru, allkeys-lfu, allkeys-random, noeviction";
@@ -302,7 +305,7 @@ fn namespace_with(node: &Node, database: u16, args: &[&[u8]]) -> Result<Option<N
                     }
                 };
             }
-            _ => return Err(failed("it is none of a namespace")),
+            _ => return Err(failed("not a namespace setting")),
         }
     }
     after.check()?;
@@ -352,10 +355,10 @@ pub fn config_help(context: &mut Context<'_>) -> Result<(), WireError> {
             ("GET <pattern>", "Return parameters matching the glob-like <pattern> and their values."),
             (
                 "SET <directive> <value>",
-                "Set the configuration <directive> to <value>, or name the dcache verb that does.",
+                "Set the configuration <directive> to <value>, or name the dcache command that sets it.",
             ),
             ("RESETSTAT", "Reset statistics reported by the INFO command."),
-            ("REWRITE", "Refused: a node's file is its operator's."),
+            ("REWRITE", "Refused: dcache never modifies a node's configuration file."),
         ],
     );
     Ok(())
@@ -399,7 +402,8 @@ mod tests {
             ),
             (
                 "CONFIG SET timeout 10 port 5",
-                "-ERR CONFIG SET port is not a client's business in dcache; use: dcache node start --gateway ADDRESS --listen ADDRESS|",
+                "-ERR CONFIG SET port is not available to clients in dcache; use: dcache node start \
+                     --gateway ADDRESS --listen ADDRESS|",
             ),
             (
                 "CONFIG SET timeout 10 timeout 20",
@@ -411,7 +415,7 @@ mod tests {
             assert_eq!(client.request(line), reply, "{line}");
         }
         let unbounded = client.call(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 0 0 0"]);
-        assert!(unbounded.contains("no client may have memory without bound"), "{unbounded}");
+        assert!(unbounded.contains("unlimited client buffers are not supported"), "{unbounded}");
         assert_eq!(client.call(&["CONFIG", "SET", "client-output-buffer-limit", "pubsub 1mb 512kb 5"]), "+OK\r\n");
         assert!(client.run("CONFIG GET client-output-buffer-limit").contains("pubsub 1048576 524288 5"));
     }
@@ -504,7 +508,8 @@ mod tests {
             ("CONFIG SET maxmemory 1mb MAXMEMORY 2mb", "duplicate parameter"),
             (
                 "CONFIG SET maxmemory 1gb",
-                "this node has 67108864 bytes for entries; use: dcache node start --memory SIZE",
+                "this node has 67108864 bytes for entries; to raise the limit, use dcache node start \
+                     --memory SIZE",
             ),
             ("CONFIG SET maxmemory-policy volatile-lru", "use an allkeys policy"),
             ("CONFIG SET maxmemory-policy nosuch", "argument(s) must be one of"),

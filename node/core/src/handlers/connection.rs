@@ -449,7 +449,7 @@ mod tests {
         );
         client.call(&["CLIENT", "SETNAME", "me"]);
         assert_eq!(client.call(&["CLIENT", "SETNAME", ""]), "+OK\r\n");
-        assert_eq!(client.run("CLIENT GETNAME"), "$-1\r\n", "an empty name takes it back");
+        assert_eq!(client.run("CLIENT GETNAME"), "$-1\r\n", "an empty name clears the name");
     }
 
     #[test]

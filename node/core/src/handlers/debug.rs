@@ -67,7 +67,7 @@ pub fn debug_object(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn debug_refused(context: &mut Context<'_>) -> Result<(), WireError> {
     check(context)?;
     let name = String::from_utf8_lossy(context.arg(1)).to_ascii_uppercase();
-    Err(other(format!("ERR DEBUG {name} is not there: there is no Java machine and nothing on disk to look into")))
+    Err(other(format!("ERR DEBUG {name} is not supported")))
 }
 
 pub fn debug_help(context: &mut Context<'_>) -> Result<(), WireError> {
@@ -75,7 +75,7 @@ pub fn debug_help(context: &mut Context<'_>) -> Result<(), WireError> {
         &mut context.reply,
         "DEBUG",
         &[
-            ("JMAP", "Refused: there is nothing to map."),
+            ("JMAP", "Refused: dcache has no equivalent."),
             ("OBJECT <key>", "Show low level info about `key` and associated value."),
             (
                 "SET-ACTIVE-EXPIRE <0|1>",
@@ -114,7 +114,7 @@ mod tests {
         client.run("DEBUG SET-ACTIVE-EXPIRE 1");
         client.node.maintain(0, 1);
         assert_eq!(client.node.items(), 0);
-        assert!(client.request("DEBUG JMAP").starts_with("-ERR DEBUG JMAP is not there"));
+        assert!(client.request("DEBUG JMAP").starts_with("-ERR DEBUG JMAP is not supported"));
         assert_eq!(client.request("DEBUG SLEEP x"), "-ERR value is not a valid float|");
     }
 }

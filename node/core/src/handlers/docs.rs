@@ -119,12 +119,12 @@ pub fn command_help(context: &mut Context<'_>) -> Result<(), WireError> {
         "COMMAND",
         &[
             ("(no subcommand)", "Describe all commands."),
-            ("COUNT", "Answer the number of commands."),
+            ("COUNT", "Return the number of commands."),
             ("LIST [FILTERBY <MODULE|ACLCAT|PATTERN> <value>]", "List the names of commands."),
-            ("INFO [<command-name> ...]", "Describe these commands, or all."),
-            ("DOCS [<command-name> ...]", "Document these commands, or all."),
-            ("GETKEYS <full-command>", "Answer the keys of a request."),
-            ("GETKEYSANDFLAGS <full-command>", "Answer the keys of a request and what happens to them."),
+            ("INFO [<command-name> ...]", "Describe the given commands, or all commands."),
+            ("DOCS [<command-name> ...]", "Return documentation for the given commands, or for all commands."),
+            ("GETKEYS <full-command>", "List the keys in a request."),
+            ("GETKEYSANDFLAGS <full-command>", "List the keys in a request and how each is accessed."),
         ],
     );
     Ok(())

@@ -20,7 +20,7 @@ fn other(text: impl Into<String>) -> WireError {
 /// Rejects a library change that is run inline. The session normally proposes it to the metadata log without calling
 /// this handler.
 pub fn change(_: &mut Context<'_>) -> Result<(), WireError> {
-    Err(other("ERR libraries of functions cannot be changed in a transaction"))
+    Err(other("ERR function libraries cannot be changed inside a transaction"))
 }
 
 pub fn list(context: &mut Context<'_>) -> Result<(), WireError> {

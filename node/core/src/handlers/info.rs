@@ -51,7 +51,7 @@ struct InfoLines(String);
 
 impl InfoLines {
     fn add(&mut self, field: &str, value: impl std::fmt::Display) {
-        write!(self.0, "{field}:{value}\r\n").expect("a String takes everything");
+        write!(self.0, "{field}:{value}\r\n").expect("writing to a String cannot fail");
     }
 }
 
@@ -65,7 +65,7 @@ pub fn info(context: &mut Context<'_>) -> Result<(), WireError> {
     for (name, is_default, write) in SECTIONS {
         if everything || defaults && *is_default || wants(name) {
             let separator = if lines.0.is_empty() { "" } else { "\r\n" };
-            write!(lines.0, "{separator}# {name}\r\n").expect("a String takes everything");
+            write!(lines.0, "{separator}# {name}\r\n").expect("writing to a String cannot fail");
             write(context, &mut lines);
         }
     }
@@ -357,7 +357,7 @@ fn commandstats_section(context: &Context<'_>, lines: &mut InfoLines) {
                 totals.rejected,
                 totals.failed,
             );
-            write!(lines.0, "cmdstat_{}:{value}\r\n", command.name).expect("a String takes everything");
+            write!(lines.0, "cmdstat_{}:{value}\r\n", command.name).expect("writing to a String cannot fail");
         }
     }
 }
@@ -372,7 +372,7 @@ fn latencystats_section(context: &Context<'_>, lines: &mut InfoLines) {
         if latencies.count() > 0 {
             let [p50, p99, p999] = [0.5, 0.99, 0.999].map(|quantile| latencies.quantile_us(quantile));
             write!(lines.0, "latency_percentiles_usec_{}:p50={p50:.3},p99={p99:.3},p99.9={p999:.3}\r\n", command.name)
-                .expect("a String takes everything");
+                .expect("writing to a String cannot fail");
         }
     }
 }
@@ -390,7 +390,7 @@ fn errors_since(base: &InfoBase, context: &Context<'_>) -> Vec<(Box<str>, u64)> 
 fn errorstats_section(context: &Context<'_>, lines: &mut InfoLines) {
     let base = context.node.info_base.lock();
     for (code, count) in errors_since(&base, context).into_iter().filter(|(_, count)| *count > 0) {
-        write!(lines.0, "errorstat_{code}:count={count}\r\n").expect("a String takes everything");
+        write!(lines.0, "errorstat_{code}:count={count}\r\n").expect("writing to a String cannot fail");
     }
 }
 
@@ -438,7 +438,7 @@ fn keyspace_section(context: &Context<'_>, lines: &mut InfoLines) {
             let expires = context.node.engine().count_expiring(inside).min(keys);
             let ttl = if expires == 0 { 0 } else { ttls.get(&inside).copied().unwrap_or(0) };
             write!(lines.0, "db{database}:keys={keys},expires={expires},avg_ttl={ttl}\r\n")
-                .expect("a String takes everything");
+                .expect("writing to a String cannot fail");
         }
     }
 }
@@ -465,7 +465,7 @@ fn namespaces_section(context: &Context<'_>, lines: &mut InfoLines) {
             stats.leases,
             stats.invalidations,
         );
-        write!(lines.0, "namespace_{}:{value}\r\n", stats.name).expect("a String takes everything");
+        write!(lines.0, "namespace_{}:{value}\r\n", stats.name).expect("writing to a String cannot fail");
     }
 }
 
@@ -594,16 +594,19 @@ pub(super) mod tests {
         let info = info_of(&mut client, "all");
         assert!(!info.contains_key("cmdstat_set") && !info.contains_key("errorstat_ERR"));
         assert!(!info.contains_key("latency_percentiles_usec_set"));
-        assert_eq!(info["total_commands_processed"], "1", "the reset itself ends after its own reading");
+        assert_eq!(info["total_commands_processed"], "1", "the reset itself is counted after it takes the baseline");
         assert_eq!(info["total_error_replies"], "0");
-        assert!(client.node.traffic().commands > before.commands, "reports never go back");
+        assert!(client.node.traffic().commands > before.commands, "the underlying counters are not reset");
         client.run("CONFIG RESETSTAT");
         client.run("MULTI");
         assert_eq!(client.call(&["SET", &mine, "x"]), "+QUEUED\r\n");
         assert_eq!(client.run("EXEC"), "*1\r\n+OK\r\n");
         let info = info_of(&mut client, "commandstats");
         for command in ["multi", "set", "exec"] {
-            assert!(info[&format!("cmdstat_{command}")].starts_with("calls=1,"), "once, when it runs: {info:?}");
+            assert!(
+                info[&format!("cmdstat_{command}")].starts_with("calls=1,"),
+                "each command is counted once, when it runs: {info:?}"
+            );
         }
     }
 
@@ -634,7 +637,7 @@ pub(super) mod tests {
             "{stats}"
         );
         assert!(info["namespace_default"].contains(",hits=0,misses=0,sets=1,"));
-        assert_eq!(info_of(&mut client, "memory")["maxmemory_policy"], "allkeys-lru", "the default namespace's");
+        assert_eq!(info_of(&mut client, "memory")["maxmemory_policy"], "allkeys-lru", "the default namespace's policy");
     }
 
     #[test]

@@ -35,7 +35,7 @@ fn error(text: impl std::fmt::Display) -> WireError {
 
 pub fn invalidate(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.view.level() < TAGS {
-        return Err(error("INVALIDATE works once all nodes of the cluster run this release"));
+        return Err(error("INVALIDATE is not available until all nodes in the cluster run this release"));
     }
     let is_soft = context.arg(1).eq_ignore_ascii_case(b"soft");
     let mut at = 1 + usize::from(is_soft);
@@ -67,7 +67,8 @@ pub fn invalidate(context: &mut Context<'_>) -> Result<(), WireError> {
         Invalidates::Keys(request)
     } else if is("key") {
         return Err(error(
-            "an ID goes with TAG or PREFIX; for keys, say INVALIDATE KEY, and INVALIDATE ID <id> after it",
+            "ID can only be used with TAG or PREFIX; for keys, send INVALIDATE KEY and then INVALIDATE ID \
+                 <id>",
         ));
     } else if id.is_some() && !is_soft && context.args.len() == at {
         Invalidates::Recorded { targets: Vec::new(), id }
@@ -82,14 +83,14 @@ pub fn invalidate(context: &mut Context<'_>) -> Result<(), WireError> {
 fn id_of(id: &[u8]) -> Result<Box<[u8]>, WireError> {
     match id.len() {
         1..=ID_BYTES_MAX => Ok(id.into()),
-        _ => Err(error(format_args!("an ID has 1 to {ID_BYTES_MAX} bytes"))),
+        _ => Err(error(format_args!("an ID must be 1 to {ID_BYTES_MAX} bytes long"))),
     }
 }
 
 fn prefix(name: &[u8]) -> Result<Box<[u8]>, WireError> {
     match name.len() {
-        0 => Err(error("every key begins with nothing: FLUSHDB deletes them all")),
+        0 => Err(error("an empty prefix would match every key; use FLUSHDB to delete all keys")),
         1..=PREFIX_BYTES_MAX => Ok(name.into()),
-        _ => Err(error(format_args!("a prefix has at most {PREFIX_BYTES_MAX} bytes"))),
+        _ => Err(error(format_args!("a prefix can be at most {PREFIX_BYTES_MAX} bytes long"))),
     }
 }

@@ -171,9 +171,10 @@ pub fn latency_doctor(context: &mut Context<'_>) -> Result<(), WireError> {
     let latencies = context.node.slow.latencies();
     let mut text = String::new();
     if bound == 0 {
-        text += "Latency is not watched on this node: CONFIG SET latency-monitor-threshold <milliseconds> has it watched.\n";
+        text += "Latency monitoring is disabled on this node. Enable it with CONFIG SET latency-monitor-threshold \
+             <milliseconds>.\n";
     } else if latencies.is_empty() {
-        text += &format!("Nothing took {bound} ms or longer since that is watched.\n");
+        text += &format!("No event has taken {bound} ms or longer since monitoring was enabled.\n");
     }
     for (kind, latency) in &latencies {
         let count = latency.samples.len() as u64;

@@ -86,17 +86,15 @@ pub fn memory_stats(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn memory_doctor(context: &mut Context<'_>) -> Result<(), WireError> {
     let node = context.node;
     let (used, limit, resident) = (node.engine().used_bytes(), node.engine().limit_bytes(), node.resident_bytes());
-    let mut text = format!(
-        "{} of {} are taken by keys and tables, {} are resident.\n",
-        human(used),
-        human(limit),
-        human(resident)
-    );
+    let mut text =
+        format!("Keys and tables use {} of {}. Resident memory is {}.\n", human(used), human(limit), human(resident));
     if used >= limit / 100 * 95 {
-        text += "The limit is reached: writes evict, as namespaces say (dcache namespace list).\n";
+        text += "The memory limit has been reached. Writes evict keys according to each namespace's policy (dcache \
+             namespace list).\n";
     }
     if resident > used + used / 2 && resident > 256 << 20 {
-        text += "Much more is resident than keys take: look at client buffers (INFO memory, mem_clients_normal).\n";
+        text += "Resident memory is much higher than the keys need. Check the client buffers (INFO memory, \
+             mem_clients_normal).\n";
     }
     context.reply.verbatim("txt", &text);
     Ok(())
@@ -111,19 +109,19 @@ pub fn memory_purge(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn memory_malloc_stats(context: &mut Context<'_>) -> Result<(), WireError> {
     context
         .reply
-        .verbatim("txt", "Entries and tables are kept in pages of the node's own: MEMORY STATS tells of them.\n");
+        .verbatim("txt", "Entries and tables are stored in pages that the node manages itself. See MEMORY STATS.\n");
     Ok(())
 }
 
 pub fn memory_help(context: &mut Context<'_>) -> Result<(), WireError> {
-    let usage = ("USAGE <key> [SAMPLES <count>]", "Answer the bytes <key> is charged; <count> changes nothing.");
+    let usage = ("USAGE <key> [SAMPLES <count>]", "Return the bytes charged for <key>. <count> is ignored.");
     help::of(
         &mut context.reply,
         "MEMORY",
         &[
             ("DOCTOR", "Return memory problems reports."),
-            ("MALLOC-STATS", "Say where entries are kept."),
-            ("PURGE", "Does nothing: memory is given back as it falls free."),
+            ("MALLOC-STATS", "Describe how memory for entries is allocated."),
+            ("PURGE", "Has no effect: unused memory is released automatically."),
             ("STATS", "Return information about the memory usage of the node."),
             usage,
         ],

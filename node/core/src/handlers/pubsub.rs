@@ -36,7 +36,7 @@ fn begin(context: &mut Context<'_>, kind: SubscriptionKind) -> Result<(), WireEr
     for name in context.args.iter().skip(1) {
         match node.interests.subscriptions.subscribe(&client, kind, name) {
             SubscriptionChange::Refused => {
-                let error = WireError::Other("ERR this node has as many subscriptions as it takes".into());
+                let error = WireError::Other("ERR this node has reached its subscription limit".into());
                 context.reply.error(&error);
                 continue;
             }
@@ -65,7 +65,7 @@ fn count_of(client: &crate::clients::Client, kind: SubscriptionKind) -> usize {
 }
 
 fn needs_connection() -> WireError {
-    WireError::Other("ERR there is no connection to send messages to".into())
+    WireError::Other("ERR subscriptions require a client connection".into())
 }
 
 pub fn unsubscribe(context: &mut Context<'_>) -> Result<(), WireError> {

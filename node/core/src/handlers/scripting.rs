@@ -24,7 +24,7 @@ pub fn script_load(context: &mut Context<'_>) -> Result<(), WireError> {
     crate::script::machine::check(text).map_err(WireError::Other)?;
     let sum = cache::sum_of(text);
     let added = context.node.scripts.cache.lock().add(sum, text, true);
-    added.ok_or_else(|| other("OOM the scripts of this node have all the memory they may have"))?;
+    added.ok_or_else(|| other("OOM this node's script cache is full"))?;
     context.reply.bulk(sum);
     Ok(())
 }
@@ -70,7 +70,7 @@ pub(super) fn killed(context: &mut Context<'_>, functions: bool) -> Result<(), W
 }
 
 pub fn script_debug(_: &mut Context<'_>) -> Result<(), WireError> {
-    Err(other("ERR scripts cannot be debugged here"))
+    Err(other("ERR script debugging is not supported"))
 }
 
 pub fn script_help(context: &mut Context<'_>) -> Result<(), WireError> {

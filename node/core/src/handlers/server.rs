@@ -180,9 +180,9 @@ pub fn module_help(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn refused(context: &mut Context<'_>) -> Result<(), WireError> {
     let name = String::from_utf8_lossy(context.arg(0)).to_ascii_uppercase();
     let verb = match name.as_str() {
-        "SHUTDOWN" => "SIGTERM to the node, or dcache cluster drain NODE first",
+        "SHUTDOWN" => "SIGTERM to stop the node, optionally after dcache cluster drain NODE",
         "REPLICAOF" | "SLAVEOF" | "FAILOVER" => {
-            "dcache cluster failover NODE; copies are the cluster's: dcache cluster init --copies N"
+            "dcache cluster failover NODE, or dcache cluster init --replicas N to configure replication"
         }
         _ => "dcache snapshot create, or dcache namespace set NAME --persist",
     };
@@ -205,7 +205,7 @@ pub fn swapdb(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     }
     Err(WireError::Other(
-        "ERR SWAPDB is not there: databases are spread over nodes, which cannot swap them at one moment".into(),
+        "ERR SWAPDB is not supported: databases are distributed across nodes and cannot be swapped atomically".into(),
     ))
 }
 
@@ -232,7 +232,7 @@ mod tests {
         assert_eq!(client.request("FLUSHDB"), "+OK|");
         assert_eq!(client.request("DBSIZE"), ":0|");
         assert_eq!(client.request("SWAPDB 0 0"), "+OK|");
-        assert!(client.request("SWAPDB 0 1").starts_with("-ERR SWAPDB is not there: "));
+        assert!(client.request("SWAPDB 0 1").starts_with("-ERR SWAPDB is not supported: "));
         let mut cluster_aware = cluster.client(0, ListenerKind::Cluster);
         assert_eq!(cluster_aware.request(&format!("MOVE {} 1", keys[0])), "-ERR MOVE is not allowed in cluster mode|");
     }
@@ -264,8 +264,8 @@ mod tests {
         assert_eq!(client.run("TIME"), format!("*2\r\n${}\r\n{seconds}\r\n$4\r\n{micros}\r\n", seconds.len()));
         assert_eq!(client.run("ROLE"), "*3\r\n$6\r\nmaster\r\n:0\r\n*0\r\n");
         fixture::pass(Duration::from_secs(90));
-        assert_eq!(client.run("LASTSAVE"), format!(":{seconds}\r\n"), "the start, since nothing was saved");
-        assert!(client.run("BGSAVE").starts_with("-ERR BGSAVE is not a client's business"));
+        assert_eq!(client.run("LASTSAVE"), format!(":{seconds}\r\n"), "LASTSAVE returns the start time");
+        assert!(client.run("BGSAVE").starts_with("-ERR BGSAVE is not available to clients"));
         assert!(client.run("LOLWUT 5 6 7").contains("Redis ver. 7."));
         assert_eq!(client.run("MODULE LIST"), "*0\r\n");
         assert!(client.run("MODULE LOAD /x").starts_with("-ERR unknown subcommand 'LOAD'"));

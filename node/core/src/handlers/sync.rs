@@ -59,10 +59,12 @@ pub fn sync(context: &mut Context<'_>) -> Result<(), WireError> {
         return Err(no_replica());
     }
     if context.listener_kind != ListenerKind::Gateway || context.client.client.is_none() {
-        return Err(WireError::Other("ERR only the gateway door has the keys of all nodes: ask there".into()));
+        return Err(WireError::Other(
+            "ERR SYNC is only available on the gateway port, which serves the keys of all nodes".into(),
+        ));
     }
     if !context.client.file.supports_eof_marker {
-        let text = "ERR the file's length is not known before its end: send REPLCONF capa eof first";
+        let text = "ERR the file's length is not known in advance; send REPLCONF capa eof first";
         return Err(WireError::Other(text.into()));
     }
     context.client.file.is_made = true;
@@ -71,5 +73,5 @@ pub fn sync(context: &mut Context<'_>) -> Result<(), WireError> {
 }
 
 fn no_replica() -> WireError {
-    WireError::Other("ERR no Redis can be a replica of dcache: bring the data over with redis-cli --rdb".into())
+    WireError::Other("ERR Redis cannot be a replica of dcache; export the data with redis-cli --rdb".into())
 }

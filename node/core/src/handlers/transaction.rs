@@ -69,7 +69,7 @@ pub fn watch(context: &mut Context<'_>) -> Result<(), WireError> {
         let mut watched = transaction.watched.lock();
         for key in context.args.iter().skip(1) {
             if watched.len() + elsewhere.len() >= WATCHED_MAX {
-                return Err(WireError::Other("ERR too many keys are watched".into()));
+                return Err(WireError::Other("ERR too many watched keys".into()));
             }
             if watched.iter().any(|(of, known, _)| *of == database && **known == *key) {
                 continue;

@@ -115,7 +115,7 @@ fn encoded(key: &[u8]) -> String {
     for byte in key {
         match byte {
             b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' => text.push(char::from(*byte)),
-            byte => write!(text, "%{byte:02X}").expect("a String takes everything"),
+            byte => write!(text, "%{byte:02X}").expect("writing to a String cannot fail"),
         }
     }
     text

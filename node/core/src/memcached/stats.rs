@@ -20,7 +20,7 @@ struct StatLines(String);
 
 impl StatLines {
     fn add(&mut self, name: &str, value: impl Display) {
-        write!(self.0, "STAT {name} {value}\r\n").expect("a String takes everything");
+        write!(self.0, "STAT {name} {value}\r\n").expect("writing to a String cannot fail");
     }
 
     fn end(mut self) -> String {

@@ -86,7 +86,7 @@ fn cas_lets_only_one_writer_succeed() {
         client.memcached("touch a 100|");
         let before = client.memcached("gets a|");
         assert_eq!(client.memcached("gat 0 a|"), format!("VALUE a {flags} 1|x|END|"));
-        assert_eq!(client.memcached("gats 50 a|"), before, "a touch changes no id");
+        assert_eq!(client.memcached("gats 50 a|"), before, "a touch does not change the CAS ID");
     }
 }
 
@@ -100,9 +100,9 @@ fn keys_are_shared_with_redis_clients() {
     client.memcached("set b 9 100 2|hi|");
     assert_eq!(redis.request("GET b"), "$2|hi|");
     assert_eq!(redis.request("TTL b"), ":100|");
-    assert_eq!(redis.request("DBSIZE"), ":2|", "what is kept beside a value is no key");
+    assert_eq!(redis.request("DBSIZE"), ":2|", "item metadata does not count as a key");
     redis.run("SET b other");
-    assert_eq!(client.memcached("get b|"), "VALUE b 0 5|other|END|", "flags were of another value");
+    assert_eq!(client.memcached("get b|"), "VALUE b 0 5|other|END|", "the flags belonged to the overwritten value");
     client.memcached("set b 9 0 2|hi|");
     redis.run("FLUSHDB");
     assert_eq!(client.node.items(), 0);
@@ -220,7 +220,7 @@ fn noreply_suppresses_all_replies() {
     client.memcached("set a 0 0 1|x|");
     assert_eq!(client.memcached("flush_all noreply|get a|"), "END|");
     client.memcached("set noreply 0 0 1|x|");
-    assert_eq!(client.memcached("get a noreply|"), "VALUE noreply 0 1|x|END|", "a key may be called so");
+    assert_eq!(client.memcached("get a noreply|"), "VALUE noreply 0 1|x|END|", "noreply is a valid key name");
     assert_eq!(client.memcached("delete noreply|"), "DELETED|");
 }
 
@@ -239,7 +239,7 @@ fn get_accepts_thousands_of_keys() {
         assert!(client.send(line.as_bytes()) == expected, "{nodes} nodes");
         // Send it again in socket-sized chunks.
         let replies: Vec<u8> = line.as_bytes().chunks(16 << 10).flat_map(|chunk| client.send(chunk)).collect();
-        assert!(replies == expected, "{nodes} nodes, in pieces");
+        assert!(replies == expected, "{nodes} nodes, in chunks");
     }
 }
 
@@ -247,7 +247,7 @@ fn get_accepts_thousands_of_keys() {
 fn failed_set_removes_the_old_value() {
     let cluster = Cluster::new(1);
     let mut metadata = fixture::metadata(1);
-    let default = metadata.namespaces.values_mut().next().expect("there is a default namespace");
+    let default = metadata.namespaces.values_mut().next().expect("the default namespace exists");
     (default.eviction, default.memory_max_bytes) = (dcache_protocol::Eviction::None, Some(2 << 20));
     cluster.publish(&metadata);
     let mut client = cluster.client(0, ListenerKind::Memcached);
@@ -309,7 +309,7 @@ fn flush_all_can_be_delayed() {
     assert_eq!(count(&mut client), 3);
     fixture::pass(Duration::from_secs(1));
     cluster.exchange_interests();
-    assert_eq!(count(&mut client), 0, "what was written meanwhile goes too, at every node");
+    assert_eq!(count(&mut client), 0, "keys written during the delay are also flushed, on every node");
     set_all(&mut client);
     fixture::pass(Duration::from_secs(20));
     cluster.exchange_interests();
@@ -318,7 +318,7 @@ fn flush_all_can_be_delayed() {
     set_all(&mut client);
     fixture::pass(Duration::from_secs(6));
     cluster.exchange_interests();
-    assert_eq!(count(&mut client), 3, "the later request counts");
+    assert_eq!(count(&mut client), 3, "a later flush_all cancels the delayed one");
     assert_eq!(client.memcached("flush_all x|"), "CLIENT_ERROR invalid exptime argument|");
 }
 
@@ -415,7 +415,7 @@ fn keys_can_be_listed() {
     let mut listed: Vec<String> = Vec::new();
     for node in 0..3 {
         let list = cluster.client(node, ListenerKind::Memcached).memcached("lru_crawler metadump all|mn|");
-        let list = list.strip_suffix("END|MN|").expect("the list ends before the next answer");
+        let list = list.strip_suffix("END|MN|").expect("the listing ends before the next reply");
         listed.extend(list.lines().map(|line| {
             let (key, rest) = line.strip_prefix("key=").and_then(|line| line.split_once(' ')).expect("a key");
             assert!(rest.starts_with("exp=-1 la=") && rest.contains(" cls=1 size="), "{line}");
@@ -425,7 +425,7 @@ fn keys_can_be_listed() {
     listed.sort();
     let mut expected = keys;
     expected.sort();
-    assert!(listed == expected, "each key once, of strings only");
+    assert!(listed == expected, "each string key is listed once");
     client.memcached("flush_all|");
     client.memcached(&format!("set {} 0 0 3|abc|", key_of(0, 3, 0)));
     assert_eq!(client.memcached("stats cachedump 1 0|"), format!("ITEM {} [3 b; 0 s]|END|", key_of(0, 3, 0)));
@@ -532,7 +532,7 @@ fn parser_handles_split_and_random_input() {
     }
     let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(client.memcached("set a 0 0 600000000|xyz|"), "SERVER_ERROR object too large for cache|");
-    assert_eq!(client.memcached("get a|"), "", "it is passed over");
+    assert_eq!(client.memcached("get a|"), "", "the input is discarded as part of the oversized value");
     let mut client = cluster.client(0, ListenerKind::Memcached);
     assert_eq!(client.memcached(&format!("{}|", "x".repeat(70_000))), "CLIENT_ERROR line too long|");
     assert!(client.closed);

@@ -104,7 +104,9 @@ pub(crate) fn place_of(
         return Ok(TransactionPlace::Split);
     }
     Err(WireError::Other(
-        "EXECABORT Transaction discarded because of: watched keys and requests are of several nodes; give the keys one hash tag".into(),
+        "EXECABORT Transaction discarded because of: watched keys and queued commands span several nodes; \
+             give all keys the same hash tag"
+            .into(),
     ))
 }
 

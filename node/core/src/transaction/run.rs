@@ -173,4 +173,4 @@ impl LocalTransaction<'_> {
     }
 }
 
-const A_PART_RAN: &str = "TRYAGAIN Hash slot is changing hands: a part of the transaction ran";
+const A_PART_RAN: &str = "TRYAGAIN Hash slot is changing hands: part of the transaction ran";

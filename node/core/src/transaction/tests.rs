@@ -95,7 +95,7 @@ fn changed_watched_key_aborts_transaction() {
     assert_eq!(client.request("EXEC"), "_|");
     client.run("MULTI");
     client.run("GET k");
-    assert_eq!(client.request("EXEC"), "*1|$1|9|", "EXEC forgets what was watched");
+    assert_eq!(client.request("EXEC"), "*1|$1|9|", "EXEC clears the watched keys");
 }
 
 #[test]
@@ -138,14 +138,18 @@ fn gateway_runs_transaction_on_key_owner() {
     client.run(&format!("SET {there} 1"));
     client.run(&format!("INCR {there}"));
     assert_eq!(client.request("EXEC"), "*2|+OK|:2|");
-    assert_eq!(cluster.carried.get() - before, 1, "one request, whole");
+    assert_eq!(cluster.carried.get() - before, 1, "the transaction is forwarded as one request");
     client.run("MULTI");
     client.run(&format!("MSET {here} 1 {there} 1 {third} 1"));
     client.run(&format!("INCR {there}"));
     client.run(&format!("MGET {here} {there} {third}"));
     client.run("DBSIZE");
     client.run("ECHO end");
-    assert_eq!(client.request("EXEC"), "*5|+OK|:2|*3|$1|1|$1|2|$1|1|:3|$3|end|", "split, in order");
+    assert_eq!(
+        client.request("EXEC"),
+        "*5|+OK|:2|*3|$1|1|$1|2|$1|1|:3|$3|end|",
+        "the commands run separately, in order"
+    );
     let calls = |name| {
         let stats = client.node.command_stats();
         stats.iter().find(|stats| stats.name == name).map(|stats| (stats.calls, stats.errors))
@@ -153,7 +157,7 @@ fn gateway_runs_transaction_on_key_owner() {
     assert_eq!(
         (calls("echo"), calls("dbsize")),
         (Some((1, 0)), Some((1, 0))),
-        "what runs here is counted as what goes elsewhere"
+        "local commands are counted like forwarded ones"
     );
     assert_eq!(client.request(&format!("WATCH {there}")), "+OK|");
     client.run("MULTI");

@@ -36,9 +36,9 @@ fn each_redis_command_is_either_implemented_or_absent() {
     let absent: BTreeSet<&str> = ABSENT.iter().map(|(name, _)| *name).collect();
     assert!(redis.len() > 300);
     assert_eq!(names.intersection(&absent).collect::<Vec<_>>(), [&""; 0]);
-    assert_eq!(absent.difference(&redis).collect::<Vec<_>>(), [&""; 0], "are no commands of Redis");
+    assert_eq!(absent.difference(&redis).collect::<Vec<_>>(), [&""; 0], "listed as absent but not a Redis command");
     let missing: Vec<&&str> = redis.iter().filter(|name| !names.contains(*name) && !absent.contains(*name)).collect();
-    assert_eq!(missing, [&""; 0], "neither there nor absent");
+    assert_eq!(missing, [&""; 0], "neither implemented nor listed as absent");
 }
 
 #[test]
@@ -59,7 +59,11 @@ fn features_newer_than_redis_7_2_name_their_origin() {
         let has_later = is_later(command.docs.since) || any(command.docs.args, &|arg| arg.since.is_some_and(is_later));
         let is_helping = command.name.ends_with("|help");
         let is_own = is_later(command.docs.since) && !redis.contains(command.name);
-        assert!(!(has_later || is_own) || is_helping || reported(command), "{} is later than Redis 7.2", command.name);
+        assert!(
+            !(has_later || is_own) || is_helping || reported(command),
+            "{} is newer than Redis 7.2, but its differences do not say so",
+            command.name
+        );
     }
 }
 
@@ -70,7 +74,7 @@ fn subcommand_inherits_differences_of_its_container() {
     assert_eq!(of("acl|log").len(), 2);
     assert_eq!(of("acl").len(), 1);
     assert_eq!(of("get").len(), 0);
-    assert_eq!(why_absent("psync").map(|why| why.contains("protocol of their own")), Some(true));
+    assert_eq!(why_absent("psync").map(|why| why.contains("their own protocol")), Some(true));
     assert_eq!(why_absent("get"), None);
 }
 

@@ -179,7 +179,7 @@ fn collection_writes_require_all_nodes_upgraded() {
     metadata.epoch.0 += 1;
     metadata.level = 1;
     cluster.publish(&metadata);
-    let late = "-ERR collections can be written once all nodes of the cluster run this release";
+    let late = "-ERR cannot write collections until all nodes in the cluster run this release";
     play(
         &mut cluster.client(0, ListenerKind::Gateway),
         &format!("SADD s a => {late}\n SET s a => +OK\n SUNIONSTORE t none => :0\n HGETALL h => *0\n HDEL h a => :0"),

@@ -82,7 +82,7 @@ fn collection_events_match_redis() {
     assert!(wrong.is_empty(), "{wrong:#?}");
     client.run("SADD s a");
     let event = "*4|$8|pmessage|$12|__keyspace@*|$16|__keyspace@0__:s|$4|sadd|";
-    assert_eq!(listener.pushes(), event, "as it is sent");
+    assert_eq!(listener.pushes(), event, "exact wire format");
 }
 
 #[test]
@@ -109,7 +109,7 @@ fn cluster_port_subscribers_get_only_local_events() {
             let events = pushes.matches(&format!("|__keyevent@0__:set|${}|{key}|", key.len())).count();
             assert_eq!(events, usize::from(index == own), "node {own}, key {index}: {pushes}");
         }
-        assert!(pushes.contains("|news|$1|n|"), "messages go everywhere: {pushes}");
+        assert!(pushes.contains("|news|$1|n|"), "published messages reach every node: {pushes}");
     }
 }
 

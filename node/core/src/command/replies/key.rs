@@ -17,13 +17,13 @@ fn replies_match_redis() {
 /// Runs a `SCAN` to completion. Returns all the keys and the number of calls it took.
 fn scan(client: &mut Caller<'_>, options: &str) -> (Vec<String>, usize) {
     let text = |value: &Value| match value {
-        Value::Bulk(bytes) => String::from_utf8(bytes.clone()).expect("keys of these tests are text"),
+        Value::Bulk(bytes) => String::from_utf8(bytes.clone()).expect("test keys are UTF-8"),
         other => panic!("not a bulk string: {other:?}"),
     };
     let (mut keys, mut cursor) = (Vec::new(), "0".to_string());
     for steps in 1..100_000 {
         let reply = client.run(&format!("SCAN {cursor} {options}"));
-        let parsed = parse_value(reply.as_bytes(), &Limits::default()).expect("RESP").expect("a whole reply").0;
+        let parsed = parse_value(reply.as_bytes(), &Limits::default()).expect("RESP").expect("a complete reply").0;
         let Value::Array(parts) = parsed else { panic!("not an array: {reply}") };
         let [next, Value::Array(found)] = &parts[..] else { panic!("not a cursor and keys: {reply}") };
         keys.extend(found.iter().map(text));
@@ -32,9 +32,9 @@ fn scan(client: &mut Caller<'_>, options: &str) -> (Vec<String>, usize) {
             return (keys, steps);
         }
         let number: u64 = cursor.parse().expect("a cursor is a number");
-        assert!(number < 1 << 52, "clients keep a cursor in a double");
+        assert!(number < 1 << 52, "the cursor must fit in a double, which some clients use to store it");
     }
-    panic!("the scan does not end");
+    panic!("the scan did not terminate");
 }
 
 #[test]
@@ -164,14 +164,14 @@ fn object_stats_depend_on_eviction_policy() {
          ~ 3000
          GET a => $1 1
          OBJECT IDLETIME a => :0
-         MIGRATE 10.0.0.1 6379 a 0 100 => -ERR MIGRATE is not a client's business in dcache; use: dcache cluster status -o wide",
+         MIGRATE 10.0.0.1 6379 a 0 100 => -ERR MIGRATE is not available to clients in dcache; use: dcache cluster status -o wide",
     );
     let frequency = |client: &mut Caller<'_>| client.run("OBJECT FREQ lfu:a")[1..].trim().parse::<i64>();
     let before = frequency(client).expect("a number");
     client.run("GET lfu:a");
     assert!(frequency(client).expect("a number") > before);
     client.run("SET lfu:b 1");
-    assert_eq!(client.request("OBJECT FREQ lfu:b"), ":5|", "where Redis begins");
+    assert_eq!(client.request("OBJECT FREQ lfu:b"), ":5|", "same initial counter as Redis");
     // `RESTORE` carries over the idle time or access frequency from the source server.
     let dumped = client.send(b"DUMP a\r\n");
     let start = dumped.iter().position(|byte| *byte == b'\n').expect("a length") + 1;

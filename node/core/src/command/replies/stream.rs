@@ -112,7 +112,7 @@ fn copy_and_rename_preserve_whole_stream() {
     assert_eq!(client.run("RENAME t u"), "+OK\r\n");
     assert_eq!(client.run("XINFO STREAM u FULL"), info);
     client.run("XADD u 2-0 f 3");
-    assert_eq!(client.run("XINFO STREAM s FULL"), info, "a copy is its own");
+    assert_eq!(client.run("XINFO STREAM s FULL"), info, "the copy is independent of the original");
     assert!(client.run("SCAN 0 TYPE stream COUNT 100").contains("$1\r\ns\r\n"));
     assert!(client.run("MEMORY USAGE s").starts_with(':'));
 }
@@ -139,8 +139,12 @@ fn blocked_readers_receive_new_entries() {
     ];
     assert_eq!(writer.request("XADD s 1-2 f 2"), "$3|1-2|");
     let received = "*1|*2|$1|s|*1|*2|$3|1-2|*2|$1|f|$1|2|";
-    assert_eq!(readers.each_mut().map(|reader| reader.received()), [received, received], "each of them");
-    assert_eq!(given.each_mut().map(|consumer| consumer.received()), [received, ""], "one of a group");
+    assert_eq!(readers.each_mut().map(|reader| reader.received()), [received, received], "every reader gets the entry");
+    assert_eq!(
+        given.each_mut().map(|consumer| consumer.received()),
+        [received, ""],
+        "only one consumer in the group gets the entry"
+    );
     writer.run("XADD s 1-3 f 3");
     assert_eq!(given[1].received(), "*1|*2|$1|s|*1|*2|$3|1-3|*2|$1|f|$1|3|");
     assert_eq!(

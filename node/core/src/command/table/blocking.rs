@@ -50,7 +50,7 @@ pub(super) const ROWS: &[Command] = &[
         list(
             "2.0.0",
             "O(N) where N is the number of keys",
-            "Takes the first element out of the first list that has one, or waits for one.",
+            "Pops the head of the first non-empty list, blocking if all are empty.",
             &[KEY.multiple(), TIMEOUT],
         ),
         Run::Keys(blocking::blpop),
@@ -65,7 +65,7 @@ pub(super) const ROWS: &[Command] = &[
         list(
             "2.0.0",
             "O(N) where N is the number of keys",
-            "Takes the last element out of the first list that has one, or waits for one.",
+            "Pops the tail of the first non-empty list, blocking if all are empty.",
             &[KEY.multiple(), TIMEOUT],
         ),
         Run::Keys(blocking::brpop),
@@ -80,7 +80,7 @@ pub(super) const ROWS: &[Command] = &[
         list(
             "6.2.0",
             "O(1)",
-            "Takes an element from an end of a list to an end of another, or waits for one.",
+            "Moves an element from one list to another, blocking if the source is empty.",
             &[
                 key_arg("source").at(0),
                 key_arg("destination").at(1),
@@ -103,7 +103,7 @@ pub(super) const ROWS: &[Command] = &[
             ..list(
                 "2.2.0",
                 "O(1)",
-                "Takes the last element of a list to the front of another, or waits for one.",
+                "Moves the tail of one list to the head of another, blocking if the source is empty.",
                 &[key_arg("source").at(0), key_arg("destination").at(1), TIMEOUT],
             )
         },
@@ -118,8 +118,8 @@ pub(super) const ROWS: &[Command] = &[
         Gateway::InTurn,
         list(
             "7.0.0",
-            "O(N+M) where N is the number of keys and M of elements answered",
-            "Takes elements out of the first list that is not empty, or waits for one.",
+            "O(N+M) where N is the number of keys and M the number of elements returned",
+            "Pops elements from the first non-empty list, blocking if all are empty.",
             &[TIMEOUT, integer("numkeys"), KEY.multiple(), oneof("where", SIDES), COUNT],
         ),
         Run::Keys(blocking::blmpop),
@@ -134,7 +134,7 @@ pub(super) const ROWS: &[Command] = &[
         sorted(
             "5.0.0",
             "O(log(N)) where N is the number of elements",
-            "Takes the element with the lowest score out of the first sorted set that has one, or waits for one.",
+            "Pops the lowest-scoring member of the first non-empty sorted set, blocking if all are empty.",
             &[KEY.multiple(), TIMEOUT],
         ),
         Run::Keys(blocking::bzpopmin),
@@ -149,7 +149,7 @@ pub(super) const ROWS: &[Command] = &[
         sorted(
             "5.0.0",
             "O(log(N)) where N is the number of elements",
-            "Takes the element with the highest score out of the first sorted set that has one, or waits for one.",
+            "Pops the highest-scoring member of the first non-empty sorted set, blocking if all are empty.",
             &[KEY.multiple(), TIMEOUT],
         ),
         Run::Keys(blocking::bzpopmax),
@@ -163,8 +163,9 @@ pub(super) const ROWS: &[Command] = &[
         Gateway::InTurn,
         sorted(
             "7.0.0",
-            "O(K) + O(M*log(N)) where K is the number of keys, N of elements and M of those answered",
-            "Takes elements out of the first sorted set that is not empty, or waits for one.",
+            "O(K) + O(M*log(N)) where K is the number of keys, N the size of the set and M the number of \
+                 members returned",
+            "Pops members from the first non-empty sorted set, blocking if all are empty.",
             &[TIMEOUT, integer("numkeys"), KEY.multiple(), oneof("where", ENDS), COUNT],
         ),
         Run::Keys(blocking::bzmpop),

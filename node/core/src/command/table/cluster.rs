@@ -10,7 +10,7 @@ pub(super) const ROWS: &[Command] = &[
             "cluster",
             "3.0.0",
             "O(1)",
-            "Allows copies that are new enough to answer reads of this connection.",
+            "Allows sufficiently up-to-date replicas to serve this connection's reads.",
             &[],
         ),
         ..command(
@@ -22,7 +22,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Takes READONLY back.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Reverts READONLY for this connection.", &[]),
         ..command(
             "readwrite",
             1,
@@ -32,11 +32,17 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Says that the next command follows an ASK redirection.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Marks the next command as following an ASK redirection.", &[]),
         ..command("asking", 1, Flags::FAST, Categories::CONNECTION, Run::Node(cluster::asking))
     },
     Command {
-        docs: docs("cluster", "3.0.0", "Depends on the subcommand.", "Holds the commands about the cluster.", &[]),
+        docs: docs(
+            "cluster",
+            "3.0.0",
+            "Depends on the subcommand.",
+            "Groups the subcommands that inspect the cluster.",
+            &[],
+        ),
         ..command("cluster", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
     },
     Command {
@@ -47,7 +53,7 @@ pub(super) const ROWS: &[Command] = &[
                 "cluster",
                 "3.0.0",
                 "O(N) where N is the number of slot ranges",
-                "Lists slot ranges and who serves them.",
+                "Lists the slot ranges and the node that serves each.",
                 &[],
             )
         },
@@ -65,7 +71,7 @@ pub(super) const ROWS: &[Command] = &[
             "cluster",
             "7.0.0",
             "O(N) where N is the number of nodes",
-            "Lists nodes with the slot ranges they serve.",
+            "Lists the nodes and the slot ranges that each serves.",
             &[],
         ),
         ..command(
@@ -82,23 +88,23 @@ pub(super) const ROWS: &[Command] = &[
             "cluster",
             "3.0.0",
             "O(N) where N is the number of nodes",
-            "Describes the nodes as this node sees them.",
+            "Lists the cluster's nodes as seen by this node.",
             &[],
         ),
         ..command("cluster|nodes", 2, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_nodes))
     },
     Command {
         tips: &["nondeterministic_output"],
-        docs: docs("cluster", "3.0.0", "O(1)", "Tells the cluster's state.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Reports the state of the cluster.", &[]),
         ..command("cluster|info", 2, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_info))
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Answers this node's id.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Returns this node's ID.", &[]),
         ..command("cluster|myid", 2, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_myid))
     },
     Command {
         tips: &["nondeterministic_output"],
-        docs: docs("cluster", "7.2.0", "O(1)", "Answers the id of this node's group of copies.", &[]),
+        docs: docs("cluster", "7.2.0", "O(1)", "Returns the ID of this node's shard.", &[]),
         ..command("cluster|myshardid", 2, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_myshardid))
     },
     Command {
@@ -106,13 +112,13 @@ pub(super) const ROWS: &[Command] = &[
             "cluster",
             "3.0.0",
             "O(N) where N is the length of the key",
-            "Answers the slot of a key.",
+            "Computes the hash slot of a key.",
             &[string_arg("key")],
         ),
         ..command("cluster|keyslot", 3, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_keyslot))
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Counts the keys of a slot on this node.", &[integer("slot")]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Counts this node's keys in a slot.", &[integer("slot")]),
         ..command(
             "cluster|countkeysinslot",
             3,
@@ -126,8 +132,8 @@ pub(super) const ROWS: &[Command] = &[
         docs: docs(
             "cluster",
             "3.0.0",
-            "O(N) where N is the number of keys asked for",
-            "Lists keys of a slot on this node.",
+            "O(N) where N is the number of keys requested",
+            "Lists this node's keys in a slot.",
             &[integer("slot"), integer("count")],
         ),
         ..command("cluster|getkeysinslot", 4, Flags::STALE, Categories::NONE, Run::Node(cluster::cluster_getkeysinslot))
@@ -138,7 +144,7 @@ pub(super) const ROWS: &[Command] = &[
             "cluster",
             "5.0.0",
             "O(1)",
-            "Lists the copies a node has; none are shown to clients.",
+            "Returns an empty list, because replicas are not exposed to clients.",
             &[string_arg("node-id")],
         ),
         ..command(
@@ -150,7 +156,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|meet",
             -4,
@@ -160,7 +166,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|forget",
             3,
@@ -170,7 +176,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|addslots",
             -3,
@@ -180,7 +186,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "7.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "7.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|addslotsrange",
             -4,
@@ -190,7 +196,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|delslots",
             -3,
@@ -200,7 +206,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "7.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "7.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|delslotsrange",
             -4,
@@ -210,7 +216,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|setslot",
             -4,
@@ -220,7 +226,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|replicate",
             3,
@@ -230,7 +236,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|failover",
             -2,
@@ -240,7 +246,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|reset",
             -2,
@@ -250,7 +256,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|flushslots",
             2,
@@ -260,7 +266,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|saveconfig",
             2,
@@ -271,7 +277,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         tips: &["nondeterministic_output"],
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|bumpepoch",
             2,
@@ -281,7 +287,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("cluster", "3.0.0", "O(1)", "Refused: operators change the cluster with the dcache command.", &[]),
+        docs: docs("cluster", "3.0.0", "O(1)", "Refused: use the dcache command to change the cluster.", &[]),
         ..command(
             "cluster|set-config-epoch",
             3,

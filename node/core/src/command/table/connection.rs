@@ -11,7 +11,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "6.0.0",
             "O(1)",
-            "Switches the protocol version, and may authenticate and name the connection on the way.",
+            "Selects the protocol version, and optionally authenticates and names the connection.",
             &[block(
                 "arguments",
                 &[
@@ -63,13 +63,13 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "1.0.0",
             "O(1)",
-            "Answers PONG, or its argument.",
+            "Returns PONG, or the message if one is given.",
             &[string_arg("message").optional()],
         ),
         ..command("ping", -1, Flags::FAST, Categories::CONNECTION, Run::Node(connection::ping))
     },
     Command {
-        docs: docs("connection", "1.0.0", "O(1)", "Answers its argument.", &[string_arg("message")]),
+        docs: docs("connection", "1.0.0", "O(1)", "Replies with its argument.", &[string_arg("message")]),
         ..command(
             "echo",
             2,
@@ -99,7 +99,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         internal_flags: InternalFlags::NEVER_QUEUED,
-        docs: docs("connection", "6.2.0", "O(1)", "Puts the connection back into the state it began in.", &[]),
+        docs: docs("connection", "6.2.0", "O(1)", "Restores the connection to its initial state.", &[]),
         ..command(
             "reset",
             1,
@@ -115,7 +115,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         internal_flags: InternalFlags::SELECT,
-        docs: docs("connection", "1.0.0", "O(1)", "Chooses the database of the connection.", &[integer("index")]),
+        docs: docs("connection", "1.0.0", "O(1)", "Selects the database for this connection.", &[integer("index")]),
         ..command(
             "select",
             2,
@@ -129,13 +129,13 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "2.4.0",
             "Depends on the subcommand.",
-            "Holds the commands about client connections.",
+            "Groups the subcommands that manage client connections.",
             &[],
         ),
         ..command("client", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
     },
     Command {
-        docs: docs("connection", "5.0.0", "O(1)", "Answers the connection's id.", &[]),
+        docs: docs("connection", "5.0.0", "O(1)", "Returns the connection's ID.", &[]),
         ..command(
             "client|id",
             2,
@@ -156,7 +156,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("connection", "2.6.9", "O(1)", "Answers the connection's name.", &[]),
+        docs: docs("connection", "2.6.9", "O(1)", "Returns the connection's name.", &[]),
         ..command(
             "client|getname",
             2,
@@ -171,7 +171,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "7.2.0",
             "O(1)",
-            "Tells the client library's name or version.",
+            "Records the client library's name or version.",
             &[oneof("attr", &[string_arg("libname").token("LIB-NAME"), string_arg("libver").token("LIB-VER")])],
         ),
         ..command(
@@ -188,7 +188,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "2.4.0",
             "O(N) where N is the number of connections",
-            "Lists the connections of this node.",
+            "Lists this node's client connections.",
             &[
                 oneof(
                     "client-type",
@@ -230,7 +230,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "2.4.0",
             "O(N) where N is the number of connections",
-            "Closes connections of this node.",
+            "Closes matching client connections on this node.",
             &[oneof(
                 "filter",
                 &[
@@ -277,7 +277,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "7.0.0",
             "O(1)",
-            "Exempts the connection from eviction of connections.",
+            "Marks the connection as exempt from client eviction.",
             &[oneof("enabled", &[pure_token("on", "ON"), pure_token("off", "OFF")])],
         ),
         ..command(
@@ -293,7 +293,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "7.2.0",
             "O(1)",
-            "Keeps the connection's reads from counting as uses for eviction.",
+            "Stops the connection's reads from counting as key accesses for eviction.",
             &[oneof("enabled", &[pure_token("on", "ON"), pure_token("off", "OFF")])],
         ),
         ..command(
@@ -309,7 +309,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "3.2.0",
             "O(1)",
-            "Tells the node whether to answer this connection.",
+            "Turns replies to this connection on or off, or skips the next one.",
             &[oneof("action", &[pure_token("on", "ON"), pure_token("off", "OFF"), pure_token("skip", "SKIP")])],
         ),
         ..command(
@@ -325,7 +325,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "8.4.0",
             "O(1)",
-            "Tells whether the client wants to be told where the slots of a lost node went.",
+            "Enables or disables notifications of where a failed node's slots have moved.",
             &[
                 oneof("enabled", &[pure_token("on", "ON"), pure_token("off", "OFF")]),
                 string_arg("option").optional().multiple(),
@@ -344,7 +344,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "8.0.0",
             "O(1)",
-            "Tells what the client is capable of.",
+            "Declares the client's capabilities.",
             &[string_arg("capability").multiple()],
         ),
         ..command(
@@ -360,7 +360,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "3.0.0",
             "O(1)",
-            "Has the requests of this node's clients wait.",
+            "Suspends requests from this node's clients.",
             &[
                 integer("timeout"),
                 oneof("mode", &[pure_token("write", "WRITE"), pure_token("all", "ALL")]).since("6.2.0").optional(),
@@ -376,7 +376,13 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         internal_flags: InternalFlags::ENDS_PAUSE,
-        docs: docs("connection", "6.2.0", "O(N) where N is the number of paused clients", "Ends a pause.", &[]),
+        docs: docs(
+            "connection",
+            "6.2.0",
+            "O(N) where N is the number of paused clients",
+            "Resumes clients that were suspended by CLIENT PAUSE.",
+            &[],
+        ),
         ..command(
             "client|unpause",
             2,
@@ -390,7 +396,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "5.0.0",
             "O(log N) where N is the number of connections",
-            "Ends the wait of a blocked client.",
+            "Wakes a client that is waiting in a blocking command.",
             &[
                 integer("client-id"),
                 oneof("unblock-type", &[pure_token("timeout", "TIMEOUT"), pure_token("error", "ERROR")]).optional(),
@@ -410,7 +416,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "6.0.0",
             "O(1)",
-            "Has the connection told which keys it read have changed.",
+            "Enables or disables invalidation messages for the keys that this connection reads.",
             &[
                 oneof("status", &[pure_token("on", "ON"), pure_token("off", "OFF")]),
                 integer("client-id").token("REDIRECT").optional(),
@@ -434,7 +440,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "6.0.0",
             "O(1)",
-            "Says whether the keys of the next request are tracked.",
+            "Controls whether the keys of the next request are tracked.",
             &[oneof("mode", &[pure_token("yes", "YES"), pure_token("no", "NO")])],
         ),
         ..command(
@@ -451,7 +457,7 @@ pub(super) const ROWS: &[Command] = &[
             "connection",
             "0.1.0",
             "O(1)",
-            "Names the span of a trace that the next request is a part of.",
+            "Sets the parent trace span for the next request.",
             &[string_arg("traceparent")],
         ),
         ..command(
@@ -463,7 +469,13 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("connection", "6.0.0", "O(1)", "Answers who is told what this connection tracks.", &[]),
+        docs: docs(
+            "connection",
+            "6.0.0",
+            "O(1)",
+            "Returns the ID of the client that receives this connection's invalidation messages.",
+            &[],
+        ),
         ..command(
             "client|getredir",
             2,
@@ -473,7 +485,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("connection", "6.2.0", "O(1)", "Describes how this connection tracks.", &[]),
+        docs: docs("connection", "6.2.0", "O(1)", "Reports this connection's tracking settings.", &[]),
         ..command(
             "client|trackinginfo",
             2,

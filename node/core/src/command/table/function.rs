@@ -49,11 +49,17 @@ const fn read_only(
 }
 
 pub(super) const ROWS: &[Command] = &[
-    fcall(run("fcall", RUN, CHANGED, "7.0.0", "Calls a function of a library.", CALL)),
-    fcall(run("fcall_ro", READ, READ_ONLY, "7.0.0", "Calls a function of a library that may only read.", CALL)),
+    fcall(run("fcall", RUN, CHANGED, "7.0.0", "Calls a library function.", CALL)),
+    fcall(run("fcall_ro", READ, READ_ONLY, "7.0.0", "Calls a read-only library function.", CALL)),
     Command {
         is_container: true,
-        docs: docs("scripting", "7.0.0", "Depends on subcommand.", "A container for commands about functions.", &[]),
+        docs: docs(
+            "scripting",
+            "7.0.0",
+            "Depends on subcommand.",
+            "Groups the subcommands that manage function libraries.",
+            &[],
+        ),
         ..command("function", -2, Flags::NONE, Categories::NONE, Run::Node(function::help))
     },
     change(
@@ -61,14 +67,14 @@ pub(super) const ROWS: &[Command] = &[
         3,
         Flags::NONE,
         "O(1)",
-        "Deletes a library, in the whole cluster.",
+        "Deletes a library from all nodes.",
         &[string_arg("library-name")],
     ),
     read_only(
         "function|dump",
         2,
         "O(N) where N is the number of functions",
-        "Answers all libraries as bytes that FUNCTION RESTORE takes.",
+        "Serializes all libraries for FUNCTION RESTORE.",
         Run::Node(function::dump),
     ),
     change(
@@ -76,12 +82,12 @@ pub(super) const ROWS: &[Command] = &[
         -2,
         Flags::NONE,
         "O(N) where N is the number of functions deleted",
-        "Deletes all libraries, in the whole cluster.",
+        "Deletes all libraries from all nodes.",
         &[oneof("flush-type", &[pure_token("async", "ASYNC"), pure_token("sync", "SYNC")]).optional()],
     ),
     Command {
         flags: Flags::LOADING.or(Flags::STALE),
-        ..read_only("function|help", 2, "O(1)", "Tells about the subcommands.", Run::Node(function::help))
+        ..read_only("function|help", 2, "O(1)", "Describes the FUNCTION subcommands.", Run::Node(function::help))
     },
     Command {
         flags: FLAGS.or(Flags::ALLOW_BUSY),
@@ -91,7 +97,7 @@ pub(super) const ROWS: &[Command] = &[
             "function|kill",
             2,
             "O(1)",
-            "Ends functions that run long and have written nothing, on all nodes.",
+            "Stops long-running functions on all nodes, unless they have written data.",
             Run::Node(function::kill),
         )
     },
@@ -101,7 +107,7 @@ pub(super) const ROWS: &[Command] = &[
             "scripting",
             "7.0.0",
             "O(N) where N is the number of functions",
-            "Tells which libraries there are, and their functions.",
+            "Lists the libraries and their functions.",
             &[
                 string_arg("library-name-pattern").token("LIBRARYNAME").optional(),
                 pure_token("withcode", "WITHCODE").optional(),
@@ -113,16 +119,16 @@ pub(super) const ROWS: &[Command] = &[
         "function|load",
         -3,
         Flags::DENYOOM,
-        "O(1) (considering compilation time is redundant)",
-        "Brings a library of functions, to the whole cluster.",
+        "O(1), not counting compilation",
+        "Loads a function library on all nodes.",
         &[pure_token("replace", "REPLACE").optional(), string_arg("function-code")],
     ),
     change(
         "function|restore",
         -3,
         Flags::DENYOOM,
-        "O(N) where N is the number of functions on the payload",
-        "Brings the libraries of a FUNCTION DUMP, to the whole cluster.",
+        "O(N) where N is the number of functions in the payload",
+        "Loads the libraries from a FUNCTION DUMP payload on all nodes.",
         &[
             string_arg("serialized-value"),
             oneof(
@@ -139,7 +145,7 @@ pub(super) const ROWS: &[Command] = &[
             "function|stats",
             2,
             "O(1)",
-            "Tells which function runs, and how many there are.",
+            "Reports the running function and the number of libraries and functions.",
             Run::Node(function::stats),
         )
     },

@@ -42,8 +42,8 @@ pub(super) const ROWS: &[Command] = &[
         docs(
             "geo",
             "3.2.0",
-            "O(log(N)) for each place",
-            "Adds places to a sorted set.",
+            "O(log(N)) for each location",
+            "Adds locations to a geospatial index, which is stored as a sorted set.",
             &[
                 KEY,
                 oneof("condition", &[pure_token("nx", "NX"), pure_token("xx", "XX")]).since("6.2.0").optional(),
@@ -59,7 +59,7 @@ pub(super) const ROWS: &[Command] = &[
         READ,
         Categories::GEO,
         &[keys(1, 0, 1, &["RO", "access"])],
-        docs("geo", "3.2.0", "O(1) for each member", "Answers where members are.", &[KEY, MEMBERS]),
+        docs("geo", "3.2.0", "O(1) for each member", "Returns the coordinates of members.", &[KEY, MEMBERS]),
         Run::Keys(geo::geopos),
     ),
     row(
@@ -72,7 +72,7 @@ pub(super) const ROWS: &[Command] = &[
             "geo",
             "3.2.0",
             "O(1)",
-            "Answers how far two members are from each other.",
+            "Returns the distance between two members.",
             &[KEY, string_arg("member1"), string_arg("member2"), UNIT.optional()],
         ),
         Run::Keys(geo::geodist),
@@ -83,7 +83,13 @@ pub(super) const ROWS: &[Command] = &[
         READ,
         Categories::GEO,
         &[keys(1, 0, 1, &["RO", "access"])],
-        docs("geo", "3.2.0", "O(1) for each member", "Answers where members are as geohashes.", &[KEY, MEMBERS]),
+        docs(
+            "geo",
+            "3.2.0",
+            "O(1) for each member",
+            "Returns the positions of members as geohash strings.",
+            &[KEY, MEMBERS],
+        ),
         Run::Keys(geo::geohash),
     ),
     row(
@@ -96,7 +102,7 @@ pub(super) const ROWS: &[Command] = &[
             "geo",
             "6.2.0",
             "O(N+log(M)) where N is the number of elements around the center and M the number inside",
-            "Answers the members in a circle or a box.",
+            "Finds the members within a circle or a box.",
             &[KEY, FROM, BY, ORDER, COUNT, WITH_COORD, WITH_DIST, WITH_HASH],
         ),
         Run::Keys(geo::geosearch),
@@ -113,7 +119,7 @@ pub(super) const ROWS: &[Command] = &[
                 "geo",
                 "6.2.0",
                 "O(N+log(M)) where N is the number of elements around the center and M the number inside",
-                "Stores the members in a circle or a box.",
+                "Finds the members within a circle or a box and stores them.",
                 &[
                     key_arg("destination").at(0),
                     key_arg("source").at(1),
@@ -145,7 +151,7 @@ pub(super) const ROWS: &[Command] = &[
                     "geo",
                     "3.2.0",
                     "O(N+log(M)) where N is the number of elements around the center and M the number inside",
-                    "Answers or stores the members in a circle.",
+                    "Finds the members within a radius of a point, and returns or stores them.",
                     &[
                         KEY,
                         double("longitude"),
@@ -183,7 +189,7 @@ pub(super) const ROWS: &[Command] = &[
                 "geo",
                 "3.2.10",
                 "O(N+log(M)) where N is the number of elements around the center and M the number inside",
-                "Answers the members in a circle.",
+                "Finds the members within a radius of a point.",
                 &[
                     KEY,
                     double("longitude"),
@@ -218,7 +224,7 @@ pub(super) const ROWS: &[Command] = &[
                     "geo",
                     "3.2.0",
                     "O(N+log(M)) where N is the number of elements around the center and M the number inside",
-                    "Answers or stores the members in a circle around one.",
+                    "Finds the members within a radius of a member, and returns or stores them.",
                     &[
                         KEY,
                         string_arg("member"),
@@ -255,7 +261,7 @@ pub(super) const ROWS: &[Command] = &[
                 "geo",
                 "3.2.10",
                 "O(N+log(M)) where N is the number of elements around the center and M the number inside",
-                "Answers the members in a circle around one.",
+                "Finds the members within a radius of a member.",
                 &[KEY, string_arg("member"), double("radius"), UNIT, WITH_COORD, WITH_DIST, WITH_HASH, COUNT, ORDER],
             )
         },

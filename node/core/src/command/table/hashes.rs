@@ -41,7 +41,7 @@ pub(super) const ROWS: &[Command] = &[
         -4,
         ADD_FAST,
         &[keys(1, 0, 1, &["RW", "update"])],
-        about("2.0.0", "O(N) where N is the number of pairs", "Sets the values of fields of a hash.", &[KEY, PAIRS]),
+        about("2.0.0", "O(N) where N is the number of pairs", "Sets one or more fields in a hash.", &[KEY, PAIRS]),
         Run::Keys(hash::hset),
     ),
     Command {
@@ -50,7 +50,7 @@ pub(super) const ROWS: &[Command] = &[
             ..about(
                 "2.0.0",
                 "O(N) where N is the number of fields",
-                "Sets the values of fields of a hash.",
+                "Sets one or more fields in a hash.",
                 &[KEY, PAIRS],
             )
         },
@@ -61,7 +61,7 @@ pub(super) const ROWS: &[Command] = &[
         4,
         ADD_FAST,
         INSERT,
-        about("2.0.0", "O(1)", "Sets the value of a field of a hash only if there is none.", &[KEY, FIELD, VALUE]),
+        about("2.0.0", "O(1)", "Sets a hash field if it does not exist yet.", &[KEY, FIELD, VALUE]),
         Run::Keys(hash::hsetnx),
     ),
     of(
@@ -69,7 +69,7 @@ pub(super) const ROWS: &[Command] = &[
         3,
         READ_FAST,
         ACCESS,
-        about("2.0.0", "O(1)", "Answers the value of a field of a hash.", &[KEY, FIELD]),
+        about("2.0.0", "O(1)", "Returns the value of one hash field.", &[KEY, FIELD]),
         Run::Keys(hash::hget),
     ),
     of(
@@ -77,7 +77,7 @@ pub(super) const ROWS: &[Command] = &[
         -3,
         READ_FAST,
         ACCESS,
-        about("2.0.0", EACH, "Answers the values of fields of a hash.", &[KEY, FIELD.multiple()]),
+        about("2.0.0", EACH, "Returns the values of the given hash fields.", &[KEY, FIELD.multiple()]),
         Run::Keys(hash::hmget),
     ),
     Command {
@@ -87,7 +87,12 @@ pub(super) const ROWS: &[Command] = &[
             2,
             READ,
             ACCESS,
-            about("2.0.0", "O(N) where N is the size of the hash", "Answers all fields and values of a hash.", &[KEY]),
+            about(
+                "2.0.0",
+                "O(N) where N is the size of the hash",
+                "Returns every field of a hash with its value.",
+                &[KEY],
+            ),
             Run::Keys(hash::hgetall),
         )
     },
@@ -98,7 +103,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             READ,
             ACCESS,
-            about("2.0.0", "O(N) where N is the size of the hash", "Answers all fields of a hash.", &[KEY]),
+            about("2.0.0", "O(N) where N is the size of the hash", "Lists the field names of a hash.", &[KEY]),
             Run::Keys(hash::hkeys),
         )
     },
@@ -109,7 +114,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             READ,
             ACCESS,
-            about("2.0.0", "O(N) where N is the size of the hash", "Answers all values of a hash.", &[KEY]),
+            about("2.0.0", "O(N) where N is the size of the hash", "Lists the values of a hash.", &[KEY]),
             Run::Keys(hash::hvals),
         )
     },
@@ -118,7 +123,7 @@ pub(super) const ROWS: &[Command] = &[
         2,
         READ_FAST,
         READ_METADATA,
-        about("2.0.0", "O(1)", "Answers the number of fields of a hash.", &[KEY]),
+        about("2.0.0", "O(1)", "Counts the fields in a hash.", &[KEY]),
         Run::Keys(hash::hlen),
     ),
     of(
@@ -126,7 +131,7 @@ pub(super) const ROWS: &[Command] = &[
         3,
         READ_FAST,
         READ_METADATA,
-        about("2.0.0", "O(1)", "Answers whether a hash has a field.", &[KEY, FIELD]),
+        about("2.0.0", "O(1)", "Checks whether a hash contains a field.", &[KEY, FIELD]),
         Run::Keys(hash::hexists),
     ),
     of(
@@ -134,7 +139,7 @@ pub(super) const ROWS: &[Command] = &[
         3,
         READ_FAST,
         READ_METADATA,
-        about("3.2.0", "O(1)", "Answers the length of the value of a field.", &[KEY, FIELD]),
+        about("3.2.0", "O(1)", "Returns the length of a hash field's value.", &[KEY, FIELD]),
         Run::Keys(hash::hstrlen),
     ),
     of(
@@ -142,7 +147,7 @@ pub(super) const ROWS: &[Command] = &[
         -3,
         WRITE_FAST,
         DELETE,
-        about("2.0.0", EACH, "Deletes fields of a hash.", &[KEY, FIELD.multiple()]),
+        about("2.0.0", EACH, "Removes fields from a hash.", &[KEY, FIELD.multiple()]),
         Run::Keys(hash::hdel),
     ),
     of(
@@ -150,7 +155,7 @@ pub(super) const ROWS: &[Command] = &[
         4,
         ADD_FAST,
         CHANGE,
-        about("2.0.0", "O(1)", "Adds to the integer in a field of a hash.", &[KEY, FIELD, integer("increment")]),
+        about("2.0.0", "O(1)", "Adds an integer to the value of a hash field.", &[KEY, FIELD, integer("increment")]),
         Run::Keys(hash::hincrby),
     ),
     of(
@@ -158,7 +163,12 @@ pub(super) const ROWS: &[Command] = &[
         4,
         ADD_FAST,
         CHANGE,
-        about("2.6.0", "O(1)", "Adds to the number in a field of a hash.", &[KEY, FIELD, double("increment")]),
+        about(
+            "2.6.0",
+            "O(1)",
+            "Adds a floating-point number to the value of a hash field.",
+            &[KEY, FIELD, double("increment")],
+        ),
         Run::Keys(hash::hincrbyfloat),
     ),
     Command {
@@ -170,8 +180,8 @@ pub(super) const ROWS: &[Command] = &[
             ACCESS,
             about(
                 "6.2.0",
-                "O(N) where N is the number of fields answered",
-                "Answers fields of a hash drawn at random.",
+                "O(N) where N is the number of fields returned",
+                "Returns randomly chosen fields of a hash.",
                 &[
                     KEY,
                     block("options", &[integer("count"), pure_token("withvalues", "WITHVALUES").optional()]).optional(),
@@ -189,8 +199,8 @@ pub(super) const ROWS: &[Command] = &[
             ACCESS,
             about(
                 "2.8.0",
-                "O(1) for every call, O(N) for a whole walk",
-                "Walks over the fields and values of a hash.",
+                "O(1) per call, O(N) for a full iteration",
+                "Scans the fields and values of a hash with a cursor.",
                 &[
                     KEY,
                     integer("cursor"),
@@ -207,12 +217,7 @@ pub(super) const ROWS: &[Command] = &[
         -6,
         ADD_FAST,
         UPDATE,
-        about(
-            "7.4.0",
-            EACH,
-            "Sets when fields expire, in seconds from now.",
-            &[KEY, integer("seconds"), CONDITION, FIELDS],
-        ),
+        about("7.4.0", EACH, "Sets the TTL of hash fields in seconds.", &[KEY, integer("seconds"), CONDITION, FIELDS]),
         Run::Keys(hash::hexpire),
     ),
     of(
@@ -223,7 +228,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "7.4.0",
             EACH,
-            "Sets when fields expire, in milliseconds from now.",
+            "Sets the TTL of hash fields in milliseconds.",
             &[KEY, integer("milliseconds"), CONDITION, FIELDS],
         ),
         Run::Keys(hash::hpexpire),
@@ -259,7 +264,7 @@ pub(super) const ROWS: &[Command] = &[
         -5,
         READ_FAST,
         ACCESS,
-        about("7.4.0", EACH, "Answers in how many seconds fields expire.", &[KEY, FIELDS]),
+        about("7.4.0", EACH, "Returns the remaining TTL of hash fields in seconds.", &[KEY, FIELDS]),
         Run::Keys(hash::httl),
     ),
     of(
@@ -267,7 +272,7 @@ pub(super) const ROWS: &[Command] = &[
         -5,
         READ_FAST,
         ACCESS,
-        about("7.4.0", EACH, "Answers in how many milliseconds fields expire.", &[KEY, FIELDS]),
+        about("7.4.0", EACH, "Returns the remaining TTL of hash fields in milliseconds.", &[KEY, FIELDS]),
         Run::Keys(hash::hpttl),
     ),
     of(
@@ -275,7 +280,7 @@ pub(super) const ROWS: &[Command] = &[
         -5,
         READ_FAST,
         ACCESS,
-        about("7.4.0", EACH, "Answers the Unix time in seconds at which fields expire.", &[KEY, FIELDS]),
+        about("7.4.0", EACH, "Returns the Unix time in seconds at which fields expire.", &[KEY, FIELDS]),
         Run::Keys(hash::hexpiretime),
     ),
     of(
@@ -283,7 +288,7 @@ pub(super) const ROWS: &[Command] = &[
         -5,
         READ_FAST,
         ACCESS,
-        about("7.4.0", EACH, "Answers the Unix time in milliseconds at which fields expire.", &[KEY, FIELDS]),
+        about("7.4.0", EACH, "Returns the Unix time in milliseconds at which fields expire.", &[KEY, FIELDS]),
         Run::Keys(hash::hpexpiretime),
     ),
     of(
@@ -291,7 +296,7 @@ pub(super) const ROWS: &[Command] = &[
         -5,
         WRITE_FAST,
         UPDATE,
-        about("7.4.0", EACH, "Lets fields stay for ever.", &[KEY, FIELDS]),
+        about("7.4.0", EACH, "Clears the TTL of hash fields.", &[KEY, FIELDS]),
         Run::Keys(hash::hpersist),
     ),
     of(
@@ -302,7 +307,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "8.0.0",
             EACH,
-            "Answers the values of fields and changes when they expire.",
+            "Returns the values of hash fields and optionally changes their TTL.",
             &[
                 KEY,
                 oneof(
@@ -329,7 +334,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "8.0.0",
             EACH,
-            "Sets the values of fields and when they expire.",
+            "Sets hash fields, optionally with a TTL.",
             &[
                 KEY,
                 oneof("condition", &[pure_token("fnx", "FNX"), pure_token("fxx", "FXX")]).optional(),
@@ -354,7 +359,7 @@ pub(super) const ROWS: &[Command] = &[
         -5,
         WRITE_FAST,
         &[keys(1, 0, 1, &["RW", "access", "delete"])],
-        about("8.0.0", EACH, "Answers the values of fields and deletes them.", &[KEY, FIELDS]),
+        about("8.0.0", EACH, "Removes fields from a hash and returns their values.", &[KEY, FIELDS]),
         Run::Keys(hash::hgetdel),
     ),
 ];

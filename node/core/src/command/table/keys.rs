@@ -13,7 +13,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "1.0.0",
             "O(N) where N is the number of keys",
-            "Deletes keys and answers how many there were.",
+            "Deletes keys and returns how many existed.",
             &[KEY.multiple()],
         ),
         ..command("del", -2, Flags::WRITE, Categories::KEYSPACE, Run::Keys(key::del))
@@ -26,7 +26,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "4.0.0",
             "O(N) where N is the number of keys",
-            "Deletes keys and answers how many there were.",
+            "Deletes keys and returns how many existed.",
             &[KEY.multiple()],
         ),
         ..command("unlink", -2, Flags::WRITE.or(Flags::FAST), Categories::KEYSPACE, Run::Keys(key::unlink))
@@ -39,7 +39,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "1.0.0",
             "O(N) where N is the number of keys",
-            "Counts which of the keys exist; a key given twice counts twice.",
+            "Counts how many of the keys exist. A key given twice counts twice.",
             &[KEY.multiple()],
         ),
         ..command("exists", -2, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Keys(key::exists))
@@ -52,7 +52,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "3.2.1",
             "O(N) where N is the number of keys",
-            "Marks keys as used and answers how many there are.",
+            "Marks keys as recently used and returns how many exist.",
             &[KEY.multiple()],
         ),
         ..command("touch", -2, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Keys(key::touch))
@@ -60,7 +60,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         keys: &[keys(1, 0, 1, &["RO"])],
         gateway: Gateway::Single,
-        docs: docs("generic", "1.0.0", "O(1)", "Answers the type of a key.", &[KEY]),
+        docs: docs("generic", "1.0.0", "O(1)", "Returns the type of a key's value.", &[KEY]),
         ..command("type", 2, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Keys(key::type_of))
     },
     Command {
@@ -70,7 +70,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "1.0.0",
             "O(1)",
-            "Sets in how many seconds a key expires.",
+            "Sets a key's TTL in seconds.",
             &[
                 KEY,
                 integer("seconds"),
@@ -91,7 +91,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "2.6.0",
             "O(1)",
-            "Sets in how many milliseconds a key expires.",
+            "Sets a key's TTL in milliseconds.",
             &[
                 KEY,
                 integer("milliseconds"),
@@ -151,32 +151,32 @@ pub(super) const ROWS: &[Command] = &[
         keys: &[keys(1, 0, 1, &["RO", "access"])],
         tips: &["nondeterministic_output"],
         gateway: Gateway::Single,
-        docs: docs("generic", "1.0.0", "O(1)", "Answers in how many seconds a key expires.", &[KEY]),
+        docs: docs("generic", "1.0.0", "O(1)", "Returns a key's remaining TTL in seconds.", &[KEY]),
         ..command("ttl", 2, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Keys(key::ttl))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RO", "access"])],
         tips: &["nondeterministic_output"],
         gateway: Gateway::Single,
-        docs: docs("generic", "2.6.0", "O(1)", "Answers in how many milliseconds a key expires.", &[KEY]),
+        docs: docs("generic", "2.6.0", "O(1)", "Returns a key's remaining TTL in milliseconds.", &[KEY]),
         ..command("pttl", 2, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Keys(key::pttl))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RO", "access"])],
         gateway: Gateway::Single,
-        docs: docs("generic", "7.0.0", "O(1)", "Answers the Unix time in seconds at which a key expires.", &[KEY]),
+        docs: docs("generic", "7.0.0", "O(1)", "Returns the Unix time in seconds at which a key expires.", &[KEY]),
         ..command("expiretime", 2, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Keys(key::expiretime))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RO", "access"])],
         gateway: Gateway::Single,
-        docs: docs("generic", "7.0.0", "O(1)", "Answers the Unix time in milliseconds at which a key expires.", &[KEY]),
+        docs: docs("generic", "7.0.0", "O(1)", "Returns the Unix time in milliseconds at which a key expires.", &[KEY]),
         ..command("pexpiretime", 2, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Keys(key::pexpiretime))
     },
     Command {
         keys: &[keys(1, 0, 1, &["RW", "update"])],
         gateway: Gateway::Single,
-        docs: docs("generic", "2.2.0", "O(1)", "Takes a key's expiry away.", &[KEY]),
+        docs: docs("generic", "2.2.0", "O(1)", "Clears a key's TTL.", &[KEY]),
         ..command("persist", 2, Flags::WRITE.or(Flags::FAST), Categories::KEYSPACE, Run::Keys(key::persist))
     },
     Command {
@@ -186,8 +186,8 @@ pub(super) const ROWS: &[Command] = &[
         docs: docs(
             "generic",
             "2.8.0",
-            "O(1) a step, O(N) a whole walk",
-            "Walks the keys of the database in steps.",
+            "O(1) per call, O(N) for a full iteration",
+            "Scans the keys of the database with a cursor.",
             &[
                 integer("cursor"),
                 pattern("pattern").token("MATCH").optional(),
@@ -214,7 +214,7 @@ pub(super) const ROWS: &[Command] = &[
         internal_flags: InternalFlags::OF_DATABASE,
         tips: &["request_policy:all_shards", "response_policy:special", "nondeterministic_output"],
         gateway: Gateway::Everywhere(Gather::Any),
-        docs: docs("generic", "1.0.0", "O(1)", "Answers some key of the database.", &[]),
+        docs: docs("generic", "1.0.0", "O(1)", "Returns a randomly chosen key from the database.", &[]),
         ..command("randomkey", 1, Flags::READONLY, Categories::KEYSPACE, Run::Keys(key::randomkey))
     },
     Command {
@@ -225,7 +225,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "1.0.0",
             "O(1)",
-            "Gives a key another name, over any key of that name.",
+            "Renames a key, replacing any key that has the new name.",
             &[KEY, key_arg("newkey").at(1)],
         ),
         ..command("rename", 3, Flags::WRITE, Categories::KEYSPACE, Run::Keys(key::rename))
@@ -238,7 +238,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "1.0.0",
             "O(1)",
-            "Gives a key another name unless that is taken.",
+            "Renames a key unless the new name already exists.",
             &[KEY, key_arg("newkey").at(1)],
         ),
         ..command("renamenx", 3, Flags::WRITE.or(Flags::FAST), Categories::KEYSPACE, Run::Keys(key::renamenx))
@@ -266,7 +266,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "2.2.3",
             "Depends on the subcommand.",
-            "Holds the commands about how a value is kept.",
+            "Groups the subcommands that inspect how a value is stored.",
             &[],
         ),
         ..command("object", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
@@ -275,28 +275,34 @@ pub(super) const ROWS: &[Command] = &[
         keys: &[keys(2, 0, 1, &["RO"])],
         tips: &["nondeterministic_output"],
         gateway: Gateway::Single,
-        docs: docs("generic", "2.2.3", "O(1)", "Answers the name of Redis's encoding of such a value.", &[KEY]),
+        docs: docs(
+            "generic",
+            "2.2.3",
+            "O(1)",
+            "Returns the name of the encoding that Redis would use for a value.",
+            &[KEY],
+        ),
         ..command("object|encoding", 3, Flags::READONLY, Categories::KEYSPACE, Run::Keys(key::object_encoding))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RO"])],
         tips: &["nondeterministic_output"],
         gateway: Gateway::Single,
-        docs: docs("generic", "4.0.0", "O(1)", "Answers how often a key was used, under LFU eviction.", &[KEY]),
+        docs: docs("generic", "4.0.0", "O(1)", "Returns a key's access frequency under LFU eviction.", &[KEY]),
         ..command("object|freq", 3, Flags::READONLY, Categories::KEYSPACE, Run::Keys(key::object_freq))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RO"])],
         tips: &["nondeterministic_output"],
         gateway: Gateway::Single,
-        docs: docs("generic", "2.2.3", "O(1)", "Answers for how many seconds a key was not used.", &[KEY]),
+        docs: docs("generic", "2.2.3", "O(1)", "Returns the number of seconds since a key was last accessed.", &[KEY]),
         ..command("object|idletime", 3, Flags::READONLY, Categories::KEYSPACE, Run::Keys(key::object_idletime))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RO"])],
         tips: &["nondeterministic_output"],
         gateway: Gateway::Single,
-        docs: docs("generic", "2.2.3", "O(1)", "Answers how many references a value has.", &[KEY]),
+        docs: docs("generic", "2.2.3", "O(1)", "Returns a value's reference count.", &[KEY]),
         ..command("object|refcount", 3, Flags::READONLY, Categories::KEYSPACE, Run::Keys(key::object_refcount))
     },
     Command {
@@ -309,7 +315,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "3.0.0",
             "O(1)",
-            "Answers how many copies have acknowledged the writes of this connection.",
+            "Waits for replicas to acknowledge this connection's writes and returns how many did.",
             &[integer("numreplicas"), integer("timeout")],
         ),
         gateway: Gateway::WaitForReplicas,
@@ -321,7 +327,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "7.2.0",
             "O(1)",
-            "Answers how many servers have the client's writes on disk: none.",
+            "Returns how many servers have this connection's writes on disk, which is always zero.",
             &[integer("numlocal"), integer("numreplicas"), integer("timeout")],
         ),
         ..command(
@@ -334,7 +340,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         tips: &["nondeterministic_output"],
-        docs: docs("generic", "2.6.0", "O(1)", "Refused: operators move data with the dcache command.", &[]),
+        docs: docs("generic", "2.6.0", "O(1)", "Refused: use the dcache command to move data.", &[]),
         ..command("migrate", -6, Flags::NONE, Categories::KEYSPACE.or(Categories::DANGEROUS), Run::Keys(key::migrate))
     },
     Command {

@@ -10,7 +10,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "0.1.0",
             "Depends on the subcommand.",
-            "Holds the commands about who makes a value anew.",
+            "Groups the subcommands that decide which client recomputes a value.",
             &[],
         ),
         ..command("lease", -2, Flags::NONE, Categories::NONE, Run::Node(about::container))
@@ -23,7 +23,8 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "0.1.0",
             "O(1)",
-            "Answers a value, whether it is fresh, stale or missing, a token for whoever is to make it anew, and for how long that holds.",
+            "Returns a value, its state (fresh, stale or missing), a lease token if the caller should \
+                 recompute it, and the milliseconds until the value or the lease expires.",
             &[KEY, integer("milliseconds").token("WAIT").optional()],
         ),
         // The `readonly` flag is omitted so that replicas never serve this command: only the primary tracks leases.

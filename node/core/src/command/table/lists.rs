@@ -38,7 +38,7 @@ pub(super) const ROWS: &[Command] = &[
         -3,
         ADD_FAST,
         INSERT,
-        about("1.0.0", "O(1) for each element", "Puts elements before the first one of a list.", &[KEY, ELEMENTS]),
+        about("1.0.0", "O(1) for each element", "Inserts elements at the head of a list.", &[KEY, ELEMENTS]),
         Run::Keys(list::lpush),
     ),
     of(
@@ -46,7 +46,7 @@ pub(super) const ROWS: &[Command] = &[
         -3,
         ADD_FAST,
         INSERT,
-        about("1.0.0", "O(1) for each element", "Puts elements behind the last one of a list.", &[KEY, ELEMENTS]),
+        about("1.0.0", "O(1) for each element", "Inserts elements at the tail of a list.", &[KEY, ELEMENTS]),
         Run::Keys(list::rpush),
     ),
     of(
@@ -57,7 +57,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "2.2.0",
             "O(1) for each element",
-            "Puts elements before the first one of a list only if there is a list.",
+            "Inserts elements at the head of a list if the list exists.",
             &[KEY, ELEMENTS],
         ),
         Run::Keys(list::lpushx),
@@ -70,7 +70,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "2.2.0",
             "O(1) for each element",
-            "Puts elements behind the last one of a list only if there is a list.",
+            "Inserts elements at the tail of a list if the list exists.",
             &[KEY, ELEMENTS],
         ),
         Run::Keys(list::rpushx),
@@ -82,8 +82,8 @@ pub(super) const ROWS: &[Command] = &[
         POP,
         about(
             "1.0.0",
-            "O(N) where N is the number of elements answered",
-            "Takes the first elements out of a list.",
+            "O(N) where N is the number of elements returned",
+            "Pops elements from the head of a list.",
             &[KEY, integer("count").since("6.2.0").optional()],
         ),
         Run::Keys(list::lpop),
@@ -95,8 +95,8 @@ pub(super) const ROWS: &[Command] = &[
         POP,
         about(
             "1.0.0",
-            "O(N) where N is the number of elements answered",
-            "Takes the last elements out of a list.",
+            "O(N) where N is the number of elements returned",
+            "Pops elements from the tail of a list.",
             &[KEY, integer("count").since("6.2.0").optional()],
         ),
         Run::Keys(list::rpop),
@@ -106,7 +106,7 @@ pub(super) const ROWS: &[Command] = &[
         2,
         READ_FAST,
         READ_METADATA,
-        about("1.0.0", "O(1)", "Answers the length of a list.", &[KEY]),
+        about("1.0.0", "O(1)", "Counts the elements in a list.", &[KEY]),
         Run::Keys(list::llen),
     ),
     of(
@@ -117,7 +117,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "1.0.0",
             "O(S+N) where S is the distance of the start from the end and N the number of elements",
-            "Answers a range of elements of a list.",
+            "Returns the list elements in an index range.",
             &[KEY, integer("start"), integer("stop")],
         ),
         Run::Keys(list::lrange),
@@ -127,7 +127,7 @@ pub(super) const ROWS: &[Command] = &[
         3,
         READ,
         ACCESS,
-        about("1.0.0", "O(log N)", "Answers the element at an index of a list.", &[KEY, integer("index")]),
+        about("1.0.0", "O(log N)", "Returns the list element at an index.", &[KEY, integer("index")]),
         Run::Keys(list::lindex),
     ),
     of(
@@ -135,12 +135,7 @@ pub(super) const ROWS: &[Command] = &[
         4,
         ADD,
         UPDATE,
-        about(
-            "1.0.0",
-            "O(log N)",
-            "Puts another element in the place of one of a list.",
-            &[KEY, integer("index"), ELEMENT],
-        ),
+        about("1.0.0", "O(log N)", "Replaces the list element at an index.", &[KEY, integer("index"), ELEMENT]),
         Run::Keys(list::lset),
     ),
     of(
@@ -151,7 +146,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "2.2.0",
             "O(N) where N is the number of elements before the pivot",
-            "Puts an element before or behind another one.",
+            "Inserts an element before or after a pivot element.",
             &[
                 KEY,
                 oneof("where", &[pure_token("before", "BEFORE"), pure_token("after", "AFTER")]),
@@ -169,7 +164,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "1.0.0",
             "O(N) where N is the number of elements",
-            "Takes elements that are equal to one out of a list.",
+            "Removes occurrences of an element from a list.",
             &[KEY, integer("count"), ELEMENT],
         ),
         Run::Keys(list::lrem),
@@ -181,8 +176,8 @@ pub(super) const ROWS: &[Command] = &[
         DELETE,
         about(
             "1.0.0",
-            "O(N) where N is the number of elements taken out",
-            "Takes all but a range of elements out of a list.",
+            "O(N) where N is the number of elements removed",
+            "Trims a list to an index range.",
             &[KEY, integer("start"), integer("stop")],
         ),
         Run::Keys(list::ltrim),
@@ -195,7 +190,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "6.0.6",
             "O(N) where N is the number of elements",
-            "Answers the indexes of elements that are equal to one.",
+            "Finds the positions of an element in a list.",
             &[
                 KEY,
                 ELEMENT,
@@ -216,7 +211,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "6.2.0",
                 "O(1)",
-                "Takes an element from an end of a list to an end of another.",
+                "Moves an element from either end of one list to either end of another.",
                 &[
                     key_arg("source").at(0),
                     key_arg("destination").at(1),
@@ -239,7 +234,7 @@ pub(super) const ROWS: &[Command] = &[
                 ..about(
                     "1.2.0",
                     "O(1)",
-                    "Takes the last element of a list to the front of another.",
+                    "Moves the tail of one list to the head of another.",
                     &[key_arg("source").at(0), key_arg("destination").at(1)],
                 )
             },
@@ -255,8 +250,8 @@ pub(super) const ROWS: &[Command] = &[
             COUNTED_POP,
             about(
                 "7.0.0",
-                "O(N+M) where N is the number of keys and M of elements answered",
-                "Takes elements out of the first list that is not empty.",
+                "O(N+M) where N is the number of keys and M the number of elements returned",
+                "Pops elements from the first non-empty list.",
                 &[
                     integer("numkeys"),
                     KEY.multiple(),

@@ -20,8 +20,8 @@ pub(super) const ROWS: &[Command] = &[
             docs(
                 "generic",
                 "1.0.0",
-                "O(N+M*log(M)) where N is the number of elements and M of those answered",
-                "Answers or stores the elements of a list, set or sorted set in another order.",
+                "O(N+M*log(M)) where N is the number of elements and M the number returned",
+                "Sorts the elements of a list, set or sorted set, and returns or stores them.",
                 &[
                     KEY,
                     pattern("by-pattern").token("BY").optional(),
@@ -47,8 +47,8 @@ pub(super) const ROWS: &[Command] = &[
             docs(
                 "generic",
                 "7.0.0",
-                "O(N+M*log(M)) where N is the number of elements and M of those answered",
-                "Answers the elements of a list, set or sorted set in another order.",
+                "O(N+M*log(M)) where N is the number of elements and M the number returned",
+                "Sorts the elements of a list, set or sorted set, and returns them.",
                 &[
                     KEY,
                     pattern("by-pattern").token("BY").optional(),
@@ -73,7 +73,7 @@ pub(super) const ROWS: &[Command] = &[
                 "string",
                 "7.0.0",
                 "O(N*M) where N and M are the lengths of the strings",
-                "Answers the longest common subsequence of two strings.",
+                "Computes the longest common subsequence of two strings.",
                 &[
                     key_arg("key1").at(0),
                     key_arg("key2").at(0),
@@ -92,7 +92,13 @@ pub(super) const ROWS: &[Command] = &[
         Flags::READONLY,
         Categories::KEYSPACE,
         &[keys(1, 0, 1, &["RO", "access"])],
-        docs("generic", "2.6.0", "O(N) where N is the size of the value", "Answers a value as bytes.", &[KEY]),
+        docs(
+            "generic",
+            "2.6.0",
+            "O(N) where N is the size of the value",
+            "Serializes a key's value for RESTORE.",
+            &[KEY],
+        ),
         Run::Keys(dump::dump),
     ),
     row(
@@ -105,7 +111,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "2.6.0",
             "O(N) where N is the size of the value",
-            "Stores a value from its bytes.",
+            "Stores a value that was serialized by DUMP.",
             &[
                 KEY,
                 integer("ttl"),

@@ -15,7 +15,7 @@ pub(super) const ROWS: &[Command] = &[
             "pubsub",
             "2.0.0",
             "O(N) where N is the number of channels to subscribe to",
-            "Has the connection told what is published to channels.",
+            "Subscribes the connection to channels.",
             &[string_arg("channel").multiple()],
         ),
         ..command("subscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::subscribe))
@@ -25,7 +25,7 @@ pub(super) const ROWS: &[Command] = &[
             "pubsub",
             "2.0.0",
             "O(N) where N is the number of channels to unsubscribe from",
-            "Ends subscriptions to channels, or to all.",
+            "Unsubscribes from the given channels, or from all channels.",
             &[string_arg("channel").optional().multiple()],
         ),
         ..command("unsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::unsubscribe))
@@ -36,7 +36,7 @@ pub(super) const ROWS: &[Command] = &[
             "pubsub",
             "2.0.0",
             "O(N) where N is the number of patterns to subscribe to",
-            "Has the connection told what is published to channels that match patterns.",
+            "Subscribes the connection to all channels that match the given patterns.",
             &[pattern("pattern").multiple()],
         ),
         ..command("psubscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::psubscribe))
@@ -46,7 +46,7 @@ pub(super) const ROWS: &[Command] = &[
             "pubsub",
             "2.0.0",
             "O(N) where N is the number of patterns to unsubscribe from",
-            "Ends subscriptions to patterns, or to all.",
+            "Unsubscribes from the given patterns, or from all patterns.",
             &[pattern("pattern").optional().multiple()],
         ),
         ..command("punsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::punsubscribe))
@@ -57,8 +57,8 @@ pub(super) const ROWS: &[Command] = &[
         docs: docs(
             "pubsub",
             "2.0.0",
-            "O(N+M) where N is the number of subscribers and M of patterns that are subscribed to",
-            "Sends a message to the subscribers of a channel, on all nodes.",
+            "O(N+M) where N is the number of subscribers and M the number of subscribed patterns",
+            "Sends a message to a channel's subscribers on all nodes.",
             &[string_arg("channel"), string_arg("message")],
         ),
         ..command("publish", 3, PUBLISH, Categories::PUBSUB, Run::Node(pubsub::publish))
@@ -70,7 +70,7 @@ pub(super) const ROWS: &[Command] = &[
             "pubsub",
             "7.0.0",
             "O(N) where N is the number of shard channels to subscribe to",
-            "Has the connection told what is published to shard channels.",
+            "Subscribes the connection to shard channels.",
             &[string_arg("shardchannel").multiple()],
         ),
         ..command("ssubscribe", -2, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::ssubscribe))
@@ -80,7 +80,7 @@ pub(super) const ROWS: &[Command] = &[
             "pubsub",
             "7.0.0",
             "O(N) where N is the number of shard channels to unsubscribe from",
-            "Ends subscriptions to shard channels, or to all.",
+            "Unsubscribes from the given shard channels, or from all shard channels.",
             &[string_arg("shardchannel").optional().multiple()],
         ),
         ..command("sunsubscribe", -1, SUBSCRIBE, Categories::PUBSUB, Run::Node(pubsub::sunsubscribe))
@@ -99,7 +99,13 @@ pub(super) const ROWS: &[Command] = &[
         ..command("spublish", 3, PUBLISH, Categories::PUBSUB, Run::Node(pubsub::spublish))
     },
     Command {
-        docs: docs("pubsub", "2.8.0", "Depends on the subcommand.", "Holds the commands about subscriptions.", &[]),
+        docs: docs(
+            "pubsub",
+            "2.8.0",
+            "Depends on the subcommand.",
+            "Groups the subcommands that inspect subscriptions.",
+            &[],
+        ),
         ..command("pubsub", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
     },
     Command {

@@ -43,18 +43,31 @@ pub(super) const READ_ONLY: &[KeySpec] = &[KeySpec {
 
 pub(super) const ROWS: &[Command] = &[
     run("eval", RUN, CHANGED, "2.6.0", "Runs a Lua script.", WITH_TEXT),
-    run("eval_ro", READ, READ_ONLY, "7.0.0", "Runs a Lua script that may only read.", WITH_TEXT),
+    run("eval_ro", READ, READ_ONLY, "7.0.0", "Runs a read-only Lua script.", WITH_TEXT),
     Command {
         internal_flags: InternalFlags::BY_DIGEST,
-        ..run("evalsha", RUN, CHANGED, "2.6.0", "Runs a Lua script that is known, by its sum.", WITH_SUM)
+        ..run("evalsha", RUN, CHANGED, "2.6.0", "Runs a cached Lua script, identified by its SHA-1 digest.", WITH_SUM)
     },
     Command {
         internal_flags: InternalFlags::BY_DIGEST,
-        ..run("evalsha_ro", READ, READ_ONLY, "7.0.0", "Runs a known Lua script that may only read.", WITH_SUM)
+        ..run(
+            "evalsha_ro",
+            READ,
+            READ_ONLY,
+            "7.0.0",
+            "Runs a cached read-only Lua script, identified by its SHA-1 digest.",
+            WITH_SUM,
+        )
     },
     Command {
         is_container: true,
-        docs: docs("scripting", "2.6.0", "Depends on subcommand.", "A container for commands about scripts.", &[]),
+        docs: docs(
+            "scripting",
+            "2.6.0",
+            "Depends on subcommand.",
+            "Groups the subcommands that manage Lua scripts.",
+            &[],
+        ),
         ..command("script", -2, Flags::NONE, Categories::NONE, Run::Node(scripting::script_help))
     },
     Command {
@@ -62,7 +75,7 @@ pub(super) const ROWS: &[Command] = &[
             "scripting",
             "3.2.0",
             "O(1)",
-            "Would have scripts debugged.",
+            "Sets the script debugging mode. Debugging is not supported.",
             &[oneof("mode", &[pure_token("yes", "YES"), pure_token("sync", "SYNC"), pure_token("no", "NO")])],
         ),
         ..command("script|debug", 3, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(scripting::script_debug))
@@ -74,7 +87,7 @@ pub(super) const ROWS: &[Command] = &[
             "scripting",
             "2.6.0",
             "O(N) with N being the number of scripts to check.",
-            "Tells which scripts are known, by their sums.",
+            "Checks which SHA-1 digests belong to cached scripts.",
             &[string_arg("sha1").multiple()],
         ),
         ..command("script|exists", -3, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(scripting::script_exists))
@@ -86,13 +99,13 @@ pub(super) const ROWS: &[Command] = &[
             "scripting",
             "2.6.0",
             "O(N) with N being the number of scripts in cache",
-            "Forgets all scripts, on all nodes.",
+            "Clears the script cache on all nodes.",
             &[oneof("flush-type", &[pure_token("async", "ASYNC"), pure_token("sync", "SYNC")]).optional()],
         ),
         ..command("script|flush", -2, Flags::NOSCRIPT, Categories::SCRIPTING, Run::Node(scripting::script_flush))
     },
     Command {
-        docs: docs("scripting", "5.0.0", "O(1)", "Tells about the subcommands.", &[]),
+        docs: docs("scripting", "5.0.0", "O(1)", "Describes the SCRIPT subcommands.", &[]),
         ..command(
             "script|help",
             2,
@@ -108,7 +121,7 @@ pub(super) const ROWS: &[Command] = &[
             "scripting",
             "2.6.0",
             "O(1)",
-            "Ends scripts that run long and have written nothing, on all nodes.",
+            "Stops long-running scripts on all nodes, unless they have written data.",
             &[],
         ),
         ..command(
@@ -126,7 +139,7 @@ pub(super) const ROWS: &[Command] = &[
             "scripting",
             "2.6.0",
             "O(N) with N being the length in bytes of the script body.",
-            "Has a script known by its sum, on all nodes.",
+            "Caches a script on all nodes and returns its SHA-1 digest.",
             &[string_arg("script")],
         ),
         ..command(

@@ -11,22 +11,28 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "1.0.0",
             "O(1)",
-            "Tells facts and figures of this node.",
+            "Reports server information and statistics.",
             &[string_arg("section").optional().multiple()],
         ),
         gateway: Gateway::Stats,
         ..command("info", -1, Flags::LOADING.or(Flags::STALE), Categories::DANGEROUS, Run::Node(info::info))
     },
     Command {
-        docs: docs("server", "2.0.0", "Depends on the subcommand.", "Holds the commands about settings.", &[]),
+        docs: docs(
+            "server",
+            "2.0.0",
+            "Depends on the subcommand.",
+            "Groups the subcommands that read and change settings.",
+            &[],
+        ),
         ..command("config", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
     },
     Command {
         docs: docs(
             "server",
             "2.0.0",
-            "O(N*M) where N is the number of settings and M of patterns",
-            "Answers the settings whose names match patterns.",
+            "O(N*M) where N is the number of settings and M the number of patterns",
+            "Returns the settings whose names match the given patterns.",
             &[string_arg("parameter").multiple()],
         ),
         ..command(
@@ -59,7 +65,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
         gateway: Gateway::Stats,
-        docs: docs("server", "2.0.0", "O(1)", "Sets this node's counters back to zero.", &[]),
+        docs: docs("server", "2.0.0", "O(1)", "Resets the counters that INFO reports.", &[]),
         ..command(
             "config|resetstat",
             2,
@@ -69,7 +75,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("server", "2.8.0", "O(1)", "Refused: a node's file is its operator's.", &[]),
+        docs: docs("server", "2.8.0", "O(1)", "Refused: dcache never modifies a node's configuration file.", &[]),
         ..command(
             "config|rewrite",
             2,
@@ -86,7 +92,7 @@ pub(super) const ROWS: &[Command] = &[
         internal_flags: InternalFlags::OF_DATABASE,
         tips: &["request_policy:all_shards", "response_policy:agg_sum"],
         gateway: Gateway::Everywhere(Gather::Sum),
-        docs: docs("server", "1.0.0", "O(1)", "Counts the keys of the database.", &[]),
+        docs: docs("server", "1.0.0", "O(1)", "Counts the keys in the current database.", &[]),
         ..command("dbsize", 1, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Node(server::dbsize))
     },
     Command {
@@ -97,7 +103,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "1.0.0",
             "O(N) where N is the number of keys",
-            "Drops the keys of the database.",
+            "Deletes every key in the current database.",
             &[oneof(
                 "flush-type",
                 &[pure_token("async", "ASYNC").since("4.0.0"), pure_token("sync", "SYNC").since("6.2.0")],
@@ -120,7 +126,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "1.0.0",
             "O(N) where N is the number of keys",
-            "Drops the keys of all databases.",
+            "Deletes every key in every database.",
             &[oneof(
                 "flush-type",
                 &[pure_token("async", "ASYNC").since("4.0.0"), pure_token("sync", "SYNC").since("6.2.0")],
@@ -137,11 +143,11 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         tips: &["nondeterministic_output"],
-        docs: docs("server", "2.6.0", "O(1)", "Answers this node's clock.", &[]),
+        docs: docs("server", "2.6.0", "O(1)", "Returns the current time.", &[]),
         ..command("time", 1, Flags::LOADING.or(Flags::STALE).or(Flags::FAST), Categories::NONE, Run::Node(server::time))
     },
     Command {
-        docs: docs("server", "2.8.12", "O(1)", "Answers this node's role in replication.", &[]),
+        docs: docs("server", "2.8.12", "O(1)", "Returns this node's replication role.", &[]),
         ..command(
             "role",
             1,
@@ -151,7 +157,13 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("server", "4.0.0", "Depends on the subcommand.", "Holds the commands about memory.", &[]),
+        docs: docs(
+            "server",
+            "4.0.0",
+            "Depends on the subcommand.",
+            "Groups the subcommands that report memory usage.",
+            &[],
+        ),
         ..command("memory", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
     },
     Command {
@@ -161,25 +173,25 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "4.0.0",
             "O(1)",
-            "Answers the bytes a key is charged, its value and overhead included.",
+            "Returns the bytes charged for a key, including its value and overhead.",
             &[KEY, integer("count").token("SAMPLES").optional()],
         ),
         ..command("memory|usage", -3, Flags::READONLY, Categories::NONE, Run::Keys(memory::memory_usage))
     },
     Command {
-        docs: docs("server", "4.0.0", "O(1)", "Tells what memory is taken by.", &[]),
+        docs: docs("server", "4.0.0", "O(1)", "Returns a breakdown of memory usage.", &[]),
         ..command("memory|stats", 2, Flags::NONE, Categories::NONE, Run::Node(memory::memory_stats))
     },
     Command {
-        docs: docs("server", "4.0.0", "O(1)", "Says in words how memory stands.", &[]),
+        docs: docs("server", "4.0.0", "O(1)", "Summarizes memory usage in plain text.", &[]),
         ..command("memory|doctor", 2, Flags::NONE, Categories::NONE, Run::Node(memory::memory_doctor))
     },
     Command {
-        docs: docs("server", "4.0.0", "O(1)", "Does nothing: memory is given back as it falls free.", &[]),
+        docs: docs("server", "4.0.0", "O(1)", "Has no effect, because unused memory is released automatically.", &[]),
         ..command("memory|purge", 2, Flags::NONE, Categories::NONE, Run::Node(memory::memory_purge))
     },
     Command {
-        docs: docs("server", "4.0.0", "O(1)", "Says where entries are kept.", &[]),
+        docs: docs("server", "4.0.0", "O(1)", "Describes how memory for entries is allocated.", &[]),
         ..command("memory|malloc-stats", 2, Flags::NONE, Categories::NONE, Run::Node(memory::memory_malloc_stats))
     },
     Command {
@@ -207,7 +219,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "2.8.13",
             "O(N) where N is the number of names given",
-            "Describes some commands, or all.",
+            "Describes the given commands, or all commands.",
             &[string_arg("command-name").optional().multiple()],
         ),
         ..command(
@@ -224,7 +236,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "7.0.0",
             "O(N) where N is the number of names given",
-            "Documents some commands, or all.",
+            "Returns documentation for the given commands, or for all commands.",
             &[string_arg("command-name").optional().multiple()],
         ),
         ..command(
@@ -240,7 +252,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "2.8.13",
             "O(N) where N is the number of its arguments",
-            "Answers the keys of a request.",
+            "Lists the keys in a request.",
             &[string_arg("command"), string_arg("arg").optional().multiple()],
         ),
         ..command(
@@ -256,7 +268,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "7.0.0",
             "O(N) where N is the number of its arguments",
-            "Answers the keys of a request and what happens to them.",
+            "Lists the keys in a request and how each is accessed.",
             &[string_arg("command"), string_arg("arg").optional().multiple()],
         ),
         ..command(
@@ -308,7 +320,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "6.0.0",
             "Depends on the subcommand.",
-            "Holds the commands about users and permissions.",
+            "Groups the subcommands that manage users and permissions.",
             &[],
         ),
         ..command("acl", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
@@ -318,7 +330,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "6.0.0",
             "O(N) where N is the number of commands",
-            "Lists command categories, or the commands of one.",
+            "Lists the command categories, or the commands in one category.",
             &[string_arg("category").optional()],
         ),
         ..command(
@@ -330,7 +342,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("server", "6.0.0", "O(1)", "Answers the user of the connection.", &[]),
+        docs: docs("server", "6.0.0", "O(1)", "Returns the name of the connection's user.", &[]),
         ..command(
             "acl|whoami",
             2,
@@ -350,7 +362,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("server", "6.0.0", "O(1)", "Lists the names of the users.", &[]),
+        docs: docs("server", "6.0.0", "O(1)", "Lists the user names.", &[]),
         ..command(
             "acl|users",
             2,
@@ -370,7 +382,13 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("server", "6.0.0", "O(1)", "Lists what users were refused.", &[string_arg("count").optional()]),
+        docs: docs(
+            "server",
+            "6.0.0",
+            "O(1)",
+            "Lists recently denied commands and failed logins.",
+            &[string_arg("count").optional()],
+        ),
         ..command(
             "acl|log",
             -2,
@@ -385,7 +403,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "6.0.0",
             "O(1)",
-            "Creates a user or changes its rules, on all nodes.",
+            "Creates a user or changes its rules on all nodes.",
             &[string_arg("username"), string_arg("rule").optional().multiple()],
         ),
         gateway: Gateway::Proposed,
@@ -403,7 +421,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "6.0.0",
             "O(1)",
-            "Deletes users, on all nodes, and ends their clients.",
+            "Deletes users on all nodes and closes their connections.",
             &[string_arg("username").multiple()],
         ),
         gateway: Gateway::Proposed,
@@ -420,7 +438,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "6.0.0",
             "O(1)",
-            "Answers a password that nobody can guess.",
+            "Generates a cryptographically secure random password.",
             &[integer("bits").optional()],
         ),
         ..command(
@@ -432,7 +450,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("server", "6.0.0", "O(1)", "Answers OK: all nodes act on what was set.", &[]),
+        docs: docs("server", "6.0.0", "O(1)", "Has no effect, because user changes already apply on all nodes.", &[]),
         ..command(
             "acl|load",
             2,
@@ -442,7 +460,13 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("server", "6.0.0", "O(1)", "Answers OK: all nodes keep what was set.", &[]),
+        docs: docs(
+            "server",
+            "6.0.0",
+            "O(1)",
+            "Has no effect, because user changes are already stored on all nodes.",
+            &[],
+        ),
         ..command(
             "acl|save",
             2,
@@ -456,7 +480,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "6.0.0",
             "O(1)",
-            "Tells whether a user could run a command.",
+            "Checks whether a user is allowed to run a command, without running it.",
             &[string_arg("username"), string_arg("command"), string_arg("arg").optional().multiple()],
         ),
         ..command(
@@ -472,16 +496,22 @@ pub(super) const ROWS: &[Command] = &[
         ..command("acl|help", 2, Flags::LOADING.or(Flags::STALE), Categories::NONE, Run::Node(acl::acl_help))
     },
     Command {
-        docs: docs("server", "5.0.0", "O(1)", "Names the version.", &[integer("version").token("VERSION").optional()]),
+        docs: docs(
+            "server",
+            "5.0.0",
+            "O(1)",
+            "Returns the server version.",
+            &[integer("version").token("VERSION").optional()],
+        ),
         ..command("lolwut", -1, Flags::READONLY.or(Flags::FAST), Categories::NONE, Run::Node(server::lolwut))
     },
     Command {
-        docs: docs("server", "4.0.0", "Depends on the subcommand.", "Holds the commands about modules.", &[]),
+        docs: docs("server", "4.0.0", "Depends on the subcommand.", "Groups the module subcommands.", &[]),
         ..command("module", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
     },
     Command {
         tips: &["nondeterministic_output_order"],
-        docs: docs("server", "4.0.0", "O(1)", "Answers that no module is loaded.", &[]),
+        docs: docs("server", "4.0.0", "O(1)", "Returns an empty list, because modules are not supported.", &[]),
         ..command("module|list", 2, Flags::ADMIN.or(Flags::NOSCRIPT), Categories::NONE, Run::Node(server::module_list))
     },
     Command {
@@ -493,7 +523,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "4.0.0",
             "O(1)",
-            "Refused: databases are spread over nodes.",
+            "Refused: databases are distributed across nodes.",
             &[integer("index1"), integer("index2")],
         ),
         ..command(
@@ -506,13 +536,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         internal_flags: InternalFlags::NOT_QUEUED,
-        docs: docs(
-            "server",
-            "1.0.0",
-            "O(1)",
-            "Refused: it is the operator's business, or nothing is kept on disk.",
-            &[],
-        ),
+        docs: docs("server", "1.0.0", "O(1)", "Refused: use dcache snapshot or namespace persistence.", &[]),
         ..command(
             "save",
             1,
@@ -522,13 +546,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs(
-            "server",
-            "1.0.0",
-            "O(1)",
-            "Refused: it is the operator's business, or nothing is kept on disk.",
-            &[],
-        ),
+        docs: docs("server", "1.0.0", "O(1)", "Refused: use dcache snapshot or namespace persistence.", &[]),
         ..command(
             "bgsave",
             -1,
@@ -538,13 +556,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs(
-            "server",
-            "1.0.0",
-            "O(1)",
-            "Refused: it is the operator's business, or nothing is kept on disk.",
-            &[],
-        ),
+        docs: docs("server", "1.0.0", "O(1)", "Refused: use dcache snapshot or namespace persistence.", &[]),
         ..command(
             "bgrewriteaof",
             1,
@@ -555,7 +567,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         tips: &["nondeterministic_output"],
-        docs: docs("server", "1.0.0", "O(1)", "Tells when this node started: nothing is kept on disk.", &[]),
+        docs: docs("server", "1.0.0", "O(1)", "Returns the Unix time at which this node started.", &[]),
         ..command(
             "lastsave",
             1,
@@ -566,13 +578,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         internal_flags: InternalFlags::NOT_QUEUED.or(InternalFlags::AUDITED),
-        docs: docs(
-            "server",
-            "1.0.0",
-            "O(1)",
-            "Refused: it is the operator's business, or nothing is kept on disk.",
-            &[],
-        ),
+        docs: docs("server", "1.0.0", "O(1)", "Refused: send SIGTERM to stop a node.", &[]),
         ..command(
             "shutdown",
             -1,
@@ -582,13 +588,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs(
-            "server",
-            "5.0.0",
-            "O(1)",
-            "Refused: it is the operator's business, or nothing is kept on disk.",
-            &[],
-        ),
+        docs: docs("server", "5.0.0", "O(1)", "Refused: the cluster manages replication itself.", &[]),
         ..command(
             "replicaof",
             3,
@@ -598,13 +598,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs(
-            "server",
-            "1.0.0",
-            "O(1)",
-            "Refused: it is the operator's business, or nothing is kept on disk.",
-            &[],
-        ),
+        docs: docs("server", "1.0.0", "O(1)", "Refused: the cluster manages replication itself.", &[]),
         ..command(
             "slaveof",
             3,
@@ -614,13 +608,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs(
-            "server",
-            "6.2.0",
-            "O(1)",
-            "Refused: it is the operator's business, or nothing is kept on disk.",
-            &[],
-        ),
+        docs: docs("server", "6.2.0", "O(1)", "Refused: use dcache cluster failover.", &[]),
         ..command(
             "failover",
             -1,

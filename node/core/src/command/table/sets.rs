@@ -48,7 +48,7 @@ pub(super) const ROWS: &[Command] = &[
         -3,
         WRITE_FAST,
         DELETE,
-        about("1.0.0", "O(N) where N is the number of members", "Takes members out of a set.", &[KEY, MEMBERS]),
+        about("1.0.0", "O(N) where N is the number of members", "Removes members from a set.", &[KEY, MEMBERS]),
         Run::Keys(set::srem),
     ),
     of(
@@ -56,7 +56,7 @@ pub(super) const ROWS: &[Command] = &[
         2,
         READ_FAST,
         READ_METADATA,
-        about("1.0.0", "O(1)", "Answers the number of members of a set.", &[KEY]),
+        about("1.0.0", "O(1)", "Counts the members of a set.", &[KEY]),
         Run::Keys(set::scard),
     ),
     of(
@@ -64,7 +64,7 @@ pub(super) const ROWS: &[Command] = &[
         3,
         READ_FAST,
         READ_METADATA,
-        about("1.0.0", "O(1)", "Answers whether something is a member of a set.", &[KEY, MEMBER]),
+        about("1.0.0", "O(1)", "Checks whether a set contains a member.", &[KEY, MEMBER]),
         Run::Keys(set::sismember),
     ),
     of(
@@ -74,8 +74,8 @@ pub(super) const ROWS: &[Command] = &[
         READ_METADATA,
         about(
             "6.2.0",
-            "O(N) where N is the number of members asked for",
-            "Answers which of some things are members of a set.",
+            "O(N) where N is the number of members given",
+            "Checks which of the given members a set contains.",
             &[KEY, MEMBERS],
         ),
         Run::Keys(set::smismember),
@@ -87,7 +87,7 @@ pub(super) const ROWS: &[Command] = &[
             2,
             READ,
             ACCESS,
-            about("1.0.0", "O(N) where N is the size of the set", "Answers all members of a set.", &[KEY]),
+            about("1.0.0", "O(N) where N is the size of the set", "Lists the members of a set.", &[KEY]),
             Run::Keys(set::smembers),
         )
     },
@@ -100,8 +100,8 @@ pub(super) const ROWS: &[Command] = &[
             ACCESS,
             about(
                 "2.8.0",
-                "O(1) for every call, O(N) for a whole walk",
-                "Walks over the members of a set.",
+                "O(1) per call, O(N) for a full iteration",
+                "Scans the members of a set with a cursor.",
                 &[
                     KEY,
                     integer("cursor"),
@@ -121,8 +121,8 @@ pub(super) const ROWS: &[Command] = &[
             ACCESS,
             about(
                 "1.0.0",
-                "O(N) where N is the number of members answered",
-                "Answers members of a set drawn at random.",
+                "O(N) where N is the number of members returned",
+                "Returns randomly chosen members of a set.",
                 &[KEY, integer("count").since("2.6.0").optional()],
             ),
             Run::Keys(set::srandmember),
@@ -137,8 +137,8 @@ pub(super) const ROWS: &[Command] = &[
             POP,
             about(
                 "1.0.0",
-                "O(N) where N is the number of members answered",
-                "Takes members drawn at random out of a set.",
+                "O(N) where N is the number of members returned",
+                "Pops randomly chosen members from a set.",
                 &[KEY, integer("count").since("3.2.0").optional()],
             ),
             Run::Keys(set::spop),
@@ -154,7 +154,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "1.0.0",
                 "O(1)",
-                "Takes a member from one set to another.",
+                "Moves a member between two sets.",
                 &[key_arg("source").at(0), key_arg("destination").at(1), MEMBER],
             ),
             Run::Keys(set::smove),
@@ -171,7 +171,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "1.0.0",
                 "O(N) where N is the number of members of all sets",
-                "Answers the members of any of some sets.",
+                "Computes the union of sets.",
                 &[KEY.multiple()],
             ),
             Run::Keys(|context| set::joined(context, SetOperation::Union)),
@@ -188,7 +188,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "1.0.0",
                 "O(N*M) where N is the size of the smallest set and M the number of sets",
-                "Answers the members of all of some sets.",
+                "Computes the intersection of sets.",
                 &[KEY.multiple()],
             ),
             Run::Keys(|context| set::joined(context, SetOperation::Intersection)),
@@ -205,7 +205,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "1.0.0",
                 "O(N) where N is the number of members of all sets",
-                "Answers the members of a set that are in none of some others.",
+                "Computes the difference between the first set and the others.",
                 &[KEY.multiple()],
             ),
             Run::Keys(|context| set::joined(context, SetOperation::Difference)),
@@ -221,7 +221,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "1.0.0",
                 "O(N) where N is the number of members of all sets",
-                "Stores the members of any of some sets.",
+                "Computes the union of sets and stores it.",
                 &[TARGET, SOURCES],
             ),
             Run::Keys(|context| set::joined_and_stored(context, SetOperation::Union)),
@@ -237,7 +237,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "1.0.0",
                 "O(N*M) where N is the size of the smallest set and M the number of sets",
-                "Stores the members of all of some sets.",
+                "Computes the intersection of sets and stores it.",
                 &[TARGET, SOURCES],
             ),
             Run::Keys(|context| set::joined_and_stored(context, SetOperation::Intersection)),
@@ -253,7 +253,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "1.0.0",
                 "O(N) where N is the number of members of all sets",
-                "Stores the members of a set that are in none of some others.",
+                "Computes the difference between the first set and the others and stores it.",
                 &[TARGET, SOURCES],
             ),
             Run::Keys(|context| set::joined_and_stored(context, SetOperation::Difference)),
@@ -269,7 +269,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "7.0.0",
                 "O(N*M) where N is the size of the smallest set and M the number of sets",
-                "Answers how many members all of some sets have.",
+                "Counts the members in the intersection of sets.",
                 &[integer("numkeys"), KEY.multiple(), integer("limit").token("LIMIT").optional()],
             ),
             Run::Keys(set::sintercard),

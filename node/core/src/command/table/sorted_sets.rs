@@ -59,7 +59,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "1.2.0",
             "O(log(N)) for each element",
-            "Adds elements to a sorted set, or changes their scores.",
+            "Adds members to a sorted set or changes their scores.",
             &[
                 KEY,
                 oneof("condition", &[pure_token("nx", "NX"), pure_token("xx", "XX")]).since("3.0.2").optional(),
@@ -76,7 +76,7 @@ pub(super) const ROWS: &[Command] = &[
         4,
         ADD_FAST,
         CHANGE,
-        about("1.2.0", "O(log(N))", "Adds to the score of an element.", &[KEY, integer("increment"), MEMBER]),
+        about("1.2.0", "O(log(N))", "Adds a number to a member's score.", &[KEY, integer("increment"), MEMBER]),
         Run::Keys(sorted_set::zincrby),
     ),
     of(
@@ -87,7 +87,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "1.2.0",
             "O(M*log(N)) where M is the number of members",
-            "Takes members out of a sorted set.",
+            "Removes members from a sorted set.",
             &[KEY, MEMBERS],
         ),
         Run::Keys(sorted_set::zrem),
@@ -97,7 +97,7 @@ pub(super) const ROWS: &[Command] = &[
         2,
         READ_FAST,
         READ_METADATA,
-        about("1.2.0", "O(1)", "Answers the number of elements of a sorted set.", &[KEY]),
+        about("1.2.0", "O(1)", "Counts the members of a sorted set.", &[KEY]),
         Run::Keys(sorted_set::zcard),
     ),
     of(
@@ -105,7 +105,7 @@ pub(super) const ROWS: &[Command] = &[
         3,
         READ_FAST,
         ACCESS,
-        about("1.2.0", "O(1)", "Answers the score of a member.", &[KEY, MEMBER]),
+        about("1.2.0", "O(1)", "Returns a member's score.", &[KEY, MEMBER]),
         Run::Keys(sorted_set::zscore),
     ),
     of(
@@ -115,8 +115,8 @@ pub(super) const ROWS: &[Command] = &[
         ACCESS,
         about(
             "6.2.0",
-            "O(N) where N is the number of members asked for",
-            "Answers the scores of members.",
+            "O(N) where N is the number of members given",
+            "Returns the scores of the given members.",
             &[KEY, MEMBERS],
         ),
         Run::Keys(sorted_set::zmscore),
@@ -129,7 +129,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "2.0.0",
             "O(log(N))",
-            "Answers how many elements have lower scores than a member.",
+            "Returns a member's rank, counting from the lowest score.",
             &[KEY, MEMBER, pure_token("withscore", "WITHSCORE").since("7.2.0").optional()],
         ),
         Run::Keys(sorted_set::zrank),
@@ -142,7 +142,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "2.0.0",
             "O(log(N))",
-            "Answers how many elements have higher scores than a member.",
+            "Returns a member's rank, counting from the highest score.",
             &[KEY, MEMBER, pure_token("withscore", "WITHSCORE").since("7.2.0").optional()],
         ),
         Run::Keys(sorted_set::zrevrank),
@@ -152,12 +152,7 @@ pub(super) const ROWS: &[Command] = &[
         4,
         READ_FAST,
         ACCESS,
-        about(
-            "2.0.0",
-            "O(log(N))",
-            "Answers how many elements have scores in a range.",
-            &[KEY, double("min"), double("max")],
-        ),
+        about("2.0.0", "O(log(N))", "Counts the members in a score range.", &[KEY, double("min"), double("max")]),
         Run::Keys(sorted_set::zcount),
     ),
     of(
@@ -168,7 +163,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "2.8.9",
             "O(log(N))",
-            "Answers how many members lie in a range of texts.",
+            "Counts the members in a lexicographic range.",
             &[KEY, string_arg("min"), string_arg("max")],
         ),
         Run::Keys(sorted_set::zlexcount),
@@ -180,8 +175,8 @@ pub(super) const ROWS: &[Command] = &[
         ACCESS,
         about(
             "1.2.0",
-            "O(log(N)+M) where N is the size of the set and M the number of elements answered",
-            "Answers a range of elements.",
+            "O(log(N)+M) where N is the size of the set and M the number of elements returned",
+            "Returns the members in a rank, score or lexicographic range.",
             &[KEY, string_arg("start"), string_arg("stop"), SORT_BY, REV, LIMIT, WITH_SCORES],
         ),
         Run::Keys(sorted_set::zrange),
@@ -195,8 +190,8 @@ pub(super) const ROWS: &[Command] = &[
             deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` argument")),
             ..about(
                 "1.2.0",
-                "O(log(N)+M) where N is the size of the set and M the number of elements answered",
-                "Answers a range of elements from the highest score on.",
+                "O(log(N)+M) where N is the size of the set and M the number of elements returned",
+                "Returns the members in a rank range, highest score first.",
                 &[KEY, integer("start"), integer("stop"), WITH_SCORES],
             )
         },
@@ -211,8 +206,8 @@ pub(super) const ROWS: &[Command] = &[
             deprecated: Some(("6.2.0", "`ZRANGE` with the `BYSCORE` argument")),
             ..about(
                 "1.0.5",
-                "O(log(N)+M) where N is the size of the set and M the number of elements answered",
-                "Answers the elements with scores in a range.",
+                "O(log(N)+M) where N is the size of the set and M the number of elements returned",
+                "Returns the members in a score range.",
                 &[KEY, double("min"), double("max"), WITH_SCORES, LIMIT],
             )
         },
@@ -227,8 +222,8 @@ pub(super) const ROWS: &[Command] = &[
             deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYSCORE` arguments")),
             ..about(
                 "2.2.0",
-                "O(log(N)+M) where N is the size of the set and M the number of elements answered",
-                "Answers the elements with scores in a range, from the highest on.",
+                "O(log(N)+M) where N is the size of the set and M the number of elements returned",
+                "Returns the members in a score range, highest score first.",
                 &[KEY, double("max"), double("min"), WITH_SCORES, LIMIT],
             )
         },
@@ -243,8 +238,8 @@ pub(super) const ROWS: &[Command] = &[
             deprecated: Some(("6.2.0", "`ZRANGE` with the `BYLEX` argument")),
             ..about(
                 "2.8.9",
-                "O(log(N)+M) where N is the size of the set and M the number of elements answered",
-                "Answers the members in a range of texts.",
+                "O(log(N)+M) where N is the size of the set and M the number of elements returned",
+                "Returns the members in a lexicographic range.",
                 &[KEY, string_arg("min"), string_arg("max"), LIMIT],
             )
         },
@@ -259,8 +254,8 @@ pub(super) const ROWS: &[Command] = &[
             deprecated: Some(("6.2.0", "`ZRANGE` with the `REV` and `BYLEX` arguments")),
             ..about(
                 "2.8.9",
-                "O(log(N)+M) where N is the size of the set and M the number of elements answered",
-                "Answers the members in a range of texts, from the last on.",
+                "O(log(N)+M) where N is the size of the set and M the number of elements returned",
+                "Returns the members in a lexicographic range, in descending order.",
                 &[KEY, string_arg("max"), string_arg("min"), LIMIT],
             )
         },
@@ -276,7 +271,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "6.2.0",
                 "O(log(N)+M) where M is the number of elements stored",
-                "Stores a range of elements.",
+                "Copies a range of members to another key.",
                 &[TARGET, key_arg("source").at(1), string_arg("min"), string_arg("max"), SORT_BY, REV, LIMIT],
             ),
             Run::Keys(sorted_set::zrangestore),
@@ -289,8 +284,8 @@ pub(super) const ROWS: &[Command] = &[
         DELETE,
         about(
             "2.0.0",
-            "O(log(N)+M) where M is the number of elements taken out",
-            "Takes a range of elements by rank out.",
+            "O(log(N)+M) where M is the number of elements removed",
+            "Removes the members in a rank range.",
             &[KEY, integer("start"), integer("stop")],
         ),
         Run::Keys(sorted_set::zremrangebyrank),
@@ -302,8 +297,8 @@ pub(super) const ROWS: &[Command] = &[
         DELETE,
         about(
             "1.2.0",
-            "O(log(N)+M) where M is the number of elements taken out",
-            "Takes the elements with scores in a range out.",
+            "O(log(N)+M) where M is the number of elements removed",
+            "Removes the members in a score range.",
             &[KEY, double("min"), double("max")],
         ),
         Run::Keys(sorted_set::zremrangebyscore),
@@ -315,8 +310,8 @@ pub(super) const ROWS: &[Command] = &[
         DELETE,
         about(
             "2.8.9",
-            "O(log(N)+M) where M is the number of elements taken out",
-            "Takes the members in a range of texts out.",
+            "O(log(N)+M) where M is the number of elements removed",
+            "Removes the members in a lexicographic range.",
             &[KEY, string_arg("min"), string_arg("max")],
         ),
         Run::Keys(sorted_set::zremrangebylex),
@@ -328,8 +323,8 @@ pub(super) const ROWS: &[Command] = &[
         POP,
         about(
             "5.0.0",
-            "O(log(N)*M) where M is the number of elements answered",
-            "Takes the elements with the lowest scores out.",
+            "O(log(N)*M) where M is the number of elements returned",
+            "Pops the members with the lowest scores.",
             &[KEY, integer("count").optional()],
         ),
         Run::Keys(sorted_set::zpopmin),
@@ -341,8 +336,8 @@ pub(super) const ROWS: &[Command] = &[
         POP,
         about(
             "5.0.0",
-            "O(log(N)*M) where M is the number of elements answered",
-            "Takes the elements with the highest scores out.",
+            "O(log(N)*M) where M is the number of elements returned",
+            "Pops the members with the highest scores.",
             &[KEY, integer("count").optional()],
         ),
         Run::Keys(sorted_set::zpopmax),
@@ -356,8 +351,8 @@ pub(super) const ROWS: &[Command] = &[
             COUNTED_POP,
             about(
                 "7.0.0",
-                "O(K)+O(M*log(N)) where K is the number of keys and M of elements answered",
-                "Takes elements out of the first sorted set that is not empty.",
+                "O(K)+O(M*log(N)) where K is the number of keys and M the number of elements returned",
+                "Pops members from the first non-empty sorted set.",
                 &[integer("numkeys"), KEY.multiple(), oneof("where", ENDS), integer("count").token("COUNT").optional()],
             ),
             Run::Keys(sorted_set::zmpop),
@@ -372,8 +367,8 @@ pub(super) const ROWS: &[Command] = &[
             COUNTED,
             about(
                 "6.2.0",
-                "O(N)+O(M*log(M)) where N is the size of all sets and M of the result",
-                "Answers the elements of any of some sets.",
+                "O(N)+O(M*log(M)) where N is the total size of the sets and M the size of the result",
+                "Computes the union of sorted sets.",
                 &[integer("numkeys"), KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES],
             ),
             Run::Keys(|context| combine::joined(context, SetOperation::Union)),
@@ -389,7 +384,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "6.2.0",
                 "O(N*K)+O(M*log(M)) where N is the smallest size, K the number of sets and M the size of the result",
-                "Answers the elements of all of some sets.",
+                "Computes the intersection of sorted sets.",
                 &[integer("numkeys"), KEY.multiple(), WEIGHTS, AGGREGATE, WITH_SCORES],
             ),
             Run::Keys(|context| combine::joined(context, SetOperation::Intersection)),
@@ -404,8 +399,9 @@ pub(super) const ROWS: &[Command] = &[
             COUNTED,
             about(
                 "6.2.0",
-                "O(L + (N-K)log(N)) where L is the size of all sets, N of the first and K of the result",
-                "Answers the elements of a set that are in none of some others.",
+                "O(L + (N-K)log(N)) where L is the total size of the sets, N the size of the first and K \
+                     the size of the result",
+                "Computes the difference between the first sorted set and the others.",
                 &[integer("numkeys"), KEY.multiple(), WITH_SCORES],
             ),
             Run::Keys(|context| combine::joined(context, SetOperation::Difference)),
@@ -420,8 +416,8 @@ pub(super) const ROWS: &[Command] = &[
             STORE_COUNTED,
             about(
                 "2.0.0",
-                "O(N)+O(M*log(M)) where N is the size of all sets and M of the result",
-                "Stores the elements of any of some sets.",
+                "O(N)+O(M*log(M)) where N is the total size of the sets and M the size of the result",
+                "Computes the union of sorted sets and stores it.",
                 &[TARGET, integer("numkeys"), SOURCES, WEIGHTS, AGGREGATE],
             ),
             Run::Keys(|context| combine::joined_and_stored(context, SetOperation::Union)),
@@ -437,7 +433,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "2.0.0",
                 "O(N*K)+O(M*log(M)) where N is the smallest size, K the number of sets and M the size of the result",
-                "Stores the elements of all of some sets.",
+                "Computes the intersection of sorted sets and stores it.",
                 &[TARGET, integer("numkeys"), SOURCES, WEIGHTS, AGGREGATE],
             ),
             Run::Keys(|context| combine::joined_and_stored(context, SetOperation::Intersection)),
@@ -452,8 +448,9 @@ pub(super) const ROWS: &[Command] = &[
             STORE_COUNTED,
             about(
                 "6.2.0",
-                "O(L + (N-K)log(N)) where L is the size of all sets, N of the first and K of the result",
-                "Stores the elements of a set that are in none of some others.",
+                "O(L + (N-K)log(N)) where L is the total size of the sets, N the size of the first and K \
+                     the size of the result",
+                "Computes the difference between the first sorted set and the others and stores it.",
                 &[TARGET, integer("numkeys"), SOURCES],
             ),
             Run::Keys(|context| combine::joined_and_stored(context, SetOperation::Difference)),
@@ -469,7 +466,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "7.0.0",
                 "O(N*K) where N is the smallest size and K the number of sets",
-                "Answers how many elements all of some sets have.",
+                "Counts the members in the intersection of sorted sets.",
                 &[integer("numkeys"), KEY.multiple(), integer("limit").token("LIMIT").optional()],
             ),
             Run::Keys(combine::zintercard),
@@ -484,8 +481,8 @@ pub(super) const ROWS: &[Command] = &[
             ACCESS,
             about(
                 "6.2.0",
-                "O(N) where N is the number of elements answered",
-                "Answers elements of a sorted set drawn at random.",
+                "O(N) where N is the number of elements returned",
+                "Returns randomly chosen members of a sorted set.",
                 &[
                     KEY,
                     block("options", &[integer("count"), pure_token("withscores", "WITHSCORES").optional()]).optional(),
@@ -503,8 +500,8 @@ pub(super) const ROWS: &[Command] = &[
             ACCESS,
             about(
                 "2.8.0",
-                "O(1) for every call, O(N) for a whole walk",
-                "Walks over the elements of a sorted set.",
+                "O(1) per call, O(N) for a full iteration",
+                "Scans the members and scores of a sorted set with a cursor.",
                 &[
                     KEY,
                     integer("cursor"),

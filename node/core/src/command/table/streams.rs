@@ -68,7 +68,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "5.0.0",
                 "O(1) when adding an entry, O(N) when trimming where N is the number of entries evicted",
-                "Adds an entry to a stream, which is made if it is not there.",
+                "Appends an entry to a stream, creating the stream if needed.",
                 &[
                     KEY,
                     pure_token("nomkstream", "NOMKSTREAM").optional(),
@@ -85,7 +85,7 @@ pub(super) const ROWS: &[Command] = &[
         2,
         READ_FAST,
         READ_METADATA,
-        about("5.0.0", "O(1)", "Answers how many entries a stream has.", &[KEY]),
+        about("5.0.0", "O(1)", "Counts the entries in a stream.", &[KEY]),
         Run::Keys(stream::xlen),
     ),
     of(
@@ -95,8 +95,8 @@ pub(super) const ROWS: &[Command] = &[
         ACCESS,
         about(
             "5.0.0",
-            "O(N) with N being the number of entries answered",
-            "Answers the entries of a stream with IDs of a range.",
+            "O(N) where N is the number of entries returned",
+            "Returns the stream entries in an ID range.",
             &[KEY, string_arg("start"), string_arg("end"), COUNT],
         ),
         Run::Keys(stream::xrange),
@@ -108,8 +108,8 @@ pub(super) const ROWS: &[Command] = &[
         ACCESS,
         about(
             "5.0.0",
-            "O(N) with N being the number of entries answered",
-            "Answers the entries of a stream with IDs of a range, the last one first.",
+            "O(N) where N is the number of entries returned",
+            "Returns the stream entries in an ID range, newest first.",
             &[KEY, string_arg("end"), string_arg("start"), COUNT],
         ),
         Run::Keys(stream::xrevrange),
@@ -119,8 +119,8 @@ pub(super) const ROWS: &[Command] = &[
         gateway: Gateway::InTurn,
         docs: about(
             "5.0.0",
-            "O(N) with N being the number of entries answered",
-            "Answers the entries of streams behind an ID each, or waits for some.",
+            "O(N) where N is the number of entries returned",
+            "Reads the entries after a given ID from each stream, optionally blocking until there are some.",
             &[COUNT, BLOCK, READ_FROM],
         ),
         ..command("xread", -4, READ.or(WAIT), Categories::STREAM, Run::Keys(read::xread))
@@ -130,8 +130,9 @@ pub(super) const ROWS: &[Command] = &[
         gateway: Gateway::InTurn,
         docs: about(
             "5.0.0",
-            "O(N) with N being the number of entries answered",
-            "Gives a consumer of a group new entries or those that are pending for it, or waits for some.",
+            "O(N) where N is the number of entries returned",
+            "Delivers new or pending entries to a consumer in a group, optionally blocking until there are \
+                 some.",
             &[
                 block("group-block", &[GROUP, CONSUMER]).token("GROUP"),
                 COUNT,
@@ -152,7 +153,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "5.0.0",
                 "O(N), with N being the number of evicted entries",
-                "Deletes entries from the beginning of a stream.",
+                "Removes the oldest entries from a stream.",
                 &[KEY, block("trim", TRIM)],
             ),
             Run::Keys(stream::xtrim),
@@ -163,7 +164,7 @@ pub(super) const ROWS: &[Command] = &[
         -3,
         WRITE_FAST,
         DELETE,
-        about("5.0.0", "O(1) for each entry", "Deletes entries of a stream.", &[KEY, ID.multiple()]),
+        about("5.0.0", "O(1) for each entry", "Removes entries from a stream by ID.", &[KEY, ID.multiple()]),
         Run::Keys(stream::xdel),
     ),
     of(
@@ -174,7 +175,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "5.0.0",
             "O(1)",
-            "Says what a stream's last ID is.",
+            "Sets a stream's last ID.",
             &[
                 KEY,
                 string_arg("last-id"),
@@ -192,7 +193,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "5.0.0",
             "O(1) for each ID",
-            "Acknowledges entries that a group's consumer was given.",
+            "Acknowledges entries that were delivered to a consumer group.",
             &[KEY, GROUP, ID.multiple()],
         ),
         Run::Keys(groups::xack),
@@ -207,7 +208,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "5.0.0",
                 "O(N) with N being the number of pending entries in the range",
-                "Answers what a group's consumers were given and have not acknowledged.",
+                "Lists a consumer group's delivered but unacknowledged entries.",
                 &[
                     KEY,
                     GROUP,
@@ -237,7 +238,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "5.0.0",
                 "O(log N) with N being the number of pending entries",
-                "Has entries be pending for another consumer of a group.",
+                "Transfers pending entries to another consumer in the group.",
                 &[
                     KEY,
                     GROUP,
@@ -265,7 +266,7 @@ pub(super) const ROWS: &[Command] = &[
             about(
                 "6.2.0",
                 "O(1) if COUNT is small",
-                "Has entries be pending for another consumer that were given a while ago.",
+                "Scans for idle pending entries and transfers them to another consumer.",
                 &[
                     KEY,
                     GROUP,
@@ -280,7 +281,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: about("5.0.0", "Depends on subcommand.", "Holds the commands about consumer groups.", &[]),
+        docs: about("5.0.0", "Depends on subcommand.", "Groups the subcommands that manage consumer groups.", &[]),
         ..command("xgroup", -2, Flags::NONE, Categories::NONE, Run::Node(crate::handlers::docs::container))
     },
     sub(
@@ -291,7 +292,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "5.0.0",
             "O(1)",
-            "Makes a consumer group.",
+            "Adds a consumer group to a stream.",
             &[KEY, GROUP, NEW_ID, pure_token("mkstream", "MKSTREAM").optional(), ENTRIES_READ],
         ),
         Run::Keys(groups::xgroup_create),
@@ -301,7 +302,12 @@ pub(super) const ROWS: &[Command] = &[
         -5,
         WRITE,
         SUB_UPDATE,
-        about("5.0.0", "O(1)", "Says up to which ID a group was given entries.", &[KEY, GROUP, NEW_ID, ENTRIES_READ]),
+        about(
+            "5.0.0",
+            "O(1)",
+            "Sets the ID of the last entry delivered to a group.",
+            &[KEY, GROUP, NEW_ID, ENTRIES_READ],
+        ),
         Run::Keys(groups::xgroup_setid),
     ),
     sub(
@@ -317,7 +323,7 @@ pub(super) const ROWS: &[Command] = &[
         5,
         ADD,
         SUB_INSERT,
-        about("6.2.0", "O(1)", "Makes a consumer of a group.", &[KEY, GROUP, CONSUMER]),
+        about("6.2.0", "O(1)", "Adds a consumer to a group.", &[KEY, GROUP, CONSUMER]),
         Run::Keys(groups::xgroup_createconsumer),
     ),
     sub(
@@ -325,7 +331,7 @@ pub(super) const ROWS: &[Command] = &[
         5,
         WRITE,
         SUB_DELETE,
-        about("5.0.0", "O(1)", "Deletes a consumer of a group, and what is pending for it.", &[KEY, GROUP, CONSUMER]),
+        about("5.0.0", "O(1)", "Removes a consumer and its pending entries from a group.", &[KEY, GROUP, CONSUMER]),
         Run::Keys(groups::xgroup_delconsumer),
     ),
     Command {
@@ -333,7 +339,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("xgroup|help", 2, HELP, Categories::STREAM, Run::Keys(groups::xgroup_help))
     },
     Command {
-        docs: about("5.0.0", "Depends on subcommand.", "Holds the commands that tell about streams.", &[]),
+        docs: about("5.0.0", "Depends on subcommand.", "Groups the subcommands that inspect streams.", &[]),
         ..command("xinfo", -2, Flags::NONE, Categories::NONE, Run::Node(crate::handlers::docs::container))
     },
     Command {
@@ -343,7 +349,7 @@ pub(super) const ROWS: &[Command] = &[
             4,
             READ,
             SUB_READ,
-            about("5.0.0", "O(1)", "Tells about the consumers of a group.", &[KEY, GROUP]),
+            about("5.0.0", "O(1)", "Describes the consumers in a group.", &[KEY, GROUP]),
             Run::Keys(info::xinfo_consumers),
         )
     },
@@ -352,7 +358,7 @@ pub(super) const ROWS: &[Command] = &[
         3,
         READ,
         SUB_READ,
-        about("5.0.0", "O(1)", "Tells about the consumer groups of a stream.", &[KEY]),
+        about("5.0.0", "O(1)", "Describes a stream's consumer groups.", &[KEY]),
         Run::Keys(info::xinfo_groups),
     ),
     sub(
@@ -363,7 +369,7 @@ pub(super) const ROWS: &[Command] = &[
         about(
             "5.0.0",
             "O(1)",
-            "Tells about a stream.",
+            "Describes a stream.",
             &[KEY, block("full-block", &[pure_token("full", "FULL"), COUNT]).optional()],
         ),
         Run::Keys(info::xinfo_stream),

@@ -7,7 +7,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         keys: &[keys(1, 0, 1, &["RO", "access"])],
         gateway: Gateway::Single,
-        docs: docs("string", "1.0.0", "O(1)", "Answers the value of a key.", &[KEY]),
+        docs: docs("string", "1.0.0", "O(1)", "Returns the string stored at a key.", &[KEY]),
         ..command("get", 2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Run::Keys(string::get))
     },
     Command {
@@ -20,7 +20,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "1.0.0",
             "O(1)",
-            "Sets the value of a key, its expiry and under which condition.",
+            "Stores a string at a key, with an optional expiry and condition.",
             &[
                 KEY,
                 string_arg("value"),
@@ -64,7 +64,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "6.2.0",
             "O(1)",
-            "Answers the value of a key and changes its expiry.",
+            "Returns a key's value and optionally changes its expiry.",
             &[
                 KEY,
                 oneof(
@@ -85,7 +85,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         keys: &[keys(1, 0, 1, &["RW", "access", "delete"])],
         gateway: Gateway::Single,
-        docs: docs("string", "6.2.0", "O(1)", "Answers the value of a key and deletes it.", &[KEY]),
+        docs: docs("string", "6.2.0", "O(1)", "Deletes a key and returns its value.", &[KEY]),
         ..command("getdel", 2, Flags::WRITE.or(Flags::FAST), Categories::STRING, Run::Keys(string::getdel))
     },
     Command {
@@ -97,7 +97,7 @@ pub(super) const ROWS: &[Command] = &[
                 "string",
                 "1.0.0",
                 "O(1)",
-                "Sets the value of a key and answers the one before.",
+                "Replaces a key's value and returns the old value.",
                 &[KEY, string_arg("value")],
             )
         },
@@ -118,7 +118,7 @@ pub(super) const ROWS: &[Command] = &[
                 "string",
                 "2.0.0",
                 "O(1)",
-                "Sets the value of a key and in how many seconds it expires.",
+                "Sets a key's value with a TTL in seconds.",
                 &[KEY, integer("seconds"), string_arg("value")],
             )
         },
@@ -133,7 +133,7 @@ pub(super) const ROWS: &[Command] = &[
                 "string",
                 "2.6.0",
                 "O(1)",
-                "Sets the value of a key and in how many milliseconds it expires.",
+                "Sets a key's value with a TTL in milliseconds.",
                 &[KEY, integer("milliseconds"), string_arg("value")],
             )
         },
@@ -144,7 +144,13 @@ pub(super) const ROWS: &[Command] = &[
         gateway: Gateway::Single,
         docs: Docs {
             deprecated: Some(("2.6.12", "`SET` with the `NX` argument")),
-            ..docs("string", "1.0.0", "O(1)", "Sets the value of a key unless it exists.", &[KEY, string_arg("value")])
+            ..docs(
+                "string",
+                "1.0.0",
+                "O(1)",
+                "Sets a key's value if the key does not exist.",
+                &[KEY, string_arg("value")],
+            )
         },
         ..command(
             "setnx",
@@ -161,7 +167,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "9.0.0",
             "O(1)",
-            "Deletes a key if its value is the one given.",
+            "Deletes a key if it holds the given value.",
             &[KEY, string_arg("value")],
         ),
         ..command("delifeq", 3, Flags::WRITE.or(Flags::FAST), Categories::STRING, Run::Keys(string::delifeq))
@@ -174,7 +180,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "1.0.0",
             "O(N) where N is the number of keys",
-            "Answers the values of keys; not atomic over several nodes.",
+            "Returns the values of several keys. Not atomic across nodes.",
             &[KEY.multiple()],
         ),
         ..command("mget", -2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Run::Keys(string::mget))
@@ -187,7 +193,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "1.0.1",
             "O(N) where N is the number of keys",
-            "Sets the values of keys; not atomic over several nodes.",
+            "Sets the values of several keys. Not atomic across nodes.",
             &[block("data", &[KEY, string_arg("value")]).multiple()],
         ),
         ..command("mset", -3, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Run::Keys(string::mset))
@@ -199,7 +205,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "1.0.1",
             "O(N) where N is the number of keys",
-            "Sets the values of keys unless one of them exists.",
+            "Sets the values of several keys if none of them exists.",
             &[block("data", &[KEY, string_arg("value")]).multiple()],
         ),
         ..command("msetnx", -3, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Run::Keys(string::msetnx))
@@ -207,7 +213,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         keys: &[keys(1, 0, 1, &["RW", "access", "update"])],
         gateway: Gateway::Single,
-        docs: docs("string", "1.0.0", "O(1)", "Adds one to the integer at a key, 0 when there is none.", &[KEY]),
+        docs: docs("string", "1.0.0", "O(1)", "Adds one to a key's integer value. A missing key counts as 0.", &[KEY]),
         ..command(
             "incr",
             2,
@@ -223,7 +229,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "1.0.0",
             "O(1)",
-            "Adds to the integer at a key, 0 when there is none.",
+            "Adds an integer to a key's value. A missing key counts as 0.",
             &[KEY, integer("increment")],
         ),
         ..command(
@@ -241,7 +247,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "2.6.0",
             "O(1)",
-            "Adds to the number at a key, 0 when there is none.",
+            "Adds a floating-point number to a key's value. A missing key counts as 0.",
             &[KEY, double("increment")],
         ),
         ..command(
@@ -255,7 +261,13 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         keys: &[keys(1, 0, 1, &["RW", "access", "update"])],
         gateway: Gateway::Single,
-        docs: docs("string", "1.0.0", "O(1)", "Subtracts one from the integer at a key, 0 when there is none.", &[KEY]),
+        docs: docs(
+            "string",
+            "1.0.0",
+            "O(1)",
+            "Subtracts one from a key's integer value. A missing key counts as 0.",
+            &[KEY],
+        ),
         ..command(
             "decr",
             2,
@@ -271,7 +283,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "1.0.0",
             "O(1)",
-            "Subtracts from the integer at a key, 0 when there is none.",
+            "Subtracts an integer from a key's value. A missing key counts as 0.",
             &[KEY, integer("decrement")],
         ),
         ..command(
@@ -289,7 +301,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "2.0.0",
             "O(N) where N is the length of the new value",
-            "Appends to the value of a key.",
+            "Appends bytes to a key's value.",
             &[KEY, string_arg("value")],
         ),
         ..command(
@@ -303,7 +315,7 @@ pub(super) const ROWS: &[Command] = &[
     Command {
         keys: &[keys(1, 0, 1, &["RO"])],
         gateway: Gateway::Single,
-        docs: docs("string", "2.2.0", "O(1)", "Answers the length of the value of a key.", &[KEY]),
+        docs: docs("string", "2.2.0", "O(1)", "Returns the length of a key's value in bytes.", &[KEY]),
         ..command("strlen", 2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Run::Keys(string::strlen))
     },
     Command {
@@ -312,8 +324,8 @@ pub(super) const ROWS: &[Command] = &[
         docs: docs(
             "string",
             "2.4.0",
-            "O(N) where N is the length of the part",
-            "Answers a part of the value of a key.",
+            "O(N) where N is the length of the range",
+            "Returns a byte range of a key's value.",
             &[KEY, integer("start"), integer("end")],
         ),
         ..command("getrange", 4, Flags::READONLY, Categories::STRING, Run::Keys(string::getrange))
@@ -326,8 +338,8 @@ pub(super) const ROWS: &[Command] = &[
             ..docs(
                 "string",
                 "1.0.0",
-                "O(N) where N is the length of the part",
-                "Answers a part of the value of a key.",
+                "O(N) where N is the length of the range",
+                "Returns a byte range of a key's value.",
                 &[KEY, integer("start"), integer("end")],
             )
         },
@@ -340,7 +352,7 @@ pub(super) const ROWS: &[Command] = &[
             "string",
             "2.2.0",
             "O(N) where N is the length of the new value",
-            "Overwrites a part of the value of a key, padding with zero bytes.",
+            "Overwrites a key's value starting at an offset, padding with zero bytes if needed.",
             &[KEY, integer("offset"), string_arg("value")],
         ),
         ..command("setrange", 4, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Run::Keys(string::setrange))

@@ -9,7 +9,13 @@ const TAG: super::super::Arg = string_arg("tag").multiple();
 
 pub(super) const ROWS: &[Command] = &[
     Command {
-        docs: docs("generic", "0.1.0", "Depends on the subcommand.", "Holds the commands about tags of a key.", &[]),
+        docs: docs(
+            "generic",
+            "0.1.0",
+            "Depends on the subcommand.",
+            "Groups the subcommands that manage a key's tags.",
+            &[],
+        ),
         ..command("tag", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
     },
     Command {
@@ -19,7 +25,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "0.1.0",
             "O(N) where N is the number of tags",
-            "Gives a key tags and answers how many it did not have.",
+            "Adds tags to a key and returns how many were new.",
             &[KEY, TAG],
         ),
         internal_flags: InternalFlags::OF_TAGS,
@@ -32,7 +38,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "0.1.0",
             "O(N) where N is the number of tags",
-            "Answers the tags of a key as a text for TAGDUMP of SET.",
+            "Serializes a key's tags for the TAGDUMP option of SET.",
             &[KEY],
         ),
         internal_flags: InternalFlags::OF_TAGS,
@@ -45,7 +51,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "0.1.0",
             "O(N) where N is the number of tags",
-            "Answers how many of the tags a key has.",
+            "Counts how many of the given tags a key has.",
             &[KEY, TAG],
         ),
         internal_flags: InternalFlags::OF_TAGS,
@@ -58,7 +64,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "0.1.0",
             "O(N) where N is the number of tags",
-            "Takes tags from a key and answers how many it had.",
+            "Removes tags from a key and returns how many were removed.",
             &[KEY, TAG],
         ),
         internal_flags: InternalFlags::OF_TAGS,
@@ -76,7 +82,7 @@ pub(super) const ROWS: &[Command] = &[
             "generic",
             "0.1.0",
             "O(N) where N is the number of keys",
-            "Has values be past their time: one reader makes each anew, others get the old one meanwhile.",
+            "Marks values as stale: one reader refreshes each value while the others still get the old one.",
             &[KEY.multiple()],
         ),
         ..command("stale", -2, Flags::WRITE, Categories::KEYSPACE, Run::Keys(tag::stale))
@@ -87,8 +93,8 @@ pub(super) const ROWS: &[Command] = &[
         docs: docs(
             "generic",
             "0.1.0",
-            "O(N) where N is the number of names, however many keys they concern",
-            "Ends what was written before with a tag, under keys that begin alike, or under a key, on all nodes.",
+            "O(N) where N is the number of names, regardless of how many keys they match",
+            "Invalidates previously written values by tag, key prefix or key on all nodes.",
             &[
                 pure_token("soft", "SOFT").optional(),
                 string_arg("id").token("ID").optional(),

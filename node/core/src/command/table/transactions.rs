@@ -9,7 +9,13 @@ const FLAGS: Flags = Flags::NOSCRIPT.or(Flags::LOADING).or(Flags::STALE).or(Flag
 pub(super) const ROWS: &[Command] = &[
     Command {
         internal_flags: InternalFlags::NEVER_QUEUED.or(InternalFlags::TRANSACTION),
-        docs: docs("transactions", "1.2.0", "O(1)", "Has the requests that follow kept until EXEC.", &[]),
+        docs: docs(
+            "transactions",
+            "1.2.0",
+            "O(1)",
+            "Begins a transaction: subsequent commands are queued until EXEC.",
+            &[],
+        ),
         ..command("multi", 1, FLAGS, Categories::TRANSACTION, Run::Node(transaction::multi))
     },
     Command {
@@ -18,8 +24,8 @@ pub(super) const ROWS: &[Command] = &[
         docs: docs(
             "transactions",
             "1.2.0",
-            "Depends on the requests.",
-            "Runs what was kept, at one moment where all keys are at one node.",
+            "Depends on the queued commands.",
+            "Runs the queued commands, atomically if all their keys are on one node.",
             &[],
         ),
         ..command(
@@ -35,8 +41,8 @@ pub(super) const ROWS: &[Command] = &[
         docs: docs(
             "transactions",
             "2.0.0",
-            "O(N) where N is the number of requests kept",
-            "Forgets what was kept.",
+            "O(N) where N is the number of queued commands",
+            "Cancels the transaction and drops its queued commands.",
             &[],
         ),
         ..command("discard", 1, FLAGS, Categories::TRANSACTION, Run::Node(transaction::discard))
@@ -49,14 +55,14 @@ pub(super) const ROWS: &[Command] = &[
             "transactions",
             "2.2.0",
             "O(1) for each key",
-            "Has EXEC run nothing if keys have changed until then.",
+            "Aborts the next transaction if any of the keys changes before EXEC.",
             &[key_arg("key").at(0).multiple()],
         ),
         ..command("watch", -2, FLAGS, Categories::TRANSACTION, Run::Node(transaction::watch))
     },
     Command {
         internal_flags: InternalFlags::TRANSACTION,
-        docs: docs("transactions", "2.2.0", "O(1)", "Forgets the keys that are watched.", &[]),
+        docs: docs("transactions", "2.2.0", "O(1)", "Stops watching all keys.", &[]),
         ..command("unwatch", 1, FLAGS, Categories::TRANSACTION, Run::Node(transaction::unwatch))
     },
 ];

@@ -9,7 +9,7 @@ const LATENCY: Flags = ADMIN.or(Flags::NOSCRIPT);
 
 pub(super) const ROWS: &[Command] = &[
     Command {
-        docs: docs("server", "2.2.12", "Depends on the subcommand.", "Holds the commands about slow requests.", &[]),
+        docs: docs("server", "2.2.12", "Depends on the subcommand.", "Groups the slow log subcommands.", &[]),
         ..command("slowlog", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
     },
     Command {
@@ -25,18 +25,12 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
-        docs: docs("server", "2.2.12", "O(1)", "Counts this node's slow requests that are kept.", &[]),
+        docs: docs("server", "2.2.12", "O(1)", "Counts the entries in this node's slow log.", &[]),
         ..command("slowlog|len", 2, ADMIN, Categories::NONE, Run::Node(latency::slowlog_len))
     },
     Command {
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        docs: docs(
-            "server",
-            "2.2.12",
-            "O(N) where N is the number of entries",
-            "Forgets this node's slow requests.",
-            &[],
-        ),
+        docs: docs("server", "2.2.12", "O(N) where N is the number of entries", "Clears this node's slow log.", &[]),
         ..command("slowlog|reset", 2, ADMIN, Categories::NONE, Run::Node(latency::slowlog_reset))
     },
     Command {
@@ -54,7 +48,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "8.1.0",
             "Depends on the subcommand.",
-            "Holds the commands about requests that stood out.",
+            "Groups the subcommands for the logs of slow requests, large requests and large replies.",
             &[],
         ),
         ..command("commandlog", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
@@ -72,12 +66,24 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         tips: &["request_policy:all_nodes", "response_policy:agg_sum", "nondeterministic_output"],
-        docs: docs("server", "8.1.0", "O(1)", "Counts those that are kept.", &[string_arg("type")]),
+        docs: docs(
+            "server",
+            "8.1.0",
+            "O(1)",
+            "Counts the entries in one of this node's command logs.",
+            &[string_arg("type")],
+        ),
         ..command("commandlog|len", 3, ADMIN, Categories::NONE, Run::Node(latency::commandlog_len))
     },
     Command {
         tips: &["request_policy:all_nodes", "response_policy:all_succeeded"],
-        docs: docs("server", "8.1.0", "O(N) where N is the number of entries", "Forgets them.", &[string_arg("type")]),
+        docs: docs(
+            "server",
+            "8.1.0",
+            "O(N) where N is the number of entries",
+            "Clears one of this node's command logs.",
+            &[string_arg("type")],
+        ),
         ..command("commandlog|reset", 3, ADMIN, Categories::NONE, Run::Node(latency::commandlog_reset))
     },
     Command {
@@ -91,32 +97,44 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("server", "2.8.13", "Depends on the subcommand.", "Holds the commands about latencies.", &[]),
+        docs: docs("server", "2.8.13", "Depends on the subcommand.", "Groups the latency monitoring subcommands.", &[]),
         ..command("latency", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
     },
     Command {
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
-        docs: docs("server", "2.8.13", "O(1)", "Tells the newest and longest latency of each kind.", &[]),
+        docs: docs("server", "2.8.13", "O(1)", "Returns the latest and the maximum latency of each event.", &[]),
         ..command("latency|latest", 2, LATENCY, Categories::NONE, Run::Node(latency::latency_latest))
     },
     Command {
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
-        docs: docs("server", "2.8.13", "O(1)", "Lists the latencies of one kind.", &[string_arg("event")]),
+        docs: docs("server", "2.8.13", "O(1)", "Lists the latency samples of an event.", &[string_arg("event")]),
         ..command("latency|history", 3, LATENCY, Categories::NONE, Run::Node(latency::latency_history))
     },
     Command {
         tips: &["request_policy:all_nodes", "response_policy:agg_sum"],
-        docs: docs("server", "2.8.13", "O(1)", "Forgets latencies.", &[string_arg("event").optional().multiple()]),
+        docs: docs(
+            "server",
+            "2.8.13",
+            "O(1)",
+            "Clears the latency samples of the given events, or of all events.",
+            &[string_arg("event").optional().multiple()],
+        ),
         ..command("latency|reset", -2, LATENCY, Categories::NONE, Run::Node(latency::latency_reset))
     },
     Command {
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
-        docs: docs("server", "2.8.13", "O(1)", "Draws the latencies of one kind.", &[string_arg("event")]),
+        docs: docs(
+            "server",
+            "2.8.13",
+            "O(1)",
+            "Draws a text graph of an event's latency samples.",
+            &[string_arg("event")],
+        ),
         ..command("latency|graph", 3, LATENCY, Categories::NONE, Run::Node(latency::latency_graph))
     },
     Command {
         tips: &["nondeterministic_output", "request_policy:all_nodes", "response_policy:special"],
-        docs: docs("server", "2.8.13", "O(1)", "Says in words how latencies stand.", &[]),
+        docs: docs("server", "2.8.13", "O(1)", "Summarizes the latency events in plain text.", &[]),
         ..command("latency|doctor", 2, LATENCY, Categories::NONE, Run::Node(latency::latency_doctor))
     },
     Command {
@@ -125,7 +143,7 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "7.0.0",
             "O(N) where N is the number of commands",
-            "Counts calls of commands by how long they took.",
+            "Returns a histogram of execution times for each command.",
             &[string_arg("command").optional().multiple()],
         ),
         ..command("latency|histogram", -2, LATENCY, Categories::NONE, Run::Node(latency::latency_histogram))
@@ -142,7 +160,7 @@ pub(super) const ROWS: &[Command] = &[
     },
     Command {
         internal_flags: InternalFlags::HIDDEN.or(InternalFlags::AUDITED),
-        docs: docs("server", "1.0.0", "O(1)", "Shows the connection what this node is asked from now on.", &[]),
+        docs: docs("server", "1.0.0", "O(1)", "Streams the requests that this node receives to the connection.", &[]),
         ..command("monitor", 1, LATENCY, Categories::NONE, Run::Node(client::monitor))
     },
     Command {
@@ -151,23 +169,24 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "1.0.0",
             "O(N) where N is the number of keys",
-            "Sends a file of all keys, then ends the connection.",
+            "Sends an RDB file of all keys, then closes the connection.",
             &[],
         ),
         ..command("sync", 1, Flags::ADMIN.or(Flags::NOSCRIPT), Categories::NONE, Run::Node(sync::sync))
     },
     Command {
-        docs: docs("server", "3.0.0", "O(1)", "Says what the client can do with the file that SYNC sends.", &[]),
+        docs: docs("server", "3.0.0", "O(1)", "Declares the client's options for the RDB file that SYNC sends.", &[]),
         ..command("replconf", -1, LATENCY.or(Flags::ALLOW_BUSY), Categories::NONE, Run::Node(sync::replconf))
     },
     Command {
-        docs: docs("server", "1.0.0", "Depends on the subcommand.", "Holds the commands for test suites.", &[]),
+        docs: docs(
+            "server",
+            "1.0.0",
+            "Depends on the subcommand.",
+            "Groups the subcommands intended for test suites.",
+            &[],
+        ),
         ..command("debug", -2, Flags::NONE, Categories::NONE, Run::Node(docs::container))
-    },
-    Command {
-        internal_flags: InternalFlags::AUDITED,
-        docs: docs("server", "1.0.0", "O(1)", "Holds up this node's clients.", &[string_arg("seconds")]),
-        ..command("debug|sleep", 3, LATENCY, Categories::NONE, Run::Node(debug::debug_sleep))
     },
     Command {
         internal_flags: InternalFlags::AUDITED,
@@ -175,15 +194,20 @@ pub(super) const ROWS: &[Command] = &[
             "server",
             "1.0.0",
             "O(1)",
-            "Says whether entries expire before they are looked for.",
-            &[integer("on")],
+            "Stalls this node's clients for the given time.",
+            &[string_arg("seconds")],
         ),
+        ..command("debug|sleep", 3, LATENCY, Categories::NONE, Run::Node(debug::debug_sleep))
+    },
+    Command {
+        internal_flags: InternalFlags::AUDITED,
+        docs: docs("server", "1.0.0", "O(1)", "Enables or disables background expiry of keys.", &[integer("on")]),
         ..command("debug|set-active-expire", 3, LATENCY, Categories::NONE, Run::Node(debug::debug_set_active_expire))
     },
     Command {
         keys: &[keys(2, 0, 1, &["RO"])],
         gateway: Gateway::Single,
-        docs: docs("server", "1.0.0", "O(1)", "Describes how a value is kept.", &[KEY]),
+        docs: docs("server", "1.0.0", "O(1)", "Describes how a value is stored.", &[KEY]),
         ..command("debug|object", 3, LATENCY, Categories::NONE, Run::Node(debug::debug_object))
     },
     Command {

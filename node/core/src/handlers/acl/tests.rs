@@ -40,7 +40,7 @@ fn user_and_rules_apply_on_other_nodes() {
     let mut app = cluster.client(1, ListenerKind::Gateway);
     let wrong = "-WRONGPASS invalid username-password pair or user is disabled.|";
     assert_eq!(app.request("AUTH app nosuch"), wrong);
-    assert_eq!(app.request("ACL WHOAMI"), "$7|default|", "it stays who it was");
+    assert_eq!(app.request("ACL WHOAMI"), "$7|default|", "a failed login keeps the current user");
     assert_eq!(app.request("AUTH app secret"), "+OK|");
     assert_eq!(app.request("ACL WHOAMI"), "$3|app|");
     assert!(app.run("CLIENT INFO").contains(" user=app "));
@@ -76,7 +76,7 @@ fn script_slot_checks_apply_only_while_scripts_run() {
     fixture::pass(Duration::from_secs(6));
     assert_eq!(client.call(&["EVAL", "return 1", "0"]), ":1\r\n");
     cluster.nodes[0].maintain(0, 1);
-    assert!(queue.has_held_slots(), "one came a moment ago");
+    assert!(queue.has_held_slots(), "a script ran recently");
     fixture::pass(Duration::from_secs(6));
     cluster.nodes[0].maintain(0, 1);
     assert!(!queue.has_held_slots());
@@ -122,7 +122,7 @@ fn acl_replies_match_redis_format() {
     ] {
         assert_eq!(client.request(line), reply, "{line}");
     }
-    assert!(client.run("ACL LIST").contains(&line), "nothing has changed");
+    assert!(client.run("ACL LIST").contains(&line), "failed requests leave the user unchanged");
 }
 
 #[test]
@@ -170,7 +170,7 @@ fn requirepass_requires_authentication_on_new_connections() {
     assert_eq!(admin.request("CONFIG GET requirepass"), "*2|$11|requirepass|$0||");
     assert_eq!(admin.request("CONFIG SET requirepass secret"), "+OK|");
     assert_eq!(admin.request("CONFIG GET requirepass"), "*2|$11|requirepass|$5|(set)|");
-    assert_eq!(before.request("PING"), "+PONG|", "who was there stays logged in");
+    assert_eq!(before.request("PING"), "+PONG|", "existing connections stay logged in");
     for listener_kind in [ListenerKind::Gateway, ListenerKind::Cluster] {
         let mut client = cluster.client(1, listener_kind);
         let no_login = "-NOAUTH Authentication required.|";

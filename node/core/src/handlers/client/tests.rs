@@ -92,7 +92,7 @@ fn pause_delays_requests_until_it_ends() {
         output.contains("|paused_reason:client_pause|paused_actions:write|paused_timeout_milliseconds:100|"),
         "{output}"
     );
-    assert_eq!(client.node.now(), begun, "reads go on");
+    assert_eq!(client.node.now(), begun, "reads are not paused");
     assert_eq!(other.request("SET k v"), "+OK|");
     assert!((client.node.now() - begun).as_millis() >= 100);
     for passed_on in ["PFCOUNT none", "PUBLISH c m"] {
@@ -132,7 +132,7 @@ fn write_pause_allows_read_only_transactions_and_scripts() {
     other.run("GET k");
     assert_eq!(other.request("EXEC"), "*1|$-1|");
     assert_eq!(other.request(r##"EVAL "#!lua flags=no-writes\nreturn 7" 0"##), ":7|");
-    assert!((client.node.now() - begun).as_millis() < 5000, "the node's clock is the test's");
+    assert!((client.node.now() - begun).as_millis() < 5000, "read-only requests did not wait for the pause");
     other.run("MULTI");
     other.run("SET k v");
     assert_eq!(other.request("EXEC"), "*1|+OK|");
@@ -194,7 +194,7 @@ fn monitor_shows_retried_request_once() {
     let mut monitor = cluster.client(0, ListenerKind::Gateway);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(monitor.request("MONITOR"), "+OK|");
-    assert!(client.request("SET k v").starts_with('-'), "its patience ends");
+    assert!(client.request("SET k v").starts_with('-'), "the retries time out");
     assert_eq!(monitor.pushes().matches("\"SET\" \"k\" \"v\"").count(), 1);
 }
 
@@ -217,27 +217,27 @@ fn tracking_invalidates_each_read_key_once() {
     writer.run("SET a 1");
     assert_eq!(reader.pushes(), invalidated("a"));
     writer.run("SET a 2");
-    assert_eq!(reader.pushes(), "", "it has not read it since");
+    assert_eq!(reader.pushes(), "", "the key has not been read since the last invalidation");
     reader.call(&["EVAL", "return redis.call('GET', 'a')", "0"]);
     writer.run("SET a 3");
-    assert_eq!(reader.pushes(), invalidated("a"), "a script has read it");
+    assert_eq!(reader.pushes(), invalidated("a"), "reads in a script are tracked");
     reader.call(&["EVAL", "return redis.call('SET', 'named', 1)", "2", "a", "named"]);
     reader.call(&["EVAL_RO", "return redis.call('PING')", "1", "named"]);
     writer.run("MSET a 4 named 2");
-    assert_eq!(reader.pushes(), "", "a script that was given keys has read none");
+    assert_eq!(reader.pushes(), "", "declaring keys for a script does not track them");
     writer.run("SET c 1 NX");
     writer.run("SET c 1 NX");
     assert_eq!(reader.pushes(), invalidated("c"));
     reader.run("GET a");
     assert_eq!(reader.request("DEL a"), ":1|");
-    assert_eq!(reader.pushes(), invalidated("a"), "its own changes too");
+    assert_eq!(reader.pushes(), invalidated("a"), "the client's own writes also invalidate");
     reader.run("GET t");
     writer.run("SET t 1 PX 10");
     reader.run("GET t");
     reader.pushes();
     crate::tests::fixture::pass(std::time::Duration::from_millis(20));
     cluster.exchange_interests();
-    assert_eq!(reader.pushes(), invalidated("t"), "it has expired");
+    assert_eq!(reader.pushes(), invalidated("t"), "expiry invalidates the key");
     reader.run("GET b");
     writer.run("FLUSHALL");
     assert_eq!(reader.pushes(), ">2|$10|invalidate|_|");
@@ -274,14 +274,14 @@ fn transaction_reads_are_tracked_on_any_node() {
             reader.run(&format!("GET {here}"));
             writer.run(&format!("SET {here} 1"));
             let is_reported = !reader.pushes().is_empty();
-            assert_eq!(is_reported, mode.is_empty(), "CLIENT CACHING is over with the transaction");
+            assert_eq!(is_reported, mode.is_empty(), "CLIENT CACHING applies only until the transaction ends");
             if mode.is_empty() {
                 continue;
             }
             ["CLIENT CACHING YES", "MULTI", "DISCARD"].iter().for_each(|line| drop(reader.run(line)));
             reader.run(&format!("GET {here}"));
             writer.run(&format!("SET {here} 1"));
-            assert_eq!(reader.pushes(), "", "or when it is discarded");
+            assert_eq!(reader.pushes(), "", "DISCARD also resets CLIENT CACHING");
         }
     }
 }
@@ -316,13 +316,17 @@ fn tracking_modes_match_redis() {
     writer.run("SET other x");
     assert_eq!(reader.pushes(), invalidated("user:1"));
     writer.run("DEL user:1");
-    assert_eq!(reader.pushes(), invalidated("user:1"), "without having read it");
+    assert_eq!(reader.pushes(), invalidated("user:1"), "BCAST invalidates keys that were never read");
     writer.run("MSET user:1 x other x item:1 x");
-    assert_eq!(reader.pushes(), invalidated("item:1") + &invalidated("user:1"), "a message for each prefix");
+    assert_eq!(reader.pushes(), invalidated("item:1") + &invalidated("user:1"), "one message per prefix");
     writer.run("MSET user:1 1 user:2 1");
-    assert_eq!(reader.pushes(), ">2|$10|invalidate|*2|$6|user:1|$6|user:2|", "all of a request in one");
+    assert_eq!(reader.pushes(), ">2|$10|invalidate|*2|$6|user:1|$6|user:2|", "one message for all keys of a request");
     ["MULTI", "INCR user:1", "INCR user:2", "EXEC"].iter().for_each(|line| drop(writer.run(line)));
-    assert_eq!(reader.pushes(), ">2|$10|invalidate|*2|$6|user:1|$6|user:2|", "all of a transaction, too");
+    assert_eq!(
+        reader.pushes(),
+        ">2|$10|invalidate|*2|$6|user:1|$6|user:2|",
+        "one message for all keys of a transaction"
+    );
     for (line, reply) in [
         (
             "CLIENT TRACKING ON BCAST PREFIX user:1",
@@ -395,10 +399,10 @@ fn remote_keys_are_tracked_through_any_gateway() {
     let its = moved.table.iter_mut().filter(|partition| partition.holder() == Some(fixture::id(1)));
     its.for_each(|partition| *partition = fixture::held_by(2));
     cluster.publish(&moved);
-    assert_eq!(reader.pushes(), invalidated(&key), "its slot has moved");
+    assert_eq!(reader.pushes(), invalidated(&key), "moving the slot invalidates the key");
     cluster.broken.borrow_mut().insert(fixture::id(1), crate::sub_request::ForwardError::TimedOut);
     let mut late = cluster.client(2, ListenerKind::Gateway);
-    assert_eq!(late.request("CLIENT TRACKING ON"), "-TRYAGAIN not all nodes of the cluster were told in time|");
+    assert_eq!(late.request("CLIENT TRACKING ON"), "-TRYAGAIN not all nodes in the cluster could be notified in time|");
 }
 
 #[test]
@@ -412,7 +416,7 @@ fn forwarded_writes_invalidate_locally_before_owner_reports() {
     let (one, other) = (key_of(1, 3, 0), key_of(2, 3, 0));
     reader.run(&format!("GET {one}"));
     reader.run(&format!("SET {one} v"));
-    assert_eq!(reader.pushes(), invalidated(&one), "by its own write");
+    assert_eq!(reader.pushes(), invalidated(&one), "invalidated by the client's own write");
     reader.run(&format!("MGET {one} {other}"));
     cluster.client(0, ListenerKind::Gateway).run(&format!("MSET {one} v {other} v"));
     let output = reader.pushes();
@@ -424,7 +428,7 @@ fn forwarded_writes_invalidate_locally_before_owner_reports() {
     reader.run(&format!("GET {one}"));
     reader.run(&format!("SET {one} v"));
     cluster.exchange_interests();
-    assert_eq!(reader.pushes(), "", "it knows what it wrote");
+    assert_eq!(reader.pushes(), "", "NOLOOP suppresses the client's own write");
 }
 
 #[test]

@@ -16,7 +16,7 @@ fn replies_match_redis() {
 }
 
 fn value(reply: &str) -> Value {
-    let (value, consumed) = parse_value(reply.as_bytes(), &Limits::default()).expect("RESP").expect("a whole reply");
+    let (value, consumed) = parse_value(reply.as_bytes(), &Limits::default()).expect("RESP").expect("a complete reply");
     assert_eq!(consumed, reply.len());
     value
 }
@@ -65,7 +65,7 @@ fn command_describes_every_row() {
     assert_eq!(
         array(&reply).iter().map(text).collect::<Vec<_>>(),
         COMMANDS.iter().map(|c| c.name).collect::<Vec<_>>(),
-        "subcommands as well"
+        "subcommands are included"
     );
 }
 
@@ -83,7 +83,7 @@ fn command_docs_cover_every_row() {
     }
     play(
         client,
-        "COMMAND DOCS echo => %1 $4 echo %5 $7 summary $21 Answers its argument. $5 since $5 1.0.0 $5 group \
+        "COMMAND DOCS echo => %1 $4 echo %5 $7 summary $26 Replies with its argument. $5 since $5 1.0.0 $5 group \
          $10 connection $10 complexity $4 O(1) $9 arguments *1 %3 $4 name $7 message $4 type $6 string $12 display_text \
          $7 message",
     );

@@ -12,7 +12,11 @@ fn pubsub_replies_match_redis_in_both_protocols() {
     let mut one = cluster.client(0, ListenerKind::Gateway);
     let mut two = cluster.client(0, ListenerKind::Cluster);
     assert_eq!(one.request("SUBSCRIBE a b"), "*3|$9|subscribe|$1|a|:1|*3|$9|subscribe|$1|b|:2|");
-    assert_eq!(one.request("SUBSCRIBE a"), "*3|$9|subscribe|$1|a|:2|", "again is no error and no more");
+    assert_eq!(
+        one.request("SUBSCRIBE a"),
+        "*3|$9|subscribe|$1|a|:2|",
+        "subscribing again succeeds and does not change the count"
+    );
     assert_eq!(one.request("PSUBSCRIBE a*"), "*3|$10|psubscribe|$2|a*|:3|");
     assert_eq!(two.request("PUBLISH a hello"), ":2|");
     assert_eq!(one.pushes(), "*3|$7|message|$1|a|$5|hello|*4|$8|pmessage|$2|a*|$1|a|$5|hello|");
@@ -28,7 +32,7 @@ fn pubsub_replies_match_redis_in_both_protocols() {
     assert_eq!(one.request("PUBLISH a hi"), ":1|");
     assert_eq!(two.pushes(), ">3|$7|message|$1|a|$2|hi|");
     assert_eq!(two.request("PUBLISH a me"), ":1|");
-    assert_eq!(two.pushes(), ">3|$7|message|$1|a|$2|me|", "a publisher is told behind its reply");
+    assert_eq!(two.pushes(), ">3|$7|message|$1|a|$2|me|", "a publisher receives its own message after the reply");
 }
 
 #[test]
@@ -54,7 +58,7 @@ fn resp2_subscriber_is_limited_to_pubsub_commands() {
     assert_eq!(client.request("GET k"), "$-1|");
     client.run("SUBSCRIBE a");
     drop(client);
-    assert_eq!(other.request("PUBLISH a x"), ":0|", "who is gone is not subscribed");
+    assert_eq!(other.request("PUBLISH a x"), ":0|", "a disconnected client is unsubscribed");
     assert_eq!(other.request("PUBSUB CHANNELS"), "*0|");
 }
 
@@ -68,14 +72,14 @@ fn messages_go_only_to_nodes_with_subscribers() {
     one.run("SUBSCRIBE news");
     two.run("PSUBSCRIBE new*");
     let before = cluster.carried.get();
-    assert_eq!(publisher.request("PUBLISH news x"), ":2|", "the gateway counts all");
+    assert_eq!(publisher.request("PUBLISH news x"), ":2|", "the gateway port counts subscribers on all nodes");
     assert_eq!(cluster.carried.get() - before, 2);
     assert_eq!(publisher.request("PUBLISH other x"), ":0|");
-    assert_eq!(cluster.carried.get() - before, 2, "nobody is interested");
+    assert_eq!(cluster.carried.get() - before, 2, "no node has a matching subscriber");
     assert_eq!(one.pushes(), "*3|$7|message|$4|news|$1|x|");
     assert_eq!(two.pushes(), "*4|$8|pmessage|$4|new*|$4|news|$1|x|");
     let mut publisher = cluster.client(2, ListenerKind::Cluster);
-    assert_eq!(publisher.request("PUBLISH news y"), ":0|", "the cluster door counts its own");
+    assert_eq!(publisher.request("PUBLISH news y"), ":0|", "the cluster port counts only local subscribers");
     assert_eq!((one.pushes().is_empty(), two.pushes().is_empty()), (false, false));
     one.run("UNSUBSCRIBE");
     two.run("PUNSUBSCRIBE");
@@ -91,7 +95,7 @@ fn unreachable_node_learns_of_subscription_later() {
     cluster.exchange_interests();
     cluster.broken.borrow_mut().insert(fixture::id(1), ForwardError::TimedOut);
     let mut subscriber = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(subscriber.request("SUBSCRIBE a"), "*3|$9|subscribe|$1|a|:1|", "it does not wait for ever");
+    assert_eq!(subscriber.request("SUBSCRIBE a"), "*3|$9|subscribe|$1|a|:1|", "SUBSCRIBE does not wait indefinitely");
     cluster.broken.borrow_mut().clear();
     cluster.exchange_interests();
     let mut publisher = cluster.client(1, ListenerKind::Gateway);
@@ -122,7 +126,11 @@ fn shard_channels_follow_their_slot() {
     assert_eq!((owner.pushes(), gateway.pushes()), (message.clone(), message.clone()));
     let mut plain = cluster.client(0, ListenerKind::Gateway);
     assert_eq!(plain.request(&format!("SPUBLISH {channel} x")), ":2|");
-    assert_eq!(plain.request(&format!("PUBLISH {channel} x")), ":0|", "another kind");
+    assert_eq!(
+        plain.request(&format!("PUBLISH {channel} x")),
+        ":0|",
+        "ordinary channels are separate from shard channels"
+    );
     assert_eq!((owner.pushes(), gateway.pushes()), (message.clone(), message));
     assert_eq!(publisher.request("PUBSUB SHARDCHANNELS"), format!("*1|${length}|{channel}|"));
     assert_eq!(
@@ -134,7 +142,7 @@ fn shard_channels_follow_their_slot() {
     moved.table.iter_mut().for_each(|partition| *partition = fixture::held_by(0));
     cluster.publish(&moved);
     assert_eq!(owner.pushes(), format!("*3|$12|sunsubscribe|${length}|{channel}|:0|"));
-    assert_eq!(gateway.pushes(), "", "a gateway answers for the whole cluster");
+    assert_eq!(gateway.pushes(), "", "a gateway subscription survives the slot move");
     assert_eq!(owner.request("PING"), "+PONG|");
 }
 
@@ -167,7 +175,7 @@ fn subscriber_that_does_not_read_is_disconnected() {
     for _ in 0..40 {
         publisher.call(&["PUBLISH", "a", &message]);
     }
-    assert_eq!(slow.pushes(), "", "what waited is gone");
+    assert_eq!(slow.pushes(), "", "the queued messages are dropped");
     assert!(slow.closed);
     drop(slow);
     assert_eq!(publisher.call(&["PUBLISH", "a", &message]), ":0\r\n");
@@ -189,7 +197,7 @@ fn gateway_reports_subscribers_of_all_nodes() {
         assert_eq!(requester.request("PUBSUB NUMSUB a none c a"), "*8|$1|a|:2|$4|none|:0|$1|c|:1|$1|a|:2|");
         assert_eq!(requester.request("PUBSUB CHANNELS"), "*3|$1|a|$1|b|$1|c|");
         assert_eq!(requester.request("PUBSUB CHANNELS [bc]"), "*2|$1|b|$1|c|");
-        assert_eq!(requester.request("PUBSUB NUMPAT"), ":2|", "each pattern once");
+        assert_eq!(requester.request("PUBSUB NUMPAT"), ":2|", "each pattern is counted once");
         assert_eq!(requester.request("PUBSUB SHARDCHANNELS"), "*1|$1|s|");
         assert_eq!(requester.request("PUBSUB SHARDNUMSUB s"), "*2|$1|s|:1|");
         assert_eq!(requester.request("PUBLISH a m"), ":4|");
@@ -197,6 +205,6 @@ fn gateway_reports_subscribers_of_all_nodes() {
     assert_eq!(
         cluster.client(1, ListenerKind::Cluster).request("PUBSUB NUMSUB a c"),
         "*4|$1|a|:1|$1|c|:0|",
-        "as Redis Cluster"
+        "only local subscribers, as in Redis Cluster"
     );
 }

@@ -42,7 +42,11 @@ fn keyless_commands_do_not_split_a_transaction() {
             assert_eq!(reply, format!("*3|+OK|{expected}|:2|"), "{request} at node {owner}");
             client.run(&format!("WATCH {key}"));
             other.run(&format!("SET {key} 5"));
-            assert_eq!(exec(&mut client, &[request, &format!("INCR {key}")]), "*-1|", "{request}: it has changed");
+            assert_eq!(
+                exec(&mut client, &[request, &format!("INCR {key}")]),
+                "*-1|",
+                "{request}: the watched key changed"
+            );
         }
     }
 }
@@ -56,7 +60,7 @@ fn cluster_wide_commands_keep_their_order() {
         (0..3).for_each(|node| drop(client.run(&format!("SET {} old", key_of(node, 3, 1)))));
         let reply = exec(&mut client, &["DBSIZE", "FLUSHALL", &format!("SET {key} new"), "ECHO x"]);
         assert_eq!(reply, "*4|:3|+OK|+OK|$1|x|", "node {owner}");
-        assert_eq!(client.request(&format!("GET {key}")), "$3|new|", "what was written behind the flush stays");
+        assert_eq!(client.request(&format!("GET {key}")), "$3|new|", "a write after the flush survives");
         assert_eq!(client.request("DBSIZE"), ":1|");
         client.run("FLUSHALL");
     }
@@ -75,7 +79,11 @@ fn aborted_transaction_publishes_nothing() {
         cluster.client(0, ListenerKind::Gateway).run(&format!("INCR {key}"));
         assert_eq!(exec(&mut client, &[&format!("SET {key} 1"), "PUBLISH c m"]), "*-1|");
         assert_eq!(subscriber.pushes(), "");
-        assert_eq!(exec(&mut client, &["PUBLISH c m", &format!("SET {key} 1")]), "*2|:1|+OK|", "all subscribers");
+        assert_eq!(
+            exec(&mut client, &["PUBLISH c m", &format!("SET {key} 1")]),
+            "*2|:1|+OK|",
+            "subscribers on all nodes are counted"
+        );
         assert_eq!(subscriber.pushes(), "*3|$7|message|$1|c|$1|m|");
     }
 }
@@ -91,13 +99,13 @@ fn select_applies_to_subsequent_commands() {
         assert_eq!(client.request(&format!("GET {key}")), "$5|three|");
         let reply = exec(&mut client, &["EVAL 'return 1' 0", "SELECT 0", &format!("GET {key}")]);
         assert_eq!(reply, "*3|:1|+OK|$4|zero|");
-        assert_eq!(client.request(&format!("GET {key}")), "$4|zero|", "the client is there, too");
+        assert_eq!(client.request(&format!("GET {key}")), "$4|zero|", "the SELECT also applies to the client");
     }
     let (mut client, mut other) = (cluster.client(0, ListenerKind::Gateway), cluster.client(0, ListenerKind::Gateway));
     let key = key_of(0, 2, 1);
     client.run(&format!("WATCH {key}"));
     client.run("SELECT 1");
-    assert_eq!(client.request(&format!("WATCH {key}")), "+OK|", "keys of two databases");
+    assert_eq!(client.request(&format!("WATCH {key}")), "+OK|", "keys in two databases can be watched");
     other.run(&format!("SET {key} 1"));
     assert_eq!(exec(&mut client, &["PING"]), "*-1|");
 }

@@ -123,7 +123,7 @@ fn database_wide_commands_see_only_allowed_namespaces() {
         admin.request(&format!("SET {} 1", carts[0]));
         client.run("AUTH u x");
         assert_eq!(client.request("FLUSHALL"), "+OK|");
-        assert_eq!(count(&mut admin), format!(":{nodes}|"), "what is not the user's stays");
+        assert_eq!(count(&mut admin), format!(":{nodes}|"), "keys outside the user's namespaces remain");
     }
 }
 
@@ -138,6 +138,6 @@ fn memcached_flush_is_denied_to_restricted_users() {
     assert_eq!(client.memcached("set a 0 0 8|u secret|"), "STORED|");
     assert_eq!(client.memcached("set c:1 0 0 1|1|"), "STORED|");
     assert!(client.memcached("get x|").starts_with("CLIENT_ERROR"));
-    assert!(client.memcached("flush_all|").starts_with("CLIENT_ERROR this user may use some namespaces only"));
+    assert!(client.memcached("flush_all|").starts_with("CLIENT_ERROR this user is restricted to some namespaces"));
     assert_eq!(client.memcached("get c:1|"), "VALUE c:1 0 1|1|END|");
 }
