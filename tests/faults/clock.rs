@@ -1,4 +1,5 @@
-//! A wall clock that is an hour off, or jumps by an hour, on one node: neither safety nor any time to live rests on it.
+//! Wall clock faults: one node's clock is an hour off or jumps by an hour. Neither safety nor TTLs may depend on the
+//! wall clock.
 
 use crate::lab::{Lab, Path, pass};
 use dcache_harness::history::*;
@@ -9,14 +10,14 @@ use std::time::{Duration, Instant};
 
 const HOUR_MS: i64 = 3_600_000;
 
-/// Where Debian's package `faketime` puts it.
+/// Returns the path of `libfaketime`, from Debian's `faketime` package.
 fn library() -> String {
     let found = run(std::process::Command::new("dpkg").args(["-L", "libfaketime"]));
     let path = found.text().lines().find(|line| line.ends_with("/libfaketime.so.1")).map(String::from);
     path.expect("the package faketime is installed")
 }
 
-/// The wall clock of a command behind these is as far ahead as [`jump`] says.
+/// Returns a command prefix that offsets the command's wall clock by the amount set with [`jump`].
 pub fn command_prefix(lab: &Lab, place: usize) -> Vec<String> {
     let variables = [
         format!("LD_PRELOAD={}", library()),
@@ -39,7 +40,7 @@ fn file(lab: &Lab, place: usize) -> std::path::PathBuf {
     lab.home.path().join(format!("clock-{place}"))
 }
 
-/// The file is never seen half written.
+/// Sets the clock offset of the node at `place`. The file is replaced atomically, so it is never read half-written.
 pub fn jump(lab: &Lab, place: usize, to: &str) {
     let new = lab.home.file("clock-new", to);
     std::fs::rename(new, file(lab, place)).unwrap();
@@ -49,12 +50,13 @@ fn unix_ms() -> i64 {
     std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap().as_millis() as i64
 }
 
-/// How far ahead a node's wall clock is.
+/// Returns how far the node's wall clock is ahead, in milliseconds.
 fn ahead_ms(lab: &Lab, node: &Node) -> i64 {
     status(&lab.home, node)["atUnixMs"].as_i64().unwrap() - unix_ms()
 }
 
-/// How long this process was kept from running at a time, at most: on a machine that stands still nodes are taken for dead.
+/// Records the longest time that this process was not scheduled, in milliseconds. If the whole machine stalls, nodes
+/// are marked down regardless of their clocks.
 struct Calm<'a>(&'a AtomicU64);
 
 impl Calm<'_> {
@@ -138,7 +140,7 @@ fn keys_live_as_long_as_they_were_given_on_nodes_whose_clocks_differ() {
             findings.into_iter().find(|finding| finding["check"] == "CLOCK-01")
         });
         assert_eq!(found["node"], nodes[wrong].name.as_str());
-        // Others take over what it served, and it what others did.
+        // Move partitions off the skewed node, and then onto it.
         for node in [&nodes[wrong], &nodes[1]] {
             node.ok(&lab.home, &["cluster", "failover", &node.name]);
             check("after a hand-over");
@@ -151,13 +153,13 @@ fn running_nodes_renew_their_certificates_as_the_months_pass() {
     let lab = Lab::new(3);
     let nodes = formed(&lab.home, (0..3).map(|place| start(&lab, place, "+0")).collect(), 1);
     nodes[0].ok(&lab.home, &["cluster", "secure", "--yes"]);
-    // The second step is past the end of the first certificates.
+    // The second jump is past the expiry of the original certificates.
     for days in [80, 160] {
         (0..3).for_each(|place| jump(&lab, place, &format!("+{days}d")));
         let renewed_end_ms = unix_ms() + (days + 80) * 24 * HOUR_MS;
         let mut changes = 0;
         wait_until("all certificates have new dates", || {
-            // Nodes look once a minute, and at each change of the metadata.
+            // Nodes check their certificates once a minute and on each metadata change, so force a change.
             changes += 1;
             nodes[0].run(&lab.home, &["config", "set", "acllog-max-len", &(days + changes).to_string()]);
             let listed =

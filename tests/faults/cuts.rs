@@ -1,4 +1,4 @@
-//! Nodes cut off by packets that go nowhere, in one direction or both: from their peers, from their clients.
+//! Network partitions. A node's packets to or from its peers or its clients are dropped, in one direction or both.
 
 use crate::lab::{Lab, Path, cut_while, pass};
 use crate::net::{Way, With};
@@ -7,10 +7,10 @@ use dcache_harness::loss::lose_no_more_than_was_shown;
 use dcache_harness::*;
 use std::time::{Duration, Instant};
 
-/// Three leases.
+/// Three lease periods.
 const LONG: Duration = Duration::from_millis(4500);
 
-/// Less than what is left of a lease at any time.
+/// A duration that is always shorter than the remainder of a lease.
 const WITHIN_LEASE: Duration = Duration::from_millis(1000);
 
 const FROM_PEERS: [(With, Way); 2] = [(With::Peers, Way::In), (With::Peers, Way::Out)];
@@ -39,7 +39,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_nodes_are_cut_from_their_clien
         let key = key_of(&before, &victim.name, "s:probe:");
         cut_while(lab.net(victim), &FROM_CLIENTS, || {
             pass(LONG, "three leases");
-            // It is as good as any for who asks another one.
+            // Clients of the other nodes can still use this node's keys.
             wait_until("the others see it up", || {
                 let status = status(&lab.home, witness);
                 let mut listed = status["nodes"].as_array().unwrap().iter();
@@ -74,7 +74,8 @@ fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_are_cut_from_th
         lab.cluster(Path::Direct, 1),
         |victim, watch| {
             FROM_PEERS.iter().for_each(|(with, way)| lab.net(victim).cut(*with, *way));
-            // As long as it certainly takes writes; then the clients end, and what it shows is what it has.
+            // Keep writing only while the lease is certain to be valid. The clients then stop, so the reported lag
+            // covers all of their writes.
             let until = Instant::now() + WITHIN_LEASE;
             wait_until("writes that no copy gets", || {
                 assert!(watch.poll(), "clients and operators reach it");

@@ -1,4 +1,4 @@
-//! A disk that is full: it takes a node's vote away, not its data.
+//! Full disks. A node with a full disk stops voting but keeps serving its data.
 
 use crate::lab::{Lab, Path};
 use dcache_harness::history::*;
@@ -10,8 +10,8 @@ use std::process::Stdio;
 
 const SIZE: &str = "4m";
 
-/// A small file system in memory, in a mount namespace that a process of its own keeps: it outlives the node, and nothing else
-/// sees it.
+/// A small tmpfs in a private mount namespace. A helper process keeps the namespace alive, so the file system outlives
+/// the node and is invisible to other processes.
 pub struct Disk {
     keeper: Process,
     pub dir: PathBuf,
@@ -35,7 +35,7 @@ impl Disk {
         Disk { keeper, dir }
     }
 
-    /// A command behind these has the disk.
+    /// Returns a command prefix that runs a command in this disk's mount namespace.
     pub fn command_prefix(&self) -> Vec<String> {
         ["nsenter", "--mount", "--target", &self.keeper.id().to_string()].map(String::from).into()
     }
@@ -46,7 +46,7 @@ impl Disk {
         lab.start_with(place, Path::Direct, &args, &["--data-dir", &self.dir.to_string_lossy()])
     }
 
-    /// Where this process sees a file of it.
+    /// Returns the path at which this process can access the file `name` on the disk.
     fn path(&self, name: &str) -> PathBuf {
         PathBuf::from(format!("/proc/{}/root{}/{name}", self.keeper.id(), self.dir.display()))
     }
@@ -61,7 +61,7 @@ impl Disk {
     }
 }
 
-/// What the others say of one.
+/// Returns the entry for the node `name` in the cluster status that `from` reports.
 fn seen(lab: &Lab, from: &Node, name: &str) -> serde_json::Value {
     let status = status(&lab.home, from);
     status["nodes"].as_array().unwrap().iter().find(|node| node["name"] == name).unwrap().clone()
@@ -75,14 +75,14 @@ fn a_full_disk_takes_the_vote_away_and_not_the_data() {
     let mut nodes = formed(&lab.home, started, 1);
     survive_rounds("disk full", &lab.home, &mut nodes, |round, nodes| {
         let status = status(&lab.home, &nodes[0]);
-        // First one that only votes, then the leader.
+        // Pick a follower in even rounds and the leader in odd rounds.
         let is_next = |node: &&serde_json::Value| node["voter"] == true && node["leader"] == (round % 2 == 1);
         let name = status["nodes"].as_array().unwrap().iter().find(is_next).unwrap()["name"].clone();
         let victim = nodes.iter().position(|node| name == node.name.as_str()).unwrap();
         let (name, witness) = (nodes[victim].name.clone(), (victim + 1) % 4);
         let key = key_of(&status, &name, "s:probe:");
         disks[victim].fill();
-        // A last page may have room for some changes still.
+        // The file's last page may still have space for a few changes.
         let change = |through: &Node, value: String| {
             let args = ["namespace", "set", "changing", "--prefix", "changing:", "--default-ttl", &value];
             through.run(&lab.home, &args).code == 0
@@ -102,7 +102,7 @@ fn a_full_disk_takes_the_vote_away_and_not_the_data() {
             let votes = |name: &str| seen(&lab, &nodes[witness], name)["voter"] == true;
             (!votes(&name) && ["n1", "n2", "n3", "n4"].iter().filter(|name| votes(name)).count() == 3).then_some(())
         });
-        // It serves, acts on what others agree on, and has them agree on what it wants.
+        // The node still serves requests, applies committed changes and forwards its own proposals.
         time_to_write(&nodes[witness].gateway, &key);
         wait_until("a change through it", || change(&nodes[victim], "9h".into()).then_some(()));
         let list =
@@ -146,7 +146,7 @@ fn a_full_disk_leaves_a_gap_in_the_audit_log_and_keeps_nobody_waiting() {
     let node = disk.start(&lab, 0);
     let mut client = RespClient::connect(&node.gateway);
     disk.fill();
-    // A last page may have room for some lines still.
+    // The file's last page may still have space for a few lines.
     wait_until("the audit log cannot be written", || {
         assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
         node.log().contains("the audit log cannot be written").then_some(())
@@ -166,7 +166,7 @@ fn a_full_disk_leaves_a_gap_in_the_audit_log_and_keeps_nobody_waiting() {
 #[test]
 fn a_snapshot_waits_for_room_and_clients_notice_nothing() {
     let lab = Lab::new(1);
-    // Each of 1,024 partitions takes a page at least.
+    // Each of the 1,024 partitions needs at least one page.
     let disk = Disk::of_size(&lab, "snapshots", "16m");
     let args = disk.command_prefix();
     let node = lab.start_with(0, Path::Direct, &args.iter().map(String::as_str).collect::<Vec<_>>(), &[]);

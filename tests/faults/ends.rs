@@ -1,22 +1,22 @@
-//! Leaders and several nodes at once, killed or stopped.
+//! Kills and pauses of the metadata leader, and of several nodes at once.
 
 use crate::lab::{Lab, Path, pass};
 use dcache_harness::history::*;
 use dcache_harness::*;
 use std::time::Duration;
 
-/// The place of who leads the metadata log.
+/// Returns the index of the metadata log's leader.
 fn leader(lab: &Lab, nodes: &[Node]) -> usize {
     let name = |node: &Node| status(&lab.home, node)["leader"].as_str().map(String::from);
     let leader = wait_until("a leader", || name(&nodes[0]));
     nodes.iter().position(|node| node.name == leader).unwrap()
 }
 
-/// A key that a node serves, if any, is written through another; how long until it is.
+/// Injects `fault`, then returns how long it takes until a key of node `of` can be written through node `through`.
 fn written_again(lab: &Lab, nodes: &[Node], of: usize, through: usize, fault: impl FnOnce()) -> Duration {
     let before = status(&lab.home, &nodes[through]);
     let serves = |node: &serde_json::Value| node["name"] == *nodes[of].name && node["partitions"] != 0;
-    // A leader that has just started again leads and serves nothing.
+    // A leader that has just restarted may have no partitions. Use a key of `through` in that case.
     let of = if before["nodes"].as_array().unwrap().iter().any(serves) { of } else { through };
     let key = key_of(&before, &nodes[of].name, "s:probe:");
     fault();
@@ -51,7 +51,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_the_metadata_leader_stands_sti
     print_times("leader stopped, to the next write of its keys", times);
 }
 
-/// Five nodes with three copies of everything: of many partitions one copy is left.
+/// Uses five nodes and two replicas per partition. The kills leave many partitions with a single holder.
 #[test]
 fn nothing_acknowledged_under_strong_is_lost_when_the_metadata_leader_and_another_node_are_killed_at_once() {
     let lab = Lab::new(5);
@@ -71,7 +71,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_the_metadata_leader_and_anothe
     print_times("leader and another killed, to the next write of its keys", times);
 }
 
-/// Without a majority nobody serves; what the last copy has is there when one node is back.
+/// Without a quorum, no node serves. The survivor's data is available again once another node returns.
 #[test]
 fn nothing_acknowledged_under_strong_is_lost_when_all_nodes_but_one_are_killed() {
     let lab = Lab::new(3);

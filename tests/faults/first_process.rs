@@ -1,4 +1,4 @@
-//! Commands that watch, as process 1 of a container: the kernel ends that one by no signal it does not handle.
+//! Watch commands running as PID 1 of a container. The kernel ignores signals to PID 1 unless the process handles them.
 
 use dcache_harness::{Home, Local, Process, send, wait_until};
 use std::io::{BufRead, BufReader};
@@ -13,7 +13,7 @@ fn watching_commands_end_at_a_signal_as_the_only_process_of_a_container() {
             let mut command = home.program("unshare");
             command.args(["--pid", "--fork", "--kill-child", dcache_harness::binary()]).args(watching);
             let mut shell = Process(command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap());
-            // It has said something, so it watches.
+            // The first line of output shows that the watch has started.
             let mut line = String::new();
             let mut output = BufReader::new(shell.0.stdout.take().unwrap());
             output.read_line(&mut line).unwrap();

@@ -1,4 +1,5 @@
-//! One thread of a node that stands still while the others run: the process lives, its heartbeats would go on, and nobody is served.
+//! One stalled thread in an otherwise running node. The process is alive and could keep sending heartbeats, but it
+//! serves no requests.
 
 use crate::lab::{Lab, Path};
 use dcache_harness::history::{formed, time_to_write, wait_until_healthy};
@@ -6,7 +7,7 @@ use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::process::Stdio;
 
-/// Stops one thread alone, as a debugger does, until its stdin is closed.
+/// A Python script that stops one thread with `ptrace` until its stdin is closed.
 const STOPPER: &str = r#"
 import ctypes, os, sys
 thread = int(sys.argv[1])

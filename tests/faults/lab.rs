@@ -1,5 +1,6 @@
-//! Nodes in network namespaces of their own, a proxy between all of them. One at a time in a process: what a test of faults measures
-//! is worth little beside another.
+//! The fault test environment: each node runs in its own network namespace, with a proxy between the nodes.
+//!
+//! Only one `Lab` exists at a time in a process, because concurrent fault tests would distort each other's timing.
 
 use crate::net::{Net, Way, With};
 use crate::proxy::Proxy;
@@ -16,7 +17,7 @@ pub struct Lab {
     _turn: MutexGuard<'static, ()>,
 }
 
-/// Whether nodes reach each other through the proxy, or directly.
+/// The route between nodes: through the proxy, or direct.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Path {
     Proxy,
@@ -26,7 +27,7 @@ pub enum Path {
 impl Lab {
     pub fn new(nodes: usize) -> Lab {
         static TURN: Mutex<()> = Mutex::new(());
-        // A test that failed says nothing about this one.
+        // Ignore poisoning, because another test's failure does not affect this one.
         let turn = TURN.lock().unwrap_or_else(|failed| failed.into_inner());
         let seed = seed();
         let lab = Lab {
@@ -43,7 +44,7 @@ impl Lab {
         lab
     }
 
-    /// A cluster of all its nodes, with so many further copies.
+    /// Starts all nodes and forms a cluster with `replicas` replicas per partition.
     pub fn cluster(&self, path: Path, replicas: usize) -> Vec<Node> {
         let nodes = (0..self.nets.len()).map(|place| self.start(place, path)).collect();
         formed_of(&self.home, nodes, &format!("partitions: 1024\ncopies: {replicas}\n{STRONG_NAMESPACE}"))
@@ -53,12 +54,13 @@ impl Lab {
         self.start_with(place, path, &[], &[])
     }
 
-    /// The node of a place, begun by `argv`: its names and addresses are the same every time.
+    /// Starts the node at index `place`, with `argv` as a command prefix. The node's name and addresses are the same on
+    /// every start.
     pub fn start_with(&self, place: usize, path: Path, argv: &[&str], args: &[&str]) -> Node {
         self.start_on(place, path, 0, argv, args)
     }
 
-    /// As `start_with`, at ports that are so much higher.
+    /// Starts a node like `start_with`, with every port number increased by `higher`.
     pub fn start_on(&self, place: usize, path: Path, higher: u16, argv: &[&str], args: &[&str]) -> Node {
         let net = &self.nets[place];
         let mut command = self.home.program("ip");
@@ -75,12 +77,12 @@ impl Lab {
         let [gateway, cluster, control, peers] = &addresses;
         let mut node =
             Node::start_at(&self.home, &format!("n{}", place + 1), command, [gateway, cluster, control, peers], &all);
-        // The proxy is for nodes only.
+        // Clients connect directly. Only peer traffic goes through the proxy.
         (node.gateway, node.cluster, node.control) = (gateway.clone(), cluster.clone(), control.clone());
         node
     }
 
-    /// The place of a node.
+    /// Returns the index of `node`.
     pub fn place(&self, node: &Node) -> usize {
         node.name[1..].parse::<usize>().unwrap() - 1
     }
@@ -89,7 +91,7 @@ impl Lab {
         &self.nets[self.place(node)]
     }
 
-    /// From every node to every other.
+    /// Returns every ordered pair of distinct nodes.
     pub fn directions(&self) -> Vec<(u8, u8)> {
         let numbers: Vec<u8> = self.nets.iter().map(|net| net.number).collect();
         let to_others = |from: &u8| {
@@ -100,7 +102,7 @@ impl Lab {
     }
 }
 
-/// Cuts a node in these ways, calls, and heals it.
+/// Cuts a node's network in the given `ways`, runs `during`, and restores the network.
 pub fn cut_while<T>(net: &Net, ways: &[(With, Way)], during: impl FnOnce() -> T) -> T {
     ways.iter().for_each(|(with, way)| net.cut(*with, *way));
     let result = during();
@@ -108,7 +110,7 @@ pub fn cut_while<T>(net: &Net, ways: &[(With, Way)], during: impl FnOnce() -> T)
     result
 }
 
-/// A fault goes on for so long.
+/// Waits for `time`, to let a fault last that long.
 pub fn pass(time: Duration, what: &str) {
     let until = Instant::now() + time;
     wait_until(what, || (Instant::now() > until).then_some(()));

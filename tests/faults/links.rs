@@ -1,4 +1,4 @@
-//! Connections between nodes that are late, silent, dead in one direction or broken, by a seed.
+//! Peer connections that are delayed, stalled, dead in one direction or reset, driven by a seed.
 
 use crate::lab::{Lab, Path, pass};
 use crate::proxy::Fault;
@@ -7,7 +7,7 @@ use dcache_harness::loss::lose_no_more_than_was_shown;
 use dcache_harness::*;
 use std::time::{Duration, Instant};
 
-/// How long a storm lasts, and how often it changes.
+/// The duration of one round of random link faults.
 const STORM: Duration = Duration::from_secs(8);
 const CHANGES_INTERVAL: Duration = Duration::from_millis(400);
 

@@ -1,21 +1,24 @@
-//! Faults that need root, on real processes in network namespaces of their own. `cargo test --workspace` leaves them out, as not
-//! everybody is root: `unshare --net cargo test --offline -p dcache --test faults`, as `.ci/run` does.
+//! Fault tests that need root. They run real processes in separate network namespaces.
+//!
+//! `cargo test --workspace` skips them. Run them as `.ci/run` does: `unshare --net cargo test --offline --workspace
+//! --test faults`.
 //!
 //! | file | faults |
 //! |---|---|
-//! | `cuts.rs` | packets that go nowhere: to and from peers, to and from clients |
-//! | `links.rs` | between nodes: late, silent, lost or broken connections |
-//! | `ends.rs` | leaders and several nodes at once killed or stopped |
-//! | `clock.rs` | wall clocks that jump; needs Debian's package `faketime` |
-//! | `disk.rs` | disks that are full |
-//! | `first_process.rs` | signals to process 1 of a container |
-//! | `frozen.rs` | single threads that stand still; needs `python3` |
-//! | `names.rs` | a slow name service, and a name with several addresses; needs a C compiler |
-//! | `storm.rs` | all of these together |
-//! | `protected_mode.rs` | none: clients and nodes of another machine, which a fresh node refuses |
-//! | `tags.rs` | cuts while something is invalidated |
+//! | `cuts.rs` | dropped packets to and from peers or clients |
+//! | `links.rs` | delayed, stalled, lossy or reset peer connections |
+//! | `ends.rs` | kills and pauses of the leader, or of several nodes at once |
+//! | `clock.rs` | wall clock jumps; needs Debian's `faketime` package |
+//! | `disk.rs` | full disks |
+//! | `first_process.rs` | signals to PID 1 of a container |
+//! | `frozen.rs` | single stalled threads; needs `python3` |
+//! | `names.rs` | slow DNS, and a name with several addresses; needs a C compiler |
+//! | `storm.rs` | several kinds of fault at once |
+//! | `protected_mode.rs` | none: remote clients and nodes, which a new node rejects |
+//! | `tags.rs` | network partitions during invalidations |
 //!
-//! Faults that need no root are in `tests/e2e/cluster/replication.rs`, seeded ones without real time in `tests/sim`.
+//! Faults that need no root are in `tests/e2e/cluster/replication.rs`. Seeded faults in simulated time are in
+//! `tests/sim`.
 
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 

@@ -1,10 +1,11 @@
-//! Nodes that know each other by names: a name service that is slow, and one name for all nodes, as a headless service has.
+//! Nodes that address each other by host name, with slow DNS and with one name for all nodes, as in a Kubernetes
+//! headless service.
 
 use crate::lab::Lab;
 use dcache_harness::history::{formed, time_to_write, wait_until_healthy};
 use dcache_harness::*;
 
-/// Each look-up takes longer than a node waits for a connection.
+/// A `getaddrinfo` shim that makes each lookup take longer than a node's connect timeout.
 const SLOW_RESOLVER: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -37,7 +38,7 @@ fn a_node_joins_by_a_name_whose_first_address_is_its_own_while_names_take_long()
         let announced = format!("{name}.test");
         let args = [&["--insecure", "--announce", &announced], args].concat();
         let mut node = Node::start_at(home, &name, command, addresses.each_ref().map(String::as_str), &args);
-        // The test itself does not know the names.
+        // The test process cannot resolve the names, so it uses the IP addresses.
         [node.gateway, node.cluster, node.control, node.peers] = addresses;
         node
     };

@@ -1,5 +1,5 @@
-//! Network namespaces, one a node, that can be cut from each other or from clients, in either direction: what is cut is silent,
-//! as nothing says that a packet is lost.
+//! One network namespace per node, which can be cut off from peers or clients in either direction. Packets are dropped
+//! silently.
 //!
 //! ```text
 //! a node's namespace                 the namespace of this process: clients, the proxy (proxy.rs)
@@ -7,15 +7,15 @@
 //!   p  10.99.N.2  ── peers ────  pN  10.99.N.1
 //! ```
 //!
-//! Packets from node to node that the proxy does not take are passed on. Addresses and names hold a number that no other node of
-//! this process has, so tests do not meet.
+//! Node-to-node packets that are not addressed to the proxy are routed directly. `N` is unique among the nodes of this
+//! process, so tests do not interfere with each other.
 
 use dcache_harness::run;
 use std::process::Command;
 use std::sync::Once;
 use std::sync::atomic::{AtomicU8, Ordering::SeqCst};
 
-/// Where rules stand that look before the kernel knows that a packet has arrived.
+/// The priority of routing rules that must be evaluated before the kernel's local delivery rule.
 const BEFORE_ARRIVAL: &str = "pref 10";
 
 pub struct Net {
@@ -23,14 +23,14 @@ pub struct Net {
     pub name: String,
 }
 
-/// With whom a node talks over a link.
+/// The network that a link belongs to: the node's clients or its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum With {
     Clients,
     Peers,
 }
 
-/// As the node sees it.
+/// The direction of traffic, from the node's point of view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
     In,
@@ -42,7 +42,7 @@ pub fn ip(args: &str) {
     assert_eq!(outcome.code, 0, "ip {args}: {outcome:?}");
 }
 
-/// What the namespace of this process needs once, which must be one that was made for it.
+/// Sets up this process's network namespace, once. The namespace must have been created for the tests.
 fn prepare() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -54,7 +54,7 @@ fn prepare() {
     });
 }
 
-/// Has a namespace look at rules before it takes a packet as its own.
+/// Lowers the priority of a namespace's local delivery rule, so that blackhole rules can precede it.
 fn arrive_late(namespace: &str) {
     ip(&format!("{namespace} rule add pref 100 lookup local"));
     ip(&format!("{namespace} rule del pref 0 lookup local"));
@@ -82,12 +82,12 @@ impl Net {
         net
     }
 
-    /// Where the node is.
+    /// Returns the node's IP address on the given network.
     pub fn host(&self, with: With) -> String {
         format!("10.{}.{}.2", with.network(), self.number)
     }
 
-    /// The other end of its link, in the namespace of this process.
+    /// Returns the IP address of the link's other end, in this process's namespace.
     pub fn gate(&self, with: With) -> String {
         format!("10.{}.{}.1", with.network(), self.number)
     }
@@ -100,7 +100,7 @@ impl Net {
         self.rule("add", with, way);
     }
 
-    /// Cuts the direct way between two nodes, for good.
+    /// Permanently drops direct traffic between this node and `other`, in both directions.
     pub fn cut_from(&self, other: &Net) {
         for (from, to) in [(self, other), (other, self)] {
             ip(&format!(
@@ -141,7 +141,7 @@ impl With {
 
 impl Drop for Net {
     fn drop(&mut self) {
-        // What is left goes with the namespace this process is in.
+        // The remaining devices and rules are removed along with this process's namespace.
         let _ = Command::new("ip").args(["netns", "del", &self.name]).status();
     }
 }

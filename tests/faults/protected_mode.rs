@@ -1,4 +1,5 @@
-//! Clients on another machine of a node that was started without `--insecure`: a network namespace of its own is one.
+//! Protected mode: remote clients and nodes connect to a node that was started without `--insecure`. A separate network
+//! namespace acts as the remote machine.
 
 use crate::net::{Net, With};
 use dcache_harness::resp::RespClient;
@@ -43,7 +44,7 @@ fn other_machines_are_served_once_there_is_a_password() {
     assert_eq!(client.request(&["AUTH", "a password of some length"]), "+OK\r\n");
     assert_eq!(client.request(&["GET", "a"]), "$1\r\n1\r\n");
     assert!(http("/v1/users").starts_with("HTTP/1.1 401") && http("/v1/users").contains("needs a login"));
-    // From here a login is enough.
+    // A remote client now only needs to log in.
     let password = home.file("password", "a password of some length\n");
     let login = ["--endpoint", control, "--password-file", password.to_str().unwrap()];
     home.ok(&[&login[..], &["cluster", "status"]].concat());
@@ -71,7 +72,7 @@ fn nodes_of_other_machines_join_by_a_token_without_a_word_of_trust() {
         outcome
     };
 
-    // Named by somebody else, it stays whose it is.
+    // A node cannot be pulled into a cluster by a remote `cluster init`.
     let second = start(1, &[]);
     let both = format!("name: two\nnodes: [\"{}\", \"{}\"]\n", first.peers, second.peers);
     let refused = request(&["cluster", "init", "-f", home.file("two.yaml", both).to_str().unwrap()]);

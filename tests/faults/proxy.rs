@@ -1,8 +1,9 @@
-//! A TCP proxy between nodes, for what a packet filter cannot do and this kernel's `netem` is not there for: each direction between
-//! two nodes is late, silent, lost without a word or broken, as it is told, for bytes under way too.
+//! A fault-injecting TCP proxy between nodes, for faults that a packet filter cannot produce. `netem` is not available
+//! in the test kernel.
 //!
-//! Nodes announce the proxy's door in the place of their own. It knows who calls by the address a connection comes from; what a
-//! connection carries in one direction is one thread-like task with a queue of bytes that are due later.
+//! Each direction between two nodes can be delayed, stalled, silently dropped or reset, which also affects bytes
+//! already in flight. Nodes announce the proxy's address instead of their own, and the proxy identifies the caller by
+//! the connection's source address. Each direction of a connection has a queue of chunks with their delivery times.
 
 use dcache_harness::Rng;
 use dcache_protocol::peer::{Hello, LinkKind};
@@ -16,42 +17,42 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep_until};
 
-/// What happens to bytes from one node to another.
+/// The fault applied to bytes sent from one node to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Fault {
     #[default]
     None,
-    /// They come late, by so much and at random up to so much more.
+    /// Delays bytes by `by`, plus a random duration of at most `up_to`.
     Late { by: Duration, up_to: Duration },
     /// Delays only the links that carry forwarded requests.
     LateRequests(Duration),
-    /// They wait until that is over, as when packets are lost again and again.
+    /// Holds bytes until the fault is lifted, as repeated packet loss would.
     Stall,
-    /// They are taken and never arrive: one half of a connection is dead, and nobody is told. Connections that lost bytes are
-    /// closed when that is over.
+    /// Accepts bytes and silently discards them, like a half-dead connection. Connections that lost bytes are closed
+    /// after the fault is lifted.
     Swallow,
-    /// Connections break at once, and new ones too.
+    /// Resets existing and new connections immediately.
     Break,
 }
 
-/// From and to, by the numbers of their namespaces.
+/// A source and a destination node, identified by their namespace numbers.
 pub type Direction = (u8, u8);
 
 type Faults = BTreeMap<Direction, Fault>;
 
-/// Chunks of one connection's direction that may be under way.
+/// Maximum number of queued chunks in each direction of a connection.
 const MAX_IN_FLIGHT: usize = 256;
 
 pub struct Proxy {
     runtime: tokio::runtime::Handle,
     faults: watch::Sender<Faults>,
     rng: Arc<Mutex<Rng>>,
-    /// Ends the thread when dropped.
+    /// Stops the proxy thread when dropped.
     _stop: mpsc::Sender<()>,
 }
 
 impl Proxy {
-    /// Runs until dropped; delays follow from `seed`.
+    /// Starts a proxy that runs until it is dropped. `seed` determines the random delays.
     pub fn start(seed: u64) -> Proxy {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let (stop, mut stopped) = mpsc::channel(1);
@@ -61,7 +62,8 @@ impl Proxy {
         Proxy { runtime: handle, faults: watch::channel(Faults::new()).0, rng, _stop: stop }
     }
 
-    /// Opens a door for node `to` and passes on what comes there. `number_of` tells a caller's number by its address.
+    /// Listens on `address` and forwards connections to `target`, the peer port of node `to`. The third octet of a
+    /// connection's source address is the caller's number.
     pub fn open(&self, to: u8, address: &str, target: &str) {
         let listener = std::net::TcpListener::bind(address).unwrap_or_else(|error| panic!("{address}: {error}"));
         listener.set_nonblocking(true).unwrap();
@@ -73,7 +75,7 @@ impl Proxy {
                 let link = Link { there: (host.octets()[2], to), faults: faults.clone(), rng: rng.clone() };
                 let target = target.clone();
                 tokio::spawn(async move {
-                    // A connection that ends is no news: nodes connect again.
+                    // Connection errors are expected, and nodes reconnect.
                     let _ = link.carry(stream, &target).await;
                 });
             }
@@ -91,7 +93,7 @@ impl Proxy {
     }
 }
 
-/// One connection.
+/// One proxied connection.
 struct Link {
     there: Direction,
     faults: watch::Receiver<Faults>,
@@ -103,7 +105,7 @@ impl Link {
         let far = TcpStream::connect(target).await?;
         for stream in [&near, &far] {
             stream.set_nodelay(true)?;
-            // Whoever is left hears at once that it is over.
+            // Reset on close, so that the other side notices immediately.
             stream.set_zero_linger()?;
         }
         let ((near_in, near_out), (far_in, far_out)) = (near.into_split(), far.into_split());
@@ -114,7 +116,7 @@ impl Link {
         }
     }
 
-    /// One direction, until it breaks.
+    /// Forwards bytes in one direction until the connection closes or breaks.
     async fn pass(&self, direction: Direction, mut from: OwnedReadHalf, mut to: OwnedWriteHalf) -> io::Result<()> {
         let fault_now = |faults: &Faults| faults.get(&direction).copied().unwrap_or_default();
         let (in_progress, mut due) = mpsc::channel::<(Instant, Vec<u8>)>(MAX_IN_FLIGHT);
@@ -130,7 +132,7 @@ impl Link {
                 bytes.truncate(length);
                 let is_data_link = *is_data_link.get_or_insert_with(|| opens_data_link(&bytes));
                 let fault = fault_now(&faults.borrow());
-                // What was sent first arrives first.
+                // Delivery times never decrease, so bytes stay in order.
                 last = last.max(Instant::now() + self.delay(fault, is_data_link));
                 in_progress.send((last, bytes)).await.map_err(io::Error::other)?;
             }

@@ -1,8 +1,8 @@
-//! Faults of all kinds, several at a time, as chance has them, while partitions move and a node comes and goes.
+//! Random combinations of all kinds of fault, while partitions move and an extra node joins and leaves.
 //!
-//! At most as many nodes lose their memory or their lease at a time as there are further copies, so nothing that was acknowledged may be
-//! lost. Runs that are to find something have many rounds and seeds, and may share a machine: `DCACHE_FAULT_PACE_MS` is how long each
-//! client rests between requests.
+//! At most `REPLICAS` nodes lose their memory or their lease at a time, so no acknowledged write may be lost. Bug hunts
+//! use many rounds and seeds, and several runs can share a machine: `DCACHE_FAULT_PACE_MS` sets each client's pause
+//! between requests.
 
 use crate::clock;
 use crate::disk::Disk;
@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 const NODES: usize = 4;
 const REPLICAS: usize = 2;
 
-/// What costs a node its memory or its lease.
+/// A fault that makes a node lose its memory or its lease.
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Killed,
@@ -39,7 +39,7 @@ const FAULTS: [Fault; 8] = [
     Fault::CutFromPeers(&[Way::Out]),
 ];
 
-/// A cluster in its lab: what a node is started with each time, and where.
+/// The test environment: the lab, each node's disk, and the random number generator.
 struct Site {
     lab: Lab,
     disks: Vec<Disk>,
@@ -61,7 +61,7 @@ impl Site {
         next
     }
 
-    /// A moment between so many milliseconds.
+    /// Waits for a random number of milliseconds in the range `ms`.
     fn pause(&self, ms: std::ops::Range<u64>, what: &str) {
         pass(Duration::from_millis(ms.start + self.chance() % (ms.end - ms.start)), what);
     }
@@ -70,14 +70,15 @@ impl Site {
         of[self.chance() as usize % of.len()]
     }
 
-    /// All places, in any order.
+    /// Returns all node indexes in random order.
     fn places(&self) -> Vec<usize> {
         let mut places: Vec<usize> = (0..NODES).collect();
         (1..NODES).rev().for_each(|at| places.swap(at, self.chance() as usize % (at + 1)));
         places
     }
 
-    /// On a disk and with a clock of its own, at one of two addresses, and told of another node as people do it.
+    /// Starts a node with its own disk and clock. `is_remote` selects its second set of ports, and `other` is passed as
+    /// `--join`.
     fn start(&self, place: usize, is_remote: bool, other: Option<&Node>) -> Node {
         let (disk, clock) = (self.disks[place].command_prefix(), clock::command_prefix(&self.lab, place));
         let argv: Vec<&str> = disk.iter().chain(&clock).map(String::as_str).collect();
@@ -88,7 +89,7 @@ impl Site {
         self.lab.start_on(place, Path::Direct, if is_remote { 100 } else { 0 }, &argv, &args)
     }
 
-    /// Gives what ends with it.
+    /// Injects `fault`. For a frozen thread, returns the process that keeps the thread stopped.
     fn begin(&self, fault: Fault, node: &mut Node) -> Option<Process> {
         match fault {
             Fault::Killed => send("KILL", node.process.id()),
@@ -118,7 +119,7 @@ impl Site {
     }
 }
 
-/// A command that may have to wait for something.
+/// Retries a CLI command until it succeeds or `DEADLINE` passes.
 fn until_done(lab: &Lab, through: &Node, args: &[&str]) {
     let until = Instant::now() + DEADLINE;
     loop {
@@ -130,7 +131,7 @@ fn until_done(lab: &Lab, through: &Node, args: &[&str]) {
     }
 }
 
-/// A node more, which holds its share for some rounds and is removed again.
+/// An extra node that is added, holds partitions for some rounds, and is removed again.
 #[derive(Default)]
 struct Guest {
     node: Option<Node>,
@@ -138,7 +139,7 @@ struct Guest {
 }
 
 impl Guest {
-    /// The operation goes on while faults come.
+    /// Starts adding or removing the guest without waiting, so that the operation runs during the faults.
     fn come_or_go(&mut self, lab: &Lab, host: &Node) {
         match self.node.as_ref().map(|node| node.name.clone()) {
             None => {
@@ -168,13 +169,13 @@ impl Guest {
         }
     }
 
-    /// Whether it is where it was going.
+    /// Returns whether adding or removing the guest has finished.
     fn is_settled(&mut self, lab: &Lab, host: &Node) -> bool {
         let Some(node) = &mut self.node else { return true };
         let status = status(&lab.home, host);
         let is_member = status["nodes"].as_array().unwrap().iter().any(|listed| listed["name"] == *node.name);
         if !is_member {
-            // It hears of that and ends.
+            // A removed node exits on its own.
             node.process.wait();
             self.node = None;
         }
@@ -182,7 +183,7 @@ impl Guest {
     }
 }
 
-/// Open files of a node, and resident memory that no file is behind, in MiB.
+/// Returns the node's number of open files and its anonymous resident memory in MiB.
 fn holds(node: &Node) -> (usize, u64) {
     let of = |name: &str| format!("/proc/{}/{name}", node.process.id());
     let text = std::fs::read_to_string(of("status")).unwrap();
@@ -239,7 +240,7 @@ fn nothing_acknowledged_under_strong_is_lost_under_all_faults_together() {
         }
         let ended = Instant::now();
         if moves == 1 {
-            // It may be over already.
+            // The drain may have finished already.
             nodes[witness].run(&site.lab.home, &["op", "cancel"]);
             until_done(&site.lab, &nodes[witness], &["cluster", "undrain", &nodes[full].name]);
         }
@@ -247,7 +248,8 @@ fn nothing_acknowledged_under_strong_is_lost_under_all_faults_together() {
         nodes.iter().for_each(|node| wait_until_healthy(&site.lab.home, node));
         let took = ended.elapsed();
         println!("storm {round}: healthy after {took:?}");
-        // The cluster keeps its newest events only, and a loss is found when all rounds are over.
+        // Print the events every round. The cluster retains only the newest ones, and a lost write is detected only
+        // after the last round.
         let events = nodes[witness].run(&site.lab.home, &["events", "--no-headers"]);
         let lines = events.text().lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "));
         lines.filter(|line| reported.insert(line.clone())).for_each(|line| println!("  {line}"));

@@ -1,4 +1,4 @@
-//! Invalidations while a node is cut off from the others, or two nodes from each other.
+//! Invalidations while one node is cut off from the others, or two nodes are cut off from each other.
 
 use crate::lab::{Lab, Path, cut_while};
 use crate::net::{Way, With};
@@ -7,7 +7,7 @@ use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::time::Instant;
 
-/// A strong and an eventual key that this node serves, both with the tag `t`.
+/// Writes one strong and one eventual key that `node` serves, both tagged `t`, and returns them.
 fn tagged_keys(lab: &Lab, node: &Node) -> [String; 2] {
     let status = status(&lab.home, node);
     ["s:", "e:"].map(|prefix| {

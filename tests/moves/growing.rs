@@ -1,8 +1,9 @@
-//! Partitions change nodes while clients go on, on real processes: a cluster grows and shrinks, long values and full slots move.
-//! Nothing may be lost or wrong, and no client may notice. What is lost with nodes meanwhile is in `killed.rs`.
+//! Partition moves under load, with real processes: a cluster grows and shrinks, and large values and full slots move.
 //!
-//! `DCACHE_MOVE_KEYS` and `DCACHE_MOVE_PARTITIONS` say how much there is, few without them, and `DCACHE_MOVE_MEMORY` what a node may
-//! take for it (2 million keys: `5GiB`). Latencies are printed, not judged.
+//! No value may be lost or wrong, and no client may see an error. Node failures during moves are tested in `killed.rs`.
+//!
+//! `DCACHE_MOVE_KEYS` and `DCACHE_MOVE_PARTITIONS` scale the test up from its small defaults, and `DCACHE_MOVE_MEMORY`
+//! sets each node's memory limit (`5GiB` for 2 million keys). Latencies are printed but not checked.
 
 #![allow(clippy::print_stdout)]
 
@@ -24,7 +25,7 @@ fn started(home: &Home, names: &[&str], args: &[&str]) -> Vec<Node> {
     names.iter().map(|name| Node::start(home, name, args)).collect()
 }
 
-/// A node that has joined, holds nothing and answers.
+/// Starts a node and waits until it has joined and serves requests. It holds no partitions yet.
 fn joined(home: &Home, name: &str, nodes: &[Node], args: &[&str]) -> Node {
     let node = Node::start(home, name, &[args, &["--join", &nodes[0].peers]].concat());
     let mut client = RespClient::connect(&node.gateway);
@@ -42,7 +43,7 @@ fn a_cluster_without_further_copies_grows_and_shrinks_and_no_client_notices() {
     grow_and_shrink(0);
 }
 
-/// 3, 4, 6, 5 and 3 nodes again.
+/// Scales a cluster from 3 nodes to 4, 6, 5 and back to 3, under load.
 fn grow_and_shrink(replicas: usize) {
     let home = Home::for_failover();
     let partitions = number("DCACHE_MOVE_PARTITIONS", 128);
@@ -100,7 +101,7 @@ fn grow_and_shrink(replicas: usize) {
     Admin::of(&nodes).every_slot_is_served(&nodes);
 }
 
-/// Has it done, as the plan says, which does as little as can be done.
+/// Runs an operation, and asserts that its plan is minimal and that the result matches the plan.
 fn operate(nodes: &[Node], kind: OperationKind, names: &[&str], replicas: usize) -> Plan {
     let stays = |node: &&Node| kind != OperationKind::Remove || !names.contains(&node.name.as_str());
     let admin = Admin::of(nodes.iter().filter(stays));
@@ -125,7 +126,8 @@ fn operate(nodes: &[Node], kind: OperationKind, names: &[&str], replicas: usize)
     plan
 }
 
-/// Every node has its share to one partition, primaries as copies, and only as many change as must: what nodes gain.
+/// Asserts that the plan is balanced to within one partition per node, for both primaries and holders, and that it
+/// moves no more than the nodes gain.
 fn is_least(plan: &Plan, replicas: usize) {
     let holding = plan.shares.iter().filter(|share| share.replicas_after > 0).count();
     let partitions: usize = plan.shares.iter().map(|share| usize::from(share.primaries_after)).sum();
@@ -165,7 +167,7 @@ fn a_long_value_and_a_full_slot_move_and_other_keys_are_served_meanwhile() {
     nodes.push(joined(&home, "n4", &nodes, &args));
     let long = text(number("DCACHE_MOVE_LONG_MIB", 32) as usize);
     let status = status(&home, &nodes[0]);
-    // Both of n1, whose partitions n4 and others get.
+    // Both keys belong to n1, whose partitions move to n4 and the other nodes.
     let (long_key, slot) = (key_of(&status, "n1", "s:long:"), key_of(&status, "n1", "s:slot:"));
     let keys = number("DCACHE_MOVE_SLOT_KEYS", 20_000) as usize;
     let mut client = RespClient::connect(&nodes[1].gateway);
@@ -197,7 +199,7 @@ fn a_long_value_and_a_full_slot_move_and_other_keys_are_served_meanwhile() {
     }
 }
 
-/// So many MiB, of which no two of 16 B are alike.
+/// Returns `mib` MiB of text in which every 16-byte block is different.
 fn text(mib: usize) -> String {
     let mut text = String::with_capacity(mib << 20);
     let mut rng = Rng(7);
@@ -217,7 +219,7 @@ fn is_whole(client: &mut RespClient, key: &str, value: &str) {
     assert!(is_same, "{key} holds something else");
 }
 
-/// Keys of one slot, many in one breath.
+/// Writes `keys` keys to one slot, in pipelined batches.
 fn fill(client: &mut RespClient, slot: &str, keys: usize) {
     let numbers: Vec<usize> = (0..keys).collect();
     for some in numbers.chunks(500) {
@@ -228,12 +230,13 @@ fn fill(client: &mut RespClient, slot: &str, keys: usize) {
     }
 }
 
-/// With the braces somewhere else the prefix is still the namespace's.
+/// Returns the `n`th key in the slot of the key `slot`. The hash tag follows the `s:` prefix, so the key stays in the
+/// strong namespace.
 fn of_slot(slot: &str, n: usize) -> String {
     format!("s:{{{slot}}}{n}")
 }
 
-/// How many of them hold what was written.
+/// Returns how many of the slot's keys hold the value that `fill` wrote.
 fn count_of(client: &mut RespClient, slot: &str, keys: usize) -> usize {
     let numbers: Vec<usize> = (0..keys).collect();
     let mut right = 0;
@@ -247,7 +250,8 @@ fn count_of(client: &mut RespClient, slot: &str, keys: usize) -> usize {
     right
 }
 
-/// The longest of requests for these keys while `moves` are made, and how many there were: each is written and read.
+/// Writes and reads `keys` until `moves` returns. Returns the maximum latency, the number of requests, and the result
+/// of `moves`.
 fn probe<T>(keys: &[String], addresses: &[String], moves: impl FnOnce() -> T) -> ((Duration, usize), T) {
     let (is_over, longest) = (AtomicBool::new(false), Mutex::new((Duration::ZERO, 0)));
     let result = std::thread::scope(|scope| {

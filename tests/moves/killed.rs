@@ -1,6 +1,8 @@
-//! Nodes are killed while partitions move, on real processes: whatever had been acknowledged under `strong` is there afterwards,
-//! every slot has one owner, and the operation comes to its end by itself or once the node is back, and tells so. Seeded
-//! interleavings of the same are the simulator's (`tests/sim/tests/whole`); moves without faults are in `growing.rs`.
+//! Nodes are killed while partitions move, with real processes.
+//!
+//! Every acknowledged `strong` write must survive, and every slot must have one owner. The operation must end and
+//! report its result, either on its own or once the node is back. Seeded interleavings are in `tests/sim/tests/whole`,
+//! and moves without faults are in `growing.rs`.
 
 #![allow(clippy::print_stdout)]
 
@@ -17,10 +19,10 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-/// Of whose partitions there are few enough for a debug build to move a good part of them before and after a kill.
+/// The partition count. It is low enough that a debug build moves a good fraction of them both before and after a kill.
 const PARTITIONS: u16 = 64;
 
-/// How long an operation may take to be known.
+/// The time to wait for a requested operation to appear before requesting it again.
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[test]
@@ -43,7 +45,7 @@ fn an_operation_survives_who_gets() {
     kill_while_moving("the target", 4, 1, |_, each| vec![target(each)]);
 }
 
-/// With two further copies, of which one is left.
+/// Uses two replicas per partition, so that one holder survives.
 #[test]
 fn an_operation_survives_both_ends() {
     kill_while_moving("both ends", 5, 2, |_, each| vec![each.from[0].clone(), target(each)]);
@@ -53,8 +55,10 @@ fn target(each: &MoveStatus) -> String {
     each.to.iter().find(|node| !each.from.contains(node)).unwrap_or(&each.to[0]).clone()
 }
 
-/// The last of so many nodes is added and drained in turn, and while it is, those that `victims` chooses of a move under way are
-/// killed, and started again when that has been noticed or when the operation is over without them, as chance has it.
+/// Alternately adds and drains the last of `count` nodes, killing nodes during each operation.
+///
+/// `victims` chooses the nodes from a move in progress. At random, they are restarted either as soon as the failure is
+/// detected, or after the operation has ended or blocked without them.
 fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn(&Admin, &MoveStatus) -> Vec<String>) {
     let home = Home::for_failover();
     let names: Vec<String> = (1..=count).map(|n| format!("n{n}")).collect();
@@ -115,8 +119,8 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
     });
 }
 
-/// The nodes are taken for down, if there are others enough to agree on that; `over`: and the operation has ended without them, or
-/// says that it waits.
+/// Returns `Some` once `nodes` are marked down, or are unreachable if there is no quorum to mark them. If `over` is
+/// given and there is a quorum, that operation must also have ended or be blocked.
 fn is_noticed(admin: &Admin, nodes: &[String], over: Option<dcache_protocol::operation::OperationId>) -> Option<()> {
     let status = admin.call(admin.control.cluster()).ok()?;
     let is_away = |name: &String| status.nodes.iter().any(|node| node.name == *name && !node.reachable);
@@ -130,7 +134,7 @@ fn is_noticed(admin: &Admin, nodes: &[String], over: Option<dcache_protocol::ope
     (is_consistent && is_enough).then_some(())
 }
 
-/// Starts it and is gone before the answer.
+/// Starts an operation and disconnects without reading the response. Returns the operation once it appears.
 fn begin_and_go(admin: &Admin, node: &Node, kind: OperationKind, name: &str) -> OperationStatus {
     let before = admin.call(admin.control.operations()).unwrap().first().map(|operation| operation.id);
     let request = || {
@@ -148,7 +152,8 @@ fn begin_and_go(admin: &Admin, node: &Node, kind: OperationKind, name: &str) -> 
     wait_until("the operation is known", || {
         let newest = admin.call(admin.control.operations()).ok()?.into_iter().next();
         let begun = newest.filter(|newest| Some(newest.id) != before);
-        // A node that came back takes back what it served before, and a plan from before that is refused: who was gone did not hear it.
+        // Failback to a restarted node makes the plan stale. The rejection is never read, so request again after a
+        // delay.
         if begun.is_none() && output.elapsed() > RETRY_DELAY {
             output = request();
         }

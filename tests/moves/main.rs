@@ -1,5 +1,7 @@
-//! Partitions move between real nodes under clients that know what every key holds. A suite of its own, since its clients take all
-//! that a machine has: `tests/README.md` has the command, which uses the release binary.
+//! Partition moves between real nodes, under clients that know the value of every key.
+//!
+//! This is a separate suite because its clients saturate the machine. The command in `tests/README.md` runs it with the
+//! release binary.
 
 #![allow(clippy::unwrap_used)]
 

@@ -1,5 +1,7 @@
-//! Rules of the repository that no compiler checks: generated files are fresh, every file says what it holds, and nothing
-//! unfinished or of somebody's own machine is left in it. `UPDATE=1` writes the generated files anew.
+//! Repository rules that the compiler does not check.
+//!
+//! Generated files must be up to date, every Rust file must start with a module header, and no placeholder or
+//! machine-specific path may be left. `UPDATE=1` regenerates the generated files.
 
 #![allow(clippy::unwrap_used)]
 
@@ -15,12 +17,12 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).to_path_buf()
 }
 
-/// Files below a folder, without what is built or fetched.
+/// Collects the files under `dir`, skipping build output and downloaded dependencies.
 fn files(dir: &Path, found: &mut Vec<PathBuf>) {
     for entry in std::fs::read_dir(dir).unwrap().flatten() {
         let (path, name) = (entry.path(), entry.file_name());
         let is_skipped = ["target", ".git", "node_modules", "corpus", "artifacts", ".venv", "__pycache__"];
-        // Of a second working tree `.git` is a file, which says where that is.
+        // Check the name before the type, because `.git` is a file with an absolute path in a linked worktree.
         if is_skipped.iter().any(|skipped| name == *skipped) {
             continue;
         }
@@ -51,7 +53,7 @@ fn generated_is_fresh(verb: &str, checked_in: &str) {
     let checked_in = root().join(checked_in);
     let generate = |dir: &Path| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_dcache"));
-        // Help tells what variables are set to.
+        // Help output includes the current values of environment variables.
         for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("DCACHE_")) {
             command.env_remove(name);
         }
@@ -59,7 +61,7 @@ fn generated_is_fresh(verb: &str, checked_in: &str) {
         assert!(status.success());
     };
     if std::env::var_os("UPDATE").is_some() {
-        // A file of a command that is gone would stay otherwise.
+        // Start from an empty directory, or the files of removed commands would remain.
         let _ = std::fs::remove_dir_all(&checked_in);
         generate(&checked_in);
     }
@@ -84,7 +86,7 @@ fn man_pages_are_fresh() {
     generated_is_fresh("man", "man");
 }
 
-/// What a node tells operators to type is not seen by the parser of the command line.
+/// The node crates name flags in their messages, and clap cannot check those.
 #[test]
 fn flags_that_nodes_name_exist() {
     let manual = content(&root().join("man")).into_iter().filter(|(name, _)| name.ends_with(".1"));
@@ -108,7 +110,7 @@ fn every_file_begins_with_what_it_holds() {
 
 #[test]
 fn nothing_unfinished_is_left() {
-    // Put together, so that this file does not find itself.
+    // The words are split so that this file does not match itself.
     let words = [("to", "do!("), ("unimplemen", "ted!("), ("TO", "DO"), ("FIX", "ME"), ("XX", "X:"), ("#[ign", "ore")];
     for (path, text) in rust_files() {
         for (number, line) in text.lines().enumerate() {
@@ -126,7 +128,7 @@ fn no_path_of_somebodys_machine_is_left() {
     files(&root(), &mut found);
     let paths = [["/wo", "rk/"], ["/ro", "ot/"], ["/ho", "me/"], ["/Use", "rs/"]].map(|parts| parts.concat());
     for path in found {
-        // What is not text is not looked at.
+        // Skip binary files.
         let Ok(text) = std::fs::read_to_string(&path) else { continue };
         for (number, line) in text.lines().enumerate() {
             for machine_path in &paths {

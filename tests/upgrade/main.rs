@@ -79,7 +79,7 @@ fn version_of(status: &Value, name: &str) -> String {
     node.map(|node| node["version"].as_str().unwrap().to_string()).unwrap_or_default()
 }
 
-/// A walk in progress: the nodes, the clients that load them, and the new build.
+/// A rolling upgrade in progress: the nodes, the clients that load them, and the new binary.
 struct Walk<'a> {
     home: &'a Home,
     new: &'a Path,
@@ -93,13 +93,13 @@ impl Walk<'_> {
         self.nodes.iter().position(|node| node.name == name).unwrap()
     }
 
-    /// `cluster upgrade status`, asked of a node that is there.
+    /// Returns the JSON output of `cluster upgrade status` from the first node.
     fn upgrade_status(&self) -> Value {
         self.nodes[0].ok(self.home, &["cluster", "upgrade", "status", "-o", "json"]).json()
     }
 
-    /// Stops a node in order and starts another build with its doors and its data. Clients hear of it first, as of any node
-    /// that a load balancer takes out.
+    /// Stops a node gracefully and restarts it from `binary`, with the same ports and data. Clients stop connecting to
+    /// it first, as when a load balancer removes it.
     fn restart(&mut self, place: usize, binary: &Path) {
         for load in self.loads {
             load.addresses.lock().unwrap().retain(|address| *address != self.nodes[place].gateway);
@@ -113,7 +113,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Every node answers and has its copies in sync; an operation may be under way.
+    /// Waits until every node is up and all replicas are in sync. An operation may still be in progress.
     fn wait_until_whole(&self) {
         for node in &self.nodes {
             wait_until("every copy is in sync", || {
@@ -156,7 +156,8 @@ impl Walk<'_> {
         println!("stage {}: {versions:?}", self.stages);
     }
 
-    /// Waits until a node is to be started again; none: the walk is over.
+    /// Waits until the upgrade asks for a node to be restarted, and returns its name. Returns `None` if the upgrade has
+    /// finished.
     fn next_node(&self) -> Option<String> {
         wait_until("somebody's turn, or the end", || {
             let state = self.upgrade_status();
@@ -169,7 +170,7 @@ impl Walk<'_> {
         })
     }
 
-    /// One turn, from where the node is to be started again to where it is done.
+    /// Restarts the node `name` with the new binary, and waits until the upgrade marks it as done.
     fn turn(&mut self, name: &str) {
         let shown = self.nodes[0].ok(self.home, &["cluster", "upgrade", "status"]);
         let now = format!("now: start {name} again with {NEW}; it has handed over what it serves");
@@ -182,7 +183,8 @@ impl Walk<'_> {
         });
     }
 
-    /// From the first turn to the last, with a detour: one that is done goes back while the walk is paused, and an old node joins.
+    /// Runs the whole upgrade. After the first node, an old node joins, and the upgraded node is rolled back while the
+    /// upgrade is paused.
     fn go(&mut self) {
         let first = self.next_node().expect("a first turn");
         self.turn(&first);
@@ -266,7 +268,7 @@ fn the_next_release_is_everywhere(home: &Home, nodes: &[Node]) {
     assert!(shown.text().contains(&format!("4 of 4 nodes run {NEW}")) && !shown.text().contains("moves"), "{shown:?}");
 }
 
-/// One that is new to the cluster, and one of its own that was started with the build before.
+/// Checks that the previous release can neither join the upgraded cluster nor restart one of its members.
 fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
     let outsider = start_old(home, "n5", &["--join", &nodes[0].peers]);
     let why =
@@ -326,7 +328,7 @@ fn links_are_encrypted_while_nodes_of_two_releases_serve() {
         (is_whole && version_of(&status, "n1") == OLD && version_of(&status, "n2") == NEW).then_some(())
     });
     let history = History::new("s:", &nodes);
-    // A plan is stale when partitions go back to the node that returned.
+    // Retry, because failback to the restarted node makes the plan stale.
     let secure = || (nodes[0].run(&home, &["cluster", "secure", "--yes"]).code == 0).then_some(());
     history.run(|| wait_until("links go over", secure));
     history.must_be_linearizable();

@@ -1,4 +1,4 @@
-//! `dcache bench`: it measures what there is, shows waits that a closed loop hides, and leaves nothing behind.
+//! `dcache bench`: its report, its cleanup, and latencies that a closed-loop benchmark would hide.
 
 use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, code, fake, read_all, send, wait_until};
@@ -74,7 +74,7 @@ fn bounds_are_told_before_anything_is_sent() {
 
 const STALL: Duration = Duration::from_secs(1);
 
-/// Answers each request with 0, and once, at the fiftieth, nobody for a while.
+/// Replies `:0` to every request. The 50th request stalls all connections for `STALL`.
 fn respond(mut stream: TcpStream, completed: &Mutex<u32>) {
     let (mut received, mut buffer) = (Vec::new(), [0; 4096]);
     while let Ok(read @ 1..) = stream.read(&mut buffer) {
@@ -86,7 +86,7 @@ fn respond(mut stream: TcpStream, completed: &Mutex<u32>) {
             if *completed == 50 {
                 std::thread::sleep(STALL);
             }
-            // A client that has gone is its own business.
+            // The client may have disconnected.
             let _ = stream.write_all(b":0\r\n");
         }
     }
@@ -103,11 +103,12 @@ fn a_cluster_that_stands_still_has_long_latencies_at_a_fixed_rate() {
     let control = fake::control_of(&gateway, "0.1.0");
     let load = ["--workload", "write", "--clients", "4", "--pipeline", "16", "--rate", "200", "--duration", "3s"];
     let report = home.run(&[&["bench", "--endpoint", &control, "-o", "json"][..], &load].concat()).json();
-    // Each request that was due is counted, also those of the time in which nobody was answered.
+    // Every scheduled request is counted, including those that were due during the stall.
     let counted = ["writes", "unsent"].map(|name| report[name].as_u64().unwrap()).iter().sum::<u64>();
     let errors = report["errors"].as_object().unwrap().values().filter_map(serde_json::Value::as_u64).sum::<u64>();
     assert_eq!(counted + errors, 600, "{report}");
-    // A third of all was due in that time, while four clients waited. So a tenth of all waited for 0.7 s or more.
+    // A third of the requests were due during the stall, while all four clients were blocked. A tenth of all requests
+    // therefore waited for at least 0.7 s.
     let p90 = report["latencyUs"]["p90"].as_f64().unwrap();
     assert!(p90 > 300_000.0, "{report}");
 }

@@ -1,4 +1,4 @@
-//! `dcache bundle create`: all that helps, and nothing that is nobody's business.
+//! `dcache bundle create`: the support bundle has diagnostics from every node and no keys, values or passwords.
 
 use dcache_harness::history::cluster;
 use dcache_harness::resp::RespClient;
@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
 
-/// Contents by name, without the archive's folder.
+/// Returns the archive's file contents by path, without the top-level directory.
 fn files_of(path: &Path) -> BTreeMap<String, String> {
     let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(std::fs::File::open(path).unwrap()));
     let content = |entry: std::io::Result<tar::Entry<'_, _>>| {

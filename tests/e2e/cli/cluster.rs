@@ -1,4 +1,4 @@
-//! Clusters from the operator's side: local ones, formed ones, and what happens to them.
+//! Creating, restarting and destroying clusters with the CLI, both local ones and those formed from running nodes.
 
 use dcache_harness::{Home, Local, LocalNode, Node, Process, is_alive, nodes_of, read_all, send, wait_until};
 use std::io::{BufRead, BufReader};
@@ -70,7 +70,7 @@ fn a_node_that_lost_its_data_comes_back_to_its_cluster() {
     };
     let ids: Vec<serde_json::Value> = local.nodes.iter().map(cluster_of).collect();
     assert!(ids[0].as_str().is_some_and(|id| !id.is_empty()) && ids.iter().all(|id| *id == ids[0]), "{ids:?}");
-    // What is written at its gateway is the cluster's.
+    // A write through the restarted node is visible to the rest of the cluster.
     let gateway = format!("127.0.0.1:{}", local.nodes[2].control);
     home.ok(&["set", "greeting", "hello", "--endpoint", &gateway]);
     assert_eq!(home.ok(&["get", "greeting"]).stdout, b"hello");
@@ -104,7 +104,7 @@ fn inits_that_want_the_same_ports_at_once_all_succeed() {
 fn whoever_has_the_usual_port_is_named() {
     // Another test's local cluster could hold the port at first and then release it.
     let home = Home::exclusive();
-    // Whether it is this listener or somebody else's: the port is taken.
+    // If the bind fails, another process has the port. It is taken either way.
     let _redis = TcpListener::bind(("127.0.0.1", 6379));
     let output = home.ok(&["cluster", "init", "--local", "1", "--name", "beside", "--detach", "--memory", "64MiB"]);
     assert!(output.stderr.contains("6379 is taken by"), "{output:?}");
@@ -129,7 +129,7 @@ fn in_the_foreground_logs_are_relayed_and_ctrl_c_leaves_nothing() {
     let nodes = nodes_of(&outcome);
     home.ok(&["set", "k", "v"]);
 
-    // One node ends by itself: it is said, and the other goes on.
+    // If one node dies, its exit is reported and the other node keeps running.
     send("KILL", nodes[1].pid);
     let text = lines.by_ref().find(|line| line.starts_with("n2 has ended")).unwrap();
     assert!(text.contains("log"), "{text}");
@@ -223,14 +223,14 @@ fn a_cluster_file_is_of_its_own_nodes_whatever_is_selected() {
     let node = Node::start(&home, "a1", &[]);
     let file = home.file("cluster.yaml", format!("name: prod\nnodes: [{}]\n", node.peers));
     let path = file.to_str().unwrap();
-    // Its control door is not where such doors are by default.
+    // The node's control API is not on the default port.
     let lost = home.run(&["cluster", "init", "-f", path, "--yes"]);
     assert!(lost.code == 4 && lost.stderr.contains("--endpoint"), "{lost:?}");
     let formed = home.ok(&["cluster", "init", "-f", path, "--yes", "--endpoint", &node.control]);
     assert!(formed.stderr.contains("context prod saved; selected stays selected"), "{formed:?}");
     assert_eq!(home.ok(&["context", "show", "-o", "name"]).text(), "selected\n");
 
-    // A context of that name is another cluster's: nothing is lost, and it is said.
+    // A context with this name belongs to another cluster. It is kept, and the conflict is reported.
     let other = Node::start(&home, "b1", &[]);
     let file = home.file("other.yaml", format!("name: prod\nnodes: [{}]\n", other.peers));
     let formed = home.ok(&["cluster", "init", "-f", file.to_str().unwrap(), "--yes", "--endpoint", &other.control]);

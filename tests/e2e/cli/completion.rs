@@ -1,12 +1,13 @@
-//! Completion on TAB, as bash calls it: the function that a shell registers is run with what bash would hand it.
+//! Tab completion in bash. The tests call the registered completion function with the arguments that bash would pass.
 
 use dcache_harness::{Home, Node, Outcome, run};
 
-/// What a shell sources at its start, and what packages install: that asks the program in the PATH.
+/// The two ways to register completion: sourced at shell startup, or installed by a package. The packaged script calls
+/// the `dcache` in `PATH`.
 const REGISTRATIONS: [&str; 2] = ["\"$program\" completions bash --dynamic", "dcache completions bash"];
 
-/// Calls the registered function for a line with the cursor at its end. Words are split as bash does with its usual
-/// COMP_WORDBREAKS, where `:` and `=` are words of their own.
+/// Calls the registered function for `line`, with the cursor at its end. Words are split as with bash's default
+/// `COMP_WORDBREAKS`, where `:` and `=` are separate words.
 fn complete(home: &Home, registration: &str, line: &str) -> Outcome {
     let mut args: Vec<String> = vec![String::new()];
     for c in line.chars() {
@@ -21,7 +22,7 @@ fn complete(home: &Home, registration: &str, line: &str) -> Outcome {
             c => args.last_mut().unwrap().push(c),
         }
     }
-    // Bash gives the mark itself as the last word when nothing follows it.
+    // If the line ends with a separator, bash passes the separator as the last word.
     if args.len() > 1 && args.last().is_some_and(String::is_empty) && line.ends_with([':', '=']) {
         args.pop();
     }

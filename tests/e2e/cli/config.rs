@@ -1,11 +1,11 @@
-//! `dcache config`: settings that hold on all nodes, whoever changes them, and stay.
+//! `dcache config`: settings apply to all nodes and survive restarts, whether the CLI or a Redis client changes them.
 
 use dcache_harness::history::{cluster, wait_until_healthy};
 use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::process::Stdio;
 
-/// What a client reads at a node.
+/// Returns the value of the setting `name`, read from `node` with `CONFIG GET`.
 fn read(node: &Node, name: &str) -> String {
     let reply = RespClient::connect(&node.gateway).request(&["CONFIG", "GET", name]);
     reply.lines().nth(4).unwrap_or_default().into()
@@ -25,7 +25,8 @@ fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
         wait_until("every node acts on it", || (read(node, "timeout") == "300").then_some(()));
         assert_eq!(read(node, "commandlog-execution-slower-than"), "5000");
     }
-    // What a Redis client changes holds for all as well, and its parts of a setting leave the others as they were.
+    // `CONFIG SET` also applies to all nodes. Setting one class of `client-output-buffer-limit` leaves the others
+    // unchanged.
     let mut client = RespClient::connect(&nodes[2].gateway);
     assert_eq!(
         client.request(&["CONFIG", "SET", "slowlog-max-len", "5", "client-output-buffer-limit", "pubsub 1mb 0 0"]),
@@ -35,7 +36,7 @@ fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
         assert_eq!(read(node, "slowlog-max-len"), "5");
         assert_eq!(read(node, "client-output-buffer-limit"), "normal 67108864 0 0 slave 0 0 0 pubsub 1048576 0 0");
     }
-    // Within a transaction nothing waits, and the others follow.
+    // Inside a transaction, `CONFIG SET` does not wait for the other nodes. They apply the change later.
     for args in [&["MULTI"][..], &["CONFIG", "SET", "notify-keyspace-events", "KEA"], &["EXEC"]] {
         client.request(args);
     }

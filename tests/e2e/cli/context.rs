@@ -1,4 +1,4 @@
-//! Contexts: which cluster is meant, and what is kept about it.
+//! Contexts: how the CLI selects a cluster, and what it stores about each one.
 
 use dcache_harness::{Home, Node, fake, run};
 use std::os::unix::fs::PermissionsExt;
@@ -68,7 +68,7 @@ fn endpoints_are_tried() {
     assert_eq!(tested.code, 9, "{tested:?}");
     assert_eq!(tested.json()["items"][1]["node"], "n1");
     assert!(tested.json()["items"][0]["error"].is_string());
-    // Any node will do: the verbs themselves go on to the endpoint that answers.
+    // One reachable node is enough, because commands fall back to the next endpoint.
     home.ok(&["set", "k", "v"]);
     home.ok(&["context", "add", "none", &closed]);
     assert_eq!(home.run(&["context", "test", "none"]).code, 4);

@@ -1,15 +1,15 @@
-//! The data verbs: bytes in are bytes out, whatever they are.
+//! The data commands (`get`, `set`, `scan` and others), which must be binary-safe.
 
 use dcache_harness::{Home, Node, Rng, run, run_with_input};
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
 
-/// A thousand values of 0 bytes to 8 MiB, as many of each order of magnitude.
+/// Value sizes range from 0 bytes to 8 MiB, evenly distributed over the orders of magnitude.
 #[test]
 fn random_binary_values_come_back_as_they_went() {
     const BYTES_MAX: f64 = (8 << 20) as f64;
     const THREADS: u64 = 2;
-    // Each value takes two processes. `.ci/run` sweeps 1,000 with the release binary.
+    // Each value needs two processes, so the default is low. `.ci/run` tests 1,000 values with the release binary.
     let values = dcache_harness::history::number("DCACHE_RANDOM_VALUES", 100);
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
@@ -183,7 +183,7 @@ fn namespaces_bound_what_a_verb_touches() {
     assert!(unknown.code == 3 && unknown.stderr.contains("did you mean user?"), "{unknown:?}");
 }
 
-/// On a terminal text gets a line end, and bytes that would garble the screen are refused.
+/// On a terminal, `get` appends a newline to text and refuses to print bytes that would garble the screen.
 #[test]
 fn a_terminal_is_spared() {
     let home = Home::new();

@@ -1,6 +1,6 @@
-//! Every exit code of `dcache help exit-codes`, each produced by the real binary.
+//! Produces every exit code in `dcache help exit-codes` with the real binary.
 //!
-//! AUTH needs a door of our own making: nodes of this release have no logins.
+//! Some codes, such as `AUTH`, are provoked with a fake server from `dcache_harness::fake`.
 
 use dcache_harness::{Home, Local, Node, Process, fake, is_alive, run, run_with_input, send, wait_until};
 use std::ffi::OsStr;
@@ -45,7 +45,7 @@ fn failed() {
     assert_eq!(failed.code, 1, "{failed:?}");
     assert!(failed.stderr.contains("value is not an integer or out of range"), "{failed:?}");
 
-    // A door that is taken names its holder and the way out.
+    // If a port is taken, the error comes with a hint.
     let busy = home.run(&["node", "start", "--name", "n2", "--gateway", &node.gateway]);
     assert_eq!(busy.code, 1, "{busy:?}");
     assert!(busy.stderr.contains("cannot listen on") && busy.stderr.contains("hint"), "{busy:?}");
@@ -112,7 +112,7 @@ fn a_change_that_may_have_happened_is_a_timeout_however_that_is_told() {
     let home = Home::new();
     let unconfirmed = fake::gateway(b"-TIMEOUT the write is not confirmed: node n2 did not answer in time\r\n");
     let closed = fake::listen(|stream| {
-        // It came, and nobody knows what became of it.
+        // Close the connection after the request arrives, so that its outcome is unknown.
         let _ = (&stream).read(&mut [0; 4096]);
         let _ = stream.shutdown(std::net::Shutdown::Both);
     });
@@ -158,7 +158,7 @@ fn a_recovery_is_asked_of_the_node_that_was_named_and_of_no_other() {
     ]);
     one_shot_server.join().unwrap();
     assert!(outcome.stderr.contains("n1 goes on alone"), "{outcome:?}");
-    // Whether the second connection was still taken decides if it may have happened.
+    // The exit code is 5 (outcome unknown) if the second connection was still accepted, and 4 otherwise.
     assert!([4, 5].contains(&outcome.code) && !is_requested.load(Relaxed), "{outcome:?}");
 }
 
@@ -242,7 +242,7 @@ fn changes() {
     assert_eq!(planned.stderr.matches("would start").count(), 2, "{planned:?}");
 }
 
-/// `script` gives the command a terminal; its answer comes from our stdin.
+/// `script` runs the command on a terminal and forwards its own stdin as the typed answer.
 #[test]
 fn declined_at_a_terminal() {
     let home = Home::new();
@@ -336,7 +336,7 @@ fn a_closed_pipe_is_quiet() {
         let (code, stderr) = run_to(node.dcache(&home).args(args), writer);
         assert_eq!((code, stderr.as_str()), (141, ""), "{args:?}");
     }
-    // As people write it: head leaves after one line, and nobody complains.
+    // Repeat the check in a real pipeline: `head` exits after one line, and no error is printed.
     let line = format!("{} scan | head -1", dcache_harness::binary());
     let mut command = home.program("sh");
     let outcome = run(command.args(["-c", &line]).env("DCACHE_ENDPOINTS", &node.control));

@@ -1,7 +1,8 @@
-//! The operator's verbs with real nodes: a cluster grows, shrinks and evens out, and every way to look, to decline, to leave, to
-//! stop and to come too late ends as it says.
+//! Cluster operations through the CLI: add, drain, remove, rebalance, maintenance and upgrade, with their dry runs,
+//! prompts, watching, cancellation and stale plans.
 //!
-//! That no write is lost while partitions move is tried elsewhere; here it is what an operator sees.
+//! These tests check the output that an operator sees. `tests/moves` checks that no write is lost while partitions
+//! move.
 
 use crate::cli::completion::offers;
 use dcache_harness::resp::RespClient;
@@ -10,7 +11,7 @@ use serde_json::Value;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
-/// Three nodes formed into a cluster of few partitions; `spec` are further lines of cluster.yaml.
+/// Forms a cluster of three nodes with 32 partitions. `spec` holds additional lines for `cluster.yaml`.
 fn three(home: &Home, spec: &str) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &[])).collect();
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
@@ -24,7 +25,7 @@ fn is_green(home: &Home, node: &Node) -> Option<()> {
     (node.run(home, &["cluster", "status", "--check", "-q"]).code == 0).then_some(())
 }
 
-/// A further node, once the cluster knows it and hears it.
+/// Starts another node and waits until the cluster lists it as joined, reachable and up.
 fn join(home: &Home, nodes: &[Node], name: &str) -> Node {
     let node = Node::start(home, name, &["--join", &nodes[0].peers]);
     wait_until("it has joined", || {
@@ -38,7 +39,7 @@ fn of(status: &Value, name: &str) -> Option<Value> {
     status["nodes"].as_array().unwrap().iter().find(|node| node["name"] == name).cloned()
 }
 
-/// What stands in a column of `cluster status`.
+/// Returns the `STATE` column of `node list` for the node `name`.
 fn state_of(home: &Home, node: &Node, name: &str) -> String {
     let listed = node.ok(home, &["node", "list", "--columns", "NODE,STATE", "--no-headers"]);
     let row = listed.text().lines().find(|row| row.starts_with(name)).unwrap().to_string();
@@ -60,7 +61,7 @@ fn count(node: &Node) -> String {
     RespClient::connect(&node.gateway).request(&["DBSIZE"])
 }
 
-/// On a terminal, which `script` gives it, with these words typed.
+/// Runs `dcache ARGS` on a terminal provided by `script`, with `typed` as keyboard input.
 fn at_a_terminal(home: &Home, node: &Node, args: &str, typed: &str) -> Outcome {
     let line = format!("{} {args}", dcache_harness::binary());
     let mut command = home.program("script");
@@ -77,7 +78,7 @@ fn a_cluster_grows_and_shrinks_and_says_so_when_it_is_so_already() {
     let [first, second, _, fourth] = &nodes[..] else { panic!("four nodes") };
     assert_eq!(state_of(&home, first, "n4"), "joined");
 
-    // Looking changes nothing, and looking twice shows the same but for figures, which are measured.
+    // A dry run changes nothing, and repeating it yields the same plan id. Only the measured sizes may differ.
     let inspect = || first.ok(&home, &["cluster", "add", "n4", "--dry-run", "-o", "json"]).json();
     let plan = inspect();
     assert_eq!((&plan["kind"], &plan["operation"]), (&"Plan".into(), &"add".into()));
@@ -86,7 +87,7 @@ fn a_cluster_grows_and_shrinks_and_says_so_when_it_is_so_already() {
     let shown = first.ok(&home, &["cluster", "add", "--dry-run"]);
     assert!(shown.text().contains("would add n4") && shown.stderr.contains("no changes made"), "{shown:?}");
 
-    // In a script an answer is needed.
+    // Without a terminal, `--yes` is required.
     let output = first.run(&home, &["cluster", "add", "n4"]);
     assert!(output.code == 2 && output.stderr.contains("--yes"), "{output:?}");
     assert_eq!(first.ok(&home, &["op", "list", "-o", "name"]).text(), "");
@@ -146,7 +147,7 @@ fn a_plan_is_a_file_that_is_good_for_one_topology() {
     let nothing = first.ok(&home, &["rebalance"]);
     assert!(nothing.stderr.contains("nothing to move"), "{nothing:?}");
 
-    // A node that was drained and may hold its share again is what makes it uneven.
+    // Draining and then undraining a node leaves the cluster unbalanced.
     first.ok(&home, &["cluster", "drain", "n2", "--yes", "-q"]);
     assert_eq!(first.run(&home, &["cluster", "undrain", "n9"]).code, 3);
     let undrained = first.ok(&home, &["cluster", "undrain", "n2"]);
@@ -172,7 +173,7 @@ fn a_plan_is_a_file_that_is_good_for_one_topology() {
     let yaml = std::fs::read_to_string(path).unwrap();
     assert!(yaml.contains("kind: Plan") && yaml.contains(plan["id"].as_str().unwrap()), "{yaml}");
 
-    // What is no plan, and what is one of somebody's slips.
+    // A plan with a typo, a missing file and the plan of another operation are all rejected.
     let slip = home.file("slip.yaml", yaml.replace("moves:", "move:"));
     let refused = first.run(&home, &["rebalance", "apply", slip.to_str().unwrap(), "--yes"]);
     assert!(refused.code == 2 && refused.stderr.contains("unknown field `move`"), "{refused:?}");
@@ -232,13 +233,13 @@ fn who_watches_may_leave_and_the_work_goes_on_until_it_is_stopped() {
     let nodes = three(&home, "");
     let first = &nodes[0];
     fill(first, 400, 20_000);
-    // Slow enough that everything below happens while it is under way.
+    // These limits are low enough that the drain is in progress for the rest of the test.
     let slow = ["--rate", "16KiB/s", "--moves-at-once", "1", "--guard-p99", "off"];
     let drain = [&["cluster", "drain", "n2", "--yes"], &slow[..]].concat();
     let begun = first.ok(&home, &[&drain[..], &["--no-wait"]].concat());
     assert_eq!(begun.text(), "0001\n");
 
-    // Never green before it is over.
+    // The cluster is not reported as healthy while an operation is in progress.
     let unfinished = status(&home, first);
     assert_ne!(unfinished["health"], "healthy");
     assert!(checks(&unfinished).contains(&"OPER-01"), "{unfinished}");
@@ -248,7 +249,7 @@ fn who_watches_may_leave_and_the_work_goes_on_until_it_is_stopped() {
     let shown = first.ok(&home, &["node", "show", "n2"]);
     assert!(shown.text().contains("it is to hold nothing") && shown.text().contains("operation 0001"), "{shown:?}");
 
-    // One at a time; the same words again only watch.
+    // Only one operation runs at a time. Repeating the same command watches the running operation.
     for other in [&["cluster", "drain", "n3", "--yes"][..], &["cluster", "remove", "n3", "--drain", "--yes"]] {
         let refused = first.run(&home, other);
         assert!(refused.code == 7 && refused.stderr.contains("drain 0001 of n2 is under way"), "{refused:?}");
@@ -272,7 +273,7 @@ fn who_watches_may_leave_and_the_work_goes_on_until_it_is_stopped() {
         format!("still running as 0001; watch again with: {dcache} op watch 0001   stop it: {dcache} op cancel 0001");
     assert!(farewell.contains(&hint), "{farewell}");
 
-    // Others steer it meanwhile.
+    // Other clients can pause, throttle and resume the operation.
     let paused = first.ok(&home, &["op", "pause"]);
     assert!(paused.stderr.contains("drain 0001 of n2 paused"), "{paused:?}");
     assert!(first.ok(&home, &["op", "pause", "0001"]).stderr.contains("is paused already"));
@@ -288,11 +289,11 @@ fn who_watches_may_leave_and_the_work_goes_on_until_it_is_stopped() {
     let moves = first.ok(&home, &["op", "show", "--moves", "-o", "json"]).json();
     assert_eq!(moves["moves"].as_array().unwrap().len() as u64, moves["movesTotal"].as_u64().unwrap());
     home.ok(&["context", "use", "trio"]);
-    // A machine that is busy may take longer than completion waits.
+    // On a busy machine, the request may take longer than the completion timeout, so retry.
     wait_until("its id is offered", || (offers(&home, "dcache op cancel 00") == ["0001"]).then_some(()));
     assert_eq!(offers(&home, "dcache rebalance thr"), ["throttle"]);
 
-    // Whoever watches hears of it when another one stops it.
+    // A watcher is notified when another client cancels the operation.
     let mut command = first.dcache(&home);
     command.args(["op", "watch", "--progress", "json"]).stderr(Stdio::piped());
     let mut watcher = Process(command.spawn().unwrap());
@@ -308,13 +309,14 @@ fn who_watches_may_leave_and_the_work_goes_on_until_it_is_stopped() {
     assert!(first.ok(&home, &["op", "cancel", "0001"]).stderr.contains("is cancelled already"));
     assert_eq!(first.run(&home, &["op", "pause", "0001"]).code, 7, "it is over");
 
-    // The node has what it had, and may have its share.
+    // After the cancellation, the node is eligible for partitions again.
     assert_eq!(of(&status(&home, first), "n2").unwrap()["share"], "full");
     wait_until("the cluster is whole", || is_green(&home, first));
     assert_eq!(count(first), ":400\r\n");
 }
 
-/// The one that was asked dies, and it led: another one leads, and another one answers.
+/// Kills the node that the watcher polls, which is also the leader. Another node becomes leader, and the watcher
+/// switches endpoints.
 #[test]
 fn a_watcher_outlives_the_node_it_asks() {
     let home = Home::for_failover();
@@ -332,7 +334,7 @@ fn a_watcher_outlives_the_node_it_asks() {
     nodes.remove(0);
     let cancel = wait_until("another one leads", || {
         let outcome = nodes[1].run(&home, &["op", "cancel", "0001"]);
-        // Asked while nobody led, it may have been agreed without an answer.
+        // Retry, because a request sent during the election may fail even though it was committed.
         (outcome.code == 0).then_some(outcome)
     });
     assert!(cancel.stderr.contains("cancelled"), "{cancel:?}");
@@ -349,7 +351,7 @@ fn a_check_is_never_green_with_a_node_or_a_copy_missing_and_the_dead_are_forgott
     nodes.push(join(&home, &nodes, "n4"));
     wait_until("the cluster is whole", || is_green(&home, &nodes[0]));
 
-    // One that holds nothing.
+    // Kill a node that has no partitions.
     nodes.pop();
     let silent = wait_until("its loss is seen", || {
         let status = status(&home, &nodes[0]);
@@ -369,7 +371,7 @@ fn a_check_is_never_green_with_a_node_or_a_copy_missing_and_the_dead_are_forgott
     assert!(up.code == 7 && up.stderr.contains("dcache cluster remove n3"), "{up:?}");
     wait_until("the cluster is whole", || is_green(&home, &nodes[0]));
 
-    // One whose copies are missing, though everything is served.
+    // Kill a node that has partitions. All partitions are still served, but some lack a replica.
     nodes.pop();
     let missing = wait_until("others serve what it served", || {
         let status = status(&home, &nodes[0]);
@@ -425,7 +427,7 @@ fn a_node_in_maintenance_serves_nothing_and_takes_it_back_afterwards() {
     });
 }
 
-/// The walk itself, with two builds, is in `tests/upgrade`; here is what an operator sees who has only this one.
+/// Checks the operator's view of an upgrade with a single build. `tests/upgrade` runs a real upgrade with two builds.
 #[test]
 fn an_upgrade_tells_the_order_waits_and_is_left_as_it_is() {
     let home = Home::new();
@@ -433,7 +435,7 @@ fn an_upgrade_tells_the_order_waits_and_is_left_as_it_is() {
     let first = &nodes[0];
     let upgrade = |args: &[&str]| first.run(&home, &[&["cluster", "upgrade"], args].concat());
 
-    // What is so already is said, and nothing begins.
+    // If all nodes already run the target version, this is reported and no operation starts.
     let version = env!("CARGO_PKG_VERSION");
     let so = upgrade(&["plan", "--to", version, "--exit-code"]);
     assert!(so.code == 0 && so.text().contains(&format!("all 3 nodes run {version} already")), "{so:?}");
@@ -445,7 +447,7 @@ fn an_upgrade_tells_the_order_waits_and_is_left_as_it_is() {
     assert!(none.code == 3 && none.stderr.contains("there was no upgrade lately"), "{none:?}");
     assert_eq!(upgrade(&["watch"]).code, 3);
 
-    // The order: who leads comes last.
+    // The leader is upgraded last.
     let leader = status(&home, first)["leader"].as_str().unwrap().to_string();
     let plan = upgrade(&["plan", "--to", "99.0.0", "--exit-code", "-o", "json"]);
     assert_eq!((plan.code, &plan.json()["to"]), (10, &"99.0.0".into()), "{plan:?}");
@@ -464,7 +466,7 @@ fn an_upgrade_tells_the_order_waits_and_is_left_as_it_is() {
     assert!(declined.code == 11 && declined.text().contains("3 nodes hand over"), "{declined:?}");
     assert_eq!(first.ok(&home, &["op", "list", "-o", "name"]).text(), "", "nothing began");
 
-    // It waits for somebody who starts the first one again.
+    // The upgrade waits for the operator to restart the first node.
     let begun = upgrade(&["start", "--to", "99.0.0", "--yes", "--no-wait"]);
     assert_eq!((begun.code, begun.text()), (0, "0001\n"), "{begun:?}");
     let now = format!("now: start {} again with 99.0.0; it has handed over what it serves", order[0]);
@@ -487,7 +489,7 @@ fn an_upgrade_tells_the_order_waits_and_is_left_as_it_is() {
     let listed = first.ok(&home, &["op", "list"]);
     assert!(listed.text().contains("upgrade") && listed.text().contains("0/3"), "{listed:?}");
 
-    // The same words again watch; other versions and other work have to wait.
+    // Repeating the command watches the running upgrade. Other target versions and other operations are rejected.
     let late = upgrade(&["start", "--to", "99.0.0", "--wait-timeout", "300ms"]);
     assert!(late.code == 5 && late.stderr.contains("it goes on: 0 of 3 nodes run 99.0.0"), "{late:?}");
     assert_eq!(upgrade(&["start", "--to", "98.0.0", "--yes"]).code, 7);
@@ -497,7 +499,7 @@ fn an_upgrade_tells_the_order_waits_and_is_left_as_it_is() {
     let other = first.run(&home, &["rebalance", "watch"]);
     assert!(other.code == 7 && other.stderr.contains("is no rebalance"), "{other:?}");
 
-    // Who watches may leave, and it is stopped by another.
+    // Interrupting a watcher leaves the upgrade running. Another client can pause, resume and cancel it.
     let mut command = first.dcache(&home);
     command.args(["cluster", "upgrade", "watch"]).stderr(Stdio::piped());
     let mut watcher = Process(command.spawn().unwrap());

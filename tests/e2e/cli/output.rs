@@ -1,4 +1,4 @@
-//! What is printed where: formats, colours, errors for programs, help.
+//! CLI output: formats, colours, machine-readable errors and help.
 
 use dcache_harness::{Home, Node, fake, run};
 

@@ -1,4 +1,4 @@
-//! The cluster changes after an operation was planned and before it starts: its operator does not have to begin anew.
+//! If the cluster changes between planning and starting an operation, the CLI plans again instead of failing.
 
 use dcache_harness::{Home, Node, run, run_with_input, wait_until};
 use std::io::{Read, Write};
@@ -7,7 +7,8 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::thread;
 
-/// Has `request` talk to a control door, and `change` happen just before the first operation starts.
+/// Calls `request` with the address of a proxy to the control API at `endpoint`. The proxy runs `change` just before it
+/// forwards the first request that starts an operation.
 fn with_change_before_start<T>(endpoint: &str, change: impl FnOnce() + Send, request: impl FnOnce(&str) -> T) -> T {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -62,7 +63,7 @@ fn an_operation_whose_plan_is_old_is_planned_again() {
     assert_eq!(drained.code, 0, "{drained:?}");
     assert!(drained.stderr.contains("drain 0002 of n3"), "{drained:?}");
 
-    // Whoever is asked sees the new plan too, and may decline it.
+    // An interactive user is shown the new plan too, and can decline it.
     let line = format!("{} cluster drain n2", dcache_harness::binary());
     let declined = with_change_before_start(&first.control, undrain("n3"), |address| {
         let mut command = home.program("script");

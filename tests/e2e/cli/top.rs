@@ -1,26 +1,26 @@
-//! The dashboard in a terminal of its own: what it leaves behind, however it is ended.
+//! `dcache top` on a real terminal: restoring the terminal on exit, job control, and recording and replay.
 
 use dcache_harness::{Home, Local, Process, run, send, wait_until};
 use std::io::Write;
 use std::path::PathBuf;
 use std::process::Stdio;
 
-/// `dcache top` in a terminal that `script` makes; what the terminal shows is in a file.
+/// A `dcache top` process on a terminal created by `script`, which records the terminal's output in a file.
 struct Screen {
     shell: Process,
     shown: PathBuf,
 }
 
 impl Screen {
-    /// Once the dashboard is gone the shell says with which exit code, and how the terminal is set.
+    /// Starts the dashboard. After it exits, the shell prints its exit code and the terminal settings.
     fn open(home: &Home, args: &str) -> Screen {
         let shown = home.path().join("screen");
-        // What one before it showed would be taken for this one's.
+        // Output from a previous run would be mistaken for this run's.
         let _ = std::fs::remove_file(&shown);
         let line = format!("stty cols 120 rows 40; '{}' top {args}; echo left $?; stty -a", dcache_harness::binary());
         let mut command = home.program("script");
         command.args(["--quiet", "--flush", "--return", "--command", &line]).arg(&shown);
-        // With its input open, so that the terminal stays.
+        // Keep stdin open, or `script` would close the terminal.
         let shell = command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
         Screen { shell: Process(shell), shown }
     }
@@ -29,7 +29,7 @@ impl Screen {
         String::from_utf8_lossy(&std::fs::read(&self.shown).unwrap_or_default()).into_owned()
     }
 
-    /// What `stty` says of the dashboard's terminal, or makes of it.
+    /// Runs `stty` with `args` on the dashboard's terminal and returns its output.
     fn stty(&self, args: &[&str]) -> String {
         let terminal = std::fs::read_link(format!("/proc/{}/fd/0", self.top())).unwrap();
         let outcome = run(std::process::Command::new("stty").arg("-F").arg(terminal).args(args));
@@ -37,7 +37,7 @@ impl Screen {
         outcome.text().into()
     }
 
-    /// The dashboard's own process, below the shell that `script` runs.
+    /// Returns the pid of the dashboard, which is a child of the shell that `script` runs.
     fn top(&self) -> u32 {
         let children = |pid: u32| -> Vec<u32> {
             let listed = std::fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default();
@@ -80,7 +80,7 @@ fn the_dashboard_stops_at_a_signal_and_goes_on() {
     for signal in ["TSTP", "STOP"] {
         send(signal, top);
         wait_until("it is stopped", || (state() == Some('T')).then_some(()));
-        // A shell sets the terminal as it needs it itself.
+        // Reset the terminal mode, as a shell does when a job is suspended.
         screen.stty(&["icanon", "echo"]);
         let before = screen.text().matches("HEALTHY").count();
         send("CONT", top);

@@ -1,5 +1,6 @@
-//! Clients that wait for keys, on real connections: at every door and for every node's keys, until they are served, leave, are
-//! ended, or the node that has the key is gone.
+//! Blocking commands on real connections, through the gateway and cluster ports and for keys on any node.
+//!
+//! Covers clients that are served, disconnect or are killed, and failures of the node that has the key.
 
 use crate::clients::pubsub::wire::RawClient;
 use dcache_harness::PARTITIONS;
@@ -19,7 +20,7 @@ fn popped(key: &str, item: &str) -> String {
     format!("*2|${}|{key}|${}|{item}|", key.len(), item.len())
 }
 
-/// What a field of `INFO clients` says of this node alone.
+/// Returns a field of `INFO clients` for this node only.
 fn field(node: &Node, name: &str) -> String {
     let mut client = RawClient::to(&node.cluster);
     client.send("INFO clients|");
@@ -66,7 +67,7 @@ fn clients_wait_at_any_node_for_keys_of_any() {
         RawClient::to(&nodes[owner].cluster).request(&format!("RPUSH {key} c"), ":1|");
         direct.expect("$1|c|", "at the cluster door");
     }
-    // Keys of several nodes, as a consumer of several queues has them.
+    // Block on keys of several nodes, as a consumer of several queues does.
     let keys = ["n3", "n1", "n2"].map(|name| key_of(&status, name, "several"));
     let mut client = RawClient::to(&nodes[0].gateway);
     for key in &keys {
@@ -153,7 +154,7 @@ fn a_node_that_stops_ends_who_waits_there_and_one_that_starts_again_serves() {
     send("TERM", nodes[1].process.id());
     assert_eq!(here.rest(), "", "the connection ends without an answer");
     assert_eq!(nodes[1].process.wait(), 0);
-    // Without copies its keys are nobody's meanwhile: the client waits on.
+    // The cluster has no replicas, so the key is unavailable until the node restarts. The remote client stays blocked.
     nodes[1] = Node::start(&home, "n2", &["--workers", "2"]);
     let mut pusher = RawClient::to(&nodes[2].gateway);
     wait_until("its keys can be written again", || {

@@ -1,4 +1,4 @@
-//! Hostile and careless clients: what they may cost is bounded, and others do not notice.
+//! Hostile and careless clients use bounded resources and do not affect other clients.
 
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Home, Node, wait_until};
@@ -33,7 +33,8 @@ fn a_client_that_reads_no_replies_is_closed_at_a_bound() {
             _ => None,
         }
     });
-    // 32 MiB is the bound at this memory; one reply more, the allocator's slack and the debug build's own come on top.
+    // With this much memory, the output buffer limit is 32 MiB. The margin covers one more reply, allocator slack and
+    // the overhead of a debug build.
     assert!(peak < before + 128, "{before} MiB before, {peak} MiB at the peak");
     assert_eq!(other.request(&["PING"]), "+PONG\r\n", "others are served");
     wait_until("the log says so", || node.log().contains("left replies unread").then_some(()));
@@ -43,7 +44,7 @@ fn a_client_that_reads_no_replies_is_closed_at_a_bound() {
 fn ten_thousand_idle_clients_are_held() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    // This process's own limit of open files may be lower than the node's.
+    // The test process may have a lower open file limit than the node.
     let limit = std::fs::read_to_string("/proc/self/limits").unwrap();
     let files = limit.lines().find(|line| line.starts_with("Max open files")).unwrap();
     let files: u64 = files.split_whitespace().nth(3).unwrap().parse().unwrap_or(u64::MAX);
@@ -82,7 +83,7 @@ fn broken_requests_are_answered_and_closed_without_harm() {
         stream.set_read_timeout(Some(Duration::from_secs(30))).unwrap();
         stream.write_all(bytes).unwrap();
         let mut reply = Vec::new();
-        // A connection that is reset is closed too.
+        // A connection reset also counts as closed.
         let _ = stream.read_to_end(&mut reply);
         assert!(String::from_utf8_lossy(&reply).ends_with(expected), "{bytes:?}: {}", String::from_utf8_lossy(&reply));
     }

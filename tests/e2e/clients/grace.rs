@@ -1,4 +1,5 @@
-//! Values that are past their time and still read while one client makes a new one: through all nodes, and after a failover.
+//! Stale-while-revalidate: an expired value is served while one client refreshes it, through any node and after a
+//! failover.
 
 use dcache_harness::history::cluster;
 use dcache_harness::resp::RespClient;
@@ -29,7 +30,7 @@ fn the_old_value_outlives_the_node_that_had_it() {
     }
 
     send("KILL", nodes[1].process.id());
-    // The next primary knows of no lease: one more client misses.
+    // The new primary does not know about the refresh lease, so one more client misses.
     let mut misses = 0;
     wait_until("the old value is read from another node", || {
         let reply = clients[0].request(&["GET", &key]);

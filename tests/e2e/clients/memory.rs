@@ -1,5 +1,5 @@
-//! Resident memory, as the kernel counts it, is near the limit that the operator gave, whatever is written; and what is large can be
-//! read again, by many at the same time too.
+//! Memory use: resident memory stays near the configured limit under any workload, and large values can be read,
+//! including by many clients at once.
 
 use dcache_harness::history::formed;
 use dcache_harness::resp::{RespClient, request};
@@ -15,13 +15,14 @@ fn field(pid: u32, name: &str) -> Option<String> {
     line.map(|value| value.trim().into())
 }
 
-/// Resident memory in MiB that no file is behind: a build for tests has a binary of some hundred.
+/// Returns the node's anonymous resident memory in MiB. File-backed pages are excluded, because a test binary can be
+/// several hundred MiB.
 fn resident_mib(node: &Node) -> u64 {
     let kib = field(node.process.id(), "RssAnon").unwrap();
     kib.trim_end_matches(" kB").parse::<u64>().unwrap() / 1024
 }
 
-/// Most of it that a node had at any of many looks while something went on.
+/// Runs `work` and returns each node's peak resident memory in MiB, sampled every 10 ms.
 fn peak_during(nodes: &[Node], work: impl FnOnce()) -> Vec<u64> {
     let is_over = AtomicBool::new(false);
     let peaks: Vec<AtomicU64> = nodes.iter().map(|_| AtomicU64::new(0)).collect();
@@ -38,12 +39,12 @@ fn peak_during(nodes: &[Node], work: impl FnOnce()) -> Vec<u64> {
     peaks.into_iter().map(AtomicU64::into_inner).collect()
 }
 
-/// The limit and what a process may take beside it.
+/// Returns the memory limit plus the overhead that a process is allowed, in MiB.
 fn allowed_mib(limit_mib: u64) -> u64 {
     limit_mib * 115 / 100 + 28
 }
 
-/// Writes so many bytes of values in requests that `args` makes, some at a time.
+/// Sends pipelined requests until `bytes` have been written. `args` returns a request and the bytes that it counts for.
 fn fill(address: &str, bytes: u64, seed: u64, args: impl Fn(&mut Rng) -> (Vec<String>, usize)) {
     const BATCH_SIZE: usize = 32;
     let (mut client, mut rng, mut written) = (RespClient::connect(address), Rng(seed), 0);
@@ -69,7 +70,7 @@ fn nodes_with_copies_stay_near_their_limit_under_writes_of_any_size() {
     let memory = format!("{LIMIT_MIB}MiB");
     let start = |number| Node::start(&home, &format!("n{number}"), &["--memory", &memory]);
     let nodes = formed(&home, (1..=3).map(start).collect(), 1);
-    // Small ones are many requests for their bytes.
+    // Small values need many requests per byte, so fewer bytes are written.
     for (length, written) in [(100, 20 * MIB), (2000, 120 * MIB), (20_000, 200 * MIB)] {
         let peaks = peak_during(&nodes, || {
             let set = |rng: &mut Rng| {
@@ -99,7 +100,7 @@ fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
             (args, 20 * 100)
         };
         fill(&node.gateway, LIMIT_MIB * MIB, round + 1, hash);
-        // Half of them one by one, so that what stays lies between.
+        // Delete every second hash to fragment the heap.
         let gone: Vec<String> = (0..3000).step_by(2).map(|number| format!("h:{number}")).collect();
         let args: Vec<&str> = ["DEL"].into_iter().chain(gone.iter().map(String::as_str)).collect();
         assert!(client.request(&args).starts_with(':'));
@@ -113,7 +114,7 @@ fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
 fn a_process_has_no_huge_pages() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    // Kernels before 5.0 do not tell.
+    // Kernels before 5.0 do not report this field.
     let output = field(node.process.id(), "THP_enabled");
     assert!(output.as_deref().is_none_or(|enabled| enabled == "0"), "{output:?}");
 }
@@ -165,7 +166,7 @@ fn many_who_fetch_much_at_the_same_moment_are_all_served() {
                 }
             });
         }
-        // Others are served meanwhile.
+        // Other clients are still served.
         let begun = Instant::now();
         while begun.elapsed() < Duration::from_millis(300) {
             assert_eq!(client.request(&["PING"]), "+PONG\r\n");
@@ -185,7 +186,7 @@ fn replies_of_other_nodes_wait_for_a_client_that_reads_late() {
     }
     let requests: Vec<u8> = (0..PAGES).flat_map(|page| request(&["GET", &format!("page:{}", page % 50)])).collect();
     client.send(&requests);
-    // Another client fetches as much meanwhile.
+    // Another client reads the same amount before the first one reads any reply.
     (0..PAGES).for_each(|page| assert!(other.request(&["GET", &format!("page:{}", page % 50)]).len() > 100_000));
     (0..PAGES).for_each(|page| assert!(client.reply().len() > 100_000, "reply {page}"));
 }
@@ -207,7 +208,7 @@ fn a_line_added_to_a_long_log_costs_the_line() {
         assert_eq!(client.request(&["APPEND", "log", "ten bytes."]), format!(":{length}\r\n"));
         assert_eq!(client.request(&["SETBIT", "log", &(number * 5000).to_string(), "1"]).len(), 4);
     }
-    // Copied each time it would be 120 GB: a minute of a processor.
+    // Copying the value for each change would move 120 GB, about a minute of CPU time.
     let took = cpu_ms() - before;
     assert!(took < 15_000, "{took} ms of the processor for 6000 small changes");
     assert_eq!(client.request(&["STRLEN", "log"]), format!(":{}\r\n", (20 << 20) + 30_000));

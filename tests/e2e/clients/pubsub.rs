@@ -1,11 +1,12 @@
-//! Connections of real nodes talking: pub/sub, events, tracking, transactions and memcached's protocol, in bytes on the wire.
+//! Pub/sub, keyspace notifications, client tracking, transactions and the memcached protocol, checked byte for byte
+//! against real nodes.
 
 use dcache_harness::PARTITIONS;
 use dcache_harness::{Home, Node, key_of, status, wait_until};
 use wire::RawClient;
 
 pub mod wire {
-    //! One connection, bytes as they are; `|` stands for the end of a line.
+    //! A client that sends and compares raw bytes. In its strings, `|` stands for CRLF.
 
     use dcache_harness::DEADLINE;
     use std::io::{Read, Write};
@@ -25,7 +26,7 @@ pub mod wire {
             self.0.write_all(text.replace('|', "\r\n").as_bytes()).unwrap();
         }
 
-        /// Says a line and reads an answer of exactly this form.
+        /// Sends `line` and asserts that the reply is exactly `expected`.
         pub fn request(&mut self, line: &str, expected: &str) {
             self.send(&format!("{line}|"));
             self.expect(expected, line);
@@ -38,7 +39,7 @@ pub mod wire {
             assert!(read.is_ok() && received == expected, "{why}: heard {received:?}, wanted {expected:?}");
         }
 
-        /// The rest of an array of two numbers, behind its first colon.
+        /// Reads the rest of an array of two integers. The caller has already consumed the first `:`.
         pub fn numbers(&mut self) -> (String, String) {
             let mut number = || {
                 let (mut text, mut byte) = (String::new(), [0]);
@@ -50,7 +51,7 @@ pub mod wire {
             (number(), number())
         }
 
-        /// A line without its end.
+        /// Reads a line and returns it without its line ending.
         pub fn line(&mut self) -> String {
             let (mut text, mut byte) = (String::new(), [0]);
             while self.0.read_exact(&mut byte).is_ok() && byte[0] != b'\n' {
@@ -59,12 +60,12 @@ pub mod wire {
             text.trim().to_string()
         }
 
-        /// An integer.
+        /// Reads an integer reply.
         pub fn integer(&mut self) -> i64 {
             self.line().trim_start_matches(':').parse().unwrap()
         }
 
-        /// Whatever comes until nothing does for a moment.
+        /// Reads until the connection has been silent for 200 ms.
         pub fn rest(&mut self) -> String {
             self.0.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
             let (mut all, mut bytes) = (Vec::new(), [0; 4096]);
@@ -77,7 +78,7 @@ pub mod wire {
     }
 }
 
-/// Three nodes formed into a cluster.
+/// Starts three nodes with `args` and forms a cluster.
 fn three(home: &Home, args: &[&str]) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), args)).collect();
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
@@ -100,7 +101,7 @@ fn messages_reach_every_subscriber_through_any_node_and_both_doors() {
     publisher.request("PUBLISH news hello", ":2|");
     old.expect("*3|$7|message|$4|news|$5|hello|", "the first message");
     new.expect(">4|$8|pmessage|$2|n*|$4|news|$5|hello|", "the first message");
-    // Messages come in the order in which one client sent them, and none is missing.
+    // One publisher's messages arrive in order and without gaps.
     let many: String = (0..500).map(|n| format!("PUBLISH news {n:03}|")).collect();
     publisher.send(&many);
     publisher.expect(&":2|".repeat(500), "all are counted");
@@ -186,7 +187,7 @@ fn transactions_run_whole_wherever_their_keys_are() {
     let nodes = three(&home, &["--workers", "2"]);
     let status = status(&home, &nodes[0]);
     let key = key_of(&status, "n2", "x");
-    // Many clients at all nodes add to two keys of one slot at once; who looks never finds them apart.
+    // Clients on all nodes increment two keys of one slot concurrently. No transaction may see the keys differ.
     let (one, two) = (format!("{{{key}}}1"), format!("{{{key}}}2"));
     std::thread::scope(|scope| {
         for node in &nodes {

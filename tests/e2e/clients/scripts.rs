@@ -1,5 +1,5 @@
-//! Scripts on real nodes: an endless one beside others' requests, killing it, the time limit, sums through any node;
-//! functions that all nodes have, after a restart too.
+//! Lua scripts and functions on real nodes: endless scripts, `SCRIPT KILL`, the time limit, `EVALSHA` through any node,
+//! and libraries that reach all nodes and survive a restart.
 
 use dcache_harness::PARTITIONS;
 use dcache_harness::history::formed;
@@ -74,7 +74,7 @@ fn scripts_run_where_their_keys_are_and_are_known_to_all() {
             assert_eq!(client.request(&["EVALSHA", &known, "1", key, "by sum"]), "$6\r\nby sum\r\n");
         }
     }
-    // Scripts in a row are answered in their order, between other requests of the same client.
+    // Pipelined scripts get their replies in order, interleaved with the client's other requests.
     let mut all = Vec::new();
     for n in 0..200 {
         let key = &keys[n % 3];
@@ -118,7 +118,7 @@ fn a_library_loaded_on_one_node_is_every_nodes_and_stays_after_a_restart() {
     };
     let mut first = RespClient::connect(&nodes[0].gateway);
     assert_eq!(first.request(&["FUNCTION", "LOAD", &library(1)]), "$8\r\ncounters\r\n");
-    // The node that answered knows it; the others hear of it in a moment.
+    // The node that replied has the library already. The other nodes receive it shortly afterwards.
     assert_eq!(first.request(&["FCALL", "count", "1", &keys[0]]), ":1\r\n");
     let mut second = RespClient::connect(&nodes[1].gateway);
     wait_until("the second node to know the function", || {
@@ -171,8 +171,8 @@ redis.register_function('one', function() return 1 end)";
     assert!(reply.starts_with("-ERR Script killed by user with FUNCTION KILL."), "{reply}");
 }
 
-/// Short scripts run between a client's other requests, on its worker or not; whatever runs where, replies come in the order of the
-/// requests: of a node alone, of strong partitions with copies, and of a gateway whose keys are elsewhere.
+/// A short script may run on the client's worker or on another thread. Replies must be in request order either way: on
+/// a standalone node, on replicated `strong` partitions, and through a gateway for remote keys.
 #[test]
 fn a_pipeline_of_short_scripts_and_other_requests_is_answered_in_order() {
     let home = Home::new();
@@ -187,7 +187,8 @@ fn a_pipeline_of_short_scripts_and_other_requests_is_answered_in_order() {
     }
 }
 
-/// A script that finds its slot taken may find it free a moment later, and run on its client's worker after all.
+/// Covers a race: a script can find its slot locked, then find it free a moment later and run on the client's worker
+/// after all.
 #[test]
 fn clients_whose_short_scripts_meet_on_a_few_keys_get_all_their_replies() {
     const CLIENTS: usize = 8;

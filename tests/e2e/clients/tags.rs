@@ -1,4 +1,5 @@
-//! Tags as users say them, at three nodes: what one of them invalidates is gone at all, also when one is killed, comes back, or is cut off.
+//! Tags and invalidation on a three-node cluster. An invalidation on one node applies to all nodes, including across
+//! kills and restarts.
 
 use dcache_harness::history::{cluster, wait_until_healthy};
 use dcache_harness::resp::RespClient;
@@ -12,7 +13,7 @@ fn clients(nodes: &[Node]) -> Vec<RespClient> {
     nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect()
 }
 
-/// How many of these keys exist, asked through each node.
+/// Returns each client's reply to `EXISTS` for `keys`.
 fn there(clients: &mut [RespClient], keys: &[String]) -> Vec<String> {
     let args: Vec<&str> = std::iter::once("EXISTS").chain(keys.iter().map(String::as_str)).collect();
     clients.iter_mut().map(|client| client.request(&args).trim().to_owned()).collect()
@@ -42,7 +43,7 @@ fn one_invalidation_ends_values_on_all_nodes() {
     assert_eq!(clients[2].request(&["INVALIDATE", "TAG", "half:1"]), OK);
     assert_eq!(there(&mut clients, &keys), [":30"; 3]);
 
-    // Values of all types, and what is written after begins anew.
+    // Values of every type can be invalidated. A later write starts from an empty value.
     for (key, write) in [
         ("h", ["HSET", "h", "f", "1"]),
         ("l", ["RPUSH", "l", "a", "b"]),
@@ -57,7 +58,7 @@ fn one_invalidation_ends_values_on_all_nodes() {
     assert_eq!(clients[0].request(&["TYPE", "h"]), "+none\r\n");
     assert_eq!(clients[2].request(&["RPUSH", "l", "c"]), ":1\r\n");
 
-    // By the command line, by the beginning of names, and by names.
+    // Invalidate through the CLI, by key prefix and by key name.
     nodes[0].ok(&home, &["set", "page:1", "x", "--tag", "product:42"]);
     nodes[1].ok(&home, &["set", "page:2", "x"]);
     let output = nodes[2].ok(&home, &["invalidate", "--tag", "product:42", "-o", "json"]).json();
@@ -102,7 +103,7 @@ fn events_from_outside_invalidate_once() {
     set("a", "t");
     assert_eq!(post(&nodes[1], "/v1/invalidate", event)["wasDone"], true);
 
-    // As Debezium posts them, alone and together.
+    // Change events in Debezium's format, first one alone and then a batch.
     ["1", "2", "3"].iter().for_each(|id| set(&format!("page{id}"), &format!("product:{id}")));
     let change = "/v1/invalidate/change?tag=product:%7Bafter.id%7D&tag=product:%7Bbefore.id%7D";
     let insert = r#"{"schema":{},"payload":{"before":null,"after":{"id":1},"op":"c"}}"#;
@@ -114,7 +115,7 @@ fn events_from_outside_invalidate_once() {
     assert_eq!(left, [":1", ":0", ":0", ":1"]);
 }
 
-/// A node that is killed is waited for no longer than its lease, and what it wrote last is not forgotten.
+/// An invalidation waits for a dead node only until its lease expires, and still applies after the node restarts.
 #[test]
 fn nothing_old_is_read_when_nodes_come_and_go() {
     let home = Home::for_failover();
@@ -128,7 +129,7 @@ fn nothing_old_is_read_when_nodes_come_and_go() {
     let mut two = clients(&nodes[..2]);
     fill(&mut two);
     send("KILL", nodes[2].process.id());
-    // Whoever asks while it is not known to be down may be told to say it again.
+    // Until the node is marked down, `INVALIDATE` may fail with a retryable error.
     wait_until("it is invalidated without the third", || {
         (two[0].request(&["INVALIDATE", "TAG", "t"]) == OK).then_some(())
     });

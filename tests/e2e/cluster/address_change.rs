@@ -1,5 +1,5 @@
-//! Nodes that are somewhere else than they were, or are others than they were: addresses that belong to another cluster now, a
-//! cluster that moved whole, data directories lost one after the other, voters that never come back.
+//! Nodes whose address or identity changes: an address reused by another cluster, a whole cluster that moves, data
+//! directories lost one at a time, and permanently lost voters.
 
 use dcache_harness::history::{cluster, wait_until_healthy};
 use dcache_harness::resp::RespClient;
@@ -28,7 +28,7 @@ fn a_node_of_another_cluster_at_a_lost_ones_address_is_left_alone() {
     for key in &keys {
         assert_eq!(there.request(&["SET", key, "theirs"]), OK);
     }
-    // From the first moment on: also while the lost node is not yet taken for down.
+    // This must hold immediately, even before the lost node is marked down.
     for key in &keys {
         let reply = here.request(&["GET", key]);
         assert!(!reply.contains("theirs"), "{reply}");
@@ -54,7 +54,8 @@ fn a_cluster_that_moved_whole_finds_itself_whoever_starts_first_and_whomever_the
     wait_until("it has joined", || (status(&home, &nodes[0])["nodes"].as_array().unwrap().len() == 4).then_some(()));
     wait_until_healthy(&home, &nodes[0]);
     let names: Vec<String> = nodes.iter().map(|node| node.name.clone()).collect();
-    // All are told of one that has no vote; then each of all, itself included, and the last of the list starts first.
+    // In round 0, every node's `--join` names only a non-voter. In round 1, it names all nodes, including the node
+    // itself. The last node in the list starts first.
     for round in 0..2 {
         nodes.drain(..).for_each(kill);
         let addresses: Vec<String> = names.iter().map(|_| home.free_address()).collect();
@@ -89,7 +90,7 @@ fn data_directories_lost_one_after_the_other_cost_no_quorum() {
     assert_eq!(change.code, 0, "{change:?}");
 }
 
-/// Where a node keeps who it is, unless it was told another place.
+/// Finds the default data directory of the node `name` under `home`.
 fn data_dir(home: &Home, name: &str) -> std::path::PathBuf {
     let mut found = vec![home.path().to_path_buf()];
     while let Some(dir) = found.pop() {

@@ -1,10 +1,11 @@
-//! Nodes that all wait for a cluster, as those of a StatefulSet do: any of them can be asked to form it, and for nothing else.
+//! Nodes that are all waiting to join a cluster, as in a StatefulSet. Any of them accepts `cluster init` and rejects
+//! other requests.
 
 use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::net::TcpListener;
 
-/// Two nodes that look for a cluster at a door where nobody answers.
+/// Starts two nodes whose `--join` address accepts connections but never responds.
 fn waiting(home: &Home, args: &[&str]) -> ([Node; 2], TcpListener) {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = silent.local_addr().unwrap().to_string();

@@ -1,11 +1,11 @@
-//! A node joins while large values are written, so that the links that carry copies are full: nobody stands still.
+//! A node joins while large writes saturate the replication links. No node may stall.
 
 use dcache_harness::history::formed;
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Home, Node, read_all, wait_until};
 use std::io::Write;
 
-/// A node's file as one has it that was in no cluster yet.
+/// The `node.json` of a node that has never been in a cluster.
 const NODE_FILE: &str = r#"{"format":1,"id":"0000000000000001","cluster":null,"standalone":null,"known":{}}"#;
 
 fn health(node: &Node) -> String {
@@ -14,7 +14,7 @@ fn health(node: &Node) -> String {
     read_all(stream)
 }
 
-/// Its id sorts before all others: each node's list of the others is another one from then on.
+/// The new node's id sorts first, so it shifts every entry in each node's list of peers.
 #[test]
 fn a_node_that_joins_under_large_writes_stops_nobody() {
     const WRITERS: usize = 4;

@@ -1,5 +1,7 @@
-//! Copies under faults, on real processes: writers and readers go on while nodes are killed, stopped and drained, and what they
-//! saw is checked. What needs root is in `tests/faults`; seeded faults and interleavings are the simulator's (`tests/sim`).
+//! Replication under faults, with real processes. Writers and readers keep running while nodes are killed, paused and
+//! switched over, and their history is checked afterwards.
+//!
+//! Faults that need root are in `tests/faults`. Seeded faults and interleavings are in `tests/sim`.
 
 #![allow(clippy::print_stdout)]
 
@@ -68,7 +70,7 @@ fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_stand_still() {
 fn a_planned_failover_loses_nothing_in_either_mode_and_no_client_sees_an_error() {
     let home = Home::busy();
     let nodes = cluster(&home);
-    // One after the other, in both modes: who has just handed everything over has nothing left.
+    // Keep rotating across both modes, because a node that has just switched over has no partitions left to move.
     let mut turns = (0..3).cycle();
     for prefix in ["s:", "e:"] {
         let history = History::new(prefix, &nodes);
@@ -105,7 +107,8 @@ fn all_nodes_started_again_at_other_addresses_are_one_cluster_again() {
     nodes.iter().for_each(|node| send("KILL", node.process.id()));
     drop(nodes);
     let began = Instant::now();
-    // All doors are other ones; each but the first is told of one that runs, and tells it of itself.
+    // Every port is new. Each node after the first is given a running node to join, and announces its own address to
+    // it.
     let mut again = vec![Node::start(&home, "n1", &[])];
     for name in ["n2", "n3"] {
         again.push(Node::start(&home, name, &["--join", &again[0].peers.clone()]));
@@ -139,7 +142,7 @@ fn a_node_that_lost_its_data_directory_takes_its_place_again_under_its_name() {
     nodes[2] = Node::start(&home, "n3", &["--join", &nodes[0].peers.clone(), "--data-dir", &empty.to_string_lossy()]);
     wait_until("it is another node of the name", || (id_of(&nodes[0], "n3") != before).then_some(()));
     wait_until_healthy(&home, &nodes[0]);
-    // It votes: one of the other two may go.
+    // Once the new node is a voter, one of the other two can fail without loss of quorum.
     wait_until("it votes", || {
         let status = status(&home, &nodes[0]);
         status["nodes"]
@@ -169,7 +172,8 @@ fn what_a_failover_could_lose_is_shown_before_it() {
     let before = status(&home, &nodes[0]);
     let mut client = RespClient::connect(&nodes[0].gateway);
     send("STOP", nodes[1].process.id());
-    // Keys of n1, some of which have their other copy on n2, until that is seen; before n2 is taken for down.
+    // Write keys of n1, some of which have their replica on n2, until the lag is reported. This must happen before n2
+    // is marked down.
     let seen = wait_until("what is behind is shown", || {
         for n in 0..50 {
             client.request(&["SET", &key_of(&before, "n1", &format!("e:{n}:")), "v"]);
@@ -231,7 +235,7 @@ fn a_namespace_refuses_writes_while_fewer_copies_are_in_sync_than_it_asks_for() 
         |value: &str| -> Vec<String> { keys.iter().map(|key| client.request(&["SET", key, value])).collect() };
     assert!(set_all("1").iter().all(|reply| reply == "+OK\r\n"));
     send("KILL", nodes[2].process.id());
-    // Each round writes another value; what was refused in any is never read.
+    // Each round writes a different value. A rejected value must never be read.
     let (mut round, mut may_be) = (1, vec![BTreeSet::from([1]); keys.len()]);
     wait_until("writes with one copy are refused, and the others are not", || {
         round += 1;
@@ -251,11 +255,11 @@ fn a_namespace_refuses_writes_while_fewer_copies_are_in_sync_than_it_asks_for() 
     }
     nodes[2] = Node::start(&home, "n3", &[]);
     wait_until_healthy(&home, &nodes[0]);
-    // Each primary hears by itself that its copies are in sync again.
+    // Each primary learns separately that its replicas are in sync again.
     wait_until("all writes are taken again", || set_all("0").iter().all(|reply| reply == "+OK\r\n").then_some(()));
 }
 
-/// Cuts nobody off, and stops two of three: the third one is in a minority.
+/// Puts the first of three nodes in a minority by pausing the other two.
 fn in_a_minority(nodes: &[Node], home: &Home) {
     for node in &nodes[1..] {
         send("STOP", node.process.id());
@@ -317,7 +321,8 @@ fn reads_that_are_confirmed_answer_the_newest_and_wait_for_copies_that_do_not() 
         assert_eq!(client.request(&["GET", &format!("c:{n}")]), format!("${}\r\n{value}\r\n", value.len()));
         assert_eq!(client.request(&["EXISTS", &format!("c:none{n}")]), ":0\r\n");
     }
-    // Its other copy stands still: the read waits until that is not in sync any more, where a lease would do.
+    // While the replica is paused, a confirmed read blocks as long as that replica counts as in sync. A lease-based
+    // read is served.
     let mut own = RespClient::connect(&nodes[0].cluster);
     let (sure, leased) = (key_of(&before, "n1", "c:own"), key_of(&before, "n1", "s:own"));
     assert_eq!(own.request(&["SET", &sure, "v"]), "+OK\r\n");
@@ -346,7 +351,7 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
         line.unwrap_or_else(|| panic!("{metrics}")).split_whitespace().last().unwrap().parse().unwrap()
     };
     let before = status(&home, &nodes[0]);
-    // Of the keys of n2 that have their copy on n1.
+    // These keys have n2 as their primary. Some of them have their replica on n1.
     let keys: Vec<String> = (0..20).map(|n| key_of(&before, "n2", &format!("a:{n}:"))).collect();
     let mut at_n1 = RespClient::connect(&nodes[0].gateway);
     let mut at_n2 = RespClient::connect(&nodes[1].gateway);
@@ -360,7 +365,8 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
         }
         (replica_reads(&nodes[0]) > 0).then_some(())
     });
-    // What the primary does not confirm any more gets too old, and is asked of it then; it is taken for down at last.
+    // Without contact with the primary, the replica becomes too stale and reads are forwarded. The primary is
+    // eventually marked down.
     send("STOP", nodes[1].process.id());
     let stopped = Instant::now();
     wait_until("copies are too old to answer", || {
@@ -371,7 +377,8 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
     });
     send("CONT", nodes[1].process.id());
     wait_until_healthy(&home, &nodes[0]);
-    // A client says so for itself, in any eventual namespace, and gets an answer from the node that it asked.
+    // With `READONLY`, a client opts in for every eventual namespace, and the node that it is connected to replies
+    // instead of redirecting.
     let mut readonly = RespClient::connect(&nodes[0].cluster);
     let now = status(&home, &nodes[0]);
     let other = key_of(&now, "n3", "e:");
@@ -416,7 +423,7 @@ fn wait_tells_how_many_copies_have_what_this_client_wrote() {
     assert_eq!(client.request(&["WAIT", "1", "20000"]), ":1\r\n");
 }
 
-/// The same of a cluster in which not every node answers.
+/// Returns the cluster status without requiring exit code 0, for use while some nodes do not respond.
 fn status_of(node: &Node, home: &Home) -> serde_json::Value {
     node.run(home, &["cluster", "status", "-o", "json"]).json()
 }

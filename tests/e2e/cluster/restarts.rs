@@ -1,5 +1,5 @@
-//! Nodes restarted one after the other, as an update does it: nothing is lost, whether whoever restarts them waits for `/readyz`
-//! or for nothing, and what a node served before it serves again.
+//! Rolling restarts. No data is lost, whether or not the restarter waits for `/readyz`, and partitions fail back to
+//! their original nodes.
 
 use dcache_harness::history::{cluster, wait_until_healthy};
 use dcache_harness::resp::{RespClient, request};
@@ -8,7 +8,7 @@ use dcache_harness::*;
 const KEYS: usize = 12_000;
 const VALUE_BYTES: usize = 4_000;
 
-/// Writes all keys through one gateway.
+/// Writes `KEYS` keys with `prefix` through the gateway at `address`.
 fn fill(address: &str, prefix: &str) {
     let (mut client, value) = (RespClient::connect(address), "v".repeat(VALUE_BYTES));
     for batch in (0..KEYS).collect::<Vec<_>>().chunks(500) {
@@ -70,7 +70,7 @@ fn nodes_that_are_restarted_in_a_row_wait_for_the_copies_of_what_only_they_have(
     assert_eq!(kept(&nodes[0].gateway, "s:"), KEYS);
 }
 
-/// Full seconds since the node started.
+/// Returns the node's uptime in whole seconds.
 fn uptime(node: &Node) -> u64 {
     let info = RespClient::connect(&node.gateway).request(&["INFO", "server"]);
     let line = info.lines().find_map(|line| line.strip_prefix("uptime_in_seconds:"));
@@ -88,7 +88,7 @@ fn what_a_node_was_asked_to_hand_over_stays_away_until_it_starts_again() {
     };
     let result = nodes[1].ok(&home, &["cluster", "failover", "n2", "-o", "json"]).json();
     assert!(result["moved"].as_u64().is_some_and(|moved| moved > 0), "{result}");
-    // Until now n2 was looking for what is to be its own again, twice a second.
+    // n2 checks for partitions to fail back twice a second, so wait for several checks.
     let then = uptime(&nodes[1]) + 2;
     wait_until("n2 has looked", || (uptime(&nodes[1]) >= then).then_some(()));
     assert_eq!(served(&nodes), 0);
@@ -112,7 +112,7 @@ fn one_command_starts_all_nodes_again_and_loses_nothing() {
     assert!(planned.stderr.contains("to start again, one after the other"), "{planned:?}");
     let done = home.ok(&["cluster", "restart", "--yes", "-o", "json"]).json();
     assert_eq!((&done["state"], &done["kind"]), (&"done".into(), &"Operation".into()), "{done}");
-    // The same by their ids, and yet others.
+    // The nodes keep their pids, but each has a new incarnation.
     assert!(local.nodes.iter().all(|node| is_alive(node.pid)));
     let after = processes();
     assert!(

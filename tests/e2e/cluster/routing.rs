@@ -1,24 +1,26 @@
-//! Several nodes as one cache: any gateway for any key, the cluster door's redirects, the loss of a node and its return.
+//! Request routing: any gateway serves any key, the cluster port redirects, and slots become unavailable and return
+//! with their node.
 
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Home, Node, key_of, status, wait_until};
 use dcache_protocol::slot_of;
 
-/// Three nodes formed into a cluster.
+/// Starts three nodes and forms a cluster.
 fn three(home: &Home) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &[])).collect();
     form(home, &nodes, "");
     nodes
 }
 
-/// What a node holds is lost with it, and its slots wait for it.
+/// Forms a three-node cluster without replicas. If a node fails, its data is lost and its slots are unserved until it
+/// returns.
 fn three_without_replicas(home: &Home) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &[])).collect();
     form(home, &nodes, "copies: 0\n");
     nodes
 }
 
-/// Forms a cluster of running nodes; `spec` are further lines of cluster.yaml.
+/// Forms a cluster from running nodes. `spec` holds additional lines for `cluster.yaml`.
 fn form(home: &Home, nodes: &[Node], spec: &str) {
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
     let file = home.file("cluster.yaml", format!("name: trio\n{spec}nodes:\n{list}"));
@@ -30,7 +32,7 @@ fn any_gateway_answers_for_any_key_in_the_order_of_the_requests() {
     let home = Home::new();
     let nodes = three(&home);
     let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
-    // Replies of several megabytes, local and forwarded in turn, asked for in one breath.
+    // One pipeline requests several megabytes, mixing local and forwarded keys.
     let value = "x".repeat(30_000);
     for n in 0..200 {
         assert_eq!(clients[n % 3].request(&["SET", &format!("k{n}"), &format!("{n}:{value}")]), "+OK\r\n");
@@ -101,7 +103,7 @@ fn a_lost_node_is_named_and_its_slots_come_back_with_it_on_other_addresses() {
     assert_eq!(client.request(&["SET", &here, "v"]), "+OK\r\n", "the others are served");
     assert_eq!(client.request(&["GET", &there]), "-CLUSTERDOWN Hash slot not served: node n3 is down\r\n");
 
-    // Ports of its own choosing again: only the data directory is the same.
+    // The node restarts on new ports. Only its data directory is the same.
     nodes.push(Node::start(&home, "n3", &[]));
     wait_until("its slots are served again", || (client.request(&["GET", &there]) == "$-1\r\n").then_some(()));
     assert_eq!(client.request(&["SET", &there, "w"]), "+OK\r\n");

@@ -1,5 +1,8 @@
-//! A node that is asked to stop hands over first: no write is lost, no client of another node is told of an error. And nodes that
-//! are all asked at once do not wait for each other. What a hand-over that was asked for loses is in `replication.rs`.
+//! Graceful shutdown. A node switches its partitions over before it exits, so no write is lost and clients of other
+//! nodes see no errors.
+//!
+//! Nodes that are all stopped at once do not wait for each other. Switchovers requested by an operator are tested in
+//! `replication.rs`.
 
 #![allow(clippy::print_stdout)]
 
@@ -34,7 +37,7 @@ fn a_node_that_is_asked_to_stop_hands_over_and_no_client_of_the_others_notices()
     }
 }
 
-/// Until it is gone and others serve everything; says how that went.
+/// Stops `victim` and waits until the other nodes serve all partitions. Returns a summary for the test's report.
 fn stop(home: &Home, victim: &mut Node, other: &Node) -> String {
     let started = Instant::now();
     send("TERM", victim.process.id());

@@ -1,10 +1,10 @@
-//! What systemd hears of a node whose unit is `Type=notify`: when it is ready, what it waits for, and that it stops.
+//! systemd notifications for a `Type=notify` unit: readiness, status and shutdown.
 
 use dcache_harness::*;
 use std::os::unix::net::UnixDatagram;
 use std::path::Path;
 
-/// Stands for systemd.
+/// A stand-in for systemd's notification socket.
 struct Manager(UnixDatagram);
 
 impl Manager {
@@ -14,7 +14,7 @@ impl Manager {
         Manager(socket)
     }
 
-    /// All lines up to and with this one.
+    /// Receives notifications until `line` arrives, and returns all lines received.
     fn until(&self, line: &str) -> Vec<String> {
         let (mut lines, mut bytes) = (Vec::new(), [0; 4096]);
         while !lines.iter().any(|output| output == line) {
@@ -43,7 +43,7 @@ fn a_unit_is_started_when_the_node_is_ready_and_hears_of_its_stop() {
     send("TERM", node.process.id());
     let lines = manager.until("STOPPING=1");
     assert!(!lines.iter().any(|line| line == "READY=1"), "said once: {lines:?}");
-    // Ten seconds each to hand over and to end, and what writing to disk may take.
+    // The timeout is 10 s for the switchover, 10 s to exit, and 90 s for persistence.
     assert!(lines.iter().any(|line| line == "EXTEND_TIMEOUT_USEC=110000000"), "{lines:?}");
     assert_eq!(node.process.wait(), 0, "{}", node.log());
 }

@@ -1,5 +1,7 @@
-//! `GET /v1/cluster` never says `healthy` while something is not as it should be: every answer is looked at from before a cause to
-//! after it, and all of it that is told beside the health must allow it. What each finding says is in `core::health`.
+//! `GET /v1/cluster` must never report `healthy` while something is wrong.
+//!
+//! Each test polls the status throughout a fault, and checks that the other fields of every `healthy` response justify
+//! it. The individual findings are defined in `core::health`.
 
 use dcache_harness::admin::{Admin, unbounded};
 use dcache_harness::history::{Over, cluster};
@@ -9,14 +11,15 @@ use dcache_protocol::control::{ClusterStatus, Health};
 use dcache_protocol::operation::{OperationKind, OperationState};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 
-/// What `healthy` promises.
+/// Returns whether `status` meets every condition that `healthy` implies.
 fn is_sound(status: &ClusterStatus) -> bool {
     let is_whole = status.partitions_in_sync == status.partitions && status.partitions_served == status.partitions;
     let is_quiet = status.operation.is_none() && status.partitions_moving == 0;
     is_whole && is_quiet && status.quorum && status.nodes.iter().all(|node| node.reachable)
 }
 
-/// Asks one node all the time while `causes` come.
+/// Runs `causes` while polling `node`. Asserts that every `healthy` status is justified, and that at least one status
+/// is not `healthy`.
 fn watched<T>(node: &Node, causes: impl FnOnce() -> T) -> T {
     let admin = Admin::of([node]);
     let (is_over, sick) = (AtomicBool::new(false), AtomicUsize::new(0));

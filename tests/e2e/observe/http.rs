@@ -1,11 +1,11 @@
-//! The control API from outside: health, metrics, typed errors.
+//! The control API over raw HTTP: health, metrics and typed errors.
 
 use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node};
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-/// Status and body of one request.
+/// Sends one request and returns the response's status and body.
 fn http(node: &Node, method: &str, path: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(&node.control).unwrap();
     let head = format!(
@@ -51,7 +51,7 @@ fn health_metrics_and_versioned_answers() {
     ] {
         assert!(metrics.lines().any(|seen| seen == line), "{line} is missing in\n{metrics}");
     }
-    // Whoever reads this as OpenMetrics takes a counter's `_total` off, and then has each family once.
+    // OpenMetrics parsers strip `_total` from counter names. Family names must still be unique after that.
     let types = metrics.lines().filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '));
     let families = types.map(|(name, kind)| match kind {
         "counter" => name.strip_suffix("_total").expect("a counter's name ends with _total"),
@@ -82,7 +82,7 @@ fn errors_are_typed_whatever_was_wrong() {
     for (method, path, body, status, code) in cases {
         assert_eq!(code_of(http(&node, method, path, body)), (status, code.to_string()), "{method} {path} {body}");
     }
-    // As Windows' editors save it.
+    // Windows editors add a byte order mark and CRLF line endings.
     let saved = "\u{feff}{\"name\":\"b\",\r\n\"match\":{\"prefix\":\"b:\"}}\r\n";
     assert_eq!(http(&node, "PUT", "/v1/namespaces/b", saved).0, 200);
 }
@@ -91,7 +91,7 @@ fn errors_are_typed_whatever_was_wrong() {
 fn connections_that_stand_still_keep_nobody_out() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    // More than the control door holds; half of them have begun a request.
+    // Open more connections than the control API allows. Half of them send a partial request.
     let idle: Vec<TcpStream> = (0..300)
         .map(|number| {
             let mut stream = TcpStream::connect(&node.control).unwrap();

@@ -1,4 +1,5 @@
-//! `dcache keys`, `dcache stats clients` and `dcache doctor`: with few requests every figure is exact, whichever node is asked.
+//! `dcache keys`, `stats`, `doctor`, `trace` and `slowlog`. With few requests, the sampled statistics are exact on
+//! every node.
 
 use dcache_harness::history::cluster;
 use dcache_harness::resp::RespClient;
@@ -28,7 +29,7 @@ fn any_node_tells_what_all_clients_ask_for() {
         assert_eq!(client.request(&["GET", "no such key"]), "$-1\r\n");
         assert!(client.request(&["INCR", "config"]).starts_with("-ERR"));
     }
-    // 3 names, 3 writes, 90 reads and 3 errors of `config`, 90 of users, 3 misses.
+    // 3 `CLIENT SETNAME`; 3 writes, 90 reads and 3 errors on `config`; 90 writes to user keys; 3 misses.
     let all = 192.0;
     for node in &nodes {
         let hot = node.ok(&home, &["keys", "hot", "-o", "json"]).json();
@@ -49,7 +50,7 @@ fn any_node_tells_what_all_clients_ask_for() {
     let table = nodes[0].ok(&home, &["keys", "hot", "--limit", "1"]);
     assert!(table.text().contains("config") && table.stderr.contains("all 192 requests"), "{table:?}");
 
-    // One large key on any node is the first everywhere.
+    // The largest key is listed first, whichever node holds it.
     assert_eq!(clients[0].request(&["SET", "report", &"x".repeat(300_000)]), "+OK\r\n");
     assert_eq!(clients[0].request(&["RPUSH", "list", &"y".repeat(100_000), &"z".repeat(100_000)]), ":2\r\n");
     let big = nodes[1].ok(&home, &["keys", "big", "--limit", "2", "-o", "json"]).json();
@@ -68,7 +69,7 @@ fn any_node_tells_what_all_clients_ask_for() {
     let mixed = nodes[0].run(&home, &["stats", "clients", "memory"]);
     assert_eq!(mixed.code, 2, "{mixed:?}");
 
-    // A node that is gone is named, and its clients' requests are not made up.
+    // A dead node is listed as missing, and its clients' requests are not extrapolated.
     send("KILL", nodes[2].process.id());
     wait_until("it is known to be down", || (status(&home, &nodes[0])["nodes"][2]["state"] == "down").then_some(()));
     let partial = nodes[0].run(&home, &["stats", "clients", "-o", "json"]);
@@ -112,7 +113,7 @@ fn misses_are_told_apart_by_what_became_of_the_key() {
     let mixed = nodes[0].run(&home, &["stats", "misses", "--watch"]);
     assert_eq!(mixed.code, 2, "{mixed:?}");
 
-    // Of so little nothing follows, and it says why.
+    // With so little data, `advise` makes no recommendation and explains why.
     let advice = nodes[2].ok(&home, &["advise"]);
     assert!(advice.text().contains("nothing that would bring"), "{advice:?}");
     assert!(advice.stderr.contains("default: nothing had to go"), "{advice:?}");
@@ -128,7 +129,7 @@ fn errors_are_told_apart_by_command_and_client() {
     for client in &mut clients {
         assert_eq!(client.request(&["CLIENT", "SETNAME", "job-7"]), "+OK\r\n");
     }
-    // Wherever the key is: two of the three clients ask another node for it.
+    // Whichever node has the key, the requests of two of the three clients are forwarded.
     assert_eq!(clients[0].request(&["RPUSH", "text", "a"]), ":1\r\n");
     for _ in 0..100 {
         clients.iter_mut().for_each(|client| assert!(client.request(&["INCR", "text"]).starts_with("-WRONGTYPE")));
@@ -217,7 +218,7 @@ fn the_slow_log_is_of_all_nodes_and_has_no_values() {
     for (node, name) in nodes.iter().zip(["a", "b", "c"]) {
         let mut client = RespClient::connect(&node.gateway);
         client.request(&["CLIENT", "SETNAME", name]);
-        // Everything takes a microsecond or more.
+        // A threshold of 0 logs every request.
         assert_eq!(client.request(&["CONFIG", "SET", "slowlog-log-slower-than", "0"]), "+OK\r\n");
         assert_eq!(client.request(&["SET", &format!("cart:{name}"), "a secret"]), "+OK\r\n");
     }

@@ -1,4 +1,5 @@
-//! Latency is what clients wait, and nodes say for what: copies that stand still, and scripts that are before a request.
+//! Reported latency matches the time that clients wait, and is attributed to a stage, such as a paused replica or a
+//! script ahead in the queue.
 
 use dcache_harness::history::cluster;
 use dcache_harness::resp::{RespClient, request};
@@ -6,7 +7,8 @@ use dcache_harness::{Home, Node, key_of, send, status, wait_until};
 use serde_json::Value;
 use std::time::{Duration, Instant};
 
-/// A request of any node in one of the slow logs.
+/// Looks up `request` in the cluster-wide slow log that `log` selects, and checks that its stages add up to its
+/// duration.
 fn logged(home: &Home, node: &Node, log: &[&str], request: &str) -> Option<Value> {
     let listed = node.ok(home, &[&["slowlog"], log, &["--limit", "1000", "-o", "json"]].concat()).json();
     let found = listed["items"].as_array().unwrap().iter().find(|row| row["request"] == request).cloned()?;
@@ -15,7 +17,7 @@ fn logged(home: &Home, node: &Node, log: &[&str], request: &str) -> Option<Value
     Some(found)
 }
 
-/// The figure of a line that begins so.
+/// Returns the value of the metric line that starts with `prefix`.
 fn metric(text: &str, prefix: &str) -> f64 {
     let rest = text.lines().find_map(|line| line.strip_prefix(prefix)).unwrap_or_else(|| panic!("{prefix}"));
     rest.trim().parse().unwrap()
@@ -36,11 +38,11 @@ fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
     nodes[1..].iter().for_each(|node| send("CONT", node.process.id()));
     assert_eq!(client.reply(), b"+OK\r\n");
 
-    // On a busy machine it may have run long, too.
+    // On a busy machine, execution may have been slow too, which puts the request in the other slow log.
     let find = |log: &[&str]| logged(&home, &nodes[0], log, &format!("SET {key} <1 B>"));
     let found = wait_until("it is in a slow log", || find(&["waited"]).or_else(|| find(&[])));
     assert_eq!((&found["node"], &found["client"]), (&"n1".into(), &"web-7".into()));
-    // The request may have come a moment after it was sent.
+    // Allow for the delay between sending the request and its arrival.
     let least = STALL.as_secs_f64() * 0.9;
     assert!(found["stages"]["copiesUs"].as_f64().unwrap() / 1e6 > least, "{found}");
     assert!(["n2", "n3"].contains(&found["lastCopy"].as_str().unwrap()), "{found}");
@@ -59,7 +61,7 @@ fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
 fn a_read_behind_a_script_has_waited_in_the_queue() {
     let home = Home::new();
     let nodes = cluster(&home);
-    // On a busy machine the script takes longer than a read waits by default.
+    // On a busy machine, the script runs for longer than the default `busy-reply-threshold`.
     for node in &nodes {
         assert_eq!(
             RespClient::connect(&node.gateway).request(&["CONFIG", "SET", "busy-reply-threshold", "60000"]),

@@ -1,11 +1,11 @@
-//! `dcache metrics`: what the alert rules and the dashboard ask for, nodes tell.
+//! `dcache metrics`: nodes export every metric that the alert rules and the Grafana dashboard use.
 
 use dcache_harness::history::cluster;
 use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, send, wait_until};
 use std::collections::BTreeSet;
 
-/// Names of metrics in a text that is not only about them.
+/// Returns the metric family names that occur in `text`.
 fn names(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let is_metric = |word: &&str| word.starts_with("dcache_") || word.starts_with("process_");
@@ -31,7 +31,7 @@ fn rules_and_dashboard_ask_for_metrics_that_there_are() {
     assert_eq!(leaders, 1, "one node tells of the cluster");
     let there: BTreeSet<String> = listed.into_iter().flatten().collect();
     let (alerts, grafana) = (nodes[0].ok(&home, &["metrics", "alerts"]), nodes[0].ok(&home, &["metrics", "grafana"]));
-    // Only nodes with TLS have a certificate.
+    // Only nodes with TLS export certificate metrics.
     let missing: Vec<String> = names(&format!("{}{}", alerts.text(), grafana.text()))
         .difference(&there)
         .filter(|name| !name.starts_with("dcache_tls_"))
@@ -55,7 +55,7 @@ fn the_leader_tells_of_a_node_that_is_gone() {
     wait_until("all are up", || (matches("dcache_nodes{state=\"up\"} 3") <= 1).then_some(()));
     send("KILL", nodes[2].process.id());
     wait_until("it is missed", || (matches("dcache_nodes{state=\"down\"} 1") == 1).then_some(()));
-    // Critical as long as nobody has taken over.
+    // The finding is critical until the partitions have failed over, and a warning afterwards.
     let findings = ["check=\"NODE-02\",level=\"warning\"", "check=\"NODE-01\",level=\"critical\""];
     let output = || findings.iter().map(|finding| matches(&format!("dcache_finding{{{finding}}} 1"))).sum::<usize>();
     wait_until("one node tells what that means", || (output() == 1).then_some(()));

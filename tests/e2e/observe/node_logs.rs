@@ -1,10 +1,10 @@
-//! `dcache node logs` and `dcache node log-level`: what other machines log, from here.
+//! `dcache node logs` and `dcache node log-level`: reading and configuring other nodes' logs remotely.
 
 use dcache_harness::history::cluster;
 use dcache_harness::*;
 use serde_json::Value;
 
-/// What each node's log takes, and whether it goes back to something else.
+/// Returns each node's name, its log filter, and whether that filter is temporary.
 fn filters(home: &Home, node: &Node) -> Vec<(String, String, bool)> {
     let filters = node.ok(home, &["node", "log-level", "-o", "json"]).json();
     let text = |filter: &Value, name: &str| filter[name].as_str().unwrap().to_string();

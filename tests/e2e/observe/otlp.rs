@@ -1,4 +1,4 @@
-//! Metrics and spans for OpenTelemetry: a collector of the tests' own reads what a node sends.
+//! OpenTelemetry export of metrics and spans, checked with a fake collector.
 
 use dcache_harness::history::formed;
 use dcache_harness::resp::RespClient;
@@ -19,7 +19,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 const TRACE: &str = "0af7651916cd43dd8448eb211c80319c";
 const PARENT: &str = "b7ad6b7169203331";
 
-/// Keeps what it is sent. While it is away it closes every connection.
+/// A fake OTLP collector that stores the requests it receives. While `is_there` is false, it closes every connection.
 #[derive(Clone, Default)]
 struct Collector {
     is_there: Arc<AtomicBool>,
@@ -28,7 +28,7 @@ struct Collector {
 }
 
 impl Collector {
-    /// And its URL.
+    /// Starts a collector and returns it with its URL.
     fn start(is_there: bool) -> (Collector, String) {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let url = format!("http://{}", listener.local_addr().unwrap());
@@ -87,7 +87,7 @@ fn nanoseconds() -> u64 {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_nanos() as u64
 }
 
-/// A request with a parent.
+/// Sends a request preceded by `CLIENT TRACEPARENT`, and returns the reply.
 fn traced(client: &mut RespClient, args: &[&str]) -> String {
     let parent = format!("00-{TRACE}-{PARENT}-01");
     assert_eq!(client.request(&["CLIENT", "TRACEPARENT", &parent]), "+OK\r\n");
@@ -109,11 +109,11 @@ fn a_collector_gets_spans_with_their_parents_and_all_metrics() {
     assert!(traced(&mut client, &["INCR", &here]).starts_with("-ERR"));
     client.request(&["GET", &here]);
     let listed = nodes[0].ok(&home, &["metrics", "list", "-o", "json"]).json();
-    // What is still there is sent before the end.
+    // Pending telemetry is flushed before the node exits.
     send("TERM", nodes[0].process.id());
     wait_until("the node has ended", || nodes[0].log().contains("stopped, bye").then_some(()));
 
-    // On a busy machine others may be there, of requests that were slow.
+    // On a busy machine, slow requests may have produced other spans.
     let mut spans = collector.spans();
     spans.retain(|span| !span.parent_span_id.is_empty());
     let name = |span: &Span| (span.name.clone(), texts(&span.attributes).remove("db.response.status_code"));
@@ -125,7 +125,7 @@ fn a_collector_gets_spans_with_their_parents_and_all_metrics() {
         assert!(span.span_id.len() == 8 && span.kind == SpanKind::Server as i32);
         assert_eq!(span.flags, 0x301, "sampled, with a remote parent");
         assert_eq!(span.status.as_ref().map(Status::code), (span.name == "INCR").then_some(StatusCode::Error));
-        // Both clocks are this machine's; one counts from the other.
+        // Span times are derived from this machine's clock, so they can be compared with the test's.
         assert!(begun <= span.end_time_unix_nano && span.end_time_unix_nano <= nanoseconds(), "{span:?}");
         assert!(span.start_time_unix_nano <= span.end_time_unix_nano);
         let texts = texts(&span.attributes);
@@ -133,7 +133,7 @@ fn a_collector_gets_spans_with_their_parents_and_all_metrics() {
         assert_eq!((&*texts["db.namespace"], &*texts["client.address"]), ("0", "127.0.0.1"));
         assert!(!format!("{span:?}").contains("secret") && !format!("{span:?}").contains("hidden"));
     }
-    // A strong write waits for its copy, a key of another node for that.
+    // A strong write waits for its replica. A read of a remote key waits for the other node.
     assert!(texts(&spans[0].attributes).contains_key("dcache.copies_us"), "{:?}", spans[0]);
     assert!(texts(&spans[1].attributes).contains_key("dcache.node_us"), "{:?}", spans[1]);
 
@@ -146,7 +146,8 @@ fn a_collector_gets_spans_with_their_parents_and_all_metrics() {
     assert_eq!((&*scope.name, &scope.version), ("dcache", &resource["service.version"]));
     let metrics = &last.scope_metrics[0].metrics;
     metrics.iter().for_each(is_valid);
-    // All that `/metrics` has, but for gauges of what the node has handed over by now.
+    // Every metric in `/metrics` is exported. Gauges are skipped, because some disappear once the node has switched its
+    // partitions over.
     for metric in listed["items"].as_array().unwrap().iter().filter(|metric| metric["type"] != "gauge") {
         assert!(metrics.iter().any(|sent| sent.name == metric["name"].as_str().unwrap()), "{metric}");
     }
@@ -162,7 +163,7 @@ fn a_collector_gets_spans_with_their_parents_and_all_metrics() {
     assert_eq!(sets.unwrap().value, Some(number_data_point::Value::AsInt(1)));
 }
 
-/// What the protocol demands of a metric.
+/// Asserts that `metric` meets the requirements of OTLP.
 fn is_valid(metric: &Metric) {
     let unit = match metric.name.trim_end_matches("_total") {
         name if name.ends_with("_seconds") => "s",
@@ -197,7 +198,7 @@ fn a_collector_that_is_away_holds_up_nobody() {
     let (collector, url) = Collector::start(false);
     let node = Node::start(&home, "n1", &["--otlp-endpoint", &url]);
     let mut client = RespClient::connect(&node.gateway);
-    // Slow requests would have spans that this test does not count.
+    // Slow requests would produce spans that this test does not count.
     assert_eq!(client.request(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]), "+OK\r\n");
     let count_in_log = |text: &str| node.log().matches(text).count();
     wait_until("it is missed", || (count_in_log("does not take metrics") == 1).then_some(()));
@@ -209,7 +210,7 @@ fn a_collector_that_is_away_holds_up_nobody() {
         let line = format!("dcache_spans_total{{result=\"{result}\"}} ");
         metrics.text().lines().find_map(|text| text.strip_prefix(&line)).unwrap().parse::<usize>().unwrap()
     };
-    // Spans go out once in a while, and these may all have come before the first time.
+    // Spans are exported periodically, and all of these may have been queued before the first attempt.
     wait_until("they are missed", || (count_in_log("does not take spans") == 1).then_some(()));
     let dropped = count("dropped");
     assert!(0 < dropped && dropped < REQUESTS, "{dropped}");

@@ -1,4 +1,5 @@
-//! A node whose log cannot be written: the disk is full, the reader has gone, or reads no more. It costs the lines and nothing else.
+//! A node whose log cannot be written, because its reader has exited or stalled, drops log lines and otherwise keeps
+//! working.
 
 use dcache_harness::history::{cluster, time_to_write, wait_until_healthy};
 use dcache_harness::*;
@@ -9,7 +10,7 @@ use std::process::Stdio;
 fn a_log_that_nobody_can_write_or_read_costs_the_node_nothing() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
-    // Reads until the node has started, and then no more: `cat` ends, or stops.
+    // `cat` reads the log until the node has started, and is then killed or paused.
     for signal in ["KILL", "STOP"] {
         send("TERM", nodes[0].process.id());
         assert_eq!(nodes[0].process.wait(), 0);
@@ -18,7 +19,7 @@ fn a_log_that_nobody_can_write_or_read_costs_the_node_nothing() {
         for (flag, address) in ["--gateway", "--listen", "--control", "--peers"].iter().zip(nodes[0].addresses()) {
             command.args([*flag, address.as_str()]);
         }
-        // So much is said that a pipe without a reader is full at once.
+        // Debug logging fills an unread pipe immediately.
         command.env("DCACHE_LOG", "debug,openraft=off");
         let mut reader = Process(home.program("cat").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap());
         let log: std::fs::File = std::os::fd::OwnedFd::from(reader.0.stdin.take().unwrap()).into();
@@ -27,7 +28,7 @@ fn a_log_that_nobody_can_write_or_read_costs_the_node_nothing() {
         lines.find(|line| line.as_ref().unwrap().contains("node started")).unwrap().unwrap();
         send(signal, reader.id());
         wait_until_healthy(&home, &nodes[1]);
-        // A node that fails makes everybody log, and somebody has to agree on it.
+        // A node failure makes every node log, and needs this node's vote to be committed.
         let key = key_of(&status(&home, &nodes[1]), "n3", "s:");
         send("KILL", nodes[2].process.id());
         nodes[2].process.wait();

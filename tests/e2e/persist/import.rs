@@ -1,4 +1,5 @@
-//! `dcache import` and `dcache export`: files that real servers wrote (`tests/clients/rdb.py --sample`), and files that are no good.
+//! `dcache import` and `dcache export` with RDB files: samples written by real servers (`tests/clients/rdb.py
+//! --sample`), and invalid files.
 
 use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Local, Node, read_all, run_with_input, send, wait_until};
@@ -9,7 +10,7 @@ fn sample(name: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rdb").join(name)
 }
 
-/// A file of strings, as long as the keys' numbers.
+/// Builds an RDB file with `keys` string keys, numbered from 0.
 fn file_of(keys: usize) -> Vec<u8> {
     let mut file = b"REDIS0010\xfe\x00".to_vec();
     for number in 0..keys {
@@ -18,7 +19,7 @@ fn file_of(keys: usize) -> Vec<u8> {
         file.extend(key.as_bytes());
         file.extend(b"\x05value");
     }
-    // A checksum of 0 says that there is none.
+    // A checksum of 0 means that the file has none.
     file.extend(b"\xff\0\0\0\0\0\0\0\0");
     file
 }
@@ -126,7 +127,7 @@ fn an_interrupted_import_goes_on_where_it_was() {
     let mut import = import.spawn().unwrap();
     let mut keys = || client.request(&["DBSIZE"]).trim_start_matches(':').trim_end().parse::<usize>().unwrap();
     wait_until("some batches of keys", || (keys() > 5000).then_some(()));
-    // From here on it waits for a reply.
+    // The pause blocks the import on its next reply.
     assert_eq!(client.request(&["CLIENT", "PAUSE", "100000", "WRITE"]), "+OK\r\n");
     send("INT", import.id());
     assert_eq!(import.wait().unwrap().code(), Some(130));
@@ -141,7 +142,7 @@ fn an_interrupted_import_goes_on_where_it_was() {
     assert!(!again.stderr.contains("going on"), "{again:?}");
 }
 
-/// Each key of some databases with its payload and expiry.
+/// Returns every key in databases 0 and 2 with its `DUMP` payload and expiry time, sorted.
 fn contents(client: &mut RespClient) -> Vec<String> {
     let mut found = Vec::new();
     for database in ["0", "2"] {

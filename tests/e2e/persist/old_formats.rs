@@ -1,11 +1,12 @@
-//! What earlier releases stored opens, whole. Each format of the data directory has a directory in `tests/fixtures/data-dirs` that its release wrote; which
-//! one that was is in `node/README.md`.
+//! Data directories written by earlier releases must open without loss.
+//!
+//! `tests/fixtures/data-dirs` has a sample of each format, written by the release that `node/README.md` lists for it.
 
 use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, wait_until};
 use std::path::Path;
 
-/// What keys on disk are sealed with.
+/// The encryption key of the samples that are encrypted at rest.
 const KEY: &str = "command:printf %064d 0";
 
 fn copy(from: &Path, to: &Path) {
@@ -19,7 +20,7 @@ fn copy(from: &Path, to: &Path) {
     }
 }
 
-/// A cluster of one node with two namespaces and a library of functions.
+/// Each sample is a one-node cluster with two namespaces and a function library.
 #[test]
 fn the_data_directory_of_every_format_opens_whole() {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/data-dirs");
@@ -30,7 +31,7 @@ fn the_data_directory_of_every_format_opens_whole() {
         let dir = home.path().join("kept");
         copy(&format, &dir);
         let dir = dir.to_string_lossy();
-        // The directory of a release uses every feature.
+        // A release's sample uses every feature.
         let has = |feature: &str| format.ends_with(format!("format-1-{feature}")) || format.ends_with("release-0.1.0");
         let key = if has("disk-sealed") { &["--persist-key", KEY][..] } else { &[] };
         let node = Node::start(&home, "n1", &[&["--data-dir", &*dir], key].concat());
@@ -69,7 +70,7 @@ fn the_data_directory_of_every_format_opens_whole() {
         if has("links") {
             assert_eq!(status["links"]["mode"], "required");
             assert!(node.ok(&home, &["cluster", "token", "create"]).text().starts_with("dcj1-"));
-            // Its key opens the authority.
+            // Rotation proves that the node's key can decrypt the cluster CA.
             node.ok(&home, &["cert", "rotate"]);
         } else {
             wait_until("it becomes secure", || {

@@ -1,4 +1,5 @@
-//! Keys on disk: what comes back after a stop and after a kill, of one node and of all, and what stays gone.
+//! Persistence: which keys are restored after one node or all nodes are stopped or killed, and which must not come
+//! back.
 
 use dcache_harness::history::{formed_of, wait_until_healthy};
 use dcache_harness::resp::{RespClient, request};
@@ -20,7 +21,7 @@ fn fill(address: &str, prefix: &str, value: &str) {
     (0..KEYS).for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
 }
 
-/// How many of the keys are there; none: a part of them is not served.
+/// Returns how many of the keys exist, or `None` if some of their slots are not served.
 fn count(address: &str, prefix: &str) -> Option<usize> {
     let mut client = RespClient::connect(address);
     let keys: Vec<String> = (0..KEYS).map(|n| format!("{prefix}{n}")).collect();
@@ -37,13 +38,14 @@ fn stop(node: &mut Node) {
     assert_eq!(node.process.wait(), 0, "{}", node.log());
 }
 
-/// All nodes at once, in no order.
+/// Kills all `nodes` at once with SIGKILL.
 fn kill(nodes: &mut [Node]) {
     nodes.iter().for_each(|node| send("KILL", node.process.id()));
     nodes.iter_mut().for_each(|node| _ = node.process.wait());
 }
 
-/// At the same time: the others wait only a moment for a late node's invalidations, and then drop their tagged keys.
+/// Restarts `nodes` concurrently. Nodes wait only briefly for a late node's invalidation records, and then drop their
+/// tagged keys.
 fn start_all(home: &Home, nodes: &mut [Node]) {
     std::thread::scope(|scope| {
         for node in nodes {
@@ -52,7 +54,7 @@ fn start_all(home: &Home, nodes: &mut [Node]) {
     });
 }
 
-/// Files of partitions in a node's data directory.
+/// Returns the partition files in the data directory of `node`.
 fn files(home: &Home, node: &str) -> Vec<std::path::PathBuf> {
     let mut found = Vec::new();
     let mut dirs = vec![home.path().to_path_buf()];
@@ -69,7 +71,8 @@ fn files(home: &Home, node: &str) -> Vec<std::path::PathBuf> {
     found
 }
 
-/// Keys of a file that have a value. One that was changed while the file was written may be there twice.
+/// Counts the distinct keys with `prefix` and `value` in `file`. A key that changed while the file was being written
+/// may appear twice.
 fn keys_in(file: &Path, prefix: &str, value: &str) -> usize {
     let bytes = std::fs::read(file).unwrap_or_default();
     let begins = (0..bytes.len()).filter(|at| bytes[*at..].starts_with(prefix.as_bytes()));
@@ -116,7 +119,7 @@ fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
     assert_eq!(client.request(&["SELECT", "3"]), "+OK\r\n");
     assert_eq!(client.request(&["LRANGE", "cart:list", "0", "-1"]), "*2\r\n$1\r\na\r\n$1\r\nb\r\n");
 
-    // Written at a stop only, and not since: older values of a strong namespace must not be seen.
+    // The files date from the last shutdown. After a kill, a strong namespace must not serve those older values.
     fill(&node.gateway, "s:", "newer");
     kill(std::slice::from_mut(&mut node));
     node = node.again(&home, binary());
@@ -131,7 +134,7 @@ fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
 
 #[test]
 fn keys_are_written_while_clients_are_served() {
-    // Long enough not to be in a checksum by chance.
+    // Long enough not to appear in a checksum by chance.
     const NOT_PERSISTED: &str = "not-kept:";
     let home = Home::for_failover();
     let mut node = Node::start(&home, "n1", &[]);
@@ -139,7 +142,7 @@ fn keys_are_written_while_clients_are_served() {
     node.ok(&home, &["namespace", "set", "private", "--prefix", NOT_PERSISTED, "--persist", "off"]);
     fill(&node.gateway, "a:", "1");
     fill(&node.gateway, NOT_PERSISTED, "1");
-    // Each round changes all keys while files are written.
+    // Each round changes every key while files are being written.
     for round in 2..6 {
         fill(&node.gateway, "a:", &round.to_string());
     }
@@ -157,8 +160,8 @@ fn keys_are_written_while_clients_are_served() {
     assert_eq!(RespClient::connect(&node.gateway).request(&["GET", "a:7"]), "$4\r\nlast\r\n");
 }
 
-/// Keys of one partition are rewritten in their order, round by round. What comes back must be a beginning of one round, and behind it what
-/// was there before.
+/// The keys of one partition are rewritten in order, round after round. The restored state must be a prefix of one
+/// round, followed by the values from before that round.
 #[test]
 fn a_file_has_its_partition_as_it_stood_at_one_moment() {
     let home = Home::for_failover();
@@ -190,7 +193,7 @@ fn a_file_has_its_partition_as_it_stood_at_one_moment() {
     }
 }
 
-/// A node alone that seals its files, with a key that is in a file or in the environment.
+/// Uses a standalone node, started with no key, the wrong key, both keys, and then only the new key.
 #[test]
 fn sealed_files_say_nothing_and_need_their_key() {
     let home = Home::new();
@@ -257,7 +260,7 @@ fn all_nodes_stopped_in_order_have_every_key_when_they_are_back() {
     nodes.iter().for_each(Node::wait_until_ready);
     assert_eq!(["e:", "s:"].map(|prefix| count(&nodes[0].gateway, prefix)), [Some(KEYS); 2], "at once: they said so");
     wait_until_healthy(&home, &nodes[0]);
-    // They are copied again: any node may go.
+    // The keys are replicated again, so any node can fail.
     send("KILL", nodes[2].process.id());
     assert_eq!([served(&nodes[0].gateway, "e:"), served(&nodes[1].gateway, "s:")], [KEYS; 2]);
 }
@@ -287,7 +290,7 @@ fn a_node_that_restarts_goes_on_from_its_own_files() {
         assert!(read > 10, "{read} of some 42 partitions");
         wait_until_healthy(&home, &nodes[restarted]);
     }
-    // Each copy has to serve by itself, whichever node goes.
+    // Each replica must be complete, whichever node fails.
     for killed in 0..3 {
         send("KILL", nodes[killed].process.id());
         nodes[killed].process.wait();
@@ -324,10 +327,10 @@ fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
         assert_eq!(client.request(&["DEL", &format!("s:{}", 100 + n)]), ":1\r\n");
         assert_eq!(client.request(&["EXPIRE", &format!("s:{}", 200 + n), "1000"]), ":1\r\n");
     }
-    // The same values again, which the mark must not end.
+    // Write the same values again after the invalidation. The invalidation record must not apply to them.
     assert_eq!(client.request(&["INVALIDATE", "TAG", "t"]), "+OK\r\n");
     tagged(&mut client);
-    // More than the logs keep.
+    // Write more than the replication logs retain.
     let long = "x".repeat(100_000);
     for key in (0..1_000).map(|n| format!("passing:{n}")) {
         assert_eq!(
@@ -341,10 +344,10 @@ fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
     wait_until("most of its copies were compared", || {
         let shown = nodes[0].run(&home, &["node", "show", "n3", "-o", "json"]).json();
         let metric = |name: &str| shown["report"]["replication"][name].as_u64();
-        // It holds two thirds of the keys.
+        // The node holds two thirds of the keys, so a full sync would send much more.
         (metric("compared")? > 30 && metric("syncBytes")? < (KEYS * value.len() / 4) as u64).then_some(())
     });
-    // Tagged values are read after a planned failover: a kill so soon after another node's start may cost them.
+    // Check tagged values with switchovers, because a kill so soon after another node's start may drop them.
     for name in ["n1", "n2"] {
         nodes[2].ok(&home, &["cluster", "failover", name]);
         (0..100).for_each(|n| assert_eq!(client.request(&["GET", &format!("s:t{n}")]), "$4\r\nsame\r\n"));
@@ -373,7 +376,7 @@ fn all_nodes_killed_at_once_go_on_from_their_files_and_strong_namespaces_begin_e
     fill(&nodes[0].gateway, "e:", VALUE);
     let written = || {
         let all = ["n1", "n2", "n3"].map(|name| files(&home, name)).concat();
-        // Of the primary, and of its copy.
+        // Each key is written by its primary and by its replica.
         (all.iter().map(|file| keys_in(file, "e:", VALUE)).sum::<usize>() >= 2 * KEYS).then_some(())
     };
     wait_until("all keys are on disk", written);
@@ -386,7 +389,7 @@ fn all_nodes_killed_at_once_go_on_from_their_files_and_strong_namespaces_begin_e
     }
 
     wait_until_healthy(&home, &nodes[0]);
-    // Partitions that are on their way back to where they were refuse it for a moment.
+    // Partitions that are failing back reject `FLUSHALL` briefly.
     let mut client = RespClient::connect(&nodes[0].gateway);
     wait_until("all is flushed", || (client.request(&["FLUSHALL"]) == "+OK\r\n").then_some(()));
     kill(&mut nodes);
@@ -424,7 +427,8 @@ fn what_was_invalidated_stays_so_after_all_nodes_were_killed() {
             RespClient::connect(&nodes[1].gateway).request(&args).trim().strip_prefix(':')?.parse::<usize>().ok()
         })
     };
-    // A node hides all tagged values until it has the marks of the others, so the invalidated ones are counted after the living ones.
+    // A node hides all tagged values until it has the other nodes' invalidation records. The invalidated keys are
+    // therefore counted after the valid ones.
     wait_until("the living ones are shown", || {
         let living = count("t:", 0);
         assert_eq!([count("t:", 1), count("page:", 0)], [0, 0]);

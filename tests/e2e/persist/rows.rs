@@ -1,4 +1,4 @@
-//! Keys as rows of text: out of a cluster and back, and as people and their programs write them.
+//! Import and export of NDJSON and CSV: round trips, and files as people and other programs write them.
 
 use dcache_harness::resp::RespClient;
 use dcache_harness::{Home, Node, run_with_input};

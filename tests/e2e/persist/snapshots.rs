@@ -1,4 +1,5 @@
-//! `dcache snapshot`: all keys of a cluster into a folder and back, whatever happens to nodes, files and keys meanwhile.
+//! `dcache snapshot`: backing up a cluster to a directory and restoring it, including with node failures, damaged files
+//! and missing encryption keys.
 
 use dcache_harness::history::formed_of;
 use dcache_harness::resp::{RespClient, request};
@@ -7,7 +8,7 @@ use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-/// What the sealed sample is sealed with.
+/// The encryption key of the encrypted sample.
 const KEY: &str = "command:printf %064d 0";
 
 const NAMESPACES: &str = "namespaces:\n  - {name: carts, match: {prefix: \"cart:\"}, defaultTtl: 1h}\n  \
@@ -29,13 +30,13 @@ fn snapshot_dir(home: &Home, name: &str) -> PathBuf {
     dir
 }
 
-/// Whole snapshots in a folder, the newest first.
+/// Returns the complete snapshots in `dir`, newest first.
 fn listed(home: &Home, dir: &Path) -> Vec<PathBuf> {
     let list = home.ok(&["snapshot", "list", path(dir), "-o", "json"]).json();
     list["items"].as_array().unwrap().iter().map(|item| item["folder"].as_str().unwrap().into()).collect()
 }
 
-/// Makes a snapshot and tells its folder.
+/// Creates a snapshot in `dir` and returns its directory.
 fn create(home: &Home, node: &Node, dir: &Path) -> PathBuf {
     let done = node.ok(home, &["snapshot", "create", "--to", path(dir), "-o", "json"]).json();
     assert_eq!((&done["state"], &done["movesDone"]), (&"done".into(), &done["movesTotal"]), "{done}");
@@ -47,7 +48,7 @@ fn operation(home: &Home, node: &Node) -> Option<Value> {
     (shown.code == 0).then(|| shown.json()["items"][0].clone())
 }
 
-/// Begins one that takes a while, and waits until a part of it is written.
+/// Starts a rate-limited snapshot and waits until some partitions are written.
 fn begin_slowly(home: &Home, node: &Node, to: &str) {
     node.ok(home, &["snapshot", "create", "--to", to, "--rate", "1MiB/s", "--no-wait"]);
     wait_until("some partitions are written", || {
@@ -62,7 +63,7 @@ fn trio(home: &Home, start: impl Fn(&str) -> Node) -> Vec<Node> {
     formed_of(home, nodes, &format!("partitions: 64\ncopies: 1\n{NAMESPACES}"))
 }
 
-/// All keys with type, value and expiry, as lines, by namespace.
+/// Exports every key with its type, value and expiry as NDJSON lines, grouped by namespace.
 fn rows(home: &Home, node: &Node) -> BTreeMap<String, BTreeSet<String>> {
     let names = node.ok(home, &["namespace", "list", "-o", "name"]);
     let rows = |name: &str| {
@@ -102,7 +103,7 @@ fn three_nodes_go_into_one_with_other_partitions() {
     assert_eq!((all["carts"].len(), all["strong"].len()), (500, 500));
     assert!(all == rows(&home, &nodes[0]), "some key has another value or expiry");
 
-    // What rows do not tell.
+    // Compare the state that exported rows do not include.
     let [mut before, mut after] = [&nodes[0], &one].map(|node| RespClient::connect(&node.gateway));
     for command in [
         &["XPENDING", "stream 3", "two"][..],
@@ -131,7 +132,7 @@ fn three_nodes_go_into_one_with_other_partitions() {
     );
 }
 
-/// Each node has a disk of its own: the same path means another folder to each.
+/// Simulates a separate disk per node: `/proc/self/cwd` resolves to a different directory on each.
 #[test]
 fn a_node_that_is_killed_meanwhile_leaves_nothing_out() {
     const KEYS: usize = 240;
@@ -231,7 +232,7 @@ fn the_schedule_makes_them_and_keeps_the_newest() {
     let schedule = node.ok(&home, &["snapshot", "schedule", "-o", "json"]).json();
     assert_eq!((&schedule["everyMs"], &schedule["keep"]), (&21_600_000.into(), &1.into()), "{schedule}");
     let first = wait_until("one is made by itself", || listed(&home, &dir).pop());
-    // The first may be ending still.
+    // Retry, because the first snapshot's operation may still be finishing.
     let second = wait_until("another one is made", || {
         let created = node.run(&home, &["snapshot", "create", "--to", path(&dir), "-o", "json"]);
         (created.code == 0).then(|| PathBuf::from(created.json()["snapshot"].as_str().unwrap()))
@@ -245,7 +246,7 @@ fn the_schedule_makes_them_and_keeps_the_newest() {
     assert!(wrong.code == 2 && wrong.stderr.contains("every 1m"), "{wrong:?}");
 }
 
-/// Each format has a snapshot in `snapshots/` that its release wrote; which one that was is in `node/README.md`.
+/// `tests/fixtures/snapshots` has a sample of each format, written by the release that `node/README.md` lists for it.
 #[test]
 fn snapshots_of_every_format_can_be_restored() {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/snapshots");

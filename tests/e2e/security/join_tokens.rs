@@ -1,5 +1,5 @@
-//! New nodes and a cluster whose links are encrypted: a token lets in as many as it was made for, and who is refused hears why and leaves
-//! nothing behind.
+//! Joining a cluster that has peer TLS. A join token admits a limited number of nodes. A rejected node reports the
+//! reason and writes nothing to disk.
 
 use dcache_harness::history::formed_of;
 use dcache_harness::resp::RespClient;
@@ -8,7 +8,7 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 
-/// A cluster of one node, which takes encrypted links only.
+/// Starts a one-node cluster that accepts only encrypted peer connections.
 fn secured(home: &Home, name: &str) -> Node {
     let node = formed_of(home, vec![Node::start(home, name, &[])], "partitions: 32\ncopies: 0\n").remove(0);
     node.ok(home, &["cluster", "secure", "--yes"]);
@@ -21,7 +21,7 @@ fn token(home: &Home, node: &Node, name: &str, args: &[&str]) -> PathBuf {
     home.file(name, made.stdout)
 }
 
-/// A node that is not let in, which must have written nothing.
+/// Starts a node that is expected to be rejected, and asserts that it did not create its data directory.
 fn refused(home: &Home, address: &str, token: &Path) -> Outcome {
     let dir = home.path().join("refused");
     let (token, dir_text) = (token.to_string_lossy(), dir.to_string_lossy());
@@ -50,7 +50,7 @@ fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
         let up = output["nodes"].as_array().unwrap().iter().filter(|node| node["reachable"] == true).count();
         (up == 3).then_some(())
     });
-    // Not while one of them is missed for a moment.
+    // Retry, because `cluster add` fails while a node is briefly unreachable.
     wait_until("they are added", || (first.run(&home, &["cluster", "add", "--yes"]).code == 0).then_some(()));
     assert_eq!(RespClient::connect(&nodes[0].gateway).request(&["SET", "a", "1"]), "+OK\r\n");
     assert_eq!(RespClient::connect(&first.gateway).request(&["GET", "a"]), "$1\r\n1\r\n");
@@ -71,7 +71,7 @@ fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
     let outcome = refused(&home, &first.peers, &home.file("cut", &text[..40]));
     assert!(outcome.code == 2 && outcome.stderr.contains("cut off"), "{outcome:?}");
 
-    // A member needs its token no more.
+    // A member can restart without its token.
     std::fs::remove_file(good).unwrap();
     send("TERM", nodes[0].process.id());
     assert_eq!(nodes[0].process.wait(), 0);
@@ -84,14 +84,15 @@ fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
     });
     assert_eq!(RespClient::connect(&nodes[0].gateway).request(&["SET", "a", "2"]), "+OK\r\n");
 
-    // Whoever reaches its door needs a certificate: no need to trust the network for that.
+    // A member's peer port requires a certificate, so it may listen on all interfaces without `--insecure`. A new node
+    // may not.
     let check = |name: &str, args: &[&str]| {
         let address = ["node", "start", "--check", "--name", name, "--peers", "0.0.0.0:0", "--announce", "localhost"];
         home.run(&[&address, args].concat()).code
     };
     assert_eq!((check("n1", &[]), check("fresh", &["--join", "localhost:7402"])), (0, 2));
 
-    // Its certificate is good for months, and does not count any more.
+    // A removed node's certificate is no longer accepted, although it has not expired.
     first.ok(&home, &["cluster", "remove", "n3", "--drain", "--yes", "--confirm", "n3"]);
     assert_ne!(nodes[1].process.wait(), 137, "it hears that it was removed, and ends");
     assert_eq!(status(&home, &first)["nodes"].as_array().unwrap().len(), 2);
@@ -101,7 +102,7 @@ fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
 fn those_that_say_nothing_at_the_peers_door_keep_no_node_out() {
     let home = Home::new();
     let first = secured(&home, "n1");
-    // Every other one begins a handshake and says no more.
+    // Every second connection starts a TLS handshake and then stalls.
     let mut silent: Vec<TcpStream> = (0..700)
         .map(|number| {
             let mut stream = TcpStream::connect(&first.peers).unwrap();
@@ -118,7 +119,7 @@ fn those_that_say_nothing_at_the_peers_door_keep_no_node_out() {
         let up = output["nodes"].as_array()?.iter().filter(|node| node["reachable"] == true).count();
         (up == 2).then_some(())
     });
-    // The oldest made room. One that is reset is gone as well.
+    // The oldest connection was closed to make space. A reset also counts as closed.
     let end = silent[0].read(&mut [0]);
     assert!(matches!(end, Ok(0)) || end.is_err(), "{end:?}");
 }

@@ -1,4 +1,5 @@
-//! A user with some namespaces, in a cluster with copies: what it empties is gone everywhere, and nothing else is.
+//! A user restricted to some namespaces, in a replicated cluster. The user's `FLUSHDB` empties those namespaces on all
+//! replicas and leaves the others alone.
 
 use dcache_harness::history::cluster;
 use dcache_harness::resp::RespClient;
@@ -24,7 +25,7 @@ fn what_a_user_flushes_is_gone_from_all_copies_and_other_namespaces_keep_theirs(
     assert_eq!(team.request(&["FLUSHDB"]), "+OK\r\n");
     assert_eq!(team.request(&["DBSIZE"]), ":0\r\n");
 
-    // Copies say the same once they serve.
+    // After a failover, the promoted replicas must have the same keys.
     send("KILL", nodes[2].process.id());
     nodes[2].process.wait();
     let mut admin = RespClient::connect(&nodes[0].gateway);

@@ -1,4 +1,4 @@
-//! Operators: who may do what by the control API, and who is asked.
+//! Authentication and role-based access control on the control API.
 
 use dcache_harness::resp::RespClient;
 use dcache_harness::*;
@@ -9,7 +9,7 @@ use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-/// One request over HTTP, with a body that is none; the status and the whole answer.
+/// Sends one HTTP request with an invalid body. Returns the status and the complete response.
 fn http(node: &Node, method: &str, path: &str, authorization: &str) -> (u16, String) {
     http_with(node, method, path, authorization, "?")
 }
@@ -25,7 +25,7 @@ fn http_with(node: &Node, method: &str, path: &str, authorization: &str, body: &
     (status.unwrap_or_else(|| panic!("{method} {path}: {text:?}")), text)
 }
 
-/// `user:password` as HTTP has it.
+/// Returns the `Authorization` header value for HTTP Basic authentication.
 fn basic(user: &str, password: &str) -> String {
     const ALPHABET: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let mut text = String::from("Basic ");
@@ -36,20 +36,20 @@ fn basic(user: &str, password: &str) -> String {
     text
 }
 
-/// A node whose `default` has a password, and the file with it.
+/// Starts a node whose `default` user has a password. Returns the node and the password file.
 fn with_password(home: &Home) -> (Node, PathBuf) {
     let file = home.file("default.password", "the password of default\n");
     (Node::start(home, "n1", &["--password-file", file.to_str().unwrap()]), file)
 }
 
-/// Runs a command as `default`.
+/// Runs a command as the `default` user and asserts that it succeeds.
 fn as_admin(home: &Home, node: &Node, file: &Path, args: &[&str], input: &str) -> Outcome {
     let outcome = run_with_input(node.dcache(home).env("DCACHE_PASSWORD_FILE", file).args(args), input.as_bytes());
     assert_eq!(outcome.code, 0, "{args:?}: {outcome:?}");
     outcome
 }
 
-/// A user for each role, whose password is `password of ROLE`.
+/// Starts a node with one user per role. Each user's password is `password of ROLE`.
 fn with_operators(home: &Home) -> (Node, PathBuf) {
     let (node, file) = with_password(home);
     for role in Role::ALL.map(Role::name) {
@@ -66,7 +66,7 @@ fn every_route_is_for_its_role_and_those_above_it() {
     let routes = dcache_node::control_routes();
     assert!(routes.len() > 30, "{routes:?}");
     for route in routes {
-        // Names of nothing, and a body that is none: a caller who may ask changes nothing.
+        // The names do not exist and the body is invalid, so even an authorized request changes nothing.
         let path = route.path.replace("{name}", "nosuch").replace("{id}", "op-9999").replace("{verb}", "nosuch");
         let what = format!("{} {path}", route.method);
         let (status, response) = http(&node, route.method, &path, "");
@@ -101,7 +101,7 @@ fn only_an_admin_may_give_keys_up() {
     };
     let (status, response) = start("operate", r#""last-replica""#);
     assert!(status == 403 && response.contains("override a safety check"), "{response}");
-    // These get as far as the plan, which is none of this cluster's.
+    // These requests pass authorization and then fail, because the plan is for another cluster.
     for (role, force) in [("operate", ""), ("admin", r#""last-replica""#)] {
         let (status, response) = start(role, force);
         assert!((400..500).contains(&status) && ![401, 403].contains(&status), "{role}: {response}");
@@ -125,7 +125,7 @@ fn a_local_cluster_starts_again_whatever_its_password() {
 fn nobody_is_asked_before_there_is_a_password_and_everybody_from_then_on() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
-    // Also somebody who says who he is, rightly or not.
+    // Without a password, credentials are ignored, even invalid ones.
     for login in ["", &basic("ana", "x"), "Nonsense"] {
         assert_eq!(http(&node, "GET", "/v1/users", login).0, 200, "{login}");
     }
@@ -147,17 +147,17 @@ fn nobody_is_asked_before_there_is_a_password_and_everybody_from_then_on() {
     let refused = run(node.dcache(&home).env("DCACHE_PASSWORD_FILE", &wrong).args(["cluster", "status"]));
     assert!(refused.code == 6 && refused.stderr.contains("refused"), "{refused:?}");
     assert!(!refused.stderr.contains("something else"), "{refused:?}");
-    // Whom any password lets in has proved nothing.
+    // A `nopass` user cannot authenticate to the control API.
     assert_eq!(http(&node, "GET", "/v1/cluster", &basic("ana", "x")).0, 401);
 
-    // `default` is an admin until it is told otherwise.
+    // `default` is an admin until it is given another role.
     as_admin(&home, &node, &file, &["user", "set", "default", "--role", "view"], "");
     let refused =
         run(node.dcache(&home).env("DCACHE_PASSWORD_FILE", &file).args(["namespace", "set", "x", "--prefix", "x:"]));
     assert!(refused.code == 6 && refused.stderr.contains("role operate"), "{refused:?}");
 }
 
-/// Runs a command with this token file.
+/// Runs a command, authenticating with the token in `file`.
 fn by_token(home: &Home, node: &Node, file: &Path, args: &[&str]) -> Outcome {
     run(node.dcache(home).env("DCACHE_TOKEN_FILE", file).args(args))
 }
@@ -172,7 +172,7 @@ fn the_data_directory_has_the_way_back_in() {
     assert_eq!(fs::metadata(&token).unwrap().permissions().mode() & 0o777, 0o600);
     let passwd = run_with_input(node.dcache(&home).args(["user", "passwd", "default"]), b"a password that gets lost");
     assert_eq!(passwd.code, 0, "{passwd:?}");
-    // Whoever is refused is told of it.
+    // The authentication error mentions the token file.
     let refused = node.run(&home, &["user", "list"]);
     let output = format!("--token-file {}", token.display());
     assert!(refused.code == 6 && refused.stderr.contains(&output), "{refused:?}");
@@ -180,7 +180,7 @@ fn the_data_directory_has_the_way_back_in() {
     passwd.env("DCACHE_TOKEN_FILE", &token).args(["user", "passwd", "default"]);
     let passwd = run_with_input(&mut passwd, b"another password");
     assert_eq!(passwd.code, 0, "{passwd:?}");
-    // It is for operators alone.
+    // The admin token is valid only for the control API.
     let refused = by_token(&home, &node, &token, &["get", "a"]);
     assert!(refused.code == 6 && refused.stderr.contains("control API alone"), "{refused:?}");
 
@@ -210,7 +210,7 @@ fn a_token_is_one_credential_for_operators_and_keys() {
     let wrong = RespClient::connect(&node.gateway).request(&["AUTH", "default", text.trim()]);
     assert!(wrong.starts_with("-WRONGPASS"), "{wrong}");
 
-    // It has the rights of its user, and makes no further tokens.
+    // A token has its owner's permissions, but cannot create more tokens.
     let refused = by_token(&home, &node, &file, &["namespace", "set", "x", "--prefix", "x:"]);
     assert!(refused.code == 6 && refused.stderr.contains("role operate"), "{refused:?}");
     let refused = by_token(&home, &node, &file, &["token", "create", "more"]);
@@ -218,7 +218,7 @@ fn a_token_is_one_credential_for_operators_and_keys() {
     let refused = by_token(&home, &node, &file, &["token", "create", "more", "--owner", "default"]);
     assert!(refused.code == 6 && refused.stderr.contains("only an admin"), "{refused:?}");
 
-    // A context may have a program that prints it.
+    // A context can get the token from a command.
     let (address, command) = (node.control.as_str(), format!("cat '{path}'"));
     home.ok(&["context", "add", "shop", address, "--token-command", &command]);
     assert_eq!(home.ok(&["-c", "shop", "get", "a"]).text(), "1");
@@ -226,7 +226,7 @@ fn a_token_is_one_credential_for_operators_and_keys() {
     let refused = home.run(&["-c", "broken", "get", "a"]);
     assert!(refused.code == 2 && refused.stderr.contains("token-command"), "{refused:?}");
 
-    // A file that others can read is refused.
+    // A token file that other users can read is rejected.
     fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
     let refused = by_token(&home, &node, &file, &["get", "a"]);
     assert!(refused.code == 2 && refused.stderr.contains(&format!("chmod 600 {path}")), "{refused:?}");
@@ -258,7 +258,7 @@ fn a_login_is_kept_for_later_commands_until_logout() {
     node.ok(&home, &["cluster", "status"]);
     let refused = node.run(&home, &["namespace", "set", "x", "--prefix", "x:"]);
     assert!(refused.code == 6 && refused.stderr.contains("role operate"), "{refused:?}");
-    // The next login takes the place of the first.
+    // A second login replaces the first.
     assert_eq!(login("operate", "password of operate").code, 0);
     node.ok(&home, &["namespace", "set", "x", "--prefix", "x:"]);
     let tokens = node.ok(&home, &["token", "list", "-o", "json"]).json();
@@ -296,7 +296,7 @@ fn changes_and_refusals_are_in_the_audit_log() {
     client.request(&["AUTH", "the password of default"]);
     assert_eq!(client.request(&["CONFIG", "SET", "requirepass", "the password of default"]), "+OK\r\n");
     assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
-    // Refused: for its role, for a wrong login, without one, for a command and for a key.
+    // Provoke each kind of denial: insufficient role, wrong password, no login, forbidden command and forbidden key.
     assert_eq!(http(&node, "DELETE", "/v1/users/ana", &basic("ana", "the password of ana")).0, 403);
     assert_eq!(http(&node, "GET", "/v1/users", &basic("ana", "a wrong password")).0, 401);
     assert_eq!(http(&node, "GET", "/v1/users", "").0, 401);

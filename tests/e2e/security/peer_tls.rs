@@ -1,5 +1,5 @@
-//! Links between nodes go over to encryption while the cluster serves, whatever becomes of single nodes meanwhile; from then on nobody
-//! gets in who does not belong.
+//! Enabling mutual TLS between nodes without downtime, including when nodes fail during the change. Afterwards, nodes
+//! without a certificate are rejected.
 
 use dcache_harness::history::{cluster, survive_with, wait_until_healthy};
 use dcache_harness::load::Load;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-/// Once every node says that all its links are encrypted, and takes no others.
+/// Waits until every node reports that it requires TLS and that all its peer connections are encrypted.
 fn wait_until_encrypted(home: &Home, nodes: &[Node]) {
     wait_until("all links are encrypted", || {
         nodes.iter().all(|node| is_encrypted(&status(home, node), nodes.len())).then_some(())
@@ -25,7 +25,7 @@ fn is_encrypted(status: &Value, nodes: usize) -> bool {
     status["links"]["mode"] == "required" && reports.len() == nodes && reports.iter().all(is_so)
 }
 
-/// The certificate of each node, once all nodes tell theirs.
+/// Returns each node's certificate, retrying until all nodes respond.
 fn certificates(home: &Home, node: &Node) -> Vec<Value> {
     let listed = wait_until("every node answers", || {
         let listed = node.run(home, &["cert", "list", "-o", "json"]);
@@ -34,7 +34,8 @@ fn certificates(home: &Home, node: &Node) -> Vec<Value> {
     listed["items"].as_array().unwrap().iter().map(|item| item["certificate"].clone()).collect()
 }
 
-/// Has the time come to renew the certificates of nodes that do not run; their serials.
+/// Edits the files of stopped nodes so that their certificates are due for renewal. Returns the certificates' serial
+/// numbers.
 fn certificates_due(home: &Home, nodes: &[Node]) -> Vec<Value> {
     let due = |node: &Node| {
         let path = home.path().join("data/dcache").join(&node.name).join("tls/links.json");
@@ -74,13 +75,13 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
     load.run(|| {
         nodes[1].ok(&home, &["cluster", "secure", "--yes"]);
         wait_until_encrypted(&home, &nodes);
-        // New certificates end no link.
+        // Rotating the node certificates does not interrupt peer connections.
         let first = certificates(&home, &nodes[0]);
         wait_until("every node has a new one", || (nodes[2].run(&home, &["cert", "rotate"]).code == 0).then_some(()));
         let second = certificates(&home, &nodes[0]);
         assert!(first.iter().zip(&second).all(|(first, second)| first["serial"] != second["serial"]));
         assert!(second.iter().all(|certificate| certificate["root"] == first[0]["root"]), "{second:?}");
-        // Nor does another authority.
+        // Rotating the CA does not interrupt them either.
         nodes[0].ok(&home, &["cert", "rotate", "--root", "--yes"]);
         let third = certificates(&home, &nodes[0]);
         let root = &third[0]["root"];
@@ -90,7 +91,7 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
     assert!(nodes[0].ok(&home, &["cluster", "status"]).text().contains("links between nodes: encrypted"));
     assert!(nodes[0].ok(&home, &["cluster", "secure", "--yes"]).stderr.contains("encrypted already"));
 
-    // Whoever has no certificate hears why it is refused.
+    // A node without a certificate logs why it is rejected.
     let outsider = Node::start(&home, "stranger", &["--join", &nodes[0].peers]);
     wait_until("it hears why", || {
         outsider.log().contains("links between nodes of this cluster are encrypted").then_some(())
@@ -102,7 +103,7 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
     let metrics = nodes[0].ok(&home, &["stats", "--prometheus"]);
     assert!(metrics.text().contains("dcache_links{tls=\"no\"} 0\n"), "{metrics:?}");
 
-    // The authority's key is in no file but sealed, and what opens it is for the node alone.
+    // The CA key is only stored encrypted, and all files are readable only by their owner.
     for path in files_in(&home.path().join("data")) {
         let (bytes, is_own) = (std::fs::read(&path).unwrap(), path.ends_with("tls/links.json"));
         let has_key = bytes.windows(11).any(|window| window == b"PRIVATE KEY");
@@ -110,7 +111,7 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
         assert_eq!(path.metadata().unwrap().permissions().mode() & 0o077, 0, "{path:?}");
     }
 
-    // All at once: nobody is left who could tell them anything.
+    // Kill all nodes at once, so that each must restart from its own files.
     nodes.iter_mut().for_each(|node| send("KILL", node.process.id()));
     nodes.iter_mut().for_each(|node| assert_eq!(node.process.wait(), 137));
     let before = certificates_due(&home, &nodes);
@@ -142,7 +143,7 @@ fn links_go_over_when_the_leader_dies_half_way() {
     };
     let leader = wait_until("somebody leads", || of(&status(&home, &nodes[0])));
     let (silent, other) = ((leader + 1) % 3, (leader + 2) % 3);
-    // It gets no certificate, so the operation waits for it.
+    // A paused node gets no certificate, so the operation waits for it.
     send("STOP", nodes[silent].process.id());
     nodes[other].ok(&home, &["cluster", "secure", "--yes", "--no-wait"]);
     let held = |node: &Node, name: &str| {
@@ -167,7 +168,7 @@ fn going_over_can_be_taken_back_and_begun_again() {
     let of = |status: &Value| status["nodes"].as_array().unwrap().iter().position(|node| node["leader"] == true);
     let leader = wait_until("somebody leads", || of(&status(&home, &nodes[0])));
     let silent = &nodes[(leader + 1) % 3];
-    // The operation waits for it.
+    // Pause a node so that the operation cannot finish.
     send("STOP", silent.process.id());
     nodes[leader].ok(&home, &["cluster", "secure", "--yes", "--no-wait"]);
     nodes[leader].ok(&home, &["op", "cancel", "--yes"]);

@@ -1,4 +1,5 @@
-//! Encrypted clients at every door: what they get is what plain ones get, on the same port, also while certificates are renewed.
+//! TLS on the client-facing ports. TLS and unencrypted clients share a port and get the same replies, including while
+//! certificates are reloaded.
 
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::tls::{About, Authority, Pair};
@@ -8,7 +9,7 @@ use std::net::{Shutdown, TcpStream};
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
-/// A node with a certificate of a new authority.
+/// Starts a node with a certificate signed by a new CA.
 fn start(home: &Home, args: &[&str]) -> (Authority, Pair, Node) {
     let authority = Authority::new(home, "ca");
     let pair = authority.sign_node(home, "node");
@@ -18,7 +19,7 @@ fn start(home: &Home, args: &[&str]) -> (Authority, Pair, Node) {
     (authority, pair, node)
 }
 
-/// What a plain client gets that says this.
+/// Sends `words` without TLS and returns everything received until the connection closes.
 fn send_plain(address: &str, words: &str) -> String {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.write_all(words.as_bytes()).unwrap();
@@ -46,7 +47,7 @@ fn one_port_serves_plain_and_encrypted_clients() {
         }
         let clients = plain.request(&["CLIENT", "LIST"]);
         assert_eq!(clients.lines().filter(|line| line.contains(" tls=yes")).count(), 1, "{clients}");
-        // It ends with a word: a client that hears none takes its last reply for cut off.
+        // The node must send `close_notify`. Without it, the client treats the last reply as truncated.
         encrypted.send(&request(&["QUIT"]));
         assert_eq!(encrypted.rest().unwrap(), b"+OK\r\n");
         drop(plain);
@@ -152,7 +153,7 @@ fn clients_show_certificates_of_the_authority_that_the_node_knows() {
     let mut known = RespClient::connect_tls(&node.gateway, &authority.client(Some(&orders)));
     assert_eq!(known.request(&["PING"]), "+PONG\r\n");
     assert!(known.request(&["CLIENT", "INFO"]).contains(" tls=yes cert-name=orders"));
-    // A user of that name that no password opens is logged in by it, and stays so after RESET.
+    // The certificate authenticates a user with the same name and no password. The login survives `RESET`.
     assert_eq!(known.request(&["ACL", "WHOAMI"]), "$7\r\ndefault\r\n");
     assert_eq!(known.request(&["ACL", "SETUSER", "orders", "on", "~orders:*", "+@all"]), "+OK\r\n");
     let mut orders = RespClient::connect_tls(&node.gateway, &authority.client(Some(&orders)));
@@ -173,7 +174,7 @@ fn clients_show_certificates_of_the_authority_that_the_node_knows() {
     });
 }
 
-/// Serial of the certificate that a new client is shown, as `INFO` tells it.
+/// Returns the `INFO` line with the serial number of the certificate that a new client is offered.
 fn serial(node: &Node, authority: &Authority) -> String {
     let info = RespClient::connect_tls(&node.gateway, &authority.client(None)).request(&["INFO", "ssl"]);
     info.lines().find(|line| line.starts_with("ssl_current_certificate_serial")).unwrap().to_string()
@@ -187,7 +188,7 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let (node, authority, is_over) = (&node, &authority, &is_over);
-        // One client stays connected; others come and go.
+        // One client stays connected while others connect and disconnect.
         let stays = scope.spawn(move || {
             let mut client = RespClient::connect_tls(&node.gateway, &authority.client(None));
             while !is_over.load(Relaxed) {
@@ -208,7 +209,7 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
         let second = serial(node, authority);
         assert_ne!(first, second);
 
-        // A key of another certificate.
+        // Install a key that belongs to a different certificate.
         let key = std::fs::read(&pair.key).unwrap();
         authority.sign_node(&home, "node");
         std::fs::write(&pair.key, key).unwrap();
@@ -260,7 +261,7 @@ fn a_node_without_usable_files_says_what_is_wrong_and_does_not_start() {
 fn clients_that_never_finish_their_handshake_hold_up_nobody() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &[]);
-    // The head of a record of 512 bytes that never comes.
+    // Send only the header of a 512-byte TLS record.
     let unfinished: Vec<TcpStream> = (0..300)
         .map(|_| {
             let mut stream = TcpStream::connect(&node.gateway).unwrap();
@@ -272,7 +273,7 @@ fn clients_that_never_finish_their_handshake_hold_up_nobody() {
     assert_eq!(RespClient::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
     for stream in unfinished {
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-        // It is closed by the node, with an alert or without.
+        // The node closes the connection, with or without an alert.
         read_all(&stream);
         let _ = stream.shutdown(Shutdown::Both);
     }

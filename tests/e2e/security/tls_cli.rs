@@ -1,16 +1,16 @@
-//! `dcache` itself against nodes that take TLS only: every verb, and what it says when the two sides do not trust each other.
+//! The CLI against nodes that require TLS: its commands, and its errors when one side does not trust the other.
 
 use dcache_harness::tls::{About, Authority, Pair};
 use dcache_harness::{Home, Node, Outcome, run};
 
-/// A node whose doors take TLS only, with a certificate for `hosts`.
+/// Starts a node that requires TLS, with a certificate for `hosts`.
 fn start(home: &Home, authority: &Authority, hosts: &[&str], args: &[&str]) -> Node {
     let flags = authority.sign(home, "node", hosts, About::default()).flags();
     let flags: Vec<&str> = flags.iter().map(String::as_str).chain(["--tls-mode", "required"]).collect();
     Node::start(home, "n1", &[&flags, args].concat())
 }
 
-/// The binary with whom to trust in its environment.
+/// Runs the CLI with `DCACHE_CACERT` set to the CA's certificate.
 fn trusting(home: &Home, node: &Node, authority: &Authority, args: &[&str]) -> Outcome {
     run(node.dcache(home).env("DCACHE_CACERT", &authority.file).args(args))
 }
@@ -33,7 +33,7 @@ fn every_verb_works_by_tls() {
     ok(&["top", "--once"]);
     ok(&["namespace", "set", "users", "--prefix", "user:"]);
 
-    // A context keeps whom to trust, wherever the command is typed.
+    // A context stores the CA, so later commands need no flag or variable.
     let endpoint = format!("https://{}", node.control);
     home.ok(&["context", "add", "prod", &endpoint, "--cacert", authority.file.to_str().unwrap()]);
     assert_eq!(home.ok(&["get", "greeting"]).text(), "hello");

@@ -1,4 +1,5 @@
-//! Users and their rights: the same at all nodes, after restarts and failovers, by all doors, and no secret anywhere.
+//! Users and ACLs. They apply on all nodes and ports and survive restarts and failovers, and no secret is ever stored
+//! or shown.
 
 use dcache_harness::history::cluster;
 use dcache_harness::resp::RespClient;
@@ -12,7 +13,7 @@ use std::process::Command;
 
 const NO_LOGIN: &str = "-NOAUTH Authentication required.\r\n";
 
-/// Gives a user a password as an operator does.
+/// Sets a user's password with `dcache user passwd`.
 fn passwd(home: &Home, node: &Node, user: &str, password: &str) {
     passwd_by(&mut node.dcache(home), user, password);
 }
@@ -23,7 +24,7 @@ fn passwd_by(command: &mut Command, user: &str, password: &str) {
     assert!(!format!("{outcome:?}").contains(password), "{outcome:?}");
 }
 
-/// The program as `default`, whose password is in this file.
+/// Returns a CLI command that authenticates as `default` with the password in `file`.
 fn as_default(home: &Home, node: &Node, file: impl AsRef<OsStr>) -> Command {
     let mut command = node.dcache(home);
     command.env("DCACHE_PASSWORD_FILE", file);
@@ -36,13 +37,14 @@ fn login(node: &Node, user: &str, password: &str) -> RespClient {
     client
 }
 
-/// Whether the node has ended the connection.
+/// Returns whether the node has closed the connection.
 fn is_over(client: &RespClient) -> bool {
     let mut stream = client.stream();
     matches!(stream.read(&mut [0; 1]), Ok(0))
 }
 
-/// A change by the control API is answered when the node asked acts on it; the others follow.
+/// Waits until all nodes require a login. The control API responds once the contacted node has applied a change, and
+/// the other nodes apply it later.
 fn wait_for_login(nodes: &[Node]) {
     wait_until("all nodes ask for a login", || {
         let mut clients = nodes.iter().map(|node| RespClient::connect(&node.gateway).request(&["PING"]));
@@ -84,7 +86,7 @@ fn a_password_is_asked_for_at_every_node_and_after_all_were_restarted() {
     for node in &mut nodes {
         node.process.wait();
         *node = node.again(&home, Path::new(dcache_harness::binary()));
-        // Also in the moment in which it does not know its cluster's users yet.
+        // Access is also denied just after startup, before the node has loaded the cluster's users.
         let mut early = RespClient::connect(&node.gateway);
         let refused = early.request(&["CONFIG", "GET", "timeout"]);
         assert!(refused.starts_with("-NOAUTH") || refused.starts_with("-NOPERM"), "{refused}");
@@ -114,7 +116,7 @@ fn rules_set_at_one_node_hold_at_another_and_when_the_leader_is_gone() {
     let gone = leader(&home, &nodes);
     nodes.remove(gone).process.0.kill().unwrap();
     nodes.iter().for_each(holds);
-    // Changed without it, too.
+    // Rules can still be changed without the old leader.
     let left = leader(&home, &nodes);
     let mut admin = RespClient::connect(&nodes[1 - left].gateway);
     wait_until("the others agree", || (admin.request(&["ACL", "SETUSER", "app", "-get"]) == "+OK\r\n").then_some(()));
@@ -157,7 +159,7 @@ fn whoever_may_not_listen_any_more_is_disconnected_wherever_it_is() {
     assert!(is_over(&loses));
     assert_eq!(admin.request(&["PUBLISH", "other", "x"]), ":1\r\n");
     assert!(String::from_utf8_lossy(&keeps.reply()).contains("message"));
-    // The reply comes before the end when it deletes itself.
+    // A user that deletes itself gets the reply before the connection closes.
     let mut own = login(&nodes[2], "app", "");
     assert_eq!(own.request(&["ACL", "DELUSER", "app"]), ":1\r\n");
     assert!(is_over(&own) && is_over(&keeps));
@@ -198,7 +200,7 @@ fn a_first_password_comes_from_a_file_and_goes_with_the_node_into_a_cluster() {
     let args = ["--password-file", file.to_str().unwrap()];
     let mut first = Node::start(&home, "n1", &args);
     assert_eq!(RespClient::connect(&first.gateway).request(&["PING"]), NO_LOGIN);
-    // Later starts leave users as they are.
+    // The password file is ignored on later starts.
     passwd_by(&mut as_default(&home, &first, &file), "default", "the second one");
     send("TERM", first.process.id());
     first.process.wait();
@@ -246,7 +248,7 @@ fn operators_set_show_try_and_carry_users() {
         assert!(refused.code == code && refused.stderr.contains(text), "{args:?}: {refused:?}");
     }
 
-    // Verbs about keys log in.
+    // Data commands can authenticate.
     let file = home.file("password", "long enough for all\n");
     let login = ["--user", "orders", "--password-file", file.to_str().unwrap()];
     ok(&[&["set", "orders:1", "x"], &login[..]].concat());
@@ -259,7 +261,7 @@ fn operators_set_show_try_and_carry_users() {
     let by_context = run(home.dcache().args(["-c", "shop", "get", "orders:1"]));
     assert_eq!(by_context.stdout, b"x", "{by_context:?}");
 
-    // A file of a Redis server, there and back.
+    // Export the users to a Redis ACL file and import them again.
     let admin = home.file("admin", "another long one\n");
     let ok = |args: &[&str]| {
         let outcome = run(as_default(&home, &node, &admin).args(args));
@@ -275,7 +277,7 @@ fn operators_set_show_try_and_carry_users() {
     ok(&[&["get", "orders:1"], &login[..]].concat());
 }
 
-/// All files below a folder, with what they hold.
+/// Returns every file under `dir` with its contents.
 fn files(dir: &Path) -> Vec<(std::path::PathBuf, Vec<u8>)> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     entries
@@ -300,7 +302,7 @@ fn no_password_is_kept_or_shown_anywhere() {
     client.request(&["HELLO", "2"]);
     client.request(&["CONFIG", "SET", "requirepass", &typed("c")]);
     client.request(&["ACL", "SETUSER", "u", &format!("<{}", typed("nosuch"))]);
-    // Kept where nothing is searched.
+    // Keep the password files in another `Home`, which is not searched for secrets.
     let elsewhere = Home::new();
     let before = elsewhere.file("before", typed("c"));
     passwd_by(&mut as_default(&home, &nodes[1], before), "default", &typed("d"));

@@ -1,6 +1,8 @@
-//! Commands of one type, as the table says they are written and a little otherwise, on a whole node: no panic, no endless loop, whole
-//! replies only, the memory limit holds. Scripts run, too. `DCACHE_FUZZ_GROUP` names the type as COMMAND DOCS does: `hash`,
-//! `sorted-set`, `stream` and so on; without it all commands take part.
+//! Fuzzes a whole node with commands generated from the command table and slightly mutated. Scripts are executed too.
+//!
+//! Checks that there is no panic or endless loop, that replies are complete, and that the memory limit holds.
+//! `DCACHE_FUZZ_GROUP` selects one group as named by `COMMAND DOCS`, such as `hash`, `sorted-set` or `stream`. By
+//! default, all commands are used.
 #![no_main]
 
 mod node;
@@ -14,7 +16,7 @@ use node::{check_memory, node};
 use std::cell::RefCell;
 use std::sync::{Arc, OnceLock};
 
-/// What stands where anything may.
+/// Edge-case values for free-form arguments.
 const ARGS: [&[u8]; 48] = [
     b"",
     b"0",
@@ -79,7 +81,7 @@ const SCRIPTS: [&str; 8] = [
     "redis.setresp(3) return redis.call('hgetall', KEYS[1])",
 ];
 
-/// Bytes that decide.
+/// The remaining fuzz input, consumed as a stream of choices.
 struct Choices<'a>(&'a [u8]);
 
 impl<'a> Choices<'a> {
@@ -132,7 +134,7 @@ impl<'a> Choices<'a> {
         let command = commands[pick % commands.len()];
         let mut args: Vec<Vec<u8>> = command.name.split('|').map(|word| word.as_bytes().to_vec()).collect();
         command.docs.args.iter().for_each(|arg| self.arg(arg, &mut args, 0));
-        // Numbers of keys are mostly right.
+        // Usually set `numkeys` to a valid value.
         if self.byte() & 3 > 0
             && let Some(at) = command.docs.args.iter().position(|arg| arg.name == "numkeys")
             && let Some(word) = args.get_mut(at + 1)
@@ -164,7 +166,7 @@ fn commands() -> &'static [&'static Command] {
         let group = std::env::var("DCACHE_FUZZ_GROUP").unwrap_or_default();
         let of_group = |command: &&Command| group.is_empty() || command.docs.group == group;
         let all = COMMANDS.iter().flat_map(|command| [command].into_iter().chain(command.subcommands()));
-        // These end the connection, or the process's clients wait for them.
+        // These commands close the connection or block all clients of the process.
         let is_wanted = |command: &&Command| !matches!(command.name, "quit" | "shutdown" | "client|pause");
         let chosen: Vec<_> = all.filter(of_group).filter(is_wanted).collect();
         assert!(!chosen.is_empty(), "no command is of the group {group}");
@@ -217,7 +219,7 @@ fuzz_target!(|input: &[u8]| {
                     _ => break,
                 }
             }
-            // CLIENT PAUSE, and the clock stands still.
+            // The node's clock is frozen, so a wait such as `CLIENT PAUSE` would never end.
             Step::Pause | Step::BlockedByScript | Step::Wait(_) => break,
         }
     }

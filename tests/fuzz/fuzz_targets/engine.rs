@@ -1,5 +1,6 @@
-//! Arbitrary histories of operations to the engine, against the model of its own tests: nothing wrong is ever found, whatever
-//! is missing is counted, every account agrees.
+//! Fuzzes the engine with arbitrary operation sequences, against the model from the engine's own tests.
+//!
+//! Checks that no wrong value is returned, that every missing entry is accounted for, and that all counters agree.
 #![no_main]
 
 #[path = "../../../node/engine/tests/engine/history.rs"]
@@ -9,7 +10,7 @@ use dcache_engine::{NamespaceConfig, Policy};
 use history::{Id, Op, SLOTS, run};
 use libfuzzer_sys::fuzz_target;
 
-/// Reads operations from bytes; zeros follow the end.
+/// Decodes operations from the fuzz input. Reads past the end return zeros.
 struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {
@@ -27,7 +28,7 @@ impl Reader<'_> {
         let byte = self.byte();
         let number = (self.word() % 400) as u16;
         let key = number.to_be_bytes().to_vec();
-        // One in eight is long.
+        // One key in eight is long.
         let key = if byte & 0x0e == 0 { [vec![7; 200 + usize::from(byte)], key].concat() } else { key };
         (u16::from(byte & 1), key)
     }
@@ -91,7 +92,7 @@ fuzz_target!(|input: &[u8]| {
     while !reader.0.is_empty() {
         ops.push(reader.op());
     }
-    // Half of them with room for all.
+    // Half of the runs have enough memory that nothing is evicted.
     let (memory_bytes, is_roomy) = if first & 1 == 0 { (1 << 20, false) } else { (64 << 20, true) };
     run(memory_bytes, policy, &ops, is_roomy);
 });

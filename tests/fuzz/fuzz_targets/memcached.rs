@@ -1,5 +1,7 @@
-//! Arbitrary lines of memcached's protocol to a whole node: no panic, no endless loop, whole lines only, and the memory limit holds.
-//! Bytes from 128 on become words of the protocol, so that arguments are reached.
+//! Fuzzes a whole node with arbitrary memcached protocol input.
+//!
+//! Checks that there is no panic or endless loop, that replies are complete lines, and that the memory limit holds.
+//! Input bytes of 128 and above expand to protocol keywords, so that the fuzzer reaches argument parsing.
 #![no_main]
 
 mod node;
@@ -63,7 +65,7 @@ fuzz_target!(|input: (bool, &[u8])| {
             Step::Pause | Step::BlockedByScript | Step::Wait(_) => panic!("a single node waits for nobody"),
         }
     }
-    // Requests of the binary protocol begin with this byte, and are refused in that protocol.
+    // Binary protocol requests start with this byte, and are rejected with a binary response.
     let may_be_binary = bytes.contains(&0x80);
     assert!(out.is_empty() || out.ends_with(b"\r\n") || may_be_binary, "whole lines only");
     check_memory();

@@ -1,4 +1,4 @@
-//! The whole node that fuzz targets ask: alone in its cluster, small, and with a clock that stands still.
+//! The node that the fuzz targets share: standalone, with little memory and a frozen clock.
 
 use dcache_cluster::metadata::Metadata;
 use dcache_core::{Clock, Config, Node};
@@ -31,7 +31,8 @@ pub fn node() -> &'static Arc<Node> {
     })
 }
 
-/// Panics when the node holds more than it may. A report costs more than most inputs: it is made for one of 64.
+/// Panics if the node exceeds its memory limit. Only every 64th call checks, because a report costs more than most
+/// inputs.
 pub fn check_memory() {
     static INPUTS: AtomicU64 = AtomicU64::new(0);
     if INPUTS.fetch_add(1, Relaxed) % 64 == 0 {

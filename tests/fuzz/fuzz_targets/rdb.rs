@@ -1,5 +1,7 @@
-//! Arbitrary bytes as a file of Redis's format and as a payload of `DUMP`: no panic, no endless loop, no more memory than the bytes explain,
-//! and the same records however the bytes were cut. What was read is written, and read again it is the same.
+//! Fuzzes the readers of RDB files and `DUMP` payloads.
+//!
+//! Checks that there is no panic, endless loop or allocation out of proportion to the input, and that the records do
+//! not depend on how the input is split. A decoded value must survive being encoded and decoded again.
 #![no_main]
 
 use dcache_rdb::RdbVersion;
@@ -9,7 +11,7 @@ use dcache_rdb::value::Element;
 use dcache_rdb::write::ValueWriter;
 use libfuzzer_sys::fuzz_target;
 
-/// Most records that are looked at: a few bytes can stand for many elements, as compressed ones do.
+/// Maximum number of records to examine. A few compressed bytes can expand to many elements.
 const RECORDS_MAX: usize = 100_000;
 
 fn records(bytes: &[u8], chunk: usize) -> (Vec<Record>, bool) {
@@ -30,7 +32,7 @@ fn records(bytes: &[u8], chunk: usize) -> (Vec<Record>, bool) {
     (found, reader.finish().is_ok())
 }
 
-/// The elements of a payload's value, if it is one.
+/// Returns the type and elements of a payload's value, or `None` if the payload is invalid or too large.
 fn elements(body: &[u8], version: RdbVersion) -> Option<(dcache_rdb::RdbKind, Vec<Element>)> {
     let mut reader = PayloadReader::new(body, version).ok()?;
     let (kind, mut found) = (reader.kind()?, Vec::new());

@@ -1,12 +1,13 @@
-//! Arbitrary bytes, in arbitrary pieces, to the request parser and to the reply reader: no panic, no endless loop, and the same
-//! requests however the bytes were cut.
+//! Fuzzes the RESP request parser and reply reader.
+//!
+//! Checks that there is no panic or endless loop, and that the parsed requests do not depend on how the input is split.
 #![no_main]
 
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::value;
 use libfuzzer_sys::fuzz_target;
 
-/// Every request of `bytes`, fed in pieces of `chunk` bytes, and whether the stream ended in an error.
+/// Parses `bytes` in chunks of `chunk` bytes. Returns the requests, and whether parsing ended in an error.
 fn requests(bytes: &[u8], chunk: usize) -> (Vec<Vec<Vec<u8>>>, bool) {
     let mut parser = Parser::new(Limits::default());
     let mut found = Vec::new();

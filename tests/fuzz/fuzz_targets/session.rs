@@ -1,5 +1,8 @@
-//! Arbitrary requests to a whole node: no panic, no endless loop, whole replies only, and the memory limit holds.
-//! Input is taken as words; half of them become commands of the table, so that arguments are reached.
+//! Fuzzes a whole node with arbitrary requests.
+//!
+//! Checks that there is no panic or endless loop, that replies are complete, and that the memory limit holds. The input
+//! is split into lines and arguments. About half of the lines get a name from the command table, so that the fuzzer
+//! reaches argument parsing.
 #![no_main]
 
 mod node;
@@ -46,14 +49,14 @@ fuzz_target!(|input: (bool, bool, &[u8])| {
         match advance.step {
             Step::NeedInput { .. } | Step::Close | Step::SendFile => break,
             Step::OutputFull => out.clear(),
-            // A script, which no thread runs here.
+            // This target has no script thread, so scripts are skipped.
             Step::Forward(fanout) if fanout.job().is_some() => {}
             Step::Forward(fanout) => {
                 assert!(fanout.sub_requests.is_empty(), "a single node has nobody to forward to");
-                // The reply to a wrong password comes late.
+                // The reply to a wrong password is delayed.
                 assert!(matches!(fanout.finish(node, Vec::new(), &mut out), FanoutOutcome::Done(..)));
             }
-            // CLIENT PAUSE, and the clock stands still.
+            // The node's clock is frozen, so a wait such as `CLIENT PAUSE` would never end.
             Step::Pause | Step::BlockedByScript | Step::Wait(_) => break,
         }
     }

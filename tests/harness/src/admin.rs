@@ -1,5 +1,5 @@
-//! The control API as an operator's program uses it: plans, operations and what the cluster says of itself, waited for with a
-//! deadline. The command line's own verbs are not used here.
+//! A blocking control API client for tests. It plans and starts operations and polls the cluster status with a
+//! deadline, without using the CLI.
 
 use super::{DEADLINE, Node, wait_until};
 use dcache_client::{Control, Error};
@@ -10,39 +10,45 @@ use dcache_protocol::operation::{
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-/// As fast as it can, so many moves at once.
+/// Returns a pace with no rate limit and no latency guard, and with `concurrent_moves` moves at a time.
 pub const fn unbounded(concurrent_moves: u16) -> Pace {
     Pace { rate_bytes: 0, moves_at_once: concurrent_moves, guard_p99_us: 0 }
 }
 
+/// A blocking wrapper around the control API client.
 pub struct Admin {
     runtime: tokio::runtime::Runtime,
+    /// The async client. Pass its futures to [`Admin::call`].
     pub control: Control,
 }
 
 impl Admin {
-    /// Asks the first of these that answers.
+    /// Creates a client that uses the first of `nodes` that responds.
     pub fn of<'a>(nodes: impl IntoIterator<Item = &'a Node>) -> Admin {
         let addresses: Vec<String> = nodes.into_iter().map(|node| node.control.clone()).collect();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         Admin { runtime, control: Control::new(&addresses, Duration::from_secs(10)).unwrap() }
     }
 
+    /// Runs a request of [`Admin::control`] to completion.
     pub fn call<T>(&self, call: impl Future<Output = Result<T, Error>>) -> Result<T, Error> {
         self.runtime.block_on(call)
     }
 
+    /// Returns the cluster status, retrying until a node responds.
     pub fn status(&self) -> ClusterStatus {
         wait_until("somebody tells how the cluster is", || self.call(self.control.cluster()).ok())
     }
 
+    /// Plans an operation of `kind` on the named nodes.
     pub fn plan(&self, kind: OperationKind, nodes: &[&str]) -> Plan {
         let nodes = nodes.iter().map(|name| name.to_string()).collect();
         let request = PlanRequest { nodes, ..PlanRequest::of(kind) };
         self.call(self.control.plan(&request)).unwrap()
     }
 
-    /// Plans and starts; nodes that have just joined may not be known to whoever is asked.
+    /// Plans and starts an operation. Waits for `nodes` to be reachable first, because the contacted node may not know
+    /// a node that has just joined.
     pub fn begin(&self, kind: OperationKind, nodes: &[&str], pace: Pace) -> (Plan, OperationStatus) {
         wait_until("they are members", || {
             let status = self.status();
@@ -55,11 +61,12 @@ impl Admin {
         (plan, begun)
     }
 
+    /// Returns the status of an operation, retrying until a node responds.
     pub fn operation(&self, id: OperationId) -> OperationStatus {
         wait_until("somebody tells of the operation", || self.call(self.control.operation(id, false)).ok())
     }
 
-    /// Waits for its end as long as it goes on.
+    /// Waits for an operation to end. Panics if it makes no progress for [`DEADLINE`].
     pub fn wait_over(&self, id: OperationId) -> OperationStatus {
         let (mut until, mut seen) = (Instant::now() + DEADLINE, (0, 0));
         loop {
@@ -75,24 +82,27 @@ impl Admin {
         }
     }
 
+    /// Waits for an operation to end, and asserts that it succeeded with no failed move.
     pub fn wait_done(&self, id: OperationId) -> OperationStatus {
         let operation = self.wait_over(id);
         assert_eq!((operation.state, operation.moves_failed), (OperationState::Done, 0), "{operation:#?}");
         operation
     }
 
+    /// Waits until the cluster is healthy and returns its status.
     pub fn wait_healthy(&self) -> ClusterStatus {
         wait_until("the cluster is healthy", || Some(self.status()).filter(|status| status.health == Health::Healthy))
     }
 
-    /// Primaries, and copies with them, of each node by name.
+    /// Returns, by node name, the number of partitions that the node is primary of and the total number that it holds.
+    /// Nodes that hold none are omitted.
     pub fn held(&self) -> BTreeMap<String, (u16, u16)> {
         let held =
             self.status().nodes.into_iter().map(|node| (node.name, (node.partitions, node.partitions + node.backups)));
         held.filter(|(_, (_, replicas))| *replicas > 0).collect()
     }
 
-    /// Every slot has one owner, all nodes name the same, and it serves.
+    /// Asserts that every slot is served by exactly one node, and waits until all `nodes` report the same slot map.
     pub fn every_slot_is_served(&self, nodes: &[Node]) {
         let status = self.status();
         assert!(status.slots_unserved.is_empty(), "{:?}", status.slots_unserved);

@@ -1,5 +1,7 @@
-//! Clients that write the same few keys at the same time, and what all of them saw, operation by operation, for the checker of
-//! linearizability. Clients with keys of their own are in `history.rs`.
+//! Clients that read and write the same few keys concurrently, recording every operation for the linearizability
+//! checker.
+//!
+//! Clients that each write their own keys are in `history.rs`.
 
 #![allow(clippy::print_stdout)]
 
@@ -13,15 +15,16 @@ use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
 const CLIENTS: usize = 3;
 const KEYS: usize = 3;
 
+/// A few contended keys and the operations recorded on each.
 pub struct Contended {
     keys: Vec<(String, Mutex<Vec<Operation>>)>,
-    /// No value is written twice.
+    /// The last value written. Every write uses a new value.
     next: AtomicU64,
     began: Instant,
 }
 
 impl Contended {
-    /// Every key has a value at the beginning, and as nothing expires or is evicted, no read may miss.
+    /// Writes an initial value to every key. Nothing expires or is evicted, so no later read may miss.
     pub fn begin(prefix: &str, nodes: &[Node]) -> Contended {
         let key = |number: usize| (format!("{prefix}{number}"), Mutex::default());
         let contended =
@@ -35,7 +38,7 @@ impl Contended {
         contended
     }
 
-    /// Runs clients on the doors of `history` while `faults` come.
+    /// Runs the clients against the gateways of `history` until `faults` returns.
     pub fn run<T>(&self, history: &History, faults: impl FnOnce() -> T) -> T {
         std::thread::scope(|scope| {
             for number in 0..CLIENTS {
@@ -73,7 +76,7 @@ impl Contended {
         self.began.elapsed().as_nanos() as u64
     }
 
-    /// None: certainly not written.
+    /// Writes a new value. Returns `None` if the write was definitely rejected.
     fn write(&self, client: &mut RespClient, name: &str) -> Option<Operation> {
         let value = self.next.fetch_add(1, SeqCst) + 1;
         let begin = self.now();
@@ -86,7 +89,7 @@ impl Contended {
         Some(Operation { begin, end, kind: Kind::Write(value) })
     }
 
-    /// None: it saw nothing.
+    /// Reads a value. Returns `None` if the reply was an error.
     fn read(&self, client: &mut RespClient, name: &str) -> Option<Operation> {
         let begin = self.now();
         let Ok(reply) = client.try_request(&["GET", name]) else {
@@ -96,6 +99,7 @@ impl Contended {
         Some(Operation { begin, end: self.now(), kind: Kind::Read(value) })
     }
 
+    /// Asserts that no read missed and that each key's history is linearizable. `what` labels the output.
     pub fn must_be_linearizable(&self, what: &str) {
         let mut count = 0;
         for (name, operations) in &self.keys {

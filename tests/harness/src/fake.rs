@@ -1,14 +1,15 @@
-//! Doors that are not dcache's: for what a node of this release never does, and for nodes that misbehave.
+//! Fake servers, for responses that a real node of this release never sends and for misbehaving nodes.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{TcpListener, TcpStream};
 
-/// A door that hands every connection to `serve`, on a thread that ends with the test's process.
+/// Starts a listener that passes each connection to `serve`, and returns its address. Its thread runs until the process
+/// exits.
 pub fn listen(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
     std::thread::spawn(move || {
-        // Held open, so that a door that says nothing does not close either.
+        // Keep every connection open, so that a silent server does not close it when `serve` returns.
         let mut held = Vec::new();
         for stream in listener.incoming().flatten() {
             held.extend(stream.try_clone());
@@ -18,7 +19,7 @@ pub fn listen(serve: impl Fn(TcpStream) + Send + Sync + 'static) -> String {
     address
 }
 
-/// A control door that answers every request with this body.
+/// Starts a fake control API that responds to every request with `status` and `body`. Returns its address.
 pub fn control(status: u16, body: String) -> String {
     listen(move |mut stream| {
         let mut reader = BufReader::new(stream.try_clone().unwrap());
@@ -28,13 +29,13 @@ pub fn control(status: u16, body: String) -> String {
         }
         let head =
             format!("HTTP/1.1 {status} x\r\ncontent-type: application/json\r\ncontent-length: {}\r\n\r\n", body.len());
-        // A client that has gone is its own business.
+        // The client may have disconnected.
         let _ = stream.write_all((head + &body).as_bytes());
         let _ = stream.shutdown(std::net::Shutdown::Both);
     })
 }
 
-/// A control door of a node whose gateway is elsewhere.
+/// Starts the fake control API of a node that reports the given `gateway` address and `version`. Returns its address.
 pub fn control_of(gateway: &str, version: &str) -> String {
     let node = serde_json::json!({
         "apiVersion": "dcache/v1", "kind": "Node", "warnings": [],
@@ -45,7 +46,7 @@ pub fn control_of(gateway: &str, version: &str) -> String {
     control(200, node.to_string())
 }
 
-/// A gateway that answers whatever comes with these bytes.
+/// Starts a fake gateway that sends `reply` in response to the first bytes of each connection. Returns its address.
 pub fn gateway(reply: &'static [u8]) -> String {
     listen(move |mut stream| {
         let mut request = [0; 4096];
@@ -55,12 +56,12 @@ pub fn gateway(reply: &'static [u8]) -> String {
     })
 }
 
-/// A door that takes connections and says nothing.
+/// Starts a listener that accepts connections and never responds. Returns its address.
 pub fn silent() -> String {
     listen(|_| {})
 }
 
-/// An address where nobody listens.
+/// Returns an address at which nothing listens.
 pub fn closed(home: &super::Home) -> String {
     home.free_address()
 }

@@ -1,8 +1,8 @@
-//! Clients of a cluster under faults, what they saw, and whether that could have been: writers and readers that go on while
-//! nodes are killed, stopped, cut or drained.
+//! Writers and readers that run while nodes are killed, paused, cut off or drained, and a linearizability check of
+//! their results.
 //!
-//! `DCACHE_FAULT_ROUNDS` says how often each fault comes, 2 without it, and `DCACHE_FAULT_SEED` what chance chooses. What was
-//! measured is printed under `--nocapture`.
+//! `DCACHE_FAULT_ROUNDS` sets how many times each fault is injected (default 2), and `DCACHE_FAULT_SEED` seeds the
+//! random choices. Run with `--nocapture` to see the measurements.
 
 #![allow(clippy::print_stdout)]
 
@@ -15,53 +15,71 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 
-/// The lines of cluster.yaml that make keys with the prefix `s:` strongly consistent.
+/// The lines of `cluster.yaml` that make keys with the prefix `s:` strongly consistent.
 pub const STRONG_NAMESPACE: &str = "namespaces:\n  - {name: strong, match: {prefix: \"s:\"}, consistency: strong}\n";
 
+/// The number of writer threads, and also of reader threads.
 pub const WRITERS: usize = 3;
+/// The number of keys that each writer owns.
 pub const KEYS_A_WRITER: usize = 40;
 
-/// How long a client waits for anything; longer than a gateway lets it wait.
+/// The clients' I/O timeout. It is longer than a gateway makes a client wait.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One key: one writer writes 1, 2, 3 … to it, so a history is linearizable exactly when every read gives what was the
-/// newest value at some moment between its beginning and its end, and no read goes back behind one that ended before it began.
-/// But a write without an answer may happen at any later time; that one value may be read late.
+/// The history of one key, to which a single writer writes 1, 2, 3 and so on.
+///
+/// Such a history is linearizable exactly if every read returns a value that was the newest at some point during the
+/// read, and no read returns an older value than a read that ended before it began. The exception is a write with an
+/// unknown outcome: it may take effect at any later time, so its value may be read late.
 pub struct Key {
+    /// The key's name.
     pub name: String,
+    /// The highest value that the writer has sent.
     pub tried: AtomicU64,
+    /// The highest value whose write was acknowledged.
     pub acknowledged: AtomicU64,
+    /// The highest value that any read has returned.
     pub seen: AtomicU64,
-    /// All that were acknowledged.
+    /// All values whose writes were acknowledged.
     pub confirmed: Mutex<BTreeSet<u64>>,
-    /// The node said that these were certainly not written.
+    /// Values whose writes were definitely rejected.
     pub refused: Mutex<BTreeSet<u64>>,
-    /// Nobody said anything, or that nobody knows.
+    /// Values whose writes got no reply or a `TIMEOUT` error, and so may or may not have taken effect.
     pub unknown: Mutex<BTreeSet<u64>>,
 }
 
-/// What clients do and see. All fields are shared by the client threads.
+/// The state and results of a run, shared by all client threads.
 pub struct History {
+    /// The keys of all writers.
     pub keys: Vec<Key>,
+    /// The gateway addresses that clients may connect to.
     pub addresses: Mutex<Vec<String>>,
+    /// Set to stop the clients.
     pub is_over: AtomicBool,
+    /// The number of acknowledged writes.
     pub written: AtomicU64,
+    /// The number of successful reads.
     pub read: AtomicU64,
+    /// The number of writes with an unknown outcome.
     pub unknown: AtomicU64,
-    /// Reads of a value whose write had no answer and came after a newer one.
+    /// The number of reads that returned the value of an unknown-outcome write after a newer value.
     pub late: AtomicU64,
-    /// What doors said that are still in `addresses`.
+    /// Error replies from gateways that are still in `addresses`.
     pub errors: Mutex<Vec<String>>,
-    /// What others said, whose nodes are stopping.
+    /// Error replies from gateways that are no longer in `addresses`, because their nodes are stopping.
     pub farewells: Mutex<Vec<String>>,
+    /// Descriptions of the reads that violated linearizability.
     pub violations: Mutex<Vec<String>>,
+    /// The longest latency of an acknowledged write.
     pub worst_pause: Mutex<Duration>,
+    /// The time at which the history was created.
     pub began: Instant,
-    /// Between two requests of a client.
+    /// Each client's pause between requests.
     pub pause: Duration,
 }
 
 impl History {
+    /// Creates an empty history for keys that start with `prefix`, accessed through the gateways of `nodes`.
     pub fn new(prefix: &str, nodes: &[Node]) -> History {
         let key = |n| Key {
             name: format!("{prefix}{n}"),
@@ -89,7 +107,7 @@ impl History {
         }
     }
 
-    /// A connection to some node; which one changes from call to call.
+    /// Connects to a random gateway. Returns `None` if the connection fails.
     pub fn connect(&self, rng: &mut Rng) -> Option<RespClient> {
         let addresses = self.addresses.lock().unwrap();
         let address = addresses[rng.next_u64() as usize % addresses.len()].clone();
@@ -103,6 +121,7 @@ impl History {
         of.lock().unwrap().push(error);
     }
 
+    /// Runs the writer with index `writer` until `is_over` is set.
     pub fn write(&self, writer: usize) {
         let mut rng = Rng(writer as u64 + 1);
         let keys = &self.keys[writer * KEYS_A_WRITER..][..KEYS_A_WRITER];
@@ -144,6 +163,7 @@ impl History {
         }
     }
 
+    /// Runs the reader with index `reader` until `is_over` is set.
     pub fn read(&self, reader: usize) {
         let mut rng = Rng(1000 + reader as u64);
         let mut client = None;
@@ -168,7 +188,8 @@ impl History {
         }
     }
 
-    /// What a read that began when `acknowledged` and `seen` were known may say.
+    /// Checks the reply to a read and records any violation. `acknowledged` and `seen` are the key's values from before
+    /// the read began.
     pub fn check_read(&self, key: &Key, reply: &str, acknowledged: u64, seen: u64) {
         let value = value_of(reply);
         let newest = key.tried.load(SeqCst);
@@ -185,7 +206,7 @@ impl History {
         key.seen.fetch_max(value, SeqCst);
     }
 
-    /// Starts the clients, waits until they are under load, and stops them when `faults` returns.
+    /// Starts the clients, waits until they generate load, runs `faults`, and stops the clients.
     pub fn run<T>(&self, faults: impl FnOnce() -> T) -> T {
         std::thread::scope(|scope| {
             for n in 0..WRITERS {
@@ -202,7 +223,10 @@ impl History {
         })
     }
 
-    /// An eventual namespace promises only where it ends: the old primary answers reads until it hears that another node took over.
+    /// Discards the recorded violations and waits until every key has at least its last acknowledged value.
+    ///
+    /// An eventual namespace only promises convergence: the old primary keeps serving reads until it learns that it has
+    /// been replaced.
     pub fn converge(&self, address: &str) {
         self.violations.lock().unwrap().clear();
         let mut client = RespClient::connect(address);
@@ -213,6 +237,7 @@ impl History {
         }
     }
 
+    /// Reads every key once more through `address` and checks its final value.
     pub fn check_end(&self, address: &str) {
         let mut client = RespClient::connect(address);
         for key in &self.keys {
@@ -224,7 +249,7 @@ impl History {
         }
     }
 
-    /// What was measured, and what clients were told, by text.
+    /// Prints the measurements, and the count of each distinct error.
     pub fn report(&self, what: &str) {
         println!(
             "{what}: {} writes acknowledged, {} reads, {} unknown, {} late, longest write {:?}",
@@ -242,6 +267,7 @@ impl History {
         texts.iter().for_each(|(text, count)| println!("  {count} times: {text}"));
     }
 
+    /// Asserts that there were no violations, and that the clients made enough requests for that to be meaningful.
     pub fn must_be_linearizable(&self) {
         let violations = self.violations.lock().unwrap();
         assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
@@ -249,12 +275,12 @@ impl History {
     }
 }
 
-/// The number in the reply to a GET; 0 for a miss.
+/// Parses the number in a `GET` reply. Returns 0 for a miss.
 fn value_of(reply: &str) -> u64 {
     reply.split("\r\n").nth(1).and_then(|text| text.parse().ok()).unwrap_or(0)
 }
 
-/// What the cluster says happened, for who looks for the reason.
+/// Prints the cluster's events if the test fails.
 struct FailureReporter<'a> {
     home: &'a Home,
     controls: Vec<String>,
@@ -270,7 +296,7 @@ impl Drop for FailureReporter<'_> {
     }
 }
 
-/// Ends the clients, also when the test panics.
+/// Sets a stop flag when dropped, so that client threads exit even if the test panics.
 pub struct Over<'a>(pub &'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -279,32 +305,35 @@ impl Drop for Over<'_> {
     }
 }
 
+/// Returns the number of fault rounds: `DCACHE_FAULT_ROUNDS`, or 2.
 pub fn rounds() -> usize {
     number("DCACHE_FAULT_ROUNDS", 2) as usize
 }
 
-/// What chance chooses follows from it; said, for a run that fails to be run again.
+/// Returns the random seed: `DCACHE_FAULT_SEED`, or 1. Prints it so that a failed run can be repeated.
 pub fn seed() -> u64 {
     let seed = number("DCACHE_FAULT_SEED", 1);
     println!("DCACHE_FAULT_SEED={seed}");
     seed
 }
 
+/// Returns the number in the environment variable `variable`, or `default` if it is not set.
 pub fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().unwrap())
 }
 
+/// Starts a healthy three-node cluster with one replica per partition and a strong namespace.
 pub fn cluster(home: &Home) -> Vec<Node> {
     let nodes = (1..=3).map(|n| Node::start(home, &format!("n{n}"), &[])).collect();
     formed(home, nodes, 1)
 }
 
-/// Makes a cluster of running nodes, with so many further copies and a strong namespace.
+/// Forms a cluster from running nodes, with `replicas` replicas per partition and a strong namespace.
 pub fn formed(home: &Home, nodes: Vec<Node>, replicas: usize) -> Vec<Node> {
     formed_of(home, nodes, &format!("copies: {replicas}\n{STRONG_NAMESPACE}"))
 }
 
-/// Makes a cluster of running nodes; `spec` are the further lines of cluster.yaml.
+/// Forms a cluster from running nodes and waits until it is healthy. `spec` holds additional lines for `cluster.yaml`.
 pub fn formed_of(home: &Home, nodes: Vec<Node>, spec: &str) -> Vec<Node> {
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
     let partitions = if spec.contains("partitions:") { String::new() } else { format!("partitions: {PARTITIONS}\n") };
@@ -314,12 +343,13 @@ pub fn formed_of(home: &Home, nodes: Vec<Node>, spec: &str) -> Vec<Node> {
     nodes
 }
 
+/// Waits until `node` reports a quorum and no findings other than clock skew.
 pub fn wait_until_healthy(home: &Home, node: &Node) {
     let until = Instant::now() + DEADLINE;
     loop {
         let status = status(home, node);
         let findings = status["findings"].as_array().unwrap();
-        // A test that sets clocks knows that they are off.
+        // Ignore clock skew, which some tests cause on purpose.
         if status["quorum"] == true && findings.iter().all(|finding| finding["check"] == "CLOCK-01") {
             return;
         }
@@ -327,7 +357,7 @@ pub fn wait_until_healthy(home: &Home, node: &Node) {
     }
 }
 
-/// Writes a key until that succeeds.
+/// Retries a write of `key` until it succeeds, and returns how long that took.
 pub fn time_to_write(address: &str, key: &str) -> Duration {
     let mut client = RespClient::connect(address);
     let began = Instant::now();
@@ -340,19 +370,23 @@ pub fn time_to_write(address: &str, key: &str) -> Duration {
     }
 }
 
+/// Prints the median and the maximum of `times`.
 pub fn print_times(what: &str, mut times: Vec<Duration>) {
     times.sort();
     println!("{what}: {} rounds, median {:?}, worst {:?}", times.len(), times[times.len() / 2], times[times.len() - 1]);
 }
 
-/// Clients of the strong namespace go on while `fault` comes to a node, each time to the busiest: it is told which, and times
-/// writes to a key of it through a node that stays.
+/// Runs [`survive_with`] on a new three-node cluster.
 pub fn survive(what: &str, fault: impl Fn(&Home, &mut Node, &dyn Fn())) {
     let home = Home::for_busy_failover();
     let nodes = cluster(&home);
     survive_with(what, &home, nodes, fault);
 }
 
+/// Runs [`survive_rounds`], applying `fault` to the node with the most partitions in each round.
+///
+/// `fault` receives the victim and a callback. The callback waits until one of the victim's keys can be written through
+/// another node, and records how long that took.
 pub fn survive_with(what: &str, home: &Home, mut nodes: Vec<Node>, fault: impl Fn(&Home, &mut Node, &dyn Fn())) {
     let times = survive_rounds(what, home, &mut nodes, |_, nodes| {
         let before = status(home, &nodes[0]);
@@ -367,8 +401,10 @@ pub fn survive_with(what: &str, home: &Home, mut nodes: Vec<Node>, fault: impl F
     print_times(&format!("{what}, to the next write of its keys"), times);
 }
 
-/// Clients of the strong namespace, each with keys of its own and some with the same, go on while faults come in rounds, each
-/// of which the cluster must recover from; nothing acknowledged may be lost. Gives what the rounds gave.
+/// Runs clients on the strong namespace while `round` injects faults, and returns each round's result.
+///
+/// Some clients write their own keys and others contend for the same ones. The cluster must recover after each round,
+/// and no acknowledged write may be lost.
 pub fn survive_rounds<T>(
     what: &str,
     home: &Home,
@@ -383,7 +419,7 @@ pub fn survive_rounds<T>(
             let round = |number: usize| {
                 let given = round(number, nodes);
                 *history.addresses.lock().unwrap() = nodes.iter().map(|node| node.gateway.clone()).collect();
-                // Who was cut off may not know yet what it missed.
+                // Check every node, because one that was cut off may not have caught up yet.
                 nodes.iter().for_each(|node| wait_until_healthy(home, node));
                 given
             };

@@ -84,6 +84,7 @@ impl Home {
         Home { dir, host, last_port: AtomicU16::new(RESERVATION_PORT), failure_timeout, _reservation, _permit }
     }
 
+    /// Returns the home's root directory.
     pub fn path(&self) -> &Path {
         self.dir.path()
     }

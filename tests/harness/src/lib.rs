@@ -1,5 +1,7 @@
-//! What end-to-end tests stand on: the real binary in a home of its own, nodes and local clusters that end with the test, doors
-//! that answer what they are told, and waiting with a deadline. Nothing here sleeps a fixed time and hopes.
+//! The harness for end-to-end tests.
+//!
+//! It runs the real binary in a private [`Home`], starts nodes and local clusters that are stopped when the test ends,
+//! and provides fake servers. Tests wait for conditions with [`wait_until`] instead of sleeping for a fixed time.
 
 #![allow(clippy::unwrap_used, clippy::print_stderr)]
 
@@ -24,21 +26,24 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-/// How long anything may take in a test before it counts as hung; generous, as machines that test are busy.
+/// The time after which a wait counts as hung. It is generous because test machines are busy.
 pub const DEADLINE: Duration = Duration::from_secs(60);
 
 /// The partition count of test clusters. Forming a cluster with the default of 1024 takes seconds of CPU time in an
 /// unoptimised build, so only a few end-to-end tests and the suites that run on the release binary use it.
 pub const PARTITIONS: u16 = 128;
 
-/// What a node says once its doors are open; ready then or a moment later, as its cluster or its disk lets it.
+/// The log messages that show a node's ports are open. The node may become ready only later, depending on its cluster
+/// and its disk.
 pub const HAS_STARTED: [&str; 2] = ["node started", "node ready"];
 
-/// How a process ended and what it wrote.
+/// The exit code and output of a process.
 pub struct Outcome {
-    /// As a shell counts it: 128 and the signal's number for one that a signal ended.
+    /// The exit code, or 128 plus the signal number if a signal killed the process.
     pub code: i32,
+    /// The standard output, as raw bytes.
     pub stdout: Vec<u8>,
+    /// The standard error, lossily decoded as UTF-8.
     pub stderr: String,
 }
 
@@ -50,24 +55,29 @@ impl std::fmt::Debug for Outcome {
 }
 
 impl Outcome {
+    /// Returns stdout as text. Panics if it is not UTF-8.
     pub fn text(&self) -> &str {
         std::str::from_utf8(&self.stdout).unwrap()
     }
 
+    /// Parses stdout as JSON.
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_slice(&self.stdout).unwrap_or_else(|error| panic!("{error}: {self:?}"))
     }
 
+    /// Returns the `error` object from the first JSON line on stderr.
     pub fn error_json(&self) -> serde_json::Value {
         let line = self.stderr.lines().find(|line| line.starts_with('{')).unwrap_or_else(|| panic!("{self:?}"));
         serde_json::from_str::<serde_json::Value>(line).unwrap()["error"].clone()
     }
 }
 
+/// Returns the exit code as a shell reports it: 128 plus the signal number if a signal killed the process.
 pub fn code(status: ExitStatus) -> i32 {
     status.code().unwrap_or_else(|| 128 + status.signal().unwrap_or_default())
 }
 
+/// Runs `command` to completion and captures its output.
 pub fn run(command: &mut Command) -> Outcome {
     let output = command.output().unwrap();
     Outcome {
@@ -77,12 +87,12 @@ pub fn run(command: &mut Command) -> Outcome {
     }
 }
 
-/// Runs a command with these bytes on its stdin.
+/// Runs `command` to completion with `input` on its stdin, and captures its output.
 pub fn run_with_input(command: &mut Command, input: &[u8]) -> Outcome {
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let output = std::thread::scope(|scope| {
-        // A process that ends without reading is a result, not a failure of the test.
+        // Ignore write errors, because the process may exit without reading its input.
         scope.spawn(move || stdin.write_all(input).is_ok());
         child.wait_with_output().unwrap()
     });
@@ -93,7 +103,7 @@ pub fn run_with_input(command: &mut Command, input: &[u8]) -> Outcome {
     }
 }
 
-/// Asks until there is an answer; panics with `what` when the deadline passes.
+/// Polls `probe` until it returns a value. Panics with `what` after [`DEADLINE`].
 pub fn wait_until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
     let until = start + DEADLINE;
@@ -107,7 +117,8 @@ pub fn wait_until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Sends a signal by its name; every shell has a `kill` of its own.
+/// Sends the named signal to `pid`, using the shell's built-in `kill`. For `STOP`, waits until all threads have
+/// stopped.
 pub fn send(signal: &str, pid: u32) {
     let status = Command::new("sh").args(["-c", &format!("kill -{signal} {pid}")]).status().unwrap();
     assert!(status.success(), "kill -{signal} {pid}");
@@ -118,7 +129,7 @@ pub fn send(signal: &str, pid: u32) {
     }
 }
 
-/// What each thread of a process does, as the system says it.
+/// Returns the state letter of each thread of a process, from `/proc`.
 fn threads_of(pid: u32) -> Vec<char> {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let state = |thread: std::fs::DirEntry| {
@@ -128,15 +139,16 @@ fn threads_of(pid: u32) -> Vec<char> {
     threads.filter_map(state).collect()
 }
 
-/// A process that is killed when the test ends, however it ends.
+/// A child process that is killed on drop.
 pub struct Process(pub Child);
 
 impl Process {
+    /// Returns the process id.
     pub fn id(&self) -> u32 {
         self.0.id()
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit and returns its exit code.
     pub fn wait(&mut self) -> i32 {
         wait_until("a process ends", || self.0.try_wait().unwrap()).pipe(code)
     }
@@ -152,36 +164,46 @@ impl<T> Pipe for T {}
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended already.
+        // The process may have exited already.
         let _ = self.0.kill();
         let _ = self.0.wait();
     }
 }
 
-/// One node on free ports.
+/// A running node process, which is killed on drop.
 pub struct Node {
+    /// The node's process.
     pub process: Process,
+    /// The node's name.
     pub name: String,
+    /// The `host:port` of the gateway port.
     pub gateway: String,
+    /// The `host:port` of the cluster port.
     pub cluster: String,
+    /// The `host:port` of the control API port.
     pub control: String,
+    /// The `host:port` of the peer port.
     pub peers: String,
     log: PathBuf,
 }
 
 impl Node {
+    /// Starts a node on free ports of the home's loopback address, with extra `args` for `dcache node start`.
     pub fn start(home: &Home, name: &str, args: &[&str]) -> Node {
         Node::start_at(home, name, home.dcache(), [home.host(); 4], args)
     }
 
-    /// The same node from another build: its name, its doors and, by its name, its data directory.
+    /// Starts this node again from `binary`, with the same name and addresses, and therefore the same default data
+    /// directory.
     pub fn again(&self, home: &Home, binary: &Path) -> Node {
         let addresses = [&self.gateway, &self.cluster, &self.control, &self.peers].map(String::as_str);
         Node::start_at(home, &self.name, home.program(&binary.to_string_lossy()), addresses, &[])
     }
 
-    /// At these addresses, or on free ports of these hosts: of the gateway, cluster, control and peers door. `command` begins
-    /// the binary. What it announces is what is remembered.
+    /// Starts a node with `command` and waits until its ports are open.
+    ///
+    /// `hosts` gives the gateway, cluster, control API and peer addresses, in that order. An entry without a port gets
+    /// a free one. The returned node holds the addresses that it printed at startup.
     pub fn start_at(home: &Home, name: &str, mut command: Command, hosts: [&str; 4], args: &[&str]) -> Node {
         let log = home.path().join(format!("{name}.log"));
         let stderr = std::fs::File::create(&log).unwrap();
@@ -211,16 +233,17 @@ impl Node {
         Node { process, name: name.into(), gateway, cluster, control, peers, log }
     }
 
-    /// Gateway, cluster, control and peers door.
+    /// Returns the gateway, cluster, control API and peer addresses.
     pub fn addresses(&self) -> [String; 4] {
         [&self.gateway, &self.cluster, &self.control, &self.peers].map(String::clone)
     }
 
+    /// Returns the node's log so far.
     pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap()
     }
 
-    /// What `/readyz` answers: a status and why.
+    /// Returns the status code and body of `/readyz`.
     pub fn readiness(&self) -> (u16, String) {
         let mut stream = std::net::TcpStream::connect(&self.control).unwrap();
         write!(stream, "GET /readyz HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").unwrap();
@@ -229,22 +252,24 @@ impl Node {
         (head.split(' ').nth(1).unwrap().parse().unwrap(), why.trim().into())
     }
 
+    /// Waits until `/readyz` returns 200.
     pub fn wait_until_ready(&self) {
         wait_until("a node is ready", || (self.readiness().0 == 200).then_some(()));
     }
 
-    /// The binary, talking to this node.
+    /// Returns a CLI command that connects to this node.
     pub fn dcache(&self, home: &Home) -> Command {
         let mut command = home.dcache();
         command.env("DCACHE_ENDPOINTS", &self.control);
         command
     }
 
+    /// Runs the CLI against this node.
     pub fn run<S: AsRef<OsStr>>(&self, home: &Home, args: &[S]) -> Outcome {
         run(self.dcache(home).args(args))
     }
 
-    /// Runs it, and it must end with 0.
+    /// Runs the CLI against this node and asserts that it exits with 0.
     pub fn ok<S: AsRef<OsStr>>(&self, home: &Home, args: &[S]) -> Outcome {
         let outcome = self.run(home, args);
         assert_eq!(outcome.code, 0, "{outcome:?}");
@@ -268,26 +293,36 @@ impl Drop for Node {
     }
 }
 
-/// A local cluster in the background of a home.
+/// A detached local cluster, which is destroyed on drop.
 pub struct Local<'a> {
+    /// The home that the cluster runs in.
     pub home: &'a Home,
+    /// The cluster's name.
     pub name: String,
+    /// The cluster's nodes.
     pub nodes: Vec<LocalNode>,
 }
 
+/// A node of a local cluster.
 #[derive(Clone, Debug)]
 pub struct LocalNode {
+    /// The node's name.
     pub name: String,
+    /// The node's process id.
     pub pid: u32,
+    /// The gateway port on 127.0.0.1.
     pub gateway: u16,
+    /// The control API port on 127.0.0.1.
     pub control: u16,
 }
 
 impl<'a> Local<'a> {
+    /// Starts a local cluster of `count` nodes with [`PARTITIONS`] partitions.
     pub fn start(home: &'a Home, name: &str, count: usize) -> Local<'a> {
         Local::start_with(home, name, count, &["--partitions", &PARTITIONS.to_string()])
     }
 
+    /// Starts a local cluster of `count` nodes, with extra `args` for `dcache cluster init`.
     pub fn start_with(home: &'a Home, name: &str, count: usize, args: &[&str]) -> Local<'a> {
         let count = count.to_string();
         let given =
@@ -298,7 +333,7 @@ impl<'a> Local<'a> {
         local
     }
 
-    /// Starts again what does not run.
+    /// Runs `cluster init` again, which restarts any node that is not running.
     pub fn init_again(&mut self) -> Outcome {
         let count = self.nodes.len().to_string();
         let outcome = self.home.ok(&["cluster", "init", "--local", &count, "--name", &self.name, "-o", "json"]);
@@ -307,6 +342,7 @@ impl<'a> Local<'a> {
     }
 }
 
+/// Parses the nodes from the JSON output of `dcache cluster init --local`.
 pub fn nodes_of(outcome: &Outcome) -> Vec<LocalNode> {
     let response = outcome.json();
     let node = |node: &serde_json::Value| LocalNode {
@@ -320,20 +356,21 @@ pub fn nodes_of(outcome: &Outcome) -> Vec<LocalNode> {
 
 impl Drop for Local<'_> {
     fn drop(&mut self) {
-        // A test that destroyed it itself leaves nothing to do.
+        // The test may have destroyed the cluster already.
         let _ = self.home.run(&["cluster", "destroy", &self.name, "--yes", "-q"]);
     }
 }
 
-/// Whether a process exists and has not ended.
+/// Returns whether the process exists and has not exited.
 pub fn is_alive(pid: u32) -> bool {
     std::fs::read(format!("/proc/{pid}/cmdline")).is_ok_and(|words| !words.is_empty())
 }
 
-/// Numbers that look random and are the same at every run (xorshift64*, Vigna 2016).
+/// A deterministic pseudorandom number generator (xorshift64*, Vigna 2016).
 pub struct Rng(pub u64);
 
 impl Rng {
+    /// Returns the next random number.
     pub fn next_u64(&mut self) -> u64 {
         self.0 ^= self.0 >> 12;
         self.0 ^= self.0 << 25;
@@ -341,31 +378,32 @@ impl Rng {
         self.0.wrapping_mul(0x2545_F491_4F6C_DD1D)
     }
 
+    /// Returns `length` random bytes.
     pub fn bytes(&mut self, length: usize) -> Vec<u8> {
         let mut bytes: Vec<u8> = (0..length.div_ceil(8)).flat_map(|_| self.next_u64().to_le_bytes()).collect();
         bytes.truncate(length);
         bytes
     }
 
-    /// From 0 to 1.
+    /// Returns a random number in `0.0..1.0`.
     pub fn fraction(&mut self) -> f64 {
         (self.next_u64() >> 11) as f64 / (1u64 << 53) as f64
     }
 }
 
-/// Everything a stream holds, as text.
+/// Reads `stream` to its end and returns the contents as text.
 pub fn read_all(mut stream: impl Read) -> String {
     let mut text = Vec::new();
     stream.read_to_end(&mut text).unwrap();
     String::from_utf8_lossy(&text).into_owned()
 }
 
-/// What `cluster status` says.
+/// Returns the JSON output of `dcache cluster status` from `node`.
 pub fn status(home: &Home, node: &Node) -> serde_json::Value {
     node.ok(home, &["cluster", "status", "-o", "json"]).json()
 }
 
-/// A key with a prefix that the node serves.
+/// Returns a key that starts with `prefix` and is served by the node `name`.
 pub fn key_of(status: &serde_json::Value, name: &str, prefix: &str) -> String {
     let node = status["nodes"].as_array().unwrap().iter().find(|node| node["name"] == name).unwrap();
     let owns = |slot: u16| {
@@ -377,7 +415,7 @@ pub fn key_of(status: &serde_json::Value, name: &str, prefix: &str) -> String {
     (0..100_000).map(|n| format!("{prefix}{n}")).find(is_its).unwrap_or_else(|| panic!("{name} serves nothing"))
 }
 
-/// The place of the node that serves most, of those that may be chosen.
+/// Returns the index of the node with the most partitions, among those whose status matches `may_be`.
 pub fn busiest(status: &serde_json::Value, nodes: &[Node], may_be: impl Fn(&serde_json::Value) -> bool) -> usize {
     let listed = status["nodes"].as_array().unwrap().iter().filter(|node| may_be(node));
     let name = &listed.max_by_key(|node| node["partitions"].as_u64()).unwrap()["name"];

@@ -1,13 +1,16 @@
-//! Clients that know what every one of their keys holds, and say so when one holds anything else: values of 50 B to 1 MiB and
-//! counters, in a strong, an eventual and an unreplicated namespace, through gateways and through the cluster door with its
-//! redirects. Each key has one client, which has one request under way; so each reply has one right form. Clients that contend
-//! for keys are in `contend.rs`, and those that live through lost nodes in `history.rs`.
+//! A workload whose clients know the exact value of each of their keys and report any deviation.
 //!
-//! A node lets nobody wait longer than its lease lasts at the cluster door, and says `TRYAGAIN` then, which clients do. A debug build
-//! on a busy machine takes as long to hand over; so there it is told, and otherwise it is an error as any other.
+//! It uses counters and values of 50 B to 1 MiB, in a strong, an eventual and an unreplicated namespace, through
+//! gateways and through the cluster port with its redirects. Each key belongs to one client, which has one request in
+//! flight, so every request has exactly one correct reply. Clients that contend for keys are in `contend.rs`, and
+//! clients that tolerate node failures are in `history.rs`.
 //!
-//! What is written follows from the key and the number of the write; so half a value, two that are mixed, a write that came
-//! twice and one that came back are all told apart from the right one.
+//! On the cluster port, a node replies `TRYAGAIN` if a request would wait for longer than a lease. A switchover can
+//! take that long in a debug build on a busy machine, so the request is retried and counted there. With a release
+//! build, `TRYAGAIN` is an error like any other.
+//!
+//! Each value is derived from its key and version. A truncated value, a mix of two values, a duplicated write and a
+//! resurrected value all differ from the correct one.
 
 #![allow(clippy::print_stdout)]
 
@@ -19,7 +22,7 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::atomic::{AtomicBool, Ordering::SeqCst};
 use std::sync::{Mutex, RwLock};
 
-/// With the prefixes of their keys.
+/// The lines of `cluster.yaml` that define the workload's namespaces.
 pub const NAMESPACES: &str = "namespaces:
   - {name: strong, match: {prefix: \"s:\"}, consistency: strong}
   - {name: eventual, match: {prefix: \"e:\"}, consistency: eventual}
@@ -28,34 +31,42 @@ pub const NAMESPACES: &str = "namespaces:
 
 const PREFIXES: [&str; 3] = ["s:", "e:", "n:"];
 
-/// Every value is a piece of this text, behind a head that says whose it is.
+/// The size of the random text that values are cut from. Each value starts with a header that identifies its key and
+/// version.
 const TEXT_BYTES: usize = 2 << 20;
 
 const VALUE_BYTES_MAX: usize = 1 << 20;
 
-/// Values up to here count for the latency that is told: larger ones take long by themselves.
+/// The maximum size of a request and its reply that counts towards the reported latency. Larger ones are inherently
+/// slow.
 const TIMED_BYTES_MAX: usize = 16 << 10;
 
-/// A real client gives up after about as many.
+/// The redirect limit per request, similar to that of real clients.
 const REDIRECTS_MAX: usize = 16;
 
 const AGAIN: &str = "redirected again and again";
 
+/// The port through which a client sends its requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClientKind {
+    /// A plain client of the gateway port.
     Gateway,
+    /// A cluster-aware client that follows redirects on the cluster port.
     Cluster,
 }
 
-/// Where clients may go. Those that ask hold it; so who takes a gateway out of it knows that nobody asks there any more.
+/// The addresses that clients may use. Clients hold the read lock during a request, so a gateway has no request in
+/// flight once it has been removed.
 #[derive(Default)]
 struct Endpoints {
     gateways: Vec<String>,
     clusters: Vec<String>,
-    /// Cluster doors of nodes that are about to leave: asked only when sent there, and some day gone.
+    /// The cluster ports of nodes that are about to leave. Clients use them only when redirected, and tolerate
+    /// connection failures.
     leaving: BTreeSet<String>,
 }
 
+/// A set of self-checking clients, one per client kind and namespace.
 pub struct Load {
     endpoints: RwLock<Endpoints>,
     began: Instant,
@@ -69,36 +80,36 @@ struct Client {
     keys: Vec<Key>,
     rng: Rng,
     connections: HashMap<String, RespClient>,
-    /// Owners of slots, as far as redirects have told.
+    /// The last known owner of each slot.
     owners: HashMap<u16, String>,
     seen: Seen,
 }
 
 struct Key {
     name: String,
-    /// A number that is counted up, else a text.
+    /// Whether the key is written with `INCR` rather than `SET`.
     is_counter: bool,
-    /// How often it was written; 0, and `is_there` false: never.
+    /// The number of successful writes.
     version: u64,
     is_there: bool,
 }
 
-/// What a client saw.
+/// One client's results.
 #[derive(Default)]
 struct Seen {
     requests: u64,
     redirects: u64,
-    /// Requests that were to be tried again, of a debug build.
+    /// The number of retries after `TRYAGAIN`, which are allowed only with a debug build.
     again: u64,
     longest_chain: usize,
     errors: Vec<String>,
     wrong: Vec<String>,
-    /// When it was answered and after how long.
+    /// The completion time and latency of each timed request.
     times: Vec<(Instant, Duration)>,
 }
 
 impl Load {
-    /// So many keys over all, none of which is written yet.
+    /// Creates clients that share about `keys` keys between them. No key is written yet.
     pub fn new(keys: usize, nodes: &[Node]) -> Load {
         let mut rng = Rng(99);
         let text = (0..TEXT_BYTES / 8).map(|_| format!("{:08x}", rng.next_u64() as u32)).collect();
@@ -134,13 +145,14 @@ impl Load {
         load
     }
 
+    /// Lets clients send requests to `node`.
     pub fn use_node(&self, node: &Node) {
         let mut endpoints = self.endpoints.write().unwrap();
         endpoints.gateways.push(node.gateway.clone());
         endpoints.clusters.push(node.cluster.clone());
     }
 
-    /// Nobody asks its gateway from here on, nor its cluster door without being sent there.
+    /// Stops clients from using `node`, except when they are redirected to its cluster port.
     pub fn leave_node(&self, node: &Node) {
         let mut endpoints = self.endpoints.write().unwrap();
         endpoints.gateways.retain(|address| *address != node.gateway);
@@ -148,7 +160,7 @@ impl Load {
         endpoints.leaving.insert(node.cluster.clone());
     }
 
-    /// Writes every key once, then has all clients go on while `moves` are made.
+    /// Writes every key once, then runs all clients until `moves` returns.
     pub fn run<T>(&self, moves: impl FnOnce() -> T) -> T {
         std::thread::scope(|scope| {
             for client in &self.clients {
@@ -174,7 +186,7 @@ impl Load {
         })
     }
 
-    /// Every key holds what was written to it last, and nobody was told of an error or saw anything else.
+    /// Asserts that every key holds its last written value, and that no client saw an error or a wrong reply.
     pub fn must_be_right(&self, what: &str) {
         let (mut request, mut redirects, mut chain, mut again) = (0, 0, 0, 0);
         let (mut errors, mut wrong) = (Vec::new(), Vec::new());
@@ -197,7 +209,7 @@ impl Load {
         assert!(errors.is_empty(), "{what}: {} errors:\n{}", errors.len(), errors[..errors.len().min(20)].join("\n"));
     }
 
-    /// 99th percentile, and the longest, of requests for values of usual sizes that ended in between; of each door.
+    /// Prints the p50, p99 and maximum latency of the requests that completed between `from` and `to`, per client kind.
     pub fn report_latency(
         &self,
         what: &str,
@@ -216,7 +228,8 @@ impl Load {
         }
     }
 
-    /// Of all clients at their end.
+    /// Returns the completion time and latency of all timed requests, per client kind. Call it after the clients have
+    /// stopped.
     pub fn times(&self) -> Vec<(ClientKind, Vec<(Instant, Duration)>)> {
         let of = |client_kind: ClientKind| {
             let clients = self.clients.iter().map(|client| client.lock().unwrap());
@@ -294,7 +307,8 @@ impl Client {
         }
     }
 
-    /// A request whose only right reply is known. False: it was certainly not done.
+    /// Sends a request and records an error unless the reply is `right`. Returns `false` if the request was definitely
+    /// not executed.
     fn expect(&mut self, load: &Load, args: &[&str], right: &str) -> bool {
         let began = Instant::now();
         let reply = {
@@ -327,8 +341,10 @@ impl Client {
         self.request_at(&address, args)
     }
 
-    /// As a cluster-aware client does: to the node that served the slot last, and to where that one sends it. A node that is
-    /// gone held nothing at its end, so nothing can have been done there, and any other knows who does.
+    /// Sends a request as a cluster-aware client does: to the slot's last known owner, following redirects.
+    ///
+    /// A node that has left held no partitions when it exited. It cannot have executed the request, so retrying on
+    /// another node is safe.
     fn request_via_cluster(&mut self, endpoints: &Endpoints, args: &[&str]) -> std::io::Result<String> {
         let slot = slot_of(args[1].as_bytes()).number();
         for chain in 0..REDIRECTS_MAX {

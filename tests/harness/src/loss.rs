@@ -1,5 +1,7 @@
-//! What an eventual namespace loses when a node fails, against what was shown before it, and whether its copies are alike
-//! afterwards. What it must never lose, under `strong`, is in `history.rs`.
+//! Checks that a node failure loses no more writes of an eventual namespace than the reported replication lag, and that
+//! the replicas match afterwards.
+//!
+//! The check that a `strong` namespace loses nothing is in `history.rs`.
 
 #![allow(clippy::print_stdout)]
 
@@ -9,25 +11,25 @@ use super::*;
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 
-/// Writes of a node's keys before a fault comes to it.
+/// The number of acknowledged writes to the victim's keys before the fault is injected.
 const WRITES: usize = 500;
 
 const OK: &str = "+OK\r\n";
 
-/// What a primary showed, and how many writes of its keys had been acknowledged when it was asked.
+/// A primary's reported lag, and the number of acknowledged writes to its keys just before it was sampled.
 #[derive(Clone, Copy, Debug, Default)]
 struct Shown {
     entries: u64,
     acknowledged: usize,
 }
 
-/// Looks on at one node's figures while a fault comes to it.
+/// Samples one node's replication lag while a fault is injected.
 pub struct Watch<'a> {
     history: &'a History,
     control: String,
-    /// Places in the history of keys that it serves.
+    /// The indexes in `history.keys` of the keys that the node serves.
     keys: Vec<usize>,
-    /// All there was to see.
+    /// All samples, oldest first.
     shown: Mutex<Vec<Shown>>,
 }
 
@@ -36,7 +38,7 @@ impl Watch<'_> {
         self.keys.iter().map(|key| self.history.keys[*key].confirmed.lock().unwrap().len()).sum()
     }
 
-    /// False: it did not answer.
+    /// Takes a sample. Returns `false` if the node did not respond.
     pub fn poll(&self) -> bool {
         let acknowledged = self.acknowledged();
         let Some(entries) = lag_entries(&self.control) else { return false };
@@ -45,7 +47,7 @@ impl Watch<'_> {
     }
 }
 
-/// Writes keys through the node that serves them until it no longer answers well: a client has one write under way.
+/// Writes `keys` through their primary at `address`, one request at a time, until a write fails or the run ends.
 fn write(history: &History, address: &str, keys: &[usize]) {
     let mut client = RespClient::connect(address);
     client.be_patient_for(TIMEOUT);
@@ -60,7 +62,7 @@ fn write(history: &History, address: &str, keys: &[usize]) {
     }
 }
 
-/// What a node says in `/metrics` about all of its links.
+/// Returns the replication lag in entries from the node's `/metrics`, summed over all its links.
 fn lag_entries(control: &str) -> Option<u64> {
     let timeout = Duration::from_secs(2);
     let mut stream = std::net::TcpStream::connect_timeout(&control.parse().unwrap(), timeout).ok()?;
@@ -72,8 +74,11 @@ fn lag_entries(control: &str) -> Option<u64> {
     Some(values.map(|line| line.split_whitespace().next_back().unwrap().parse::<u64>().unwrap()).sum())
 }
 
-/// Clients of an eventual namespace write while a fault comes to a node, each time to the busiest. `fault` has to look on for as long as
-/// the node takes writes, and leaves it out of reach of the others; `heal` brings it back when others serve what it did.
+/// Writes to an eventual namespace while `fault` is applied to the busiest node in each round, and asserts that the
+/// loss is within the reported lag.
+///
+/// `fault` must poll the [`Watch`] for as long as the node accepts writes, and must leave the node unreachable for its
+/// peers. `heal` restores the node after its partitions have failed over.
 pub fn lose_no_more_than_was_shown(
     what: &str,
     home: &Home,
@@ -106,13 +111,14 @@ pub fn lose_no_more_than_was_shown(
                 watch.poll();
                 (watch.acknowledged() > WRITES).then_some(())
             });
-            // On a busy machine a copy may just have fallen behind; then the only one would be the node's own.
+            // On a busy machine, a replica may have just fallen out of sync, which would leave the victim as the only
+            // holder.
             wait_until_healthy(home, &nodes[witness]);
             watch.poll();
             fault(&nodes[victim], &watch);
             watch.acknowledged()
         });
-        // From here on nobody writes these keys.
+        // The writers have stopped, so these keys no longer change.
         time_to_write(&nodes[witness].gateway, &probe);
         let values = values(&history, &nodes[witness].gateway);
         let lost: usize = watch.keys.iter().map(|key| lost(&history, *key, values[*key])).sum();
@@ -137,7 +143,7 @@ fn lost(history: &History, key: usize, value: u64) -> usize {
     lost_of(&history.keys[key], value)
 }
 
-/// Acknowledged writes that are newer than the value afterwards.
+/// Returns the number of acknowledged writes that are newer than the surviving `value`.
 fn lost_of(key: &super::history::Key, value: u64) -> usize {
     key.confirmed.lock().unwrap().range(value + 1..).count()
 }
@@ -154,7 +160,7 @@ fn values(history: &History, address: &str) -> Vec<u64> {
     history.keys.iter().map(read).collect()
 }
 
-/// Each copy serves once; they must say the same.
+/// Switches each node's partitions over in turn, so that the replicas serve them, and asserts that no value changes.
 pub fn assert_replicas_match(home: &Home, nodes: &[Node], history: &History) {
     let before = values(history, &nodes[0].gateway);
     for node in nodes {
@@ -164,7 +170,7 @@ pub fn assert_replicas_match(home: &Home, nodes: &[Node], history: &History) {
     }
 }
 
-/// Who serves a key.
+/// Returns the name of the node that serves `key`.
 fn owner_of(status: &serde_json::Value, key: &str) -> String {
     let slot = u64::from(slot_of(key.as_bytes()).number());
     let has = |node: &&serde_json::Value| {

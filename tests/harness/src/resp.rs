@@ -1,4 +1,4 @@
-//! A client that says exactly the bytes it is told and reads whole replies, as a test of the wire needs.
+//! A minimal RESP client for protocol-level tests. It sends exact bytes and returns complete replies unparsed.
 
 use super::DEADLINE;
 use super::tls::{self, Encrypted};
@@ -7,7 +7,9 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::sync::Arc;
 
+/// A blocking RESP connection, with or without TLS.
 pub struct RespClient {
+    /// The `host:port` that the client is connected to.
     pub address: String,
     stream: Stream,
     buffer: Vec<u8>,
@@ -44,6 +46,7 @@ impl Write for Stream {
 }
 
 impl RespClient {
+    /// Connects without TLS. Panics on failure.
     pub fn connect(address: &str) -> RespClient {
         let stream = TcpStream::connect(address).unwrap_or_else(|error| panic!("{address}: {error}"));
         let client = RespClient { address: address.into(), stream: Stream::Plain(stream), buffer: Vec::new() };
@@ -51,7 +54,7 @@ impl RespClient {
         client
     }
 
-    /// By TLS; the handshake is made with the first request.
+    /// Connects with TLS. The handshake happens on the first request.
     pub fn connect_tls(address: &str, config: &Arc<ClientConfig>) -> RespClient {
         let stream = Stream::Tls(Box::new(tls::connect(address, config)));
         let client = RespClient { address: address.into(), stream, buffer: Vec::new() };
@@ -59,7 +62,7 @@ impl RespClient {
         client
     }
 
-    /// To a node that may be gone, and may be silent; reads and writes too have only so long.
+    /// Connects to a node that may be down or unresponsive. `timeout` applies to connecting, reading and writing.
     pub fn try_connect(address: &str, timeout: std::time::Duration) -> Option<RespClient> {
         let stream = TcpStream::connect_timeout(&address.parse().unwrap(), timeout).ok()?;
         let client = RespClient { address: address.into(), stream: Stream::Plain(stream), buffer: Vec::new() };
@@ -67,12 +70,13 @@ impl RespClient {
         Some(client)
     }
 
+    /// Sets the read and write timeouts.
     pub fn be_patient_for(&self, time: std::time::Duration) {
         self.stream().set_read_timeout(Some(time)).unwrap();
         self.stream().set_write_timeout(Some(time)).unwrap();
     }
 
-    /// The socket, whatever is on it.
+    /// Returns the underlying socket.
     pub fn stream(&self) -> &TcpStream {
         match &self.stream {
             Stream::Plain(stream) => stream,
@@ -80,29 +84,30 @@ impl RespClient {
         }
     }
 
-    /// What comes until the other side says that it is done.
+    /// Reads until the server closes the connection.
     pub fn rest(&mut self) -> io::Result<Vec<u8>> {
         let mut rest = std::mem::take(&mut self.buffer);
         self.stream.read_to_end(&mut rest).map(|_| rest)
     }
 
+    /// Sends raw bytes.
     pub fn send(&mut self, bytes: &[u8]) {
         self.stream.write_all(bytes).unwrap();
         self.stream.flush().unwrap();
     }
 
-    /// One request as an array of bulk strings, and its whole reply as it came.
+    /// Sends one request as an array of bulk strings, and returns the raw reply.
     pub fn request(&mut self, args: &[&str]) -> String {
         self.send(&request(args));
         String::from_utf8_lossy(&self.reply()).into_owned()
     }
 
-    /// One whole reply.
+    /// Reads one complete reply.
     pub fn reply(&mut self) -> Vec<u8> {
         self.try_reply().unwrap()
     }
 
-    /// As `request`, of a node that may be gone, which is an error.
+    /// Sends a request like [`RespClient::request`], but returns I/O errors instead of panicking.
     pub fn try_request(&mut self, args: &[&str]) -> std::io::Result<String> {
         self.stream.write_all(&request(args))?;
         self.stream.flush()?;
@@ -126,6 +131,7 @@ impl RespClient {
     }
 }
 
+/// Encodes a request as an array of bulk strings.
 pub fn request(args: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::new();
     dcache_protocol::resp::value::encode_request(args, &mut bytes);

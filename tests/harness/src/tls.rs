@@ -1,4 +1,4 @@
-//! Certificates made for one test, and clients that speak TLS with them.
+//! Per-test certificates, and TLS clients that use them.
 
 use super::Home;
 use rcgen::{BasicConstraints, CertificateParams, DnType, IsCa, Issuer, KeyPair, KeyUsagePurpose};
@@ -9,28 +9,33 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// An authority that exists for one test.
+/// A CA that exists for one test.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// Its own certificate.
+    /// The path of the CA's certificate.
     pub file: PathBuf,
 }
 
-/// A certificate and its key.
+/// The files of a certificate and its private key.
 #[derive(Clone, Debug)]
 pub struct Pair {
+    /// The path of the PEM certificate.
     pub cert: PathBuf,
+    /// The path of the PEM private key.
     pub key: PathBuf,
 }
 
-/// What a certificate says beside its names.
+/// Certificate properties other than the host names.
 #[derive(Clone, Copy, Default)]
 pub struct About<'a> {
+    /// The subject's common name.
     pub common_name: &'a str,
+    /// Whether the certificate has already expired.
     pub is_expired: bool,
 }
 
 impl Authority {
+    /// Creates a self-signed CA and writes its certificate to `NAME.crt` in `home`.
     pub fn new(home: &Home, name: &str) -> Authority {
         let mut params = CertificateParams::new(Vec::new()).unwrap();
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -41,7 +46,7 @@ impl Authority {
         Authority { issuer: Issuer::new(params, key), file }
     }
 
-    /// A certificate for these hosts, in files of that name, which are replaced if they are there.
+    /// Issues a certificate for `hosts` and writes it to `FILE.crt` and `FILE.key` in `home`, replacing existing files.
     pub fn sign(&self, home: &Home, file: &str, hosts: &[&str], about: About<'_>) -> Pair {
         let mut params = CertificateParams::new(hosts.iter().map(ToString::to_string).collect::<Vec<_>>()).unwrap();
         params.distinguished_name.push(DnType::CommonName, about.common_name);
@@ -56,12 +61,12 @@ impl Authority {
         }
     }
 
-    /// For a node of this machine.
+    /// Issues a certificate for a node on this machine.
     pub fn sign_node(&self, home: &Home, file: &str) -> Pair {
         self.sign(home, file, &["localhost", "127.0.0.1", home.host()], About::default())
     }
 
-    /// A client that trusts this authority, and shows a certificate if it has one.
+    /// Returns a client configuration that trusts this CA and presents the certificate `shows`, if given.
     pub fn client(&self, shows: Option<&Pair>) -> Arc<ClientConfig> {
         let mut roots = RootCertStore::empty();
         roots.add(CertificateDer::from_pem_file(&self.file).unwrap()).unwrap();
@@ -78,16 +83,17 @@ impl Authority {
 }
 
 impl Pair {
-    /// Flags of a node that proves itself with it.
+    /// Returns the flags that make a node use this certificate.
     pub fn flags(&self) -> [String; 4] {
         let text = |path: &PathBuf| path.display().to_string();
         ["--tls-cert".into(), text(&self.cert), "--tls-key".into(), text(&self.key)]
     }
 }
 
-/// A client's connection whose handshake is made with its first bytes.
+/// A client TLS stream. The handshake happens on the first read or write.
 pub type Encrypted = StreamOwned<ClientConnection, TcpStream>;
 
+/// Opens a TLS connection that verifies the certificate against the host in `address`.
 pub fn connect(address: &str, config: &Arc<ClientConfig>) -> Encrypted {
     let host = address.rsplit_once(':').unwrap().0.to_string();
     let session = ClientConnection::new(config.clone(), ServerName::try_from(host).unwrap()).unwrap();

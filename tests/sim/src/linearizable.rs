@@ -1,31 +1,36 @@
-//! Linearizable per key, with sticky misses: there is an order of a key's operations, each at a moment between its call and
-//! its answer, in which a read returns the last value written or a miss, and after a miss the value does not come back
-//! before the next write.
+//! A per-key linearizability checker for a cache, with sticky misses.
 //!
-//! A cache may drop a value at any moment; so a read that misses is always allowed, and leaves the key empty. The search is
-//! Lowe's "just in time" with a memory of states ("Testing for linearizability", 2017): its work grows with what is under way at
-//! the same time, not with how long that takes. Values are written once each, so a
-//! write whose outcome is unknown and whose value nobody read may be left out: no read depends on it.
+//! A history is valid if its operations can be ordered, each at some point between its request and its reply, so that
+//! every read returns the last value written or a miss. A cache may drop a value at any time, so a miss is always
+//! allowed. It leaves the key empty until the next write.
+//!
+//! The search is Lowe's just-in-time linearization with memoized states ("Testing for linearizability", 2017). Its cost
+//! depends on the number of concurrent operations, not on their duration. Each value is written only once, so a write
+//! with an unknown outcome can be ignored if no read returned its value.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The type of an operation, with its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// Of a value that is written once in a history.
+    /// A write of a value that is unique within the history.
     Write(u64),
-    /// What it saw; none: a miss.
+    /// A read and the value that it returned, or `None` for a miss.
     Read(Option<u64>),
 }
 
-/// One operation on one key, at moments of the world's clock. `end` is `u64::MAX` when no answer came.
+/// One operation on one key. Times come from a clock that all clients share.
 #[derive(Clone, Copy, Debug)]
 pub struct Operation {
+    /// The time at which the request was sent.
     pub begin: u64,
+    /// The time at which the reply arrived, or `u64::MAX` if the outcome is unknown.
     pub end: u64,
+    /// The operation's type and value.
     pub kind: Kind,
 }
 
-/// What is wrong with one key's history, if something is.
+/// Checks one key's history. Returns a description of the violation if it is not linearizable.
 pub fn check(history: &[Operation]) -> Result<(), String> {
     let mut read_at: BTreeMap<u64, u64> = BTreeMap::new();
     for operation in history {
@@ -40,7 +45,7 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
     operations.retain_mut(|operation| match (operation.end, operation.kind) {
         (u64::MAX, Kind::Read(_)) => false,
         (u64::MAX, Kind::Write(value)) => match read_at.get(&value) {
-            // Who read it had it before the read's answer.
+            // The write took effect before the first read of its value ended.
             Some(end) => {
                 operation.end = *end;
                 true
@@ -53,18 +58,19 @@ pub fn check(history: &[Operation]) -> Result<(), String> {
     Search { operations: &operations, in_progress: Vec::new(), states: BTreeSet::from([(None, Vec::new())]) }.run()
 }
 
-/// The key's value, and those of the operations under way that have happened.
+/// The key's value, and the in-progress operations that have already taken effect.
 type State = (Option<u64>, Vec<usize>);
 
 struct Search<'a> {
     operations: &'a [Operation],
     in_progress: Vec<usize>,
-    /// All that may be, after what has been looked at.
+    /// Every state that is possible after the events processed so far.
     states: BTreeSet<State>,
 }
 
 impl Search<'_> {
-    /// Goes through calls and answers in the order of time; what has begun when another ends may have come before it.
+    /// Processes requests and replies in time order. At equal times requests come first, so that such operations count
+    /// as concurrent.
     fn run(mut self) -> Result<(), String> {
         let begins = self.operations.iter().enumerate().map(|(index, operation)| (operation.begin, false, index));
         let ends = self.operations.iter().enumerate().map(|(index, operation)| (operation.end, true, index));
@@ -84,7 +90,8 @@ impl Search<'_> {
         Ok(())
     }
 
-    /// An operation's answer came, so it has happened by now, perhaps after others that are under way.
+    /// Handles the reply of operation `ended`. It must have taken effect by now, possibly after other operations in
+    /// progress.
     fn end(&mut self, ended: usize) {
         let mut seen = std::mem::take(&mut self.states);
         let mut open: Vec<State> = seen.iter().cloned().collect();
@@ -127,7 +134,7 @@ mod tests {
         use Kind::*;
         for good in [
             &[(0, 1, Write(1)), (2, 3, Read(Some(1))), (4, 5, Read(None)), (6, 7, Read(None))][..],
-            // The read overlaps both writes, and the writes each other.
+            // The writes overlap each other, and each read overlaps both writes.
             &[(0, 9, Write(1)), (1, 8, Write(2)), (2, 3, Read(Some(2))), (4, 5, Read(Some(1)))],
             &[(0, u64::MAX, Write(1)), (5, 6, Read(Some(1)))],
             &[(0, u64::MAX, Write(1)), (5, 6, Write(2)), (7, 8, Read(Some(2)))],
@@ -149,7 +156,8 @@ mod tests {
     fn what_no_order_explains_is_refused() {
         use Kind::*;
         for bad in [
-            // Stale, lost and come back, from nowhere, unknown but gone again.
+            // The cases: a stale read, a value that returns after a miss, a value that was never written, and an
+            // overwritten value of an unknown-outcome write.
             &[(0, 1, Write(1)), (2, 3, Write(2)), (4, 5, Read(Some(1)))][..],
             &[(0, 1, Write(1)), (2, 3, Read(None)), (4, 5, Read(Some(1)))],
             &[(0, 1, Read(Some(7)))],

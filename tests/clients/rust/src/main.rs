@@ -1,6 +1,8 @@
-//! redis-rs and fred against a dcache cluster: `dcache-client-tests CLUSTER_DOOR GATEWAY`, each `host:port`.
-//! The same work as the other clients of this folder; every byte read back is compared. redis-rs alone, and by TLS, when TLS_CA names the
-//! authority of the nodes' certificates.
+//! Tests redis-rs and fred against a dcache cluster.
+//!
+//! Usage: `dcache-client-tests CLUSTER_ADDRESS GATEWAY_ADDRESS`, each as `host:port`. The workload is the same as for
+//! the other clients in `tests/clients`, and every byte that is read back is compared. If `TLS_CA` names the nodes' CA
+//! certificate, only redis-rs runs, over TLS.
 
 use anyhow::{Context, Result, ensure};
 use redis::TlsCertificates;

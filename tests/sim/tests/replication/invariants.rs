@@ -1,25 +1,29 @@
-//! I1 to I7 of the replication design, and that copies which applied the same hold the same (I9), looked at after every event, by what the copies hold rather than by what was answered:
-//! some broken rules are never seen by a client in time.
+//! The replication invariants I1 to I7 and I9, checked after every event.
+//!
+//! The checks inspect the replicas' state instead of the clients' replies, because a client would not observe some
+//! violations in time.
 
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::replication::{EffectBytes, Entry, Position, Replica};
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Acknowledged entries looked for in every copy after each event; all that are remembered after a change of the copies.
+/// The number of recent acknowledged entries that are checked after each event. After a configuration change, the last
+/// `REMEMBERED` entries are checked.
 const RECENT: usize = 6;
 const REMEMBERED: usize = 200;
 
-/// A copy as it is now.
+/// The current state of one replica.
 pub struct ReplicaView<'a> {
     pub member: Member,
     pub replica: &'a Replica,
-    /// The node's own clock.
+    /// The node's local clock.
     pub clock: Duration,
     pub store: &'a BTreeMap<u64, u64>,
 }
 
-/// I9: what is applied makes the store, however it came there; but for a copy that says that it lost something.
+/// I9: replicas that have applied the same entries have the same store, however they received them. Lossy replicas are
+/// exempt.
 fn alike(one: &ReplicaView, other: &ReplicaView) -> Result<(), String> {
     let made_of = |replica: &ReplicaView| (replica.replica.configuration().generation, replica.replica.applied());
     let is_sound = |replica: &ReplicaView| replica.replica.has_data() && !replica.replica.is_lossy();
@@ -32,18 +36,18 @@ fn alike(one: &ReplicaView, other: &ReplicaView) -> Result<(), String> {
 
 #[derive(Debug, Default)]
 pub struct Invariants {
-    /// Every entry there ever was, by generation and place.
+    /// Every entry seen so far, by generation and position.
     entries: BTreeMap<(u64, Position), EffectBytes>,
-    /// Acknowledged: generation, entry.
+    /// The acknowledged entries, each with its generation.
     acknowledged: Vec<(u64, Entry)>,
-    /// By member and generation: version, term and commit seen last.
+    /// The last version, term and commit index seen, by member and generation.
     progress: BTreeMap<(Member, u64), (u64, u64, u64)>,
     checked_version: u64,
-    /// Something was acknowledged since the last check.
+    /// Whether an entry was acknowledged since the last check.
     has_changed: bool,
-    /// By member, the end of its log seen last.
+    /// The last log position seen for each member.
     seen: BTreeMap<Member, Position>,
-    /// When each member's last lease ends, by the world's clock.
+    /// The end of each member's latest lease, on the world clock.
     leases: BTreeMap<Member, u64>,
 }
 
@@ -58,7 +62,7 @@ impl Invariants {
         *known = end.max(*known);
     }
 
-    /// I7: a node expires after every lease it was given.
+    /// I7: a member is expired only after every lease granted to it has ended.
     pub fn expire(&self, member: Member, now: u64) -> Result<(), String> {
         match self.leases.get(&member) {
             Some(end) if now < *end => Err(format!("I7: {member:?} expires at {now} and has a lease until {end}")),
@@ -66,13 +70,14 @@ impl Invariants {
         }
     }
 
-    /// It has no copy any more; one that it gets again is another one.
+    /// Forgets a member that no longer holds the partition. If it gets a replica again, that replica starts from
+    /// scratch.
     pub fn forget(&mut self, member: Member) {
         self.seen.remove(&member);
         self.progress.retain(|(of, _), _| *of != member);
     }
 
-    /// After an event. `touched`: the copy it was about.
+    /// Checks the invariants after an event. `touched` is the member that handled the event.
     pub fn check(
         &mut self,
         config: &Configuration,
@@ -100,7 +105,7 @@ impl Invariants {
         self.touched(replica)
     }
 
-    /// I2: every live member in sync holds every acknowledged entry.
+    /// I2: every live in-sync member has every acknowledged entry. Checks the newest `last` entries.
     fn held(&self, config: &Configuration, replica: &ReplicaView, last: usize) -> Result<(), String> {
         let generation = config.generation;
         if !config.in_sync.contains(&replica.member) || replica.replica.configuration().generation != generation {
@@ -119,11 +124,11 @@ impl Invariants {
     fn touched(&mut self, replica: &ReplicaView) -> Result<(), String> {
         let Configuration { generation, term, version, .. } = *replica.replica.configuration();
         let (before, last) = (self.seen.insert(replica.member, replica.replica.last()), replica.replica.last());
-        // Entries of the term seen before are looked at once.
+        // Skip the entries that were already checked in the same term.
         let known = before.filter(|before| before.term == last.term).map_or(0, |before| before.seq);
         for seq in (replica.replica.base().seq.max(known) + 1)..=last.seq {
             let Some(entry) = replica.replica.entry(seq) else { continue };
-            // I3: one place, one entry.
+            // I3: each position has only one entry.
             let known = self.entries.entry((generation, entry.position)).or_insert_with(|| entry.effect.clone());
             if *known != entry.effect {
                 return Err(format!("I3: {:?} has another entry at {:?}", replica.member, entry.position));

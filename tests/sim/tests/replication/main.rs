@@ -13,7 +13,7 @@ mod world;
 use dcache_sim::linearizable;
 use world::{Outcome, Setting, World};
 
-/// What is wrong in a run, by invariants first and then by what its clients saw.
+/// Returns a run's first invariant violation, or else the first key whose history is not linearizable.
 fn find_violation(outcome: &Outcome) -> Option<String> {
     outcome.violation.clone().or_else(|| {
         let wrong = |(key, history): (&u64, &Vec<linearizable::Operation>)| {
@@ -23,7 +23,7 @@ fn find_violation(outcome: &Outcome) -> Option<String> {
     })
 }
 
-/// Half of the seeds aim their faults.
+/// Returns the settings for `seed`. Every second seed uses targeted faults, and every third moves the partition.
 fn setting(seed: u64) -> Setting {
     let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
     Setting { is_aimed: seed.is_multiple_of(2), moves: seed.is_multiple_of(3), is_traced, ..Setting::default() }

@@ -13,7 +13,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
 #[test]
 fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 200));
-    // Two at a time: each is a world of its own.
+    // Run two seeds at a time. Each run is independent.
     let check_seeds = |from: u64| -> Vec<(u64, Option<String>, Outcome)> {
         let run = |seed| {
             let outcome = World::run(seed, setting(seed));
@@ -61,7 +61,7 @@ mod mutants {
     use crate::world::Broken;
     use dcache_cluster::replication::Mutant;
 
-    /// The first of so many seeds that shows it.
+    /// Returns the first seed that produces a violation.
     fn caught(setting_of: impl Fn(u64) -> Setting) -> Option<u64> {
         let seeds = number("DCACHE_SIM_SEEDS", 60);
         (1..=seeds).find(|seed| find_violation(&World::run(*seed, setting_of(*seed))).is_some())

@@ -1,10 +1,16 @@
-//! Four nodes with a copy each of one partition, the network between them, clients, and who decides about copies; on one
-//! clock, in one thread, all by one seed.
+//! The simulated world: four nodes with replicas of one partition, their network, clients and the metadata leader. It
+//! runs on one clock in one thread, driven by one seed.
 //!
-//! The copies are the product's ([`Replica`]), and so are the rules of what is agreed ([`Configuration`]) and of leases
-//! ([`Leases`]). Modelled are the metadata log (a leader among three voters that acts while it reaches a majority; a deposed one
-//! may not know), the store, and the network, which delays, loses, repeats, reorders and cuts. Nodes pause, crash and come back
-//! empty or with what their disk has, and their clocks run at other rates. Left out: openraft itself and the rest of a node.
+//! The replicas ([`Replica`]), the configuration rules ([`Configuration`]) and the leases ([`Leases`]) are production
+//! code. The rest is modelled:
+//!
+//! - The metadata log is a leader among three voters that acts while it reaches a quorum. A deposed leader may not know
+//!   that it was deposed.
+//! - The store is a map of numbers.
+//! - The network delays, drops, duplicates and reorders messages, and can be partitioned.
+//! - Nodes pause, crash, and restart either empty or from their disk. Their clocks drift.
+//!
+//! openraft and the rest of a node are not included.
 
 use crate::invariants::{Invariants, ReplicaView};
 use dcache_cluster::failover::{Change, Configuration, Member, Registry};
@@ -20,27 +26,27 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::time::Duration;
 
 pub const NODES: usize = 4;
-/// The first ones are voters.
+/// The number of voters, which are the first nodes.
 const VOTERS: usize = 3;
 const CLIENTS: usize = 6;
 const KEYS: u64 = 8;
-/// Keys of a piece of the store.
+/// The number of keys in one chunk of a full sync.
 const CHUNK: usize = 2;
 
-/// All in microseconds of the world's clock.
+/// One millisecond. All simulated times are in microseconds of the world clock.
 const MS: u64 = 1000;
 const TICK_INTERVAL: u64 = 20 * MS;
 const ELECTION: u64 = 700 * MS;
 const CLIENT_GIVES_UP: u64 = 400 * MS;
-/// Faults happen before this, of the run's 30 seconds.
+/// The time at which faults stop. A run lasts 30 seconds.
 const CALM_FROM: u64 = 24_000 * MS;
 const END: u64 = 30_000 * MS;
-/// A log of some twenty entries is kept without need, and some hundred and fifty with it.
+/// The log keeps about 20 entries as a backlog, and up to about 150 while they are needed.
 const BACKLOG_BYTES: u64 = 1800;
 const LOG_BYTES_MAX: u64 = 13_000;
 const IN_FLIGHT_BYTES: u64 = 900;
 
-/// A rule of the world to break; those of a copy are in `dcache_cluster::replication`.
+/// A rule of the simulated world that a mutant breaks. Mutants of a replica are in `dcache_cluster::replication`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(not(debug_assertions), allow(dead_code, reason = "broken by the mutants' test only"))]
 pub enum Broken {
@@ -50,38 +56,39 @@ pub enum Broken {
     EvictionNotLogged,
 }
 
-/// What a run is made of besides its seed.
+/// The parameters of a run, other than its seed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setting {
     pub broken: Option<Broken>,
     #[cfg(debug_assertions)]
     pub mutant: Option<dcache_cluster::replication::Mutant>,
-    /// The partition has two copies, and goes to other nodes again and again.
+    /// Whether the partition has two holders and repeatedly moves to other nodes.
     pub moves: bool,
-    /// Cuts a primary from the next one and kills it a moment later, again and again.
+    /// Whether to repeatedly cut the primary off from its successor and kill it a moment later.
     pub is_aimed: bool,
     pub is_traced: bool,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Debug, Default)]
 pub struct Outcome {
-    /// The first thing that was wrong.
+    /// The first violation found.
     pub violation: Option<String>,
     pub histories: BTreeMap<u64, Vec<Operation>>,
-    /// Of everything that happened.
+    /// A hash of all events.
     pub trace: u64,
     pub events: u64,
     pub terms: u64,
     pub generations: u64,
     pub completed: u64,
-    /// Full syncs begun and ended, and copies that lost entries by themselves.
+    /// The number of full syncs started. `synced` counts those that finished, and `lossy` counts entries that replicas
+    /// evicted on their own.
     pub syncs: u64,
     pub synced: u64,
     pub lossy: u64,
-    /// Copies that went on from what a disk had.
+    /// The number of replicas that were restored from disk.
     pub returned: u64,
-    /// Moves begun and settled.
+    /// The number of moves started. `settled` counts those that completed.
     pub moves: u64,
     pub settled: u64,
 }
@@ -96,7 +103,7 @@ enum Event {
         attempt: u64,
         cursor: Option<u64>,
     },
-    /// Nothing here is in no other copy.
+    /// A request for unreplicated keys, of which this model has none.
     ReadUnreplicated {
         to: Member,
     },
@@ -113,7 +120,7 @@ enum Event {
     },
     Crash,
     Restart,
-    // Of nobody's node.
+    // The remaining events are not delivered to a node's process.
     Beat {
         from: usize,
         member: Member,
@@ -147,19 +154,19 @@ enum Event {
 #[derive(Clone, Copy, Debug)]
 enum Response {
     Done(Option<u64>),
-    /// Certainly not executed.
+    /// The request was definitely not executed.
     Refused,
     Unknown,
 }
 
-/// A reply that waits for a commit.
+/// A reply that is held until its entry is committed.
 #[derive(Debug)]
 struct Held {
     seq: u64,
     term: u64,
     client: usize,
     number: u64,
-    /// What a read saw.
+    /// The value that a read returned.
     value: Option<u64>,
     is_write: bool,
 }
@@ -167,20 +174,20 @@ struct Held {
 struct Node {
     member: Member,
     is_up: bool,
-    /// Of the process: what was meant for an earlier one is lost.
+    /// The process's crash count. Events addressed to an earlier process are dropped.
     life: u64,
     paused_until: u64,
-    /// Of a clock that was zero at some moment before the world's.
+    /// The node clock's reading at world time zero.
     offset: u64,
     per_mille: u64,
     replica: Replica,
     store: BTreeMap<u64, u64>,
-    /// What its disk has of the copy: the generation, the last entry, and the store as of then.
+    /// The replica saved on disk: its generation, its last applied entry, and the store as of that entry.
     file: Option<(u64, Position, BTreeMap<u64, u64>)>,
     held: Vec<Held>,
-    /// Version of the newest configuration it was told.
+    /// The version of the newest configuration that the node has received.
     knows: u64,
-    /// What is agreed reaches it no sooner than this.
+    /// The earliest time at which committed configurations are delivered to this node.
     notified_from: u64,
 }
 
@@ -198,7 +205,7 @@ impl Node {
         }
     }
 
-    /// A piece of the store from a key on, and where the next one begins.
+    /// Returns a chunk of the store starting at key `from`, and the first key of the next chunk.
     fn chunk(&self, from: u64) -> (EffectBytes, Option<u64>) {
         let bytes = self.store.range(from..).take(CHUNK).flat_map(|(key, value)| effect(*key, *value).to_vec());
         (bytes.collect(), self.store.range(from..).nth(CHUNK).map(|(key, _)| *key))
@@ -213,7 +220,7 @@ fn replica_view(node: &Node, now: u64) -> ReplicaView<'_> {
     ReplicaView { member: node.member, replica: &node.replica, clock: node.clock(now), store: &node.store }
 }
 
-/// Sets a key; to nothing if the value is 0.
+/// Encodes a write of `key`. A value of 0 deletes the key.
 fn effect(key: u64, value: u64) -> EffectBytes {
     [key.to_be_bytes(), value.to_be_bytes()].concat().into()
 }
@@ -224,15 +231,15 @@ fn pairs(effect: &EffectBytes) -> impl Iterator<Item = (u64, u64)> + '_ {
 }
 
 struct Client {
-    /// The operation under way.
+    /// The operation in progress, with its request number and key.
     open: Option<(u64, u64, Operation)>,
     believes: usize,
 }
 
-/// Who decides about copies.
+/// The metadata leader, which decides the partition's configuration.
 struct Leader {
     node: usize,
-    /// Since when it was not seen to reach a majority.
+    /// The time since which the leader has not reached a quorum.
     lost_since: Option<u64>,
     deposed: Option<usize>,
     leases: Leases,
@@ -249,13 +256,14 @@ pub struct World {
     clients: Vec<Client>,
     cuts: BTreeSet<(usize, usize)>,
     loss_per_mille: u64,
-    /// How long a node takes to read a piece at most, and how often a copy that is no primary evicts.
+    /// The maximum time that a node takes to read a chunk. `loses_per_mille` is the chance per tick that a replica
+    /// evicts a key.
     max_read_time: u64,
     loses_per_mille: u64,
     leader: Leader,
     registry: Registry,
     committed: Configuration,
-    /// All that was ever agreed, with who was to learn then: nodes hear of each in its turn.
+    /// Every committed configuration with its learners. Nodes receive them in order.
     log: Vec<(Configuration, Vec<Member>)>,
     invariants: Invariants,
     numbers: u64,
@@ -339,7 +347,7 @@ impl World {
         Member { node: NodeId(index as u64), incarnation: Incarnation(self.incarnations) }
     }
 
-    /// `file`: what the node's disk had of it, the generation and the last entry.
+    /// Creates a replica. `file` is the generation and last entry restored from the node's disk, if any.
     fn new_replica(&self, member: Member, file: Option<(u64, Position)>) -> Replica {
         let replicas = Configuration::new(self.committed.replicas.clone());
         let mut replica = match file {
@@ -410,7 +418,7 @@ impl World {
         self.outcome.violation.get_or_insert(format!("at {} ms: {wrong}", self.now / MS));
     }
 
-    // ---- A node.
+    // ---- Nodes.
 
     fn at_node(&mut self, index: usize, event: Event) {
         let now = self.nodes[index].clock(self.now);
@@ -451,7 +459,7 @@ impl World {
                 if configuration.version < knows {
                     return;
                 }
-                // One that begins is told the newest alone.
+                // Replay the missed configurations in order. A node that has just started gets only the newest.
                 let is_next = |(known, _): &&(Configuration, _)| {
                     knows > 0 && (knows + 1..configuration.version).contains(&known.version)
                 };
@@ -491,7 +499,7 @@ impl World {
         if configuration.concerns(member) {
             self.nodes[index].replica.configure(now, configuration, learners, out);
         } else if self.nodes[index].replica.configuration().version > 0 {
-            // It has no copy any more.
+            // The node no longer holds the partition.
             self.nodes[index].replica = self.new_replica(member, None);
             self.nodes[index].store.clear();
             self.invariants.forget(member);
@@ -501,7 +509,7 @@ impl World {
     fn heartbeat(&mut self, index: usize, now: Duration) {
         let Node { member, life, .. } = self.nodes[index];
         self.later(micros(membership::HEARTBEAT_INTERVAL), Some((index, life)), Event::Heartbeat);
-        // Nodes try whoever answered before; a deposed leader may be among them.
+        // Nodes contact the leaders that responded before, which may include a deposed one.
         let leaders = [Some(self.leader.node), self.leader.deposed];
         for to in leaders.into_iter().flatten() {
             self.send(index, to, None, Event::Beat { from: index, member, sent: now, to });
@@ -527,7 +535,7 @@ impl World {
         }
     }
 
-    /// What a full memory does.
+    /// Randomly evicts keys, as a node with full memory does.
     fn evict(&mut self, index: usize, now: Duration) {
         let node = &mut self.nodes[index];
         if node.replica.has_data() && !node.replica.is_primary() && self.random.chance(self.loses_per_mille) {
@@ -620,7 +628,7 @@ impl World {
         self.later(down, whom, Event::Restart);
     }
 
-    /// Writes the copy to the node's disk, as of the last entry that its store has.
+    /// Occasionally saves the replica to the node's disk, as of its last applied entry.
     fn save(&mut self, index: usize) {
         let is_due = self.random.chance(10);
         let Node { replica, store, file, .. } = &mut self.nodes[index];
@@ -669,9 +677,9 @@ impl World {
         }
     }
 
-    // ---- Who decides.
+    // ---- The metadata leader.
 
-    /// Whether a voter acts and reaches a majority of the voters both ways.
+    /// Returns whether a voter is running and can exchange messages with a quorum.
     fn leads(&self, index: usize) -> bool {
         let acts = |index: usize| self.nodes[index].is_up && self.nodes[index].paused_until <= self.now;
         let reached = (0..VOTERS)
@@ -680,7 +688,7 @@ impl World {
         acts(index) && reached * 2 > VOTERS
     }
 
-    /// Every 50 ms.
+    /// Runs the leader's periodic work, every 50 ms: elections, lease expiry and recovery.
     fn lead(&mut self) {
         self.later(50 * MS, None, Event::Lead);
         if !self.leads(self.leader.node) {
@@ -696,7 +704,7 @@ impl World {
             return;
         }
         self.leader.lost_since = None;
-        // Broken: as if almost all of the lease had passed already.
+        // The mutant acts as if most of the lease had already passed.
         let ahead = if self.is_broken(Broken::FailoverWithoutLease) {
             FailureTimeout::DEFAULT.lease() * 4 / 5
         } else {
@@ -755,7 +763,7 @@ impl World {
             && self.nodes[to].paused_until <= self.now;
         if !is_confirmed {
             if grants_anyway {
-                // What it knows is old, and it has no way to see that.
+                // The deposed leader does not know that its state is stale.
                 self.grant(to, from, member, sent);
             }
             return;
@@ -768,7 +776,7 @@ impl World {
         match known {
             Some(known) if known == member => {}
             Some(known) if self.registry.is_alive(known) && !is_over(known) => return,
-            // A process from before, late.
+            // Ignore a delayed heartbeat from an earlier process.
             Some(known) if known.incarnation > member.incarnation => return,
             Some(known) => self.expire(known),
             None => {}
@@ -901,7 +909,7 @@ impl World {
         }
     }
 
-    /// Sends the partition elsewhere, or, when it is on its way, perhaps takes that back.
+    /// Starts moving the partition. If a move is in progress, may cancel it instead.
     fn move_or_end(&mut self) {
         if !self.leads(self.leader.node) {
             return;
@@ -910,7 +918,7 @@ impl World {
         let changed = if let Some(to) = self.committed.moving.as_ref().map(|moving| moving.to.clone()) {
             let is_ended = self.random.chance(300) && self.committed.end_move(version, &self.registry).is_ok();
             if is_ended && self.random.chance(500) {
-                // Begun again before one of them has heard that it ended.
+                // Restart the move before one of the targets has learned that it was cancelled.
                 let late = to[self.random.within(0..to.len() as u64) as usize].0 as usize;
                 self.nodes[late].notified_from = self.now + self.random.within(MS..500 * MS);
                 self.publish();
@@ -928,7 +936,7 @@ impl World {
         }
     }
 
-    /// In the middle of a sync: one of the two is gone for a while or for good, or hears the other no more.
+    /// Disrupts a full sync: crashes or pauses one side, or cuts one direction between them.
     fn disturb(&mut self, primary: usize, learner: usize) {
         let victim = if self.random.chance(500) { primary } else { learner };
         match self.random.within(0..4) {
@@ -949,7 +957,8 @@ impl World {
         }
     }
 
-    /// The next primary misses the end of the log, and is the next a moment later.
+    /// Cuts the primary off from its successor and crashes it shortly afterwards, so that the successor is promoted
+    /// without the end of the log.
     fn aimed(&mut self, primary: usize) {
         let backup = self.committed.in_sync.iter().map(|member| member.node.0 as usize).find(|node| *node != primary);
         let Some(backup) = backup else { return };
@@ -971,9 +980,9 @@ impl World {
         self.at_node(primary, Event::Heartbeat);
     }
 
-    // ---- The end.
+    // ---- Final checks.
 
-    /// Faults ended six seconds ago: someone serves, and all copies are alike.
+    /// Checks, six seconds after the last fault, that a primary serves and that all replicas are in sync.
     fn finish(mut self) -> Outcome {
         if self.outcome.violation.is_none() {
             let up: Vec<&Node> = self.nodes.iter().filter(|node| node.is_up).collect();
@@ -994,7 +1003,7 @@ impl World {
                     let is_behind = |node: &&&Node| node.replica.last() < primary.replica.last();
                     let behind =
                         up.iter().filter(is_replica).filter(is_behind).map(|node| node.replica.last().seq).min();
-                    // What is under way may be missing.
+                    // Allow for entries that are still in flight.
                     behind
                         .filter(|last| last + 30 < primary.replica.last().seq)
                         .map(|last| format!("one is at {last} of {:?}", primary.replica.last()))

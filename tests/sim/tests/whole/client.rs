@@ -1,4 +1,5 @@
-//! Clients: each a connection at the gateway door of some node, one request at a time, and what they were told.
+//! Simulated clients. Each has a connection to one node's gateway, sends one request at a time, and records the
+//! replies.
 
 use crate::net::{MS, now};
 use crate::process::Process;
@@ -12,13 +13,13 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 pub const CLIENTS: usize = 6;
-/// Keys of the strong namespace, the last two of which are written with a time to live, and of the eventual one.
+/// The number of keys in the strong namespace. The last `TTL_KEYS` of them are written with a TTL.
 const STRONG_KEYS: u64 = 10;
 const TTL_KEYS: u64 = 2;
 const EVENTUAL_KEYS: u64 = 4;
-/// Of the namespace whose reads any copy may answer.
+/// The number of keys in the namespace that allows replica reads.
 const ANY_KEYS: u64 = 4;
-/// Of the namespace without copies.
+/// The number of keys in the unreplicated namespace.
 const UNCOPIED_KEYS: u64 = 4;
 
 pub fn strong_key(number: u64) -> String {
@@ -46,7 +47,7 @@ impl Connection {
         Connection { process, session }
     }
 
-    /// None: no answer came, and the connection is of no use any more.
+    /// Sends a request. Returns `None` if no reply arrived, after which the connection is unusable.
     pub async fn request(&mut self, world: &Rc<World>, args: &[&str], time_limit: Duration) -> Option<String> {
         let mut request = Vec::new();
         encode_request(&args.iter().map(|arg| arg.as_bytes()).collect::<Vec<_>>(), &mut request);
@@ -56,7 +57,7 @@ impl Connection {
     }
 }
 
-/// One client until the world ends.
+/// Runs one client until the faults stop.
 pub async fn run(world: Rc<World>, number: usize) {
     let mut connection: Option<Connection> = None;
     while now() < CALM_FROM {
@@ -77,7 +78,7 @@ pub async fn run(world: Rc<World>, number: usize) {
     }
 }
 
-/// False: the connection is of no use any more.
+/// Sends one random read or write and records the result. Returns `false` if the connection is no longer usable.
 async fn one(world: &Rc<World>, connection: &mut Connection, number: usize, is_strong: bool) -> bool {
     let of_strong = world.random(0..STRONG_KEYS);
     let key = match (is_strong, world.random(0..2)) {
@@ -100,7 +101,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize, is_s
     };
     let end = micros(now());
     world.note(&format!("{number} at node {at} {key} {value:?} {reply:?} since {begin}"));
-    // Where nothing fails, no namespace may show that partitions move.
+    // Without faults, every namespace must stay linearizable while partitions move.
     let is_strong = is_strong || world.setting.is_calm;
     let unknown = |kind| Operation { begin, end: u64::MAX, kind };
     match (value, reply.as_deref()) {
@@ -114,7 +115,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize, is_s
         (Some(value), Some(error)) if error.starts_with("-TIMEOUT") => {
             world.record(&key, is_strong, unknown(Kind::Write(value)));
         }
-        // Refused: whoever reads it now read what was never written.
+        // A rejected write is not recorded, so a later read of its value is a violation.
         (_, Some(error)) if error.starts_with('-') => world.count_error(error),
         (Some(_), Some(other)) => world.violate(format!("SET {key}: {other}")),
         (None, Some("$-1\r\n")) => {
@@ -133,7 +134,8 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize, is_s
     reply.is_some()
 }
 
-/// Writes or reads a key that any copy may answer, mostly reads it. False as above.
+/// Reads, or less often writes, a key that any replica may serve. Returns `false` if the connection is no longer
+/// usable.
 async fn any_replica(world: &Rc<World>, connection: &mut Connection, number: usize) -> bool {
     let key = format!("a:{}", world.random(0..ANY_KEYS));
     let timeout = MS * [300, 1000, 6000][world.random(0..3) as usize];
@@ -151,7 +153,7 @@ async fn any_replica(world: &Rc<World>, connection: &mut Connection, number: usi
         (None, Some(reply)) if reply.starts_with('-') => world.count_error(reply),
         (None, Some(reply)) => {
             let seen = reply.split("\r\n").nth(1).and_then(|text| text.parse().ok());
-            // Clocks may run slow.
+            // Allow 5% for clock drift.
             let horizon = begin.saturating_sub(micros(MAX_STALENESS) * 105 / 100);
             let checked = world.staleness.borrow().check(&key, seen, horizon, world.term_of(&key));
             if let Err(wrong) = checked
@@ -165,7 +167,8 @@ async fn any_replica(world: &Rc<World>, connection: &mut Connection, number: usi
     reply.is_some()
 }
 
-/// After all faults: every key can be written through every node, and is read through every other one.
+/// Checks after the faults have stopped that every key can be written through one node and read through another, and
+/// that the replicas converge.
 pub async fn check_calm(world: Rc<World>) {
     let mut connections: Vec<Connection> =
         world.nodes().filter_map(|node| world.process(node)).map(Connection::open).collect();
@@ -181,7 +184,7 @@ pub async fn check_calm(world: Rc<World>) {
             return world.violate(format!("{key} cannot be written after all faults are over: {reply:?}"));
         }
         if key.starts_with("a:") {
-            // A copy may be as far behind.
+            // A replica may lag by up to `MAX_STALENESS`.
             sleep(MAX_STALENESS * 2).await;
         }
         let reply = connections[reader].request(&world, &["GET", &key], left).await;
@@ -189,7 +192,7 @@ pub async fn check_calm(world: Rc<World>) {
             return world.violate(format!("{key} is not what was written after all faults are over: {reply:?}"));
         }
     }
-    // What expires goes from all copies.
+    // An expired key must be removed from all replicas.
     let (key, left) = (strong_key(STRONG_KEYS - 1), END.saturating_sub(now()));
     let reply = connections[0].request(&world, &["SET", &key, "0", "PX", "20"], left).await;
     if reply.as_deref() != Some("+OK\r\n") {

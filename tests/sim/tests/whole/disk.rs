@@ -1,5 +1,5 @@
-//! A node's disk: keeps what it acknowledged, may tear what it did not, may be full, and takes nothing more from a process that
-//! is gone.
+//! A simulated disk. It keeps acknowledged writes, may tear unacknowledged ones, can fill up, and rejects writes from a
+//! process that has been replaced.
 
 use dcache_node_raft::Disk;
 use parking_lot::Mutex;
@@ -8,16 +8,16 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// What outlives the processes of a node.
+/// The disk contents, which outlive a node's processes.
 #[derive(Debug, Default)]
 pub struct Platter {
     files: BTreeMap<String, Vec<u8>>,
-    /// The process that may write.
+    /// The number of the only process that may write.
     life: u64,
     pub is_full: bool,
 }
 
-/// The platter as one process sees it.
+/// One process's handle to a [`Platter`].
 #[derive(Debug)]
 pub struct SimDisk {
     platter: Arc<Mutex<Platter>>,
@@ -25,8 +25,8 @@ pub struct SimDisk {
 }
 
 impl SimDisk {
-    /// For a new process; the one before writes no more. What that had begun to write may be there in part: `torn` bytes of
-    /// what comes next to its log.
+    /// Attaches a new process, after which the previous one can no longer write. Appends `torn` to the log to simulate
+    /// a partial write by the previous process.
     pub fn attach(platter: &Arc<Mutex<Platter>>, torn: &[u8]) -> Arc<SimDisk> {
         let mut content = platter.lock();
         content.life += 1;

@@ -1,5 +1,8 @@
-//! Faults aimed at the rules of invalidation, which random ones hardly ever meet: a primary whose era is far ahead takes a write, its
-//! copy lags, and it is cut off or lost just as the write is invalidated. One client, so whatever it reads afterwards is old.
+//! Targeted faults for the invalidation rules, which random faults rarely exercise.
+//!
+//! A primary whose invalidation clock is far ahead accepts a write while its replica lags. The primary is then cut off
+//! or killed just as the write is invalidated. There is only one client, so any value that it reads afterwards is
+//! stale.
 
 use crate::client::Connection;
 use crate::net::{MS, now};
@@ -10,7 +13,7 @@ use tokio::time::sleep;
 
 const OK: &str = "+OK\r\n";
 
-/// Keys of the namespace with `fills`, enough of them to have some on every node.
+/// The number of keys in the namespace with a fill guard. It is high enough to put some on every node.
 const FILLED_KEYS: u64 = 6;
 
 pub async fn run(world: Rc<World>) {
@@ -35,7 +38,7 @@ async fn assert_gone(world: &Rc<World>, keys: &[String]) {
     }
 }
 
-/// None: a step was refused, so nothing follows from this attempt.
+/// Runs the scenario once. Returns `None` if a step was rejected, which makes the attempt inconclusive.
 async fn attempt(world: &Rc<World>) -> Option<()> {
     let name = world.next_value() * 1000 + world.random(0..1000);
     let key = format!("{}:{name}", ["s", "e", "a"][world.random(0..3) as usize]);
@@ -46,7 +49,7 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
         config.in_sync.iter().filter_map(|member| world.index_of(member.node)).find(|node| *node != primary)?;
     let target = world.nodes().find(|node| ![primary, replica].contains(node))?;
 
-    // Misses whose writes come after the invalidation; every second key is deleted instead.
+    // Cause misses whose fills arrive after the invalidation. Every second key is deleted instead of invalidated.
     let filled: Vec<String> = (0..FILLED_KEYS).map(|number| format!("f:{name}:{number}")).collect();
     for key in &filled {
         request(world, target, &["GET", key]).await?;
@@ -77,20 +80,20 @@ async fn attempt(world: &Rc<World>) -> Option<()> {
     let (invalidated, _) = tokio::join!(request(world, target, &["INVALIDATE", "TAG", "t"]), compose);
     invalidated.filter(|reply| reply == OK)?;
     world.invalidated.borrow_mut().completed += 1;
-    // A read at the primary would have the entry removed from its copy, too.
+    // Wait before reading, because a read on the primary would also remove the entry from its replica.
     sleep(MS * 300).await;
     assert_gone(world, &[key, page]).await;
 
     for (key, tag) in filled.iter().zip(["other", "t"].iter().cycle()) {
         request(world, replica, &["SET", key, "old", "TAGS", "1", tag]).await.filter(|reply| reply == OK)?;
     }
-    // What is in doubt lives 2 s, by clocks that may run slow.
+    // A possibly stale fill lives for 2 s. Allow extra time for clock drift.
     sleep(MS * 2200).await;
     assert_gone(world, &filled).await;
     Some(())
 }
 
-/// Kills the primary at the moment when its copy has the key.
+/// Kills the primary as soon as its replica has the key.
 async fn lose_once_replicated(world: Rc<World>, primary: usize, replica: usize, key: String) {
     let slot = slot_of(key.as_bytes()).number();
     let has_key = |core: &dcache_core::Node| core.engine().lock(slot).peek(0, key.as_bytes(), 0).is_some();

@@ -1,5 +1,7 @@
-//! The network between nodes: it delays, loses, and cuts, each direction for itself; and the clocks of the nodes, which run at
-//! rates of their own and whose wall time jumps.
+//! The simulated network and clocks.
+//!
+//! The network delays and drops messages, and can be cut in each direction separately. Each node's clock runs at its
+//! own rate, and its wall clock can jump.
 
 use dcache_sim::random::Random;
 use std::cell::{Cell, RefCell};
@@ -14,7 +16,7 @@ thread_local! {
     static CLOCK: Cell<NodeClock> = const { Cell::new(NodeClock { offset_us: 0, per_mille: 1000, wall_ms: 0 }) };
 }
 
-/// How a node's clocks differ from the world's.
+/// The offset and rate of a node's clocks relative to the world clock.
 #[derive(Clone, Copy, Debug)]
 pub struct NodeClock {
     pub offset_us: u64,
@@ -22,17 +24,17 @@ pub struct NodeClock {
     pub wall_ms: i64,
 }
 
-/// The world begins now.
+/// Starts the world clock at zero.
 pub fn start() {
     START.set(Some(Instant::now()));
 }
 
-/// Since the world began.
+/// Returns the time on the world clock.
 pub fn now() -> Duration {
     START.get().map_or(Duration::ZERO, |start| start.elapsed())
 }
 
-/// From here on this thread's clocks are that node's.
+/// Makes [`monotonic`] and [`unix_ms`] use `clock` on this thread.
 pub fn use_clock(clock: NodeClock) {
     CLOCK.set(clock);
 }
@@ -50,9 +52,9 @@ pub struct Net {
     pub rng: RefCell<Random>,
     pub cuts: RefCell<BTreeSet<(usize, usize)>>,
     pub loss_per_mille: Cell<u64>,
-    /// The longest delay there is in a thousand messages.
+    /// The maximum delay of a slow message. About 2% of messages are slow.
     pub slow: Cell<Duration>,
-    /// Nodes that stand still, until then.
+    /// The time until which each node is paused.
     pub paused_until: Vec<Cell<Duration>>,
 }
 
@@ -71,7 +73,7 @@ impl Net {
         self.cuts.borrow().contains(&(from, to))
     }
 
-    /// Waits while a node stands still.
+    /// Waits while `node` is paused.
     pub async fn awake(&self, node: usize) {
         loop {
             let until = self.paused_until[node].get();
@@ -88,7 +90,7 @@ impl Net {
         Duration::from_micros(50 + rng.within(0..most.max(1)))
     }
 
-    /// Carries one message; false: it is lost.
+    /// Simulates the delivery of one message. Returns `false` if it is lost.
     pub async fn carry(&self, from: usize, to: usize) -> bool {
         self.awake(from).await;
         if self.is_cut(from, to) || self.rng.borrow_mut().chance(self.loss_per_mille.get()) {

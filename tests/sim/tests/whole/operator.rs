@@ -1,4 +1,5 @@
-//! An operator: drains nodes, lets them hold their share again, rebalances, pauses, resumes, cancels; through any node.
+//! A simulated operator that drains, undrains and rebalances, and pauses, resumes and cancels operations, through
+//! random nodes.
 
 use crate::net::{MS, now};
 use crate::process::Process;
@@ -10,7 +11,7 @@ use dcache_protocol::operation::{OperationKind, OperationState, Pace, PlanReques
 use std::rc::Rc;
 use tokio::time::sleep;
 
-/// Until the world is calm; what is under way then comes to an end.
+/// Issues random commands until the faults stop, then lets the last operation finish.
 pub async fn run(world: Rc<World>) {
     while world.moves() && now() < CALM_FROM {
         let pause = world.random(50..2500);
@@ -43,7 +44,7 @@ fn next(world: &Rc<World>, metadata: &Metadata) -> Option<Command> {
     let some = names[world.random(0..names.len() as u64) as usize].clone();
     let drained = metadata.nodes.values().find(|node| node.share == Share::Drained);
     let request = match (roll, drained) {
-        // One at a time, or copies find no place.
+        // Drain only one node at a time, or there would be no node left for some replicas.
         (0..=3, None) => PlanRequest { nodes: vec![some], ..PlanRequest::of(OperationKind::Drain) },
         (0..=5, Some(drained)) => return Some(Command::SetShare { node: drained.id, share: Share::Full }),
         _ => PlanRequest::of(OperationKind::Rebalance),
@@ -67,7 +68,7 @@ fn start(metadata: &Metadata, request: &PlanRequest) -> Option<Command> {
     Some(Command::StartOperation { start })
 }
 
-/// What was paused goes on, as somebody would see to.
+/// Resumes a paused operation, as a real operator eventually would.
 async fn end(world: &Rc<World>) {
     while now() < CHECK_FROM {
         sleep(MS * 100).await;

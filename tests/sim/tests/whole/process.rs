@@ -1,7 +1,10 @@
-//! One life of a node: the product's engine, sessions, replication, heartbeats, control machine and metadata log, and between
-//! them what the node crate does with threads and sockets, here with tasks and the simulated network.
+//! One run of a node's process.
 //!
-//! A process that stands still takes no message and sends none, and its machines are not stepped; openraft's own timers go on.
+//! The engine, sessions, replication, heartbeats, control machine and metadata log are production code. Tasks and the
+//! simulated network replace the threads and sockets that connect them in a real node.
+//!
+//! A paused process neither sends nor receives messages, and its state machines are not stepped. openraft's own timers
+//! keep running.
 
 use crate::disk::SimDisk;
 use crate::net::{self, MS, NodeClock, now};
@@ -37,7 +40,7 @@ pub struct Process {
     pub is_alive: Cell<bool>,
     beats: RefCell<Heartbeats>,
     control: RefCell<ControlMachine>,
-    /// Of heartbeats of other nodes that are not answered yet.
+    /// Responders for other nodes' heartbeats that are awaiting a response, by request id.
     pending: RefCell<BTreeMap<u64, oneshot::Sender<Option<Epoch>>>>,
     next_request_id: Cell<u64>,
     is_proposing: Cell<bool>,
@@ -45,14 +48,14 @@ pub struct Process {
     world: Weak<World>,
 }
 
-/// What goes to one other node for copies.
+/// The state of the replication link to one other node.
 #[derive(Default)]
 struct Link {
     is_connected: Cell<bool>,
     is_filled: Notify,
 }
 
-/// One message of a metadata log, and who waits for its answer.
+/// A metadata log request, and the channel for its response.
 struct Rpc {
     to: NodeId,
     rpc: Vec<u8>,
@@ -153,7 +156,7 @@ impl Process {
         process
     }
 
-    /// Asks until the cluster has taken this node in.
+    /// Retries registering this node until the cluster has accepted it.
     pub fn join(self: &Rc<Self>) {
         self.task(|process, world| async move {
             while !world.knows(process.record.id) {
@@ -169,7 +172,7 @@ impl Process {
         });
     }
 
-    /// Runs a task for as long as the process lives.
+    /// Spawns a task that is cancelled when the process dies.
     fn task<F: Future<Output = ()> + 'static>(self: &Rc<Self>, task: impl FnOnce(Rc<Process>, Rc<World>) -> F) {
         let Some(world) = self.world.upgrade() else { return };
         let process = self.clone();
@@ -198,7 +201,7 @@ impl Process {
         Member { node: self.record.id, incarnation: self.record.incarnation }
     }
 
-    /// Hands what partitions have for other nodes to the links.
+    /// Flushes the partitions' outgoing replication messages to the links.
     pub fn flush(&self) {
         self.with(|core| core.replication().flush());
         let Some(world) = self.world.upgrade() else { return };
@@ -215,7 +218,7 @@ impl Process {
             match output {
                 HeartbeatOutput::Respond { request_id, lease } => {
                     if let Some(responder) = self.pending.borrow_mut().remove(&request_id) {
-                        // Who asked may be gone.
+                        // The requester may have timed out.
                         let _ = responder.send(lease);
                     }
                 }
@@ -226,7 +229,7 @@ impl Process {
                     process.beat(Input::Confirmed { round, upon: upon.unwrap_or(None) });
                 }),
                 HeartbeatOutput::Propose(command) => self.task(move |process, _| async move {
-                    // Whatever becomes of it, the machine asks again.
+                    // Ignore the result, because the state machine proposes again if needed.
                     let _ = process.log.propose(command, MS * 500).await;
                 }),
             }
@@ -257,7 +260,7 @@ impl Process {
         });
     }
 
-    /// Has a command agreed, wherever the leader is; false when that took too long.
+    /// Proposes `command`, forwarding it to the leader if necessary. Returns `false` if it is not committed in time.
     pub async fn propose(&self, world: &Rc<World>, command: Command) -> bool {
         let until = now() + Duration::from_secs(5);
         while now() < until {
@@ -284,7 +287,7 @@ impl Process {
         false
     }
 
-    /// Answers one request of a client here.
+    /// Executes one client request on this node and returns the reply.
     pub async fn respond(self: &Rc<Self>, world: &Rc<World>, session: &mut Session, request: &[u8]) -> Vec<u8> {
         let (mut consumed, mut out) = (0, Vec::new());
         loop {
@@ -349,7 +352,7 @@ impl Process {
             let (mut out, mut commit_waits) = (Vec::new(), Vec::new());
             let served =
                 there.with(|core| core.serve_peer(0, header, &sub_request.request, &mut out, &mut commit_waits));
-            // No client here runs scripts.
+            // Simulated clients do not run scripts.
             let Served::Now(status) = served else { return Err(ForwardError::NotOwner) };
             there.flush();
             let begun =
@@ -374,7 +377,7 @@ impl Process {
         }
     }
 
-    /// Waits until a reply may go out, or gives it up.
+    /// Holds a reply until its writes are committed or the wait times out.
     async fn settle(&self, world: &Rc<World>, out: Vec<u8>, commit_waits: Vec<CommitWait>) -> Vec<u8> {
         if commit_waits.is_empty() {
             return out;
@@ -397,7 +400,7 @@ impl Process {
     }
 }
 
-/// Nodes tell each other what they must for their clients' sake, one request at a time to each.
+/// Sends the other nodes this node's client interests, with one request in flight to each.
 async fn send_interests(process: Rc<Process>, world: Rc<World>) {
     loop {
         sleep(MS * 5).await;
@@ -412,7 +415,7 @@ async fn send_interests(process: Rc<Process>, world: Rc<World>) {
     }
 }
 
-/// What the log commits, and who leads it, goes to the machines.
+/// Feeds committed metadata and leadership changes to the state machines.
 async fn follow_log(process: Rc<Process>) {
     let (mut committed, mut leadership) = (process.log.committed(), process.log.leadership());
     loop {
@@ -444,7 +447,7 @@ async fn carry_rpc(process: Rc<Process>, world: Rc<World>, Rpc { to, rpc, deadli
     let Some(to) = world.index_of(to) else { return };
     let receiver = timeout(deadline, async {
         if !world.net.carry(process.index, to).await {
-            // Nobody answers, as nobody says that it was lost.
+            // A lost message gets no response, so the caller times out.
             std::future::pending::<()>().await;
         }
         let there = world.process(to)?;
@@ -452,7 +455,7 @@ async fn carry_rpc(process: Rc<Process>, world: Rc<World>, Rpc { to, rpc, deadli
         (there.is_alive.get() && world.net.carry(to, process.index).await).then_some(responder)
     });
     if let Ok(Some(bytes)) = receiver.await {
-        // The log may not wait any more.
+        // The log may have stopped waiting.
         let _ = responder.send(bytes);
     }
 }
@@ -485,7 +488,7 @@ async fn send_heartbeat(process: Rc<Process>, world: Rc<World>, to: NodeId) {
     }
 }
 
-/// On the leader: mends what is to be mended.
+/// Runs the repair tasks while this node is the leader.
 async fn repair_loop(process: Rc<Process>, world: Rc<World>) {
     let mut repair = Repair::default();
     loop {
@@ -500,7 +503,7 @@ async fn repair_loop(process: Rc<Process>, world: Rc<World>) {
             if !matches!(task, Task::Enrol(_)) {
                 world.note(&format!("{task:?}"));
             }
-            // What fails is tried again.
+            // Ignore failures, because the next step retries.
             match task {
                 Task::Enrol(node) => drop(process.log.add_learner(node).await),
                 Task::Dismiss(node) => drop(process.log.dismiss(node).await),
@@ -511,7 +514,7 @@ async fn repair_loop(process: Rc<Process>, world: Rc<World>) {
     }
 }
 
-/// On the leader: drives the operation under way.
+/// Drives the current operation while this node is the leader.
 async fn operate(process: Rc<Process>, world: Rc<World>) {
     let mut operations = Operations::default();
     loop {
@@ -525,13 +528,13 @@ async fn operate(process: Rc<Process>, world: Rc<World>) {
         let now = process.with(|_| net::monotonic());
         for command in operations.step(now, &metadata, Pressure::default()) {
             world.note(&format!("{command:?}"));
-            // What fails is looked at again.
+            // Ignore failures, because the next step re-evaluates the operation.
             let _ = process.log.propose(command, Duration::from_secs(1)).await;
         }
     }
 }
 
-/// The link for copies to one other node: a stream that keeps its order, and breaks.
+/// Runs the replication link to one other node: an ordered stream that can break.
 async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize) {
     let link = &process.links[to];
     loop {
@@ -549,7 +552,7 @@ async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize)
             link.is_filled.notified().await;
             let mut bytes = Vec::new();
             queue.drain_into(&mut bytes);
-            // What is lost is sent again by the stream, so that it is late, or the stream breaks.
+            // Lost data is retransmitted, as in TCP. It either arrives late or the stream breaks.
             let mut tries = 0;
             while !world.net.carry(process.index, to).await && tries < 4 {
                 tries += 1;
@@ -568,7 +571,7 @@ async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize)
     }
 }
 
-/// What is between the lengths.
+/// Splits `bytes` into length-prefixed frames.
 fn frames(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::from_fn(move || {
         let (length, rest) = bytes.split_first_chunk::<4>()?;

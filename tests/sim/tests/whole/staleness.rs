@@ -1,15 +1,17 @@
-//! How old what is read may be where copies answer: never more than the bound, as long as the partition stays in one's hands. (What
-//! a failover loses of an eventual namespace is no matter of age.)
+//! Checks that replica reads are never staler than the configured bound, as long as the partition's primary does not
+//! change.
+//!
+//! Writes that an eventual namespace loses in a failover do not count as staleness.
 
 use std::collections::BTreeMap;
 
-/// Moments in microseconds.
+/// One write. Times are in microseconds.
 struct Write {
     value: u64,
     begin: u64,
-    /// When it was acknowledged; `u64::MAX`: never.
+    /// The time of the acknowledgement, or `u64::MAX` if there was none.
     end: u64,
-    /// The partition's term when it began.
+    /// The partition's term when the write began.
     term: Option<u64>,
 }
 
@@ -21,8 +23,8 @@ impl Staleness {
         self.0.entry(key.into()).or_default().push(Write { value, begin, end, term });
     }
 
-    /// What is wrong with a read that ended in a term: a write that was acknowledged before `horizon`, in that term, is not
-    /// seen in it, and nothing that came after that either.
+    /// Checks a read that ended in `term`. Returns an error if a write of that term was acknowledged by `horizon`, and
+    /// the read returned a miss or an older value.
     pub fn check(&self, key: &str, seen: Option<u64>, horizon: u64, term: Option<u64>) -> Result<(), String> {
         let writes = self.0.get(key).map_or(&[][..], Vec::as_slice);
         let source = writes.iter().find(|write| Some(write.value) == seen);

@@ -13,7 +13,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
 fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40));
     let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
-    // Two at a time: each is a world of its own.
+    // Run two seeds at a time. Each run is independent.
     let run = move |from: u64| -> Vec<(u64, Outcome)> {
         (from..first + seeds)
             .step_by(2)
@@ -61,7 +61,8 @@ fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
     assert!(invalidations > seeds * 20 && reads > seeds * 50, "{invalidations} invalidations, {reads} reads");
 }
 
-/// 620: the only copy of a partition is taken for down. 1772: a node that missed invalidations sends a partition to another one.
+/// With seed 620, a partition's only holder is marked down. With seed 1772, a node that missed invalidations sends a
+/// partition to another node.
 #[test]
 fn seeds_that_once_showed_a_fault_show_none() {
     for seed in [620, 1772] {
@@ -113,7 +114,7 @@ fn a_seed_is_a_history() {
         panic!("RUSTFLAGS hides what .cargo/config.toml says; add to them: --cfg tokio_unstable");
     }
     for seed in 1..=3 {
-        // On threads of their own: some of the dice are a thread's.
+        // Use a new thread for each run, because some random state is thread-local.
         let [one, other] = [(); 2].map(|()| std::thread::spawn(move || world::run(seed, Setting::default()).trace));
         assert_eq!(one.join().expect("runs"), other.join().expect("runs"), "seed {seed}");
     }
@@ -189,7 +190,7 @@ mod mutants {
             Rule::LogicalTimesMatch,
             Rule::InvalidationsAreCaughtUp,
         ];
-        // Two at a time; none: that a process which starts again has another incarnation.
+        // Test two rules at a time. `None` stands for the rule that a restarted process gets a new incarnation.
         let all: Vec<Option<Rule>> = rules.into_iter().map(Some).chain([None]).collect();
         let unseen_of = |part: usize| -> Vec<Option<Rule>> {
             let is_unseen = |rule: &Option<Rule>| {

@@ -1,5 +1,7 @@
-//! Invalidations: what was written before one began that was answered is never read after that, in whatever namespace and through whatever
-//! node. Keys of their own, so that histories of others need not know of it.
+//! Checks invalidations: a value written before an invalidation began is never read after that invalidation was
+//! acknowledged, in any namespace and through any node.
+//!
+//! These clients use their own keys, so the other clients' histories are not affected.
 
 use crate::client::{Connection, micros};
 use crate::net::{MS, now};
@@ -8,28 +10,29 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use tokio::time::sleep;
 
-/// Of each namespace so many keys, each with one of so many tags.
+/// The number of keys per namespace and tag.
 const KEYS: u64 = 3;
 const TAGS: u64 = 2;
 const NAMESPACES: [&str; 4] = ["s", "e", "u", "a"];
 
-/// From its beginning to its answer, in microseconds; `u64::MAX`: there was none.
+/// The times of a request and its reply, in microseconds. The end is `u64::MAX` if there was no reply.
 type Span = (u64, u64);
 
 #[derive(Default)]
 pub struct Invalidated {
     writes: BTreeMap<u64, Span>,
-    /// By what was invalidated.
+    /// The acknowledged invalidations, by tag or prefix.
     invalidations: BTreeMap<String, Vec<Span>>,
     pub completed: u64,
     pub reads: u64,
 }
 
 impl Invalidated {
-    /// What is wrong with a value that was read by a request that began then.
+    /// Checks a read that began at `begin` and returned `value`. Returns an error if one of `subjects` had invalidated
+    /// that value.
     fn check(&self, subjects: &[String], value: u64, begin: u64) -> Result<(), String> {
         let written = self.writes.get(&value).copied().unwrap_or_default();
-        // What is of one moment may have come in any order.
+        // The comparisons are strict, because events with the same timestamp may have happened in either order.
         let ends = |invalidation: &&Span| written.1 < invalidation.0 && invalidation.1 < begin;
         for subject in subjects {
             if let Some(invalidation) =
@@ -44,7 +47,7 @@ impl Invalidated {
     }
 }
 
-/// Writes, reads and invalidates tagged keys until faults are over.
+/// Writes, reads and invalidates tagged keys until the faults stop.
 pub async fn run(world: Rc<World>, number: usize) {
     let mut connection: Option<Connection> = None;
     while now() < CALM_FROM {
@@ -60,7 +63,7 @@ pub async fn run(world: Rc<World>, number: usize) {
     }
 }
 
-/// False: the connection is of no use any more.
+/// Sends one random request. Returns `false` if the connection is no longer usable.
 async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> bool {
     let (namespace, tag) = (NAMESPACES[world.random(0..4) as usize], world.random(0..TAGS));
     let prefix = format!("{namespace}:p{tag}");

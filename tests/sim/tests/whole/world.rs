@@ -1,4 +1,5 @@
-//! Four nodes, three of which vote, on one paused clock in one thread; the faults that come to them; and what must hold.
+//! The simulated cluster, its faults and its invariants. Four nodes, three of them voters, run in one thread on tokio's
+//! paused clock.
 
 use crate::client::{self, CLIENTS};
 use crate::disk::{Platter, SimDisk};
@@ -31,41 +32,42 @@ use tokio::time::{sleep, timeout};
 const NODES: usize = 4;
 const VOTERS: usize = 3;
 const PARTITIONS: u16 = 8;
-/// Faults and clients' requests come before this.
+/// The time at which faults and client requests stop.
 pub const CALM_FROM: Duration = Duration::from_secs(23);
-/// What is broken by then is healed; some time later all must be well.
+/// The time at which the final checks start. All faults have been healed for several seconds by then.
 pub const CHECK_FROM: Duration = Duration::from_secs(29);
 pub const END: Duration = Duration::from_secs(34);
 
-/// How far behind a copy may be that answers, where any may.
+/// The maximum staleness in the namespace that allows replica reads.
 pub const MAX_STALENESS: Duration = Duration::from_millis(200);
 
-/// What a run is made of besides its seed.
+/// The parameters of a run, other than its seed.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Setting {
     pub failure_timeout: FailureTimeout,
     pub is_traced: bool,
-    /// Breaks a rule: a process that starts again says that it is the one before.
+    /// A mutant in which a restarted process reuses its previous incarnation.
     pub keeps_incarnation: bool,
-    /// Whether reads of the strong namespace are confirmed; none: in every third seed.
+    /// Whether reads in the strong namespace are confirmed. `None` enables this for every third seed.
     pub is_confirmed: Option<bool>,
-    /// Reads that any copy may answer may be of any age.
+    /// Whether to skip the staleness check of replica reads.
     pub ignores_age: bool,
-    /// Partitions move; none: in every second seed.
+    /// Whether partitions move. `None` enables this for every second seed.
     pub moves: Option<bool>,
-    /// No fault at all: whatever moves, nobody may notice.
+    /// Whether to run without faults. Clients must then see no effect of partition moves.
     pub is_calm: bool,
-    /// No fault but leaders that are cut off, first from one voter and then from all: what only those show is rare else.
+    /// Whether the only fault is to cut the leader off, first from one voter and then from all. Other runs rarely
+    /// expose the bugs that this finds.
     pub only_unseats: bool,
-    /// No clients and no faults but those of `invalidation_faults.rs`.
+    /// Whether to run only the client and faults of `invalidation_faults.rs`.
     pub targets_invalidation: bool,
 }
 
-/// What a run came to.
+/// The result of a run.
 #[derive(Debug, Default)]
 pub struct Outcome {
     pub violation: Option<String>,
-    /// Of everything that happened.
+    /// A hash of all events.
     pub trace: u64,
     pub operations: u64,
     pub unknown: u64,
@@ -73,19 +75,19 @@ pub struct Outcome {
     pub terms: u64,
     pub generations: u64,
     pub leaders: u64,
-    /// Reads that copies answered.
+    /// The number of reads served by replicas.
     pub replica_reads: u64,
-    /// Those that were answered, and values read that some could have ended.
+    /// The number of acknowledged invalidations. `tagged_reads` counts the reads that were checked against them.
     pub invalidations: u64,
     pub tagged_reads: u64,
-    /// Operations begun, those of them that were cancelled, and moves made by those that are over.
+    /// The number of operations started. The next two fields count the cancelled operations and the completed moves.
     pub operations_begun: u64,
     pub operations_cancelled: u64,
     pub moves: u64,
     pub errors: BTreeMap<String, u64>,
 }
 
-/// Clients that write, read and invalidate keys with tags.
+/// The number of clients that write, read and invalidate tagged keys.
 const TAGGING_CLIENTS: usize = 3;
 
 pub struct World {
@@ -93,15 +95,15 @@ pub struct World {
     random: RefCell<Random>,
     processes: Vec<RefCell<Option<Rc<Process>>>>,
     platters: Vec<RefCell<Arc<Mutex<Platter>>>>,
-    /// How often a node lost its disk: then it is another one.
+    /// The number of times that each node has lost its disk. It gets a new id each time.
     wipes: Vec<Cell<u64>>,
     clocks: Vec<Rc<Cell<NodeClock>>>,
     values: Cell<u64>,
     incarnations: Cell<u64>,
     histories: RefCell<BTreeMap<String, Vec<Operation>>>,
-    /// By key, the generation in which it was surely written last.
+    /// The generation of each key's last acknowledged write.
     acknowledged: RefCell<BTreeMap<String, u64>>,
-    /// Of keys that any copy may answer.
+    /// The writes to keys that allow replica reads.
     pub staleness: RefCell<Staleness>,
     pub invalidated: RefCell<Invalidated>,
     pub was_calm: Cell<bool>,
@@ -111,7 +113,7 @@ pub struct World {
     outcome: RefCell<Outcome>,
 }
 
-/// One run, on a thread that has no runtime.
+/// Runs one simulation. The current thread must not be inside a tokio runtime.
 pub fn run(seed: u64, setting: Setting) -> Outcome {
     dcache_node_raft::runtime::seed(seed);
     let mut runtime = tokio::runtime::Builder::new_current_thread();
@@ -160,7 +162,7 @@ impl World {
         }
     }
 
-    /// Whether an operator moves partitions about.
+    /// Returns whether the simulated operator moves partitions in this run.
     pub fn moves(&self) -> bool {
         self.setting.moves.unwrap_or(self.seed.is_multiple_of(2)) || self.setting.is_calm
     }
@@ -190,7 +192,7 @@ impl World {
         self.values.get()
     }
 
-    /// Something happened.
+    /// Adds an event to the trace hash, and prints it if tracing is enabled.
     pub fn note(&self, what: &str) {
         (now(), what).hash(&mut *self.hasher.borrow_mut());
         if self.setting.is_traced {
@@ -223,14 +225,14 @@ impl World {
         }
     }
 
-    /// In which generation of its partition a key is now, by the newest state that any node acts on.
+    /// Returns the generation of the key's partition, according to the newest metadata on any node.
     pub fn generation_of(&self, key: &str) -> Option<u64> {
         let views = self.nodes().filter_map(|node| self.process(node)).map(|process| process.core.view());
         let newest = views.filter(|view| view.metadata.is_formed()).max_by_key(|view| view.epoch())?;
         Some(newest.metadata.of_slot(slot_of(key.as_bytes())).generation)
     }
 
-    /// The same of its term.
+    /// Returns the term of the key's partition, according to the newest metadata on any node.
     pub fn term_of(&self, key: &str) -> Option<u64> {
         let views = self.nodes().filter_map(|node| self.process(node)).map(|process| process.core.view());
         let newest = views.filter(|view| view.metadata.is_formed()).max_by_key(|view| view.epoch())?;
@@ -259,7 +261,7 @@ impl World {
     }
 
     async fn start(self: &Rc<Self>, index: usize) {
-        // Less than a record's head, so that nothing of it can be taken for one.
+        // The torn write is shorter than a record header, so it cannot be mistaken for a record.
         let torn = vec![7; self.random(0..12) as usize];
         let torn = if self.incarnations.get() < NODES as u64 { &[][..] } else { &torn };
         let disk = SimDisk::attach(&self.platters[index].borrow(), torn);
@@ -276,13 +278,13 @@ impl World {
             self.note(&format!("node {index} crashes"));
             process.is_alive.set(false);
             tokio::task::spawn_local(async move {
-                // What it is doing does not reach the disk any more once another life began.
+                // Once a new process has attached the disk, this process's remaining writes are rejected.
                 process.log.shutdown().await;
             });
         }
     }
 
-    /// The node is gone with its disk; who comes in its place is another one of its name.
+    /// Crashes a node and erases its disk. It restarts with the same name and a new id.
     fn wipe(&self, index: usize) {
         self.crash(index);
         self.note(&format!("node {index} loses its disk"));
@@ -290,7 +292,7 @@ impl World {
         self.wipes[index].set(self.wipes[index].get() + 1);
     }
 
-    /// Whether the newest state that any node acts on has this one.
+    /// Returns whether the newest metadata on any node lists the node `id`.
     pub fn knows(&self, id: NodeId) -> bool {
         let views = self.nodes().filter_map(|node| self.process(node)).map(|process| process.core.view());
         views.max_by_key(|view| view.epoch()).is_some_and(|view| view.metadata.nodes.contains_key(&id))
@@ -356,7 +358,7 @@ impl World {
         let form = Command::Form { cluster_id: NodeId(99), spec, nodes, table, namespaces, users: Default::default() };
         assert!(processes[0].propose(self, form).await, "a new log agrees");
         let is_formed = |process: &Rc<Process>| process.core.view().metadata.is_formed();
-        // The fourth is told once it is enrolled.
+        // The fourth node receives the metadata only after it is added as a learner.
         while !processes[..VOTERS].iter().all(is_formed) {
             sleep(MS).await;
         }
@@ -404,7 +406,7 @@ impl World {
         self.net.slow.set(MS * 20);
         self.net.paused_until.iter().for_each(|until| until.set(Duration::ZERO));
         for index in self.nodes() {
-            // A disk that was full ended the log; an operator starts such a node again.
+            // A full disk stops the metadata log, so restart the node as an operator would.
             if self.platters[index].borrow().lock().is_full {
                 self.crash(index);
             }
@@ -414,7 +416,7 @@ impl World {
         }
     }
 
-    /// At most one node answers for a partition at a moment.
+    /// Checks that at most one node serves each partition.
     fn check_servers(&self) {
         for number in (0..PARTITIONS).map(PartitionId) {
             let serves = |index: &usize| {
@@ -428,7 +430,7 @@ impl World {
         }
     }
 
-    /// Partitions of which not all copies in sync hold the same.
+    /// Returns the partitions whose in-sync nodes do not all have the same contents.
     pub fn diverged(&self) -> Vec<PartitionId> {
         let Some(process) = self.process(0) else { return Vec::new() };
         let view = process.core.view();
@@ -538,7 +540,8 @@ async fn faults(world: Rc<World>) {
     }
 }
 
-/// Who loses more than one voter's disk at a time loses the log: all must know the same voters, and all of those be there.
+/// Returns whether a disk can be erased safely. Losing more than one voter's disk at a time loses the log, so all nodes
+/// must agree on the voters, and all voters must exist.
 fn may_wipe(world: &Rc<World>) -> bool {
     let voters_of = |process: Rc<Process>| process.log.leadership().borrow().voters.clone();
     let known: Vec<_> = world.nodes().filter_map(|node| world.process(node)).map(voters_of).collect();
@@ -557,7 +560,7 @@ fn crash_for(world: &Rc<World>, nodes: Vec<usize>, lasts: Duration) {
             continue;
         }
         world.crash(node);
-        // Mostly soon; sometimes only after its copies are built elsewhere.
+        // Usually restart soon, but sometimes only after the node's replicas have been rebuilt elsewhere.
         let lasts = match world.random(0..6) {
             0 => lasts + Duration::from_secs(5),
             _ => lasts / world.random(1..20) as u32,
@@ -584,7 +587,7 @@ fn pause(world: &Rc<World>, node: usize, lasts: Duration) {
     world.net.paused_until[node].set(now() + lasts);
 }
 
-/// Cuts the ways that are said, until some time later.
+/// Cuts every direction for which `is_cut(from, to)` is true, for the duration `lasts`.
 pub fn cut(world: &Rc<World>, is_cut: impl Fn(usize, usize) -> bool, lasts: Duration) {
     if now() >= CALM_FROM {
         return;
@@ -638,7 +641,8 @@ fn fill_disk(world: &Rc<World>, node: usize, lasts: Duration) {
     });
 }
 
-/// Cuts the leader from one node for long, and then from all: who is elected heard it long ago, but not who elects.
+/// Cuts the leader off from `other`, and 2 s later from all nodes. The new leader may then have last heard from the old
+/// one long before its voters did.
 fn unseat(world: &Rc<World>, other: usize, lasts: Duration) {
     let Some(leader) = leader(world).filter(|leader| *leader != other) else { return };
     cut(world, |from, to| (from, to) == (leader, other) || (from, to) == (other, leader), lasts + MS * 4000);
@@ -649,7 +653,7 @@ fn unseat(world: &Rc<World>, other: usize, lasts: Duration) {
     });
 }
 
-/// Keeps a primary from its other copy for a moment, and then kills it.
+/// Cuts a primary off from its replica briefly, then crashes, pauses or isolates it.
 fn aimed(world: &Rc<World>, lasts: Duration) {
     let key = client::strong_key(world.random(0..4));
     let Some(process) = world.nodes().find_map(|node| world.process(node)) else { return };
