@@ -71,7 +71,7 @@ impl Calm<'_> {
 }
 
 #[test]
-fn a_wall_clock_that_jumps_by_an_hour_loses_nothing_and_no_lease() {
+fn clock_jump_loses_no_data_or_lease() {
     let lab = Lab::new(3);
     let mut nodes = formed(&lab.home, (0..3).map(|place| start(&lab, place, "+0")).collect(), 1);
     let is_over = std::sync::atomic::AtomicBool::new(false);
@@ -116,7 +116,7 @@ fn a_wall_clock_that_jumps_by_an_hour_loses_nothing_and_no_lease() {
 }
 
 #[test]
-fn keys_live_as_long_as_they_were_given_on_nodes_whose_clocks_differ() {
+fn ttls_are_unaffected_by_clock_skew() {
     for (wrong, ahead) in [(0, "+3600"), (2, "-3600")] {
         let lab = Lab::new(3);
         let at = |place| if place == wrong { ahead } else { "+0" };
@@ -149,7 +149,7 @@ fn keys_live_as_long_as_they_were_given_on_nodes_whose_clocks_differ() {
 }
 
 #[test]
-fn running_nodes_renew_their_certificates_as_the_months_pass() {
+fn running_nodes_renew_certificates_before_expiry() {
     let lab = Lab::new(3);
     let nodes = formed(&lab.home, (0..3).map(|place| start(&lab, place, "+0")).collect(), 1);
     nodes[0].ok(&lab.home, &["cluster", "secure", "--yes"]);

@@ -17,7 +17,7 @@ const FROM_PEERS: [(With, Way); 2] = [(With::Peers, Way::In), (With::Peers, Way:
 const FROM_CLIENTS: [(With, Way); 2] = [(With::Clients, Way::In), (With::Clients, Way::Out)];
 
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_when_nodes_are_cut_from_their_peers_but_not_from_their_clients() {
+fn strong_writes_survive_nodes_cut_from_their_peers() {
     let lab = Lab::new(3);
     survive_with("cut", &lab.home, lab.cluster(Path::Direct, 1), |_, victim, time| {
         cut_while(lab.net(victim), &FROM_PEERS, || {
@@ -29,7 +29,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_nodes_are_cut_from_their_peers
 }
 
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_when_nodes_are_cut_from_their_clients_but_not_from_their_peers() {
+fn strong_writes_survive_nodes_cut_from_their_clients() {
     let lab = Lab::new(3);
     let mut nodes = lab.cluster(Path::Direct, 1);
     let times = survive_rounds("cut from clients", &lab.home, &mut nodes, |_, nodes| {
@@ -52,7 +52,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_nodes_are_cut_from_their_clien
 }
 
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_when_nodes_hear_but_are_not_heard_and_the_reverse() {
+fn strong_writes_survive_one_way_partitions() {
     for way in [Way::In, Way::Out] {
         let lab = Lab::new(3);
         survive_with(&format!("cut one way, {way:?}"), &lab.home, lab.cluster(Path::Direct, 1), |_, victim, time| {
@@ -66,7 +66,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_nodes_hear_but_are_not_heard_a
 }
 
 #[test]
-fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_are_cut_from_their_peers() {
+fn eventual_loss_is_bounded_when_cut_from_their_peers() {
     let lab = Lab::new(3);
     lose_no_more_than_was_shown(
         "eventual, cut",

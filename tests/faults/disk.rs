@@ -68,7 +68,7 @@ fn seen(lab: &Lab, from: &Node, name: &str) -> serde_json::Value {
 }
 
 #[test]
-fn a_full_disk_takes_the_vote_away_and_not_the_data() {
+fn full_disk_removes_the_vote_but_keeps_data() {
     let lab = Lab::new(4);
     let disks: Vec<Disk> = (1..=4).map(|number| Disk::new(&lab, &format!("n{number}"))).collect();
     let started = disks.iter().enumerate().map(|(place, disk)| disk.start(&lab, place)).collect();
@@ -120,7 +120,7 @@ fn a_full_disk_takes_the_vote_away_and_not_the_data() {
 }
 
 #[test]
-fn disks_that_were_full_together_cost_no_more_than_the_time_they_were() {
+fn quorum_recovers_when_full_disks_are_freed() {
     let lab = Lab::new(3);
     let disks: Vec<Disk> = (1..=3).map(|number| Disk::new(&lab, &format!("n{number}"))).collect();
     let started = disks.iter().enumerate().map(|(place, disk)| disk.start(&lab, place)).collect();
@@ -140,7 +140,7 @@ fn disks_that_were_full_together_cost_no_more_than_the_time_they_were() {
 }
 
 #[test]
-fn a_full_disk_leaves_a_gap_in_the_audit_log_and_keeps_nobody_waiting() {
+fn full_disk_leaves_audit_gap_without_blocking() {
     let lab = Lab::new(1);
     let disk = Disk::new(&lab, "n1");
     let node = disk.start(&lab, 0);
@@ -164,7 +164,7 @@ fn a_full_disk_leaves_a_gap_in_the_audit_log_and_keeps_nobody_waiting() {
 }
 
 #[test]
-fn a_snapshot_waits_for_room_and_clients_notice_nothing() {
+fn snapshot_waits_for_space_without_affecting_clients() {
     let lab = Lab::new(1);
     // Each of the 1,024 partitions needs at least one page.
     let disk = Disk::of_size(&lab, "snapshots", "16m");

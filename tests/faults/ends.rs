@@ -24,7 +24,7 @@ fn written_again(lab: &Lab, nodes: &[Node], of: usize, through: usize, fault: im
 }
 
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_when_the_metadata_leader_is_killed() {
+fn strong_writes_survive_leader_kill() {
     let lab = Lab::new(3);
     let mut nodes = lab.cluster(Path::Direct, 1);
     let times = survive_rounds("leader killed", &lab.home, &mut nodes, |_, nodes| {
@@ -37,7 +37,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_the_metadata_leader_is_killed(
 }
 
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_when_the_metadata_leader_stands_still() {
+fn strong_writes_survive_leader_pause() {
     let lab = Lab::new(3);
     let mut nodes = lab.cluster(Path::Direct, 1);
     let times = survive_rounds("leader stopped", &lab.home, &mut nodes, |_, nodes| {
@@ -53,7 +53,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_the_metadata_leader_stands_sti
 
 /// Uses five nodes and two replicas per partition. The kills leave many partitions with a single holder.
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_when_the_metadata_leader_and_another_node_are_killed_at_once() {
+fn strong_writes_survive_killing_leader_and_another_node() {
     let lab = Lab::new(5);
     let mut nodes = lab.cluster(Path::Direct, 2);
     let times = survive_rounds("leader and another killed", &lab.home, &mut nodes, |_, nodes| {
@@ -73,7 +73,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_the_metadata_leader_and_anothe
 
 /// Without a quorum, no node serves. The survivor's data is available again once another node returns.
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_when_all_nodes_but_one_are_killed() {
+fn strong_writes_survive_killing_all_but_one_node() {
     let lab = Lab::new(3);
     let mut nodes = lab.cluster(Path::Direct, 2);
     survive_rounds("all but one killed", &lab.home, &mut nodes, |round, nodes| {

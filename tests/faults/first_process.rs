@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 #[test]
-fn watching_commands_end_at_a_signal_as_the_only_process_of_a_container() {
+fn watch_commands_exit_on_signals_as_pid_1() {
     let home = Home::for_failover();
     let _local = Local::start(&home, "first", 1);
     for watching in [&["events", "--follow"][..], &["cluster", "status", "--watch"], &["stats", "--watch", "1s"]] {

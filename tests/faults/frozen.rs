@@ -45,7 +45,7 @@ fn health(node: &Node) -> String {
 }
 
 #[test]
-fn a_worker_that_stands_still_costs_its_node_what_it_serves() {
+fn stalled_thread_triggers_failover() {
     let lab = Lab::new(3);
     let nodes = (0..3).map(|place| lab.start_with(place, Path::Direct, &[], &["--workers", "2"])).collect();
     let nodes = formed(&lab.home, nodes, 1);

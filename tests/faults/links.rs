@@ -16,7 +16,7 @@ fn ms(ms: u64) -> Duration {
 }
 
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_in_a_storm_of_bad_links() {
+fn strong_writes_survive_random_link_faults() {
     let lab = Lab::new(3);
     let mut rng = Rng(lab.seed);
     let directions = lab.directions();
@@ -43,7 +43,7 @@ fn nothing_acknowledged_under_strong_is_lost_in_a_storm_of_bad_links() {
 }
 
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_when_a_node_is_half_dead_to_the_others() {
+fn strong_writes_survive_dead_outbound_links() {
     for (what, fault) in [("swallowed", Fault::Swallow), ("stalled", Fault::Stall)] {
         let lab = Lab::new(3);
         let nodes = lab.cluster(Path::Proxy, 1);
@@ -59,7 +59,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_a_node_is_half_dead_to_the_oth
 }
 
 #[test]
-fn an_eventual_namespace_whose_copies_are_late_loses_no_more_than_was_shown_when_nodes_are_killed() {
+fn eventual_loss_with_slow_links_is_within_reported_lag() {
     let lab = Lab::new(3);
     let nodes = lab.cluster(Path::Proxy, 1);
     lose_no_more_than_was_shown(
@@ -85,7 +85,7 @@ fn an_eventual_namespace_whose_copies_are_late_loses_no_more_than_was_shown_when
 
 /// The gateways learn of the shutdown while their last requests are still in flight.
 #[test]
-fn graceful_shutdown_answers_requests_in_flight() {
+fn graceful_shutdown_completes_requests_in_flight() {
     let lab = Lab::new(3);
     let mut nodes = lab.cluster(Path::Proxy, 1);
     for place in 0..3 {

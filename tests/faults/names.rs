@@ -20,7 +20,7 @@ int getaddrinfo(const char *name, const char *service, const struct addrinfo *hi
 const HOSTS: &str = "127.0.7.1 n1.test\n127.0.7.2 n2.test\n127.0.7.3 n3.test\n127.0.7.1 all.test\n127.0.7.2 all.test\n127.0.7.3 all.test\n";
 
 #[test]
-fn a_node_joins_by_a_name_whose_first_address_is_its_own_while_names_take_long() {
+fn node_joins_by_shared_name_despite_slow_dns() {
     let lab = Lab::new(0);
     let home = &lab.home;
     let resolver = home.path().join("slow.so");

@@ -7,7 +7,7 @@ use dcache_harness::*;
 use std::io::{Read, Write};
 
 #[test]
-fn other_machines_are_served_once_there_is_a_password() {
+fn remote_clients_are_rejected_until_a_password_is_set() {
     let (home, net) = (Home::for_failover(), Net::new());
     let host = net.host(With::Clients);
     let mut command = home.program("ip");
@@ -51,7 +51,7 @@ fn other_machines_are_served_once_there_is_a_password() {
 }
 
 #[test]
-fn nodes_of_other_machines_join_by_a_token_without_a_word_of_trust() {
+fn remote_nodes_join_by_token_without_insecure_flag() {
     let (home, nets) = (Home::for_failover(), [Net::new(), Net::new()]);
     let inside = |place: usize| {
         let mut command = home.program("ip");

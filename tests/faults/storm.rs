@@ -192,7 +192,7 @@ fn holds(node: &Node) -> (usize, u64) {
 }
 
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_under_all_faults_together() {
+fn strong_writes_survive_all_faults_together() {
     let site = Site::new();
     (0..NODES).for_each(|place| clock::jump(&site.lab, place, "+0"));
     let started = (0..NODES).map(|place| site.start(place, false, None)).collect();

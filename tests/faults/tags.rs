@@ -28,7 +28,7 @@ fn get(node: &Node, key: &str) -> String {
 }
 
 #[test]
-fn a_node_that_is_cut_off_shows_nothing_that_the_others_invalidated() {
+fn isolated_node_serves_no_invalidated_values() {
     let lab = Lab::new(3);
     let nodes = lab.cluster(Path::Direct, 1);
     let [strong, eventual] = tagged_keys(&lab, &nodes[2]);
@@ -46,7 +46,7 @@ fn a_node_that_is_cut_off_shows_nothing_that_the_others_invalidated() {
 }
 
 #[test]
-fn an_invalidation_goes_around_a_link_that_is_cut() {
+fn invalidation_is_routed_around_a_cut_link() {
     let lab = Lab::new(3);
     let nodes = lab.cluster(Path::Direct, 1);
     let [_, eventual] = tagged_keys(&lab, &nodes[2]);

@@ -34,12 +34,12 @@ fn joined(home: &Home, name: &str, nodes: &[Node], args: &[&str]) -> Node {
 }
 
 #[test]
-fn a_cluster_grows_and_shrinks_and_no_client_notices() {
+fn scaling_is_invisible_to_clients() {
     grow_and_shrink(1);
 }
 
 #[test]
-fn a_cluster_without_further_copies_grows_and_shrinks_and_no_client_notices() {
+fn scaling_without_replicas_is_invisible_to_clients() {
     grow_and_shrink(0);
 }
 
@@ -158,7 +158,7 @@ fn is_least(plan: &Plan, replicas: usize) {
 }
 
 #[test]
-fn a_long_value_and_a_full_slot_move_and_other_keys_are_served_meanwhile() {
+fn large_value_and_full_slot_move_without_blocking() {
     let home = Home::for_failover();
     let memory = format!("{}MiB", 256 + 4 * number("DCACHE_MOVE_LONG_MIB", 32));
     let args = ["--memory", &*memory];

@@ -26,28 +26,28 @@ const PARTITIONS: u16 = 64;
 const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[test]
-fn an_operation_goes_on_without_whoever_asked_for_it() {
+fn operation_survives_client_disconnect() {
     kill_while_moving("who asked", 4, 1, |_, _| Vec::new());
 }
 
 #[test]
-fn an_operation_survives_the_metadata_leader() {
+fn operation_survives_leader_kill() {
     kill_while_moving("the leader", 4, 1, |admin, _| admin.status().leader.into_iter().collect());
 }
 
 #[test]
-fn an_operation_survives_who_gives() {
+fn operation_survives_source_kill() {
     kill_while_moving("the source", 4, 1, |_, each| vec![each.from[0].clone()]);
 }
 
 #[test]
-fn an_operation_survives_who_gets() {
+fn operation_survives_target_kill() {
     kill_while_moving("the target", 4, 1, |_, each| vec![target(each)]);
 }
 
 /// Uses two replicas per partition, so that one holder survives.
 #[test]
-fn an_operation_survives_both_ends() {
+fn operation_survives_source_and_target_kill() {
     kill_while_moving("both ends", 5, 2, |_, each| vec![each.from[0].clone(), target(each)]);
 }
 

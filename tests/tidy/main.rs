@@ -88,7 +88,7 @@ fn man_pages_are_fresh() {
 
 /// The node crates name flags in their messages, and clap cannot check those.
 #[test]
-fn flags_that_nodes_name_exist() {
+fn flags_mentioned_by_nodes_exist() {
     let manual = content(&root().join("man")).into_iter().filter(|(name, _)| name.ends_with(".1"));
     let manual = manual.map(|(_, text)| text).collect::<String>().replace("\\-", "-");
     let is_of_node = |path: &Path| path.starts_with(root().join("node")) && path.iter().any(|part| part == "src");
@@ -101,7 +101,7 @@ fn flags_that_nodes_name_exist() {
 }
 
 #[test]
-fn every_file_begins_with_what_it_holds() {
+fn every_file_has_a_module_header() {
     for (path, text) in rust_files() {
         let first = text.lines().next().unwrap_or_default();
         assert!(first.starts_with("//! ") && first.len() > 20, "{} begins with {first:?}", path.display());
@@ -109,7 +109,7 @@ fn every_file_begins_with_what_it_holds() {
 }
 
 #[test]
-fn nothing_unfinished_is_left() {
+fn no_placeholders_or_ignored_tests() {
     // The words are split so that this file does not match itself.
     let words = [("to", "do!("), ("unimplemen", "ted!("), ("TO", "DO"), ("FIX", "ME"), ("XX", "X:"), ("#[ign", "ore")];
     for (path, text) in rust_files() {
@@ -123,7 +123,7 @@ fn nothing_unfinished_is_left() {
 }
 
 #[test]
-fn no_path_of_somebodys_machine_is_left() {
+fn no_machine_specific_paths() {
     let mut found = Vec::new();
     files(&root(), &mut found);
     let paths = [["/wo", "rk/"], ["/ro", "ot/"], ["/ho", "me/"], ["/Use", "rs/"]].map(|parts| parts.concat());

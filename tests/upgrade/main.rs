@@ -220,7 +220,7 @@ impl Walk<'_> {
 }
 
 #[test]
-fn a_cluster_under_load_gets_the_next_release_node_by_node() {
+fn rolling_upgrade_under_load_loses_nothing() {
     let home = Home::for_busy_failover();
     let (nodes, new) = (old_cluster(&home), new_build(&home));
     let (strong, eventual) = (History::new("s:", &nodes), History::new("e:", &nodes));
@@ -316,7 +316,7 @@ fn failure_timeout_requires_every_node_upgraded() {
 }
 
 #[test]
-fn links_are_encrypted_while_nodes_of_two_releases_serve() {
+fn peer_tls_can_be_enabled_with_mixed_versions() {
     let home = Home::for_busy_failover();
     let mut nodes = old_cluster(&home);
     send("TERM", nodes[1].process.id());

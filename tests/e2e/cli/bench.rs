@@ -10,7 +10,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 #[test]
-fn a_node_is_measured_and_its_keys_stay_alone() {
+fn bench_reports_results_and_preserves_existing_keys() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let saved = home.path().join("before.json");
@@ -41,7 +41,7 @@ fn a_node_is_measured_and_its_keys_stay_alone() {
 }
 
 #[test]
-fn an_interrupted_measurement_tells_what_it_has() {
+fn interrupted_bench_reports_partial_results() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut command = node.dcache(&home);
@@ -60,7 +60,7 @@ fn an_interrupted_measurement_tells_what_it_has() {
 }
 
 #[test]
-fn bounds_are_told_before_anything_is_sent() {
+fn invalid_flags_fail_before_connecting() {
     let home = Home::new();
     let closed = fake::closed(&home);
     let large = ["--clients", "1000", "--pipeline", "1000", "--size", "64MiB"];
@@ -93,7 +93,7 @@ fn respond(mut stream: TcpStream, completed: &Mutex<u32>) {
 }
 
 #[test]
-fn a_cluster_that_stands_still_has_long_latencies_at_a_fixed_rate() {
+fn fixed_rate_latency_includes_server_stall() {
     let home = Home::new();
     let completed = Arc::new(Mutex::new(0));
     let gateway = fake::listen(move |stream| {

@@ -21,7 +21,7 @@ fn files_of(path: &Path) -> BTreeMap<String, String> {
 }
 
 #[test]
-fn it_has_what_every_node_tells_and_no_key_value_or_password() {
+fn bundle_covers_every_node_without_leaking_secrets() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["node", "log-level", "trace"]);

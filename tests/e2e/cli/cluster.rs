@@ -6,7 +6,7 @@ use std::net::TcpListener;
 use std::process::Stdio;
 
 #[test]
-fn a_local_cluster_from_init_to_destroy() {
+fn local_cluster_from_init_to_destroy() {
     let home = Home::new();
     let local = Local::start_with(&home, "whole", 3, &[]);
     assert_eq!(home.ok(&["context", "show", "-o", "name"]).text(), "whole\n");
@@ -38,7 +38,7 @@ fn a_local_cluster_from_init_to_destroy() {
 }
 
 #[test]
-fn a_node_that_died_comes_back_by_init_even_when_its_doors_are_taken() {
+fn init_restarts_dead_node_whose_port_is_taken() {
     let home = Home::for_failover();
     let mut local = Local::start(&home, "mended", 3);
     let lost = local.nodes[2].clone();
@@ -58,7 +58,7 @@ fn a_node_that_died_comes_back_by_init_even_when_its_doors_are_taken() {
 }
 
 #[test]
-fn a_node_that_lost_its_data_comes_back_to_its_cluster() {
+fn node_without_data_directory_rejoins_its_cluster() {
     let home = Home::for_failover();
     let mut local = Local::start(&home, "robbed", 3);
     send("KILL", local.nodes[2].pid);
@@ -77,7 +77,7 @@ fn a_node_that_lost_its_data_comes_back_to_its_cluster() {
 }
 
 #[test]
-fn a_node_that_hangs_does_not_hide_the_cluster() {
+fn status_works_while_one_node_hangs() {
     let home = Home::for_failover();
     let local = Local::start(&home, "hanging", 3);
     send("STOP", local.nodes[0].pid);
@@ -90,7 +90,7 @@ fn a_node_that_hangs_does_not_hide_the_cluster() {
 }
 
 #[test]
-fn inits_that_want_the_same_ports_at_once_all_succeed() {
+fn concurrent_inits_get_distinct_ports() {
     let homes: Vec<Home> = (0..10).map(|_| Home::new()).collect();
     let locals: Vec<Local> = std::thread::scope(|scope| {
         let inits: Vec<_> = homes.iter().map(|home| scope.spawn(move || Local::start(home, "racing", 1))).collect();
@@ -101,7 +101,7 @@ fn inits_that_want_the_same_ports_at_once_all_succeed() {
 }
 
 #[test]
-fn whoever_has_the_usual_port_is_named() {
+fn init_names_the_owner_of_the_default_port() {
     // Another test's local cluster could hold the port at first and then release it.
     let home = Home::exclusive();
     // If the bind fails, another process has the port. It is taken either way.
@@ -113,7 +113,7 @@ fn whoever_has_the_usual_port_is_named() {
 }
 
 #[test]
-fn in_the_foreground_logs_are_relayed_and_ctrl_c_leaves_nothing() {
+fn foreground_relays_logs_and_cleans_up_on_sigint() {
     let home = Home::for_failover();
     home.ok(&["context", "add", "before", "x:1"]);
     let mut command = home.dcache();
@@ -146,7 +146,7 @@ fn in_the_foreground_logs_are_relayed_and_ctrl_c_leaves_nothing() {
 }
 
 #[test]
-fn a_data_dir_that_was_given_outlives_the_foreground() {
+fn explicit_data_dir_survives_foreground_exit() {
     let home = Home::new();
     let dir = home.path().join("kept");
     let start = || {
@@ -183,7 +183,7 @@ fn a_data_dir_that_was_given_outlives_the_foreground() {
 }
 
 #[test]
-fn a_cluster_of_nodes_started_elsewhere() {
+fn init_forms_cluster_from_running_nodes() {
     let home = Home::new();
     let nodes: Vec<Node> = ["a1", "b1", "c1"].iter().map(|name| Node::start(&home, name, &[])).collect();
     let yaml = |partitions: u32| {
@@ -217,7 +217,7 @@ fn a_cluster_of_nodes_started_elsewhere() {
 }
 
 #[test]
-fn a_cluster_file_is_of_its_own_nodes_whatever_is_selected() {
+fn init_from_file_ignores_the_selected_context() {
     let home = Home::new();
     let _local = Local::start(&home, "selected", 1);
     let node = Node::start(&home, "a1", &[]);
@@ -239,7 +239,7 @@ fn a_cluster_file_is_of_its_own_nodes_whatever_is_selected() {
 }
 
 #[test]
-fn a_wrong_cluster_file_shows_its_line() {
+fn invalid_cluster_file_error_shows_the_line() {
     let home = Home::new();
     let file = home.file("cluster.yaml", "name: prod\npartitons: 256\nnodes:\n  - peers: 127.0.0.1:1\n");
     let outcome = home.run(&["cluster", "init", "-f", file.to_str().unwrap()]);
@@ -251,7 +251,7 @@ fn a_wrong_cluster_file_shows_its_line() {
 }
 
 #[test]
-fn a_context_of_that_name_is_not_overwritten() {
+fn init_does_not_overwrite_existing_context() {
     let home = Home::new();
     home.ok(&["context", "add", "prod", "prod:7401"]);
     let outcome = home.run(&["cluster", "init", "--local", "1", "--name", "prod", "--detach"]);
@@ -263,7 +263,7 @@ fn a_context_of_that_name_is_not_overwritten() {
 }
 
 #[test]
-fn namespaces_are_set_listed_and_deleted_on_all_nodes() {
+fn namespace_changes_apply_to_all_nodes() {
     let home = Home::new();
     let local = Local::start(&home, "spaces", 2);
     let set = ["namespace", "set", "sess", "--prefix", "sess:", "--eviction", "fifo", "--default-ttl", "30m"];
@@ -304,7 +304,7 @@ fn namespaces_are_set_listed_and_deleted_on_all_nodes() {
 }
 
 #[test]
-fn a_node_file_is_checked_without_starting_anything() {
+fn node_file_is_checked_without_starting() {
     let home = Home::new();
     let good = home.file("node.yaml", "apiVersion: dcache/v1\nkind: Node\nname: n1\nmemory: 64MiB\n");
     let checked = home.ok(&["node", "start", "-f", good.to_str().unwrap(), "--check"]);

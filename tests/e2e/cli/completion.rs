@@ -77,7 +77,7 @@ fn keys_with_a_colon_complete_in_bash() {
 }
 
 #[test]
-fn keys_are_not_looked_for_unless_the_context_allows() {
+fn key_completion_requires_context_opt_in() {
     let home = Home::exclusive();
     let node = Node::start(&home, "n1", &[]);
     home.ok(&["context", "add", "dev", &node.control]);
@@ -86,7 +86,7 @@ fn keys_are_not_looked_for_unless_the_context_allows() {
 }
 
 #[test]
-fn verbs_flags_contexts_nodes_and_namespaces_complete() {
+fn commands_flags_contexts_nodes_and_namespaces_complete() {
     let home = Home::exclusive();
     let node = Node::start(&home, "n1", &[]);
     home.ok(&["context", "add", "dev", &node.control]);
@@ -100,7 +100,7 @@ fn verbs_flags_contexts_nodes_and_namespaces_complete() {
 }
 
 #[test]
-fn nobody_there_is_silence() {
+fn unreachable_cluster_completes_nothing() {
     let home = Home::exclusive();
     home.ok(&["context", "add", "gone", &dcache_harness::fake::closed(&home), "--complete-keys"]);
     assert!(!offers(&home, "dcache node show ").iter().any(|word| word.starts_with('n')));

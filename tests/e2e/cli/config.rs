@@ -16,7 +16,7 @@ fn revision(home: &Home, node: &Node) -> u64 {
 }
 
 #[test]
-fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
+fn settings_are_cluster_wide_durable_and_revertible() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let set = nodes[0].ok(&home, &["config", "set", "timeout=5m", "slowlog-log-slower-than=5ms"]);
@@ -77,7 +77,7 @@ fn a_setting_holds_on_all_nodes_whoever_changes_it_and_can_be_taken_back() {
 }
 
 #[test]
-fn what_cannot_be_set_is_said_and_changes_nothing() {
+fn invalid_settings_are_rejected_without_changes() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     for (args, code, expected) in [
@@ -97,7 +97,7 @@ fn what_cannot_be_set_is_said_and_changes_nothing() {
 }
 
 #[test]
-fn settings_and_namespaces_are_changed_in_an_editor() {
+fn settings_and_namespaces_can_be_edited() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let edit = |args: &str, script: &str| {

@@ -4,7 +4,7 @@ use dcache_harness::{Home, Node, fake, run};
 use std::os::unix::fs::PermissionsExt;
 
 #[test]
-fn flag_beats_environment_beats_file_beats_built_in() {
+fn precedence_is_flag_environment_file_default() {
     let home = Home::new();
     let meant = |flags: &[&str], variables: &[(&str, &str)]| {
         let mut command = home.dcache();
@@ -47,7 +47,7 @@ fn contexts_are_added_renamed_and_removed() {
 }
 
 #[test]
-fn a_file_that_is_wrong_shows_where() {
+fn invalid_config_file_error_shows_the_line() {
     let home = Home::new();
     let dir = home.path().join("config/dcache");
     std::fs::create_dir_all(&dir).unwrap();
@@ -59,7 +59,7 @@ fn a_file_that_is_wrong_shows_where() {
 }
 
 #[test]
-fn endpoints_are_tried() {
+fn context_test_probes_every_endpoint() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let closed = fake::closed(&home);
@@ -75,7 +75,7 @@ fn endpoints_are_tried() {
 }
 
 #[test]
-fn a_protected_context_asks_for_its_name() {
+fn protected_context_requires_its_name_as_confirmation() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     home.ok(&["context", "add", "prod", &node.control, "--protected"]);

@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStringExt;
 
 /// Value sizes range from 0 bytes to 8 MiB, evenly distributed over the orders of magnitude.
 #[test]
-fn random_binary_values_come_back_as_they_went() {
+fn random_binary_values_round_trip() {
     const BYTES_MAX: f64 = (8 << 20) as f64;
     const THREADS: u64 = 2;
     // Each value needs two processes, so the default is low. `.ci/run` tests 1,000 values with the release binary.
@@ -68,7 +68,7 @@ fn keys_may_be_any_bytes() {
 }
 
 #[test]
-fn json_has_the_value_its_encoding_its_time_and_its_node() {
+fn json_output_has_value_encoding_ttl_and_node() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["set", "text", "hé", "--ttl", "10m"]);
@@ -83,7 +83,7 @@ fn json_has_the_value_its_encoding_its_time_and_its_node() {
 }
 
 #[test]
-fn times_to_live() {
+fn ttl_is_shown_set_and_removed() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["set", "k", "v", "--ttl", "10m"]);
@@ -102,7 +102,7 @@ fn times_to_live() {
 }
 
 #[test]
-fn counting() {
+fn incr_counts_and_keeps_the_first_ttl() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     assert_eq!(node.ok(&home, &["incr", "n"]).text(), "1\n");
@@ -115,7 +115,7 @@ fn counting() {
 }
 
 #[test]
-fn set_and_the_value_before() {
+fn set_with_get_prints_the_previous_value() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     assert!(node.ok(&home, &["set", "k", "1", "--get"]).stdout.is_empty());
@@ -164,7 +164,7 @@ fn many_keys_are_listed_and_deleted_by_pattern() {
 }
 
 #[test]
-fn namespaces_bound_what_a_verb_touches() {
+fn namespace_flag_scopes_data_commands() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "user", "--prefix", "user:"]);
@@ -185,7 +185,7 @@ fn namespaces_bound_what_a_verb_touches() {
 
 /// On a terminal, `get` appends a newline to text and refuses to print bytes that would garble the screen.
 #[test]
-fn a_terminal_is_spared() {
+fn binary_value_is_not_printed_to_terminal() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["set", "text", "hello"]);

@@ -75,7 +75,7 @@ fn usage() {
 }
 
 #[test]
-fn a_question_nobody_can_answer_names_the_flag() {
+fn prompt_without_terminal_suggests_yes_flag() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "s", "--prefix", "s:"]);
@@ -95,7 +95,7 @@ fn unreachable() {
 }
 
 #[test]
-fn timeout_says_whether_the_outcome_is_known() {
+fn timeout_reports_whether_the_outcome_is_known() {
     let home = Home::new();
     let read = home.run(&["node", "list", "--timeout", "200ms", "--endpoint", &fake::silent()]);
     assert_eq!(read.code, 5, "{read:?}");
@@ -108,7 +108,7 @@ fn timeout_says_whether_the_outcome_is_known() {
 }
 
 #[test]
-fn a_change_that_may_have_happened_is_a_timeout_however_that_is_told() {
+fn write_with_unknown_outcome_exits_as_timeout() {
     let home = Home::new();
     let unconfirmed = fake::gateway(b"-TIMEOUT the write is not confirmed: node n2 did not answer in time\r\n");
     let closed = fake::listen(|stream| {
@@ -125,7 +125,7 @@ fn a_change_that_may_have_happened_is_a_timeout_however_that_is_told() {
 }
 
 #[test]
-fn a_recovery_is_asked_of_the_node_that_was_named_and_of_no_other() {
+fn recover_never_falls_back_to_another_endpoint() {
     let home = Home::new();
     let status = serde_json::json!({
         "apiVersion": "dcache/v1", "kind": "ClusterStatus", "warnings": [], "name": "prod", "id": "1", "formed": true, "epoch": 1,
@@ -163,7 +163,7 @@ fn a_recovery_is_asked_of_the_node_that_was_named_and_of_no_other() {
 }
 
 #[test]
-fn bytes_that_are_no_text_on_a_command_line_are_no_bug() {
+fn non_utf8_arguments_do_not_panic() {
     let home = Home::new();
     let odd = OsStr::from_bytes(b"x\xe4/dcache");
     let closed = run(home.dcache().arg0(odd).args(["get", "k", "--endpoint", &fake::closed(&home)]));
@@ -175,7 +175,7 @@ fn bytes_that_are_no_text_on_a_command_line_are_no_bug() {
 }
 
 #[test]
-fn words_of_other_tools_lead_to_what_does_their_job() {
+fn commands_of_other_tools_suggest_the_equivalent() {
     let home = Home::new();
     for (word, instead) in [("status", "cluster status"), ("latency", "dcache slowlog"), ("stop", "cluster destroy")] {
         let outcome = home.run(&[word]);
@@ -192,7 +192,7 @@ fn auth() {
 }
 
 #[test]
-fn unhealthy_names_the_node_and_its_slots_and_mends() {
+fn unhealthy_names_node_and_slots_until_restart() {
     let home = Home::for_failover();
     let mut local = Local::start_with(&home, "exit-unhealthy", 3, &["--copies", "0"]);
     let well = home.ok(&["cluster", "status", "--check", "-q"]);
@@ -296,7 +296,7 @@ fn version() {
 }
 
 #[test]
-fn a_bug_writes_a_report() {
+fn panic_writes_a_bug_report() {
     let home = Home::new();
     let outcome = run(home.dcache().env("DCACHE_TEST_PANIC", "1").args(["get", "secret"]));
     assert_eq!(outcome.code, 70, "{outcome:?}");
@@ -308,7 +308,7 @@ fn a_bug_writes_a_report() {
 }
 
 #[test]
-fn signals_end_a_command_as_a_shell_counts_them() {
+fn signals_exit_with_128_plus_signal_number() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     for (signal, expected) in [("INT", 130), ("TERM", 143)] {
@@ -324,7 +324,7 @@ fn signals_end_a_command_as_a_shell_counts_them() {
 }
 
 #[test]
-fn a_closed_pipe_is_quiet() {
+fn closed_pipe_exits_quietly() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["set", "k", "v"]);
@@ -344,7 +344,7 @@ fn a_closed_pipe_is_quiet() {
 }
 
 #[test]
-fn a_full_disk_is_an_error_and_no_panic() {
+fn full_stdout_is_an_error_not_a_panic() {
     let home = Home::new();
     let full = std::fs::File::options().write(true).open("/dev/full").unwrap();
     let outcome = run_to(home.dcache().arg("help"), full);
@@ -358,7 +358,7 @@ fn run_to(command: &mut std::process::Command, stdout: impl Into<Stdio>) -> (i32
 }
 
 #[test]
-fn a_node_that_is_asked_to_stop_ends_well() {
+fn sigterm_and_sigint_exit_zero() {
     let home = Home::new();
     for signal in ["TERM", "INT"] {
         let mut node = Node::start(&home, "n1", &[]);

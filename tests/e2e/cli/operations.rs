@@ -70,7 +70,7 @@ fn at_a_terminal(home: &Home, node: &Node, args: &str, typed: &str) -> Outcome {
 }
 
 #[test]
-fn a_cluster_grows_and_shrinks_and_says_so_when_it_is_so_already() {
+fn add_drain_and_remove_are_idempotent() {
     let home = Home::new();
     let mut nodes = three(&home, "");
     fill(&nodes[0], 300, 1000);
@@ -137,7 +137,7 @@ fn a_cluster_grows_and_shrinks_and_says_so_when_it_is_so_already() {
 }
 
 #[test]
-fn a_plan_is_a_file_that_is_good_for_one_topology() {
+fn plan_file_is_valid_for_one_topology() {
     let home = Home::new();
     let nodes = three(&home, "");
     let first = &nodes[0];
@@ -200,7 +200,7 @@ fn a_plan_is_a_file_that_is_good_for_one_topology() {
 }
 
 #[test]
-fn what_cannot_be_undone_asks_for_a_name() {
+fn irreversible_removal_requires_the_node_name() {
     let home = Home::new();
     let nodes = three(&home, "");
     let first = &nodes[0];
@@ -228,7 +228,7 @@ fn what_cannot_be_undone_asks_for_a_name() {
 }
 
 #[test]
-fn who_watches_may_leave_and_the_work_goes_on_until_it_is_stopped() {
+fn operation_continues_without_watcher_until_cancelled() {
     let home = Home::new();
     let nodes = three(&home, "");
     let first = &nodes[0];
@@ -318,7 +318,7 @@ fn who_watches_may_leave_and_the_work_goes_on_until_it_is_stopped() {
 /// Kills the node that the watcher polls, which is also the leader. Another node becomes leader, and the watcher
 /// switches endpoints.
 #[test]
-fn a_watcher_outlives_the_node_it_asks() {
+fn watcher_survives_failure_of_its_endpoint() {
     let home = Home::for_failover();
     let mut nodes = three(&home, "");
     fill(&nodes[0], 400, 20_000);
@@ -344,7 +344,7 @@ fn a_watcher_outlives_the_node_it_asks() {
 }
 
 #[test]
-fn a_check_is_never_green_with_a_node_or_a_copy_missing_and_the_dead_are_forgotten() {
+fn check_fails_until_dead_nodes_are_forgotten() {
     let home = Home::for_failover();
     let mut nodes = three(&home, "");
     fill(&nodes[0], 50, 100);
@@ -386,7 +386,7 @@ fn a_check_is_never_green_with_a_node_or_a_copy_missing_and_the_dead_are_forgott
 }
 
 #[test]
-fn last_copies_are_given_up_by_their_name_alone() {
+fn forgetting_last_holder_requires_force_and_confirm() {
     let home = Home::for_failover();
     let mut nodes = three(&home, "copies: 0\n");
     fill(&nodes[0], 50, 100);
@@ -404,7 +404,7 @@ fn last_copies_are_given_up_by_their_name_alone() {
 }
 
 #[test]
-fn a_node_in_maintenance_serves_nothing_and_takes_it_back_afterwards() {
+fn maintenance_switches_over_then_fails_back() {
     let home = Home::new();
     let nodes = three(&home, "");
     let first = &nodes[0];
@@ -429,7 +429,7 @@ fn a_node_in_maintenance_serves_nothing_and_takes_it_back_afterwards() {
 
 /// Checks the operator's view of an upgrade with a single build. `tests/upgrade` runs a real upgrade with two builds.
 #[test]
-fn an_upgrade_tells_the_order_waits_and_is_left_as_it_is() {
+fn upgrade_plans_order_waits_and_can_be_cancelled() {
     let home = Home::new();
     let nodes = three(&home, "");
     let first = &nodes[0];

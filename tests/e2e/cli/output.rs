@@ -3,7 +3,7 @@
 use dcache_harness::{Home, Node, fake, run};
 
 #[test]
-fn colour_only_where_it_is_wanted() {
+fn colour_follows_flag_environment_and_terminal() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let coloured = |flags: &[&str], variables: &[(&str, &str)]| {
@@ -29,7 +29,7 @@ fn colour_only_where_it_is_wanted() {
 }
 
 #[test]
-fn errors_for_programs_are_json_on_stderr() {
+fn json_errors_go_to_stderr() {
     let home = Home::new();
     let closed = fake::closed(&home);
     for (args, code, word) in [
@@ -51,7 +51,7 @@ fn errors_for_programs_are_json_on_stderr() {
 }
 
 #[test]
-fn one_answer_in_every_format() {
+fn node_list_supports_every_output_format() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &["--zone", "a"]);
     let list = |format: &str| node.ok(&home, &["node", "list", "-o", format]);
@@ -74,7 +74,7 @@ fn one_answer_in_every_format() {
 }
 
 #[test]
-fn every_verb_that_answers_describes_its_answer_without_asking_a_node() {
+fn output_help_works_without_a_node() {
     let home = Home::new();
     let closed = fake::closed(&home);
     for verb in [
@@ -104,7 +104,7 @@ fn every_verb_that_answers_describes_its_answer_without_asking_a_node() {
 }
 
 #[test]
-fn stats_of_the_cluster_a_node_and_for_prometheus() {
+fn stats_cover_cluster_node_and_prometheus() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["set", "k", "v"]);
@@ -119,7 +119,7 @@ fn stats_of_the_cluster_a_node_and_for_prometheus() {
 }
 
 #[test]
-fn one_look_of_the_dashboard_for_scripts() {
+fn top_once_prints_a_snapshot() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let snapshot = node.ok(&home, &["top", "--once", "-o", "json"]).json();
@@ -131,7 +131,7 @@ fn one_look_of_the_dashboard_for_scripts() {
 }
 
 #[test]
-fn help_is_data_and_topics_exist() {
+fn help_goes_to_stdout_and_topics_exist() {
     let home = Home::new();
     for args in [&[][..], &["--help"], &["help"], &["-h"]] {
         let page = home.ok(args);
@@ -157,7 +157,7 @@ fn help_is_data_and_topics_exist() {
 }
 
 #[test]
-fn verbose_tells_requests_on_stderr() {
+fn verbose_logs_requests_to_stderr() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["set", "k", "v"]);

@@ -41,7 +41,7 @@ fn with_change_before_start<T>(endpoint: &str, change: impl FnOnce() + Send, req
 }
 
 #[test]
-fn an_operation_whose_plan_is_old_is_planned_again() {
+fn stale_plan_is_recomputed() {
     let home = Home::new();
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(&home, &format!("n{n}"), &[])).collect();
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();

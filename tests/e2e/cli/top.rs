@@ -52,7 +52,7 @@ impl Screen {
 }
 
 #[test]
-fn the_terminal_is_as_before_however_the_dashboard_is_ended() {
+fn terminal_is_restored_after_any_exit_signal() {
     let home = Home::new();
     let _local = Local::start(&home, "ended", 1);
     for (signal, code) in [("INT", 130), ("QUIT", 130), ("TERM", 143), ("HUP", 143)] {
@@ -67,7 +67,7 @@ fn the_terminal_is_as_before_however_the_dashboard_is_ended() {
 }
 
 #[test]
-fn the_dashboard_stops_at_a_signal_and_goes_on() {
+fn dashboard_suspends_and_resumes() {
     let home = Home::new();
     let _local = Local::start(&home, "stopped", 1);
     let screen = Screen::open(&home, "");
@@ -91,7 +91,7 @@ fn the_dashboard_stops_at_a_signal_and_goes_on() {
 }
 
 #[test]
-fn what_was_recorded_is_shown_again_when_the_cluster_is_gone() {
+fn recording_replays_without_the_cluster() {
     let home = Home::new();
     let file = home.path().join("night.ndjson");
     let record = |home: &Home| {

@@ -40,7 +40,7 @@ fn until_keys(node: &Node, count: usize) {
 }
 
 #[test]
-fn clients_wait_at_any_node_for_keys_of_any() {
+fn clients_block_through_any_node_on_any_key() {
     let home = Home::new();
     let nodes = trio(&home);
     let status = status(&home, &nodes[0]);
@@ -80,7 +80,7 @@ fn clients_wait_at_any_node_for_keys_of_any() {
 }
 
 #[test]
-fn who_leaves_takes_nothing() {
+fn disconnected_client_pops_nothing() {
     let home = Home::new();
     let nodes = trio(&home);
     let status = status(&home, &nodes[0]);
@@ -114,7 +114,7 @@ fn who_leaves_takes_nothing() {
 }
 
 #[test]
-fn every_item_reaches_one_of_many_clients() {
+fn each_item_goes_to_exactly_one_client() {
     const CLIENTS: usize = 60;
     let home = Home::new();
     let nodes = trio(&home);
@@ -141,7 +141,7 @@ fn every_item_reaches_one_of_many_clients() {
 }
 
 #[test]
-fn a_node_that_stops_ends_who_waits_there_and_one_that_starts_again_serves() {
+fn shutdown_closes_local_waiters_while_remote_ones_resume() {
     let home = Home::new();
     let mut nodes = trio(&home);
     let key = key_of(&status(&home, &nodes[0]), "n2", "queue");
@@ -165,7 +165,7 @@ fn a_node_that_stops_ends_who_waits_there_and_one_that_starts_again_serves() {
 }
 
 #[test]
-fn clients_wait_on_when_the_node_that_has_the_key_is_killed() {
+fn clients_stay_blocked_across_failover() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     for (turn, prefix) in ["e:", "s:"].iter().enumerate() {
@@ -195,7 +195,7 @@ fn clients_wait_on_when_the_node_that_has_the_key_is_killed() {
 }
 
 #[test]
-fn clients_wait_on_when_slots_are_handed_over_and_are_sent_there_at_the_cluster_door() {
+fn switchover_keeps_gateway_waiters_and_redirects_cluster_clients() {
     let home = Home::new();
     let nodes = cluster(&home);
     let key = key_of(&status(&home, &nodes[0]), "n2", "s:");

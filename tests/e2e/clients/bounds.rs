@@ -13,7 +13,7 @@ fn resident_mib(pid: u32) -> u64 {
 }
 
 #[test]
-fn a_client_that_reads_no_replies_is_closed_at_a_bound() {
+fn non_reading_client_is_closed_at_output_limit() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut other = RespClient::connect(&node.gateway);
@@ -68,7 +68,7 @@ fn ten_thousand_idle_clients_are_held() {
 }
 
 #[test]
-fn broken_requests_are_answered_and_closed_without_harm() {
+fn malformed_requests_get_an_error_and_are_closed() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let hostile: [(&[u8], &str); 5] = [

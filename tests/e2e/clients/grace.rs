@@ -9,7 +9,7 @@ const OLD: &str = "$3\r\nold\r\n";
 const MISSED: &str = "$-1\r\n";
 
 #[test]
-fn the_old_value_outlives_the_node_that_had_it() {
+fn stale_value_survives_failover() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let set = ["namespace", "set", "pages", "--prefix", "page:", "--grace", "5m", "--lease", "1m"];

@@ -64,7 +64,7 @@ fn fill(address: &str, bytes: u64, seed: u64, args: impl Fn(&mut Rng) -> (Vec<St
 }
 
 #[test]
-fn nodes_with_copies_stay_near_their_limit_under_writes_of_any_size() {
+fn replicated_nodes_stay_near_their_memory_limit() {
     const LIMIT_MIB: u64 = 64;
     let home = Home::busy();
     let memory = format!("{LIMIT_MIB}MiB");
@@ -87,7 +87,7 @@ fn nodes_with_copies_stay_near_their_limit_under_writes_of_any_size() {
 }
 
 #[test]
-fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
+fn memory_freed_by_collections_is_reused_for_strings() {
     const LIMIT_MIB: u64 = 96;
     let home = Home::busy();
     let node = Node::start(&home, "n1", &["--memory", &format!("{LIMIT_MIB}MiB")]);
@@ -111,7 +111,7 @@ fn memory_of_collections_is_there_for_strings_once_they_are_gone() {
 }
 
 #[test]
-fn a_process_has_no_huge_pages() {
+fn transparent_huge_pages_are_disabled() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     // Kernels before 5.0 do not report this field.
@@ -120,7 +120,7 @@ fn a_process_has_no_huge_pages() {
 }
 
 #[test]
-fn a_value_above_the_share_for_buffers_is_written_and_read_on_one_node_and_through_another() {
+fn value_larger_than_buffer_budget_round_trips() {
     const LENGTH: usize = 80 << 20;
     let home = Home::busy();
     let memory = ["--memory", "256MiB"];
@@ -136,7 +136,7 @@ fn a_value_above_the_share_for_buffers_is_written_and_read_on_one_node_and_throu
 }
 
 #[test]
-fn what_large_requests_took_goes_back_to_the_system() {
+fn large_request_buffers_are_returned_to_the_os() {
     let home = Home::busy();
     let node = Node::start(&home, "n1", &["--memory", "256MiB"]);
     let mut client = RespClient::connect(&node.gateway);
@@ -146,7 +146,7 @@ fn what_large_requests_took_goes_back_to_the_system() {
 }
 
 #[test]
-fn many_who_fetch_much_at_the_same_moment_are_all_served() {
+fn concurrent_large_reads_are_all_served() {
     const READERS: usize = 40;
     let home = Home::busy();
     let node = Node::start(&home, "n1", &[]);
@@ -175,7 +175,7 @@ fn many_who_fetch_much_at_the_same_moment_are_all_served() {
 }
 
 #[test]
-fn replies_of_other_nodes_wait_for_a_client_that_reads_late() {
+fn forwarded_replies_wait_for_a_slow_reader() {
     const PAGES: usize = 1000;
     let home = Home::busy();
     let memory = ["--memory", "256MiB"];
@@ -192,7 +192,7 @@ fn replies_of_other_nodes_wait_for_a_client_that_reads_late() {
 }
 
 #[test]
-fn a_line_added_to_a_long_log_costs_the_line() {
+fn append_does_not_copy_a_large_value() {
     let home = Home::busy();
     let node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);

@@ -88,7 +88,7 @@ fn three(home: &Home, args: &[&str]) -> Vec<Node> {
 }
 
 #[test]
-fn messages_reach_every_subscriber_through_any_node_and_both_doors() {
+fn messages_reach_subscribers_on_any_node_and_port() {
     let home = Home::new();
     let nodes = three(&home, &[]);
     let mut old = RawClient::to(&nodes[0].gateway);
@@ -111,7 +111,7 @@ fn messages_reach_every_subscriber_through_any_node_and_both_doors() {
 }
 
 #[test]
-fn a_client_that_waits_is_told_what_became_stale_and_before_its_answer() {
+fn blocked_client_gets_invalidations_before_its_reply() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let (mut waiting, mut other) = (RawClient::to(&node.gateway), RawClient::to(&node.gateway));
@@ -140,7 +140,7 @@ fn a_client_that_waits_is_told_what_became_stale_and_before_its_answer() {
 }
 
 #[test]
-fn what_happens_to_keys_is_told_at_every_node() {
+fn keyspace_events_reach_every_node() {
     let home = Home::new();
     let nodes = three(&home, &[]);
     let mut client = RawClient::to(&nodes[0].gateway);
@@ -160,7 +160,7 @@ fn what_happens_to_keys_is_told_at_every_node() {
 }
 
 #[test]
-fn a_client_that_keeps_copies_hears_of_changes_at_other_nodes() {
+fn tracking_client_is_notified_of_remote_changes() {
     let home = Home::for_failover();
     let mut nodes = three(&home, &[]);
     let mut reader = RawClient::to(&nodes[0].gateway);
@@ -182,7 +182,7 @@ fn a_client_that_keeps_copies_hears_of_changes_at_other_nodes() {
 }
 
 #[test]
-fn transactions_run_whole_wherever_their_keys_are() {
+fn transactions_are_atomic_through_any_node() {
     let home = Home::new();
     let nodes = three(&home, &["--workers", "2"]);
     let status = status(&home, &nodes[0]);
@@ -214,7 +214,7 @@ fn transactions_run_whole_wherever_their_keys_are() {
 }
 
 #[test]
-fn memcached_s_clients_use_the_same_keys_through_any_node() {
+fn memcached_clients_share_keys_through_any_node() {
     let home = Home::new();
     let nodes = three(&home, &["--memcached", "127.0.0.1:0"]);
     let address = |node: &Node| {
@@ -246,7 +246,7 @@ fn memcached_s_clients_use_the_same_keys_through_any_node() {
 }
 
 #[test]
-fn a_subscriber_that_does_not_read_is_ended_and_nobody_else() {
+fn only_the_slow_subscriber_is_disconnected() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut slow = RawClient::to(&node.gateway);
@@ -268,7 +268,7 @@ fn a_subscriber_that_does_not_read_is_ended_and_nobody_else() {
 }
 
 #[test]
-fn sharded_channels_end_where_their_slot_does() {
+fn shard_subscriptions_end_when_the_slot_moves() {
     let home = Home::new();
     let nodes = three(&home, &[]);
     let status = status(&home, &nodes[0]);

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 #[test]
-fn an_endless_script_keeps_nobody_waiting_on_other_slots_and_is_killed() {
+fn endless_script_blocks_only_its_slot_until_killed() {
     let home = Home::exclusive();
     let node = Node::start(&home, "n1", &[]);
     let mut endless = RespClient::connect(&node.gateway);
@@ -36,7 +36,7 @@ fn an_endless_script_keeps_nobody_waiting_on_other_slots_and_is_killed() {
 }
 
 #[test]
-fn a_script_that_has_written_ends_at_the_time_limit() {
+fn unkillable_script_stops_at_the_time_limit() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut endless = RespClient::connect(&node.gateway);
@@ -53,7 +53,7 @@ fn a_script_that_has_written_ends_at_the_time_limit() {
 }
 
 #[test]
-fn scripts_run_where_their_keys_are_and_are_known_to_all() {
+fn scripts_are_routed_and_cached_cluster_wide() {
     let home = Home::new();
     let nodes = ["n1", "n2", "n3"].map(|name| Node::start(&home, name, &[]));
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
@@ -103,7 +103,7 @@ fn stop(node: &mut Node) {
 }
 
 #[test]
-fn a_library_loaded_on_one_node_is_every_nodes_and_stays_after_a_restart() {
+fn library_reaches_all_nodes_and_survives_restart() {
     let home = Home::new();
     let mut nodes = ["n1", "n2", "n3"].map(|name| Node::start(&home, name, &[]));
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
@@ -147,7 +147,7 @@ fn a_library_loaded_on_one_node_is_every_nodes_and_stays_after_a_restart() {
 }
 
 #[test]
-fn a_node_alone_keeps_its_libraries_and_kills_endless_functions() {
+fn standalone_node_persists_libraries_and_kills_functions() {
     let home = Home::new();
     let mut node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);
@@ -174,7 +174,7 @@ redis.register_function('one', function() return 1 end)";
 /// A short script may run on the client's worker or on another thread. Replies must be in request order either way: on
 /// a standalone node, on replicated `strong` partitions, and through a gateway for remote keys.
 #[test]
-fn a_pipeline_of_short_scripts_and_other_requests_is_answered_in_order() {
+fn pipelined_scripts_and_commands_reply_in_order() {
     let home = Home::new();
     let alone = Node::start(&home, "alone", &[]);
     assert_replies_in_order(&alone.gateway, &["a", "b", "c"].map(String::from));
@@ -190,7 +190,7 @@ fn a_pipeline_of_short_scripts_and_other_requests_is_answered_in_order() {
 /// Covers a race: a script can find its slot locked, then find it free a moment later and run on the client's worker
 /// after all.
 #[test]
-fn clients_whose_short_scripts_meet_on_a_few_keys_get_all_their_replies() {
+fn contending_short_scripts_all_get_replies() {
     const CLIENTS: usize = 8;
     const PIPELINES: usize = 200;
     let home = Home::new();
@@ -259,7 +259,7 @@ fn assert_replies_in_order(address: &str, keys: &[String; 3]) {
 }
 
 #[test]
-fn a_script_that_waits_by_the_clock_ends() {
+fn script_that_polls_time_terminates() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let script = "local function now() local t = redis.call('TIME') return t[1] + t[2] / 1e6 end \

@@ -31,7 +31,7 @@ fn post(node: &Node, path: &str, body: &str) -> serde_json::Value {
 }
 
 #[test]
-fn one_invalidation_ends_values_on_all_nodes() {
+fn invalidation_applies_to_all_nodes() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut clients = clients(&nodes);
@@ -72,7 +72,7 @@ fn one_invalidation_ends_values_on_all_nodes() {
 }
 
 #[test]
-fn tags_follow_from_names_also_of_keys_that_are_there() {
+fn tag_rules_apply_to_existing_keys() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut clients = clients(&nodes);
@@ -92,7 +92,7 @@ fn tags_follow_from_names_also_of_keys_that_are_there() {
 }
 
 #[test]
-fn events_from_outside_invalidate_once() {
+fn http_events_invalidate_exactly_once() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut clients = clients(&nodes);
@@ -117,7 +117,7 @@ fn events_from_outside_invalidate_once() {
 
 /// An invalidation waits for a dead node only until its lease expires, and still applies after the node restarts.
 #[test]
-fn nothing_old_is_read_when_nodes_come_and_go() {
+fn invalidations_survive_node_failure_and_restart() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let keys: Vec<String> = (0..60).map(|number| format!("k{number}")).collect();
@@ -145,7 +145,7 @@ fn nothing_old_is_read_when_nodes_come_and_go() {
 }
 
 #[test]
-fn a_value_computed_before_its_invalidation_is_not_kept_where_the_namespace_says_so() {
+fn fill_guard_discards_stale_writes() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut clients = clients(&nodes);
@@ -167,7 +167,7 @@ fn a_value_computed_before_its_invalidation_is_not_kept_where_the_namespace_says
 }
 
 #[test]
-fn clients_with_a_cache_of_their_own_are_told_of_what_nobody_reads() {
+fn tracking_clients_are_notified_of_unread_invalidated_keys() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut clients = clients(&nodes);
@@ -185,7 +185,7 @@ fn clients_with_a_cache_of_their_own_are_told_of_what_nobody_reads() {
 }
 
 #[test]
-fn values_that_were_written_after_their_invalidation_outlive_restarts() {
+fn values_written_after_invalidation_survive_restarts() {
     let home = Home::new();
     let mut nodes = cluster(&home);
     let keys: Vec<String> = (0..300).map(|n| format!("s:{}:{n}", ["again", "once", "page"][n % 3])).collect();

@@ -13,7 +13,7 @@ fn kill(node: Node) {
 }
 
 #[test]
-fn a_node_of_another_cluster_at_a_lost_ones_address_is_left_alone() {
+fn foreign_node_at_a_reused_address_is_ignored() {
     let (home, other) = (Home::for_failover(), Home::for_failover());
     let mut nodes = cluster(&home);
     let before = status(&home, &nodes[0]);
@@ -47,7 +47,7 @@ fn a_node_of_another_cluster_at_a_lost_ones_address_is_left_alone() {
 }
 
 #[test]
-fn a_cluster_that_moved_whole_finds_itself_whoever_starts_first_and_whomever_they_were_told_of() {
+fn cluster_reconnects_after_all_addresses_change() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     nodes.push(Node::start(&home, "n4", &["--join", &nodes[0].peers]));
@@ -72,7 +72,7 @@ fn a_cluster_that_moved_whole_finds_itself_whoever_starts_first_and_whomever_the
 }
 
 #[test]
-fn data_directories_lost_one_after_the_other_cost_no_quorum() {
+fn losing_data_directories_in_turn_keeps_quorum() {
     let home = Home::new();
     let mut nodes = cluster(&home);
     for turn in [2, 1, 0] {
@@ -105,7 +105,7 @@ fn data_dir(home: &Home, name: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn what_is_left_goes_on_after_most_voters_are_gone_for_good() {
+fn recover_restores_service_after_permanent_quorum_loss() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let mut client = RespClient::connect(&nodes[0].gateway);

@@ -19,7 +19,7 @@ fn spec(home: &Home, nodes: &[Node]) -> String {
 }
 
 #[test]
-fn nodes_that_wait_for_a_cluster_can_be_made_one() {
+fn waiting_nodes_can_form_a_cluster() {
     let home = Home::new();
     let (nodes, _silent) = waiting(&home, &[]);
     let refused = nodes[0].run(&home, &["user", "set", "ana", "on"]);
@@ -30,7 +30,7 @@ fn nodes_that_wait_for_a_cluster_can_be_made_one() {
 }
 
 #[test]
-fn whoever_makes_them_one_logs_in_where_there_is_a_password() {
+fn init_of_waiting_nodes_requires_their_password() {
     let home = Home::new();
     let password = home.file("password", "secret words\n");
     let password = password.to_string_lossy();

@@ -16,7 +16,7 @@ fn health(node: &Node) -> String {
 
 /// The new node's id sorts first, so it shifts every entry in each node's list of peers.
 #[test]
-fn a_node_that_joins_under_large_writes_stops_nobody() {
+fn join_under_large_writes_stalls_no_node() {
     const WRITERS: usize = 4;
     let home = Home::busy();
     let start = |number| Node::start(&home, &format!("n{number}"), &["--memory", "64MiB", "--workers", "2"]);

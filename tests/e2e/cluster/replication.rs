@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::{Duration, Instant};
 
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_when_nodes_are_killed() {
+fn strong_writes_survive_node_kills() {
     survive("killed", |home, victim, time| {
         send("KILL", victim.process.id());
         time();
@@ -24,7 +24,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_nodes_are_killed() {
 }
 
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_when_nodes_stand_still() {
+fn strong_writes_survive_node_pauses() {
     survive("stopped", |_, victim, time| {
         let until = Instant::now() + Duration::from_millis(4500);
         send("STOP", victim.process.id());
@@ -35,7 +35,7 @@ fn nothing_acknowledged_under_strong_is_lost_when_nodes_stand_still() {
 }
 
 #[test]
-fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_are_killed() {
+fn eventual_loss_on_kill_is_within_reported_lag() {
     let home = Home::for_busy_failover();
     let nodes = cluster(&home);
     lose_no_more_than_was_shown(
@@ -51,7 +51,7 @@ fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_are_killed() {
 }
 
 #[test]
-fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_stand_still() {
+fn eventual_loss_on_pause_is_within_reported_lag() {
     let home = Home::for_busy_failover();
     let nodes = cluster(&home);
     lose_no_more_than_was_shown(
@@ -67,7 +67,7 @@ fn an_eventual_namespace_loses_no_more_than_was_shown_when_nodes_stand_still() {
 }
 
 #[test]
-fn a_planned_failover_loses_nothing_in_either_mode_and_no_client_sees_an_error() {
+fn switchover_causes_no_loss_or_client_errors() {
     let home = Home::busy();
     let nodes = cluster(&home);
     // Keep rotating across both modes, because a node that has just switched over has no partitions left to move.
@@ -99,7 +99,7 @@ fn a_planned_failover_loses_nothing_in_either_mode_and_no_client_sees_an_error()
 }
 
 #[test]
-fn all_nodes_started_again_at_other_addresses_are_one_cluster_again() {
+fn cluster_reforms_after_restart_on_new_addresses() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["namespace", "set", "kept", "--prefix", "kept:"]);
@@ -124,7 +124,7 @@ fn all_nodes_started_again_at_other_addresses_are_one_cluster_again() {
 }
 
 #[test]
-fn a_node_that_lost_its_data_directory_takes_its_place_again_under_its_name() {
+fn node_without_data_directory_rejoins_under_its_name() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let mut client = RespClient::connect(&nodes[0].gateway);
@@ -162,7 +162,7 @@ fn a_node_that_lost_its_data_directory_takes_its_place_again_under_its_name() {
 }
 
 #[test]
-fn what_a_failover_could_lose_is_shown_before_it() {
+fn stats_report_replication_lag() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let stats = || nodes[0].ok(&home, &["stats", "replication", "--node", "n1", "-o", "json"]).json();
@@ -196,7 +196,7 @@ fn what_a_failover_could_lose_is_shown_before_it() {
 }
 
 #[test]
-fn the_cluster_tells_what_happened_to_it_in_order_and_every_node_the_same() {
+fn events_are_ordered_and_identical_on_all_nodes() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let mut follower = nodes[1].dcache(&home);
@@ -224,7 +224,7 @@ fn the_cluster_tells_what_happened_to_it_in_order_and_every_node_the_same() {
 }
 
 #[test]
-fn a_namespace_refuses_writes_while_fewer_copies_are_in_sync_than_it_asks_for() {
+fn writes_are_rejected_below_min_in_sync() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     nodes[0]
@@ -271,7 +271,7 @@ fn in_a_minority(nodes: &[Node], home: &Home) {
 }
 
 #[test]
-fn in_a_minority_writes_stop_with_the_lease_unless_the_namespace_says_otherwise() {
+fn minority_rejects_writes_unless_the_namespace_allows_them() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["namespace", "set", "go-on", "--prefix", "g:", "--minority-writes", "true"]);
@@ -304,7 +304,7 @@ fn set_key(node: &Node, key: &str) -> String {
 }
 
 #[test]
-fn reads_that_are_confirmed_answer_the_newest_and_wait_for_copies_that_do_not() {
+fn confirmed_reads_are_current_and_wait_for_replicas() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     nodes[0].ok(
@@ -341,7 +341,7 @@ fn reads_that_are_confirmed_answer_the_newest_and_wait_for_copies_that_do_not() 
 }
 
 #[test]
-fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
+fn replicas_serve_reads_only_within_max_staleness() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["namespace", "set", "any", "--prefix", "a:", "--reads", "any", "--max-staleness", "500ms"]);
@@ -392,7 +392,7 @@ fn copies_answer_reads_while_they_are_new_enough_and_pass_on_the_others() {
 }
 
 #[test]
-fn wait_tells_how_many_copies_have_what_this_client_wrote() {
+fn wait_counts_replicas_with_the_clients_writes() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let mut client = RespClient::connect(&nodes[0].gateway);

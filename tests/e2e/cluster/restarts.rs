@@ -36,7 +36,7 @@ fn restart(home: &Home, node: &mut Node) {
 }
 
 #[test]
-fn a_round_of_restarts_that_waits_for_readiness_loses_nothing_and_ends_as_it_began() {
+fn rolling_restart_keeps_data_and_fails_back() {
     let home = Home::busy();
     let mut nodes = cluster(&home);
     let served = |nodes: &[Node]| -> Vec<serde_json::Value> {
@@ -58,7 +58,7 @@ fn a_round_of_restarts_that_waits_for_readiness_loses_nothing_and_ends_as_it_beg
 }
 
 #[test]
-fn nodes_that_are_restarted_in_a_row_wait_for_the_copies_of_what_only_they_have() {
+fn back_to_back_restarts_wait_for_replicas() {
     let home = Home::busy();
     let mut nodes = cluster(&home);
     fill(&nodes[0].gateway, "s:");
@@ -78,7 +78,7 @@ fn uptime(node: &Node) -> u64 {
 }
 
 #[test]
-fn what_a_node_was_asked_to_hand_over_stays_away_until_it_starts_again() {
+fn manual_failover_persists_until_the_node_restarts() {
     let home = Home::busy();
     let mut nodes = cluster(&home);
     let served = |nodes: &[Node]| {
@@ -97,7 +97,7 @@ fn what_a_node_was_asked_to_hand_over_stays_away_until_it_starts_again() {
 }
 
 #[test]
-fn one_command_starts_all_nodes_again_and_loses_nothing() {
+fn cluster_restart_restarts_all_nodes_without_loss() {
     let home = Home::new();
     let local = Local::start(&home, "round", 3);
     let processes = || -> Vec<serde_json::Value> {
@@ -126,7 +126,7 @@ fn one_command_starts_all_nodes_again_and_loses_nothing() {
 }
 
 #[test]
-fn clients_that_come_with_the_node_itself_hear_of_no_slot_that_is_not_served() {
+fn restarted_node_never_reports_unserved_slots() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     for _ in 0..4 {
@@ -153,7 +153,7 @@ fn clients_that_come_with_the_node_itself_hear_of_no_slot_that_is_not_served() {
 }
 
 #[test]
-fn a_node_that_is_left_alone_or_comes_back_alone_is_not_ready() {
+fn node_without_quorum_is_not_ready() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let listed = status(&home, &nodes[0]);

@@ -28,7 +28,7 @@ fn form(home: &Home, nodes: &[Node], spec: &str) {
 }
 
 #[test]
-fn any_gateway_answers_for_any_key_in_the_order_of_the_requests() {
+fn any_gateway_serves_any_key_in_request_order() {
     let home = Home::new();
     let nodes = three(&home);
     let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
@@ -55,7 +55,7 @@ fn any_gateway_answers_for_any_key_in_the_order_of_the_requests() {
 }
 
 #[test]
-fn a_client_that_will_ask_nothing_more_still_gets_every_reply() {
+fn half_closed_client_gets_every_reply() {
     let home = Home::new();
     let nodes = three(&home);
     let mut client = RespClient::connect(&nodes[0].gateway);
@@ -68,7 +68,7 @@ fn a_client_that_will_ask_nothing_more_still_gets_every_reply() {
 }
 
 #[test]
-fn the_cluster_door_redirects_and_says_the_same_on_every_node() {
+fn cluster_port_redirects_and_slot_maps_agree() {
     let home = Home::new();
     let nodes = three(&home);
     let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.cluster)).collect();
@@ -82,7 +82,7 @@ fn the_cluster_door_redirects_and_says_the_same_on_every_node() {
 }
 
 #[test]
-fn a_lost_node_is_named_and_its_slots_come_back_with_it_on_other_addresses() {
+fn lost_node_is_reported_and_regains_its_slots() {
     let home = Home::for_failover();
     let mut nodes = three_without_replicas(&home);
     let before = status(&home, &nodes[0]);
@@ -116,7 +116,7 @@ fn a_lost_node_is_named_and_its_slots_come_back_with_it_on_other_addresses() {
 }
 
 #[test]
-fn a_fresh_node_joins_without_slots_and_its_gateway_serves() {
+fn new_node_joins_without_slots_and_forwards() {
     let home = Home::new();
     let nodes = three(&home);
     assert_eq!(RespClient::connect(&nodes[0].gateway).request(&["SET", "a", "1"]), "+OK\r\n");

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering::SeqCst;
 use std::time::Instant;
 
 #[test]
-fn a_node_that_is_asked_to_stop_hands_over_and_no_client_of_the_others_notices() {
+fn sigterm_switches_over_without_client_errors() {
     let home = Home::for_busy_failover();
     let mut nodes = cluster(&home);
     let mut turns = (0..3).cycle();
@@ -53,7 +53,7 @@ fn stop(home: &Home, victim: &mut Node, other: &Node) -> String {
 }
 
 #[test]
-fn nodes_that_are_all_asked_to_stop_do_not_wait_for_each_other() {
+fn simultaneous_shutdowns_do_not_deadlock() {
     let home = Home::new();
     let mut nodes = cluster(&home);
     time_to_write(&nodes[0].gateway, "s:some");
@@ -66,7 +66,7 @@ fn nodes_that_are_all_asked_to_stop_do_not_wait_for_each_other() {
 }
 
 #[test]
-fn signals_of_closed_terminals_and_log_rotation_end_no_node() {
+fn sighup_and_sigusr_do_not_stop_the_node() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     for signal in ["HUP", "USR1", "USR2"] {
@@ -77,7 +77,7 @@ fn signals_of_closed_terminals_and_log_rotation_end_no_node() {
 }
 
 #[test]
-fn clients_that_connect_while_a_node_stops_are_not_told_that_they_are_too_many() {
+fn stopping_node_does_not_report_max_clients() {
     let home = Home::new();
     let mut node = Node::start(&home, "n1", &[]);
     assert_eq!(resp::RespClient::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");

@@ -34,7 +34,7 @@ fn start(home: &Home, name: &str, args: &[&str]) -> (Node, Manager) {
 }
 
 #[test]
-fn a_unit_is_started_when_the_node_is_ready_and_hears_of_its_stop() {
+fn node_notifies_ready_and_stopping() {
     let home = Home::new();
     let (mut node, manager) = start(&home, "n1", &["--persist-within", "90s"]);
     let lines = manager.until("READY=1");
@@ -49,7 +49,7 @@ fn a_unit_is_started_when_the_node_is_ready_and_hears_of_its_stop() {
 }
 
 #[test]
-fn a_node_without_its_cluster_says_what_it_waits_for() {
+fn waiting_node_reports_why_it_is_not_ready() {
     let home = Home::new();
     let first = Node::start(&home, "n1", &[]);
     let (node, manager) = start(&home, "n2", &["--join", &first.peers]);

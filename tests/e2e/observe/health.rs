@@ -39,7 +39,7 @@ fn watched<T>(node: &Node, causes: impl FnOnce() -> T) -> T {
 }
 
 #[test]
-fn not_while_a_copy_is_missing() {
+fn unhealthy_while_a_replica_is_missing() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let admin = Admin::of(&nodes[..1]);
@@ -60,7 +60,7 @@ fn not_while_a_copy_is_missing() {
 }
 
 #[test]
-fn not_while_an_operation_runs_or_is_paused() {
+fn unhealthy_while_an_operation_runs_or_is_paused() {
     let home = Home::new();
     let nodes = cluster(&home);
     let newcomer = Node::start(&home, "n4", &["--join", &nodes[0].peers]);
@@ -83,7 +83,7 @@ fn not_while_an_operation_runs_or_is_paused() {
 }
 
 #[test]
-fn not_while_a_node_cannot_be_reached() {
+fn unhealthy_while_a_node_is_unreachable() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let admin = Admin::of(&nodes[..1]);

@@ -21,7 +21,7 @@ fn http(node: &Node, method: &str, path: &str, body: &str) -> (u16, String) {
 }
 
 #[test]
-fn health_metrics_and_versioned_answers() {
+fn health_metrics_and_versioned_responses() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);
@@ -62,7 +62,7 @@ fn health_metrics_and_versioned_answers() {
 }
 
 #[test]
-fn errors_are_typed_whatever_was_wrong() {
+fn every_error_has_a_typed_code() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let code_of = |(status, body): (u16, String)| {
@@ -88,7 +88,7 @@ fn errors_are_typed_whatever_was_wrong() {
 }
 
 #[test]
-fn connections_that_stand_still_keep_nobody_out() {
+fn idle_connections_do_not_lock_out_clients() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     // Open more connections than the control API allows. Half of them send a partial request.

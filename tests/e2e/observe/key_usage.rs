@@ -15,7 +15,7 @@ fn near(value: &Value, expected: f64) -> bool {
 }
 
 #[test]
-fn any_node_tells_what_all_clients_ask_for() {
+fn any_node_reports_cluster_wide_key_usage() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
@@ -77,7 +77,7 @@ fn any_node_tells_what_all_clients_ask_for() {
 }
 
 #[test]
-fn misses_are_told_apart_by_what_became_of_the_key() {
+fn misses_are_classified_by_cause() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut client = RespClient::connect(&nodes[0].gateway);
@@ -122,7 +122,7 @@ fn misses_are_told_apart_by_what_became_of_the_key() {
 }
 
 #[test]
-fn errors_are_told_apart_by_command_and_client() {
+fn errors_are_grouped_by_command_and_client() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
@@ -155,7 +155,7 @@ fn errors_are_told_apart_by_command_and_client() {
 }
 
 #[test]
-fn the_doctor_finds_a_node_that_is_gone() {
+fn doctor_reports_a_dead_node() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let well = wait_until("all is well", || Some(nodes[0].run(&home, &["doctor"])).filter(|output| output.code == 0));
@@ -176,7 +176,7 @@ fn the_doctor_finds_a_node_that_is_gone() {
 }
 
 #[test]
-fn a_trace_shows_one_client_s_requests_of_any_node() {
+fn trace_filters_by_client_across_nodes() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut clients: Vec<RespClient> = nodes.iter().map(|node| RespClient::connect(&node.gateway)).collect();
@@ -212,7 +212,7 @@ fn a_trace_shows_one_client_s_requests_of_any_node() {
 }
 
 #[test]
-fn the_slow_log_is_of_all_nodes_and_has_no_values() {
+fn slowlog_covers_all_nodes_and_hides_values() {
     let home = Home::new();
     let nodes = cluster(&home);
     for (node, name) in nodes.iter().zip(["a", "b", "c"]) {
@@ -235,7 +235,7 @@ fn the_slow_log_is_of_all_nodes_and_has_no_values() {
 }
 
 #[test]
-fn with_key_names_hidden_no_operator_sees_one() {
+fn hidden_key_names_appear_in_no_output() {
     let home = Home::new();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["config", "set", "key-names=groups", "slowlog-log-slower-than=0"]);

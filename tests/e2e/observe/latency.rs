@@ -24,7 +24,7 @@ fn metric(text: &str, prefix: &str) -> f64 {
 }
 
 #[test]
-fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
+fn write_latency_includes_waiting_for_replicas() {
     const STALL: Duration = Duration::from_millis(300);
     let home = Home::for_failover();
     let nodes = cluster(&home);
@@ -58,7 +58,7 @@ fn a_write_that_waited_for_copies_is_as_slow_as_its_client_found_it() {
 }
 
 #[test]
-fn a_read_behind_a_script_has_waited_in_the_queue() {
+fn read_behind_a_script_reports_queue_time() {
     let home = Home::new();
     let nodes = cluster(&home);
     // On a busy machine, the script runs for longer than the default `busy-reply-threshold`.

@@ -14,7 +14,7 @@ fn names(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn rules_and_dashboard_ask_for_metrics_that_there_are() {
+fn alerts_and_dashboard_use_existing_metrics() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut client = RespClient::connect(&nodes[0].gateway);
@@ -44,7 +44,7 @@ fn rules_and_dashboard_ask_for_metrics_that_there_are() {
 }
 
 #[test]
-fn the_leader_tells_of_a_node_that_is_gone() {
+fn leader_exports_metrics_for_a_dead_node() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let matches = |line: &str| {

@@ -13,7 +13,7 @@ fn filters(home: &Home, node: &Node) -> Vec<(String, String, bool)> {
 }
 
 #[test]
-fn any_node_shows_the_logs_of_all_and_changes_what_they_take_for_a_while() {
+fn any_node_shows_logs_and_sets_log_levels() {
     let home = Home::new();
     let nodes = cluster(&home);
     let lines = nodes[0].ok(&home, &["node", "logs", "--limit", "1000", "-o", "json"]).json();

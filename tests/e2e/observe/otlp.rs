@@ -95,7 +95,7 @@ fn traced(client: &mut RespClient, args: &[&str]) -> String {
 }
 
 #[test]
-fn a_collector_gets_spans_with_their_parents_and_all_metrics() {
+fn collector_receives_child_spans_and_all_metrics() {
     let home = Home::new();
     let (collector, url) = Collector::start(true);
     let node = |name: &str| Node::start(&home, name, &["--otlp-endpoint", &url]);
@@ -192,7 +192,7 @@ fn is_valid(metric: &Metric) {
 }
 
 #[test]
-fn a_collector_that_is_away_holds_up_nobody() {
+fn unavailable_collector_does_not_block_requests() {
     const REQUESTS: usize = 6000;
     let home = Home::new();
     let (collector, url) = Collector::start(false);
@@ -221,7 +221,7 @@ fn a_collector_that_is_away_holds_up_nobody() {
 }
 
 #[test]
-fn a_wrong_endpoint_is_refused_before_anything_starts() {
+fn invalid_endpoint_is_rejected_before_startup() {
     let home = Home::new();
     let file = home.file("node.yaml", "otlp-endpoint: collector:4318\n");
     let file = file.to_string_lossy();

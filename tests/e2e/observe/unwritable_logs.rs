@@ -7,7 +7,7 @@ use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
 #[test]
-fn a_log_that_nobody_can_write_or_read_costs_the_node_nothing() {
+fn unwritable_log_does_not_affect_the_node() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     // `cat` reads the log until the node has started, and is then killed or paused.

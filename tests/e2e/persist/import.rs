@@ -25,7 +25,7 @@ fn file_of(keys: usize) -> Vec<u8> {
 }
 
 #[test]
-fn files_of_real_servers_come_with_all_their_types() {
+fn real_rdb_files_import_with_all_types() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);
@@ -67,7 +67,7 @@ fn files_of_real_servers_come_with_all_their_types() {
 }
 
 #[test]
-fn keys_are_chosen_and_those_that_are_there_may_stay() {
+fn import_filters_keys_and_can_keep_existing_ones() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);
@@ -92,7 +92,7 @@ fn keys_are_chosen_and_those_that_are_there_may_stay() {
 }
 
 #[test]
-fn files_that_are_cut_damaged_or_foreign_are_told() {
+fn truncated_corrupt_and_foreign_files_are_reported() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let file = std::fs::read(sample("redis-7.0.rdb")).unwrap();
@@ -116,7 +116,7 @@ fn files_that_are_cut_damaged_or_foreign_are_told() {
 }
 
 #[test]
-fn an_interrupted_import_goes_on_where_it_was() {
+fn interrupted_import_resumes() {
     const KEYS: usize = 300_000;
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
@@ -161,7 +161,7 @@ fn contents(client: &mut RespClient) -> Vec<String> {
 }
 
 #[test]
-fn all_nodes_keys_go_out_into_a_file_and_come_back() {
+fn cluster_round_trips_through_an_rdb_file() {
     let home = Home::new();
     let local = Local::start(&home, "c", 3);
     let mut client = RespClient::connect(&format!("127.0.0.1:{}", local.nodes[0].gateway));
@@ -187,7 +187,7 @@ fn all_nodes_keys_go_out_into_a_file_and_come_back() {
 }
 
 #[test]
-fn a_file_is_written_as_a_whole_or_not_at_all() {
+fn export_replaces_the_file_atomically() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);
@@ -208,7 +208,7 @@ fn a_file_is_written_as_a_whole_or_not_at_all() {
 }
 
 #[test]
-fn sync_sends_the_file_to_whoever_may_ask() {
+fn sync_streams_an_rdb_file_to_authorized_clients() {
     let home = Home::new();
     let local = Local::start(&home, "c", 2);
     let connect = || RespClient::connect(&format!("127.0.0.1:{}", local.nodes[0].gateway));

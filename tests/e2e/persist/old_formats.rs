@@ -22,7 +22,7 @@ fn copy(from: &Path, to: &Path) {
 
 /// Each sample is a one-node cluster with two namespaces and a function library.
 #[test]
-fn the_data_directory_of_every_format_opens_whole() {
+fn every_data_directory_format_opens_intact() {
     let kept = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/data-dirs");
     let formats: Vec<_> = std::fs::read_dir(kept).unwrap().map(|entry| entry.unwrap().path()).collect();
     assert!(!formats.is_empty());

@@ -86,7 +86,7 @@ fn keys_in(file: &Path, prefix: &str, value: &str) -> usize {
 }
 
 #[test]
-fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
+fn restart_restores_only_persisted_namespaces() {
     let home = Home::for_failover();
     let mut node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "carts", "--prefix", "cart:", "--persist", "stop"]);
@@ -133,7 +133,7 @@ fn one_node_comes_back_warm_and_has_only_what_was_asked_for_on_disk() {
 }
 
 #[test]
-fn keys_are_written_while_clients_are_served() {
+fn periodic_persistence_runs_while_serving_clients() {
     // Long enough not to appear in a checksum by chance.
     const NOT_PERSISTED: &str = "not-kept:";
     let home = Home::for_failover();
@@ -163,7 +163,7 @@ fn keys_are_written_while_clients_are_served() {
 /// The keys of one partition are rewritten in order, round after round. The restored state must be a prefix of one
 /// round, followed by the values from before that round.
 #[test]
-fn a_file_has_its_partition_as_it_stood_at_one_moment() {
+fn partition_file_is_a_point_in_time_snapshot() {
     let home = Home::for_failover();
     let mut node = Node::start(&home, "n1", &[]);
     node.ok(&home, &["namespace", "set", "default", "--persist", "1s"]);
@@ -195,7 +195,7 @@ fn a_file_has_its_partition_as_it_stood_at_one_moment() {
 
 /// Uses a standalone node, started with no key, the wrong key, both keys, and then only the new key.
 #[test]
-fn sealed_files_say_nothing_and_need_their_key() {
+fn encrypted_files_leak_nothing_and_need_their_key() {
     let home = Home::new();
     let key = |name: &str, digit: &str| {
         let path = home.file(name, digit.repeat(64));
@@ -249,7 +249,7 @@ fn trio(home: &Home) -> Vec<Node> {
 }
 
 #[test]
-fn all_nodes_stopped_in_order_have_every_key_when_they_are_back() {
+fn graceful_cluster_shutdown_preserves_every_key() {
     let home = Home::for_failover();
     let mut nodes = trio(&home);
     for prefix in ["e:", "s:"] {
@@ -266,7 +266,7 @@ fn all_nodes_stopped_in_order_have_every_key_when_they_are_back() {
 }
 
 #[test]
-fn a_node_that_restarts_goes_on_from_its_own_files() {
+fn restarted_node_resumes_from_its_own_files() {
     let home = Home::for_failover();
     let mut nodes = trio(&home);
     for prefix in ["e:", "s:"] {
@@ -306,7 +306,7 @@ fn a_node_that_restarts_goes_on_from_its_own_files() {
 }
 
 #[test]
-fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
+fn node_behind_the_log_receives_only_differences() {
     let home = Home::for_failover();
     let mut nodes = trio(&home);
     nodes[0].ok(&home, &["namespace", "set", "private", "--prefix", "p:", "--persist", "off"]);
@@ -368,7 +368,7 @@ fn a_node_that_is_older_than_the_log_gets_only_what_differs() {
 }
 
 #[test]
-fn all_nodes_killed_at_once_go_on_from_their_files_and_strong_namespaces_begin_empty() {
+fn cluster_crash_restores_eventual_but_not_strong_keys() {
     const VALUE: &str = "of-a-client";
     let home = Home::for_failover();
     let mut nodes = trio(&home);
@@ -398,7 +398,7 @@ fn all_nodes_killed_at_once_go_on_from_their_files_and_strong_namespaces_begin_e
 }
 
 #[test]
-fn what_was_invalidated_stays_so_after_all_nodes_were_killed() {
+fn invalidations_survive_a_cluster_crash() {
     let home = Home::for_failover();
     let mut nodes = trio(&home);
     let mut client = RespClient::connect(&nodes[0].gateway);

@@ -11,7 +11,7 @@ fn sorted(path: &Path) -> Vec<String> {
 }
 
 #[test]
-fn all_types_of_a_real_server_go_out_as_rows_and_come_back() {
+fn all_types_round_trip_through_ndjson_and_csv() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);
@@ -38,7 +38,7 @@ fn all_types_of_a_real_server_go_out_as_rows_and_come_back() {
 }
 
 #[test]
-fn rows_are_read_as_people_and_spreadsheets_write_them() {
+fn import_accepts_handwritten_and_spreadsheet_files() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let mut client = RespClient::connect(&node.gateway);

@@ -74,7 +74,7 @@ fn rows(home: &Home, node: &Node) -> BTreeMap<String, BTreeSet<String>> {
 }
 
 #[test]
-fn three_nodes_go_into_one_with_other_partitions() {
+fn snapshot_restores_into_a_different_topology() {
     let home = Home::new();
     let nodes = trio(&home, |name| Node::start(&home, name, &[]));
     let sample = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/rdb/redis-8.8.rdb");
@@ -134,7 +134,7 @@ fn three_nodes_go_into_one_with_other_partitions() {
 
 /// Simulates a separate disk per node: `/proc/self/cwd` resolves to a different directory on each.
 #[test]
-fn a_node_that_is_killed_meanwhile_leaves_nothing_out() {
+fn snapshot_is_complete_despite_a_killed_node() {
     const KEYS: usize = 240;
     let home = Home::for_failover();
     let own = |name: &str| snapshot_dir(&home, &format!("disk-{name}"));
@@ -161,7 +161,7 @@ fn a_node_that_is_killed_meanwhile_leaves_nothing_out() {
 }
 
 #[test]
-fn what_is_paused_stands_still_and_what_is_cancelled_leaves_no_snapshot() {
+fn snapshot_pauses_and_cancel_removes_its_files() {
     let home = Home::new();
     let nodes = trio(&home, |name| Node::start(&home, name, &[]));
     fill(&nodes[0].gateway, "k:", 240, &"v".repeat(64 << 10));
@@ -181,7 +181,7 @@ fn what_is_paused_stands_still_and_what_is_cancelled_leaves_no_snapshot() {
 }
 
 #[test]
-fn damage_and_missing_keys_are_told() {
+fn corruption_and_missing_encryption_keys_are_reported() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &["--persist-key", KEY]);
     fill(&node.gateway, "name", 300, "known-value");
@@ -222,7 +222,7 @@ fn damage_and_missing_keys_are_told() {
 }
 
 #[test]
-fn the_schedule_makes_them_and_keeps_the_newest() {
+fn schedule_creates_snapshots_and_keeps_the_newest() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let dir = snapshot_dir(&home, "backup");

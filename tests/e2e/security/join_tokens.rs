@@ -34,7 +34,7 @@ fn refused(home: &Home, address: &str, token: &Path) -> Outcome {
 }
 
 #[test]
-fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
+fn join_token_admits_only_its_number_of_uses() {
     let home = Home::new();
     let node = Node::start(&home, "alone", &[]);
     let early = node.run(&home, &["cluster", "token", "create"]);
@@ -99,7 +99,7 @@ fn a_token_lets_in_as_many_nodes_as_it_was_made_for() {
 }
 
 #[test]
-fn those_that_say_nothing_at_the_peers_door_keep_no_node_out() {
+fn silent_peer_connections_do_not_block_joins() {
     let home = Home::new();
     let first = secured(&home, "n1");
     // Every second connection starts a TLS handshake and then stalls.

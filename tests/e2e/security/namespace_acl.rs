@@ -8,7 +8,7 @@ use dcache_harness::*;
 const KEYS: usize = 200;
 
 #[test]
-fn what_a_user_flushes_is_gone_from_all_copies_and_other_namespaces_keep_theirs() {
+fn restricted_flush_clears_only_the_users_namespaces() {
     let home = Home::for_busy_failover();
     let mut nodes = cluster(&home);
     let mut admin = RespClient::connect(&nodes[0].gateway);

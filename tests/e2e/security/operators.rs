@@ -60,7 +60,7 @@ fn with_operators(home: &Home) -> (Node, PathBuf) {
 }
 
 #[test]
-fn every_route_is_for_its_role_and_those_above_it() {
+fn every_route_requires_its_role_or_higher() {
     let home = Home::new();
     let (node, _) = with_operators(&home);
     let routes = dcache_node::control_routes();
@@ -91,7 +91,7 @@ fn every_route_is_for_its_role_and_those_above_it() {
 }
 
 #[test]
-fn only_an_admin_may_give_keys_up() {
+fn only_admin_may_force_data_loss() {
     let home = Home::new();
     let (node, _) = with_operators(&home);
     let plan = r#"{"id":"x","cluster":"c","epoch":1,"operation":"drain","imbalanceBefore":0,"imbalanceAfter":0,"bytes":0,"moves":[],"shares":[]}"#;
@@ -109,7 +109,7 @@ fn only_an_admin_may_give_keys_up() {
 }
 
 #[test]
-fn a_local_cluster_starts_again_whatever_its_password() {
+fn local_cluster_restarts_despite_a_password() {
     let home = Home::for_failover();
     let mut local = Local::start(&home, "locked", 2);
     let passwd = run_with_input(home.dcache().args(["user", "passwd", "default"]), b"the password of default");
@@ -122,7 +122,7 @@ fn a_local_cluster_starts_again_whatever_its_password() {
 }
 
 #[test]
-fn nobody_is_asked_before_there_is_a_password_and_everybody_from_then_on() {
+fn login_is_required_once_a_password_is_set() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     // Without a password, credentials are ignored, even invalid ones.
@@ -163,7 +163,7 @@ fn by_token(home: &Home, node: &Node, file: &Path, args: &[&str]) -> Outcome {
 }
 
 #[test]
-fn the_data_directory_has_the_way_back_in() {
+fn admin_token_recovers_from_a_lost_password() {
     let home = Home::new();
     let dir = home.path().join("kept");
     let args = ["--data-dir", dir.to_str().unwrap()];
@@ -194,7 +194,7 @@ fn the_data_directory_has_the_way_back_in() {
 }
 
 #[test]
-fn a_token_is_one_credential_for_operators_and_keys() {
+fn token_authenticates_control_api_and_data_commands() {
     let home = Home::new();
     let (node, admin) = with_password(&home);
     as_admin(&home, &node, &admin, &["user", "set", "ana", "--role", "view", "on", "~*", "+@all"], "");
@@ -241,7 +241,7 @@ fn a_token_is_one_credential_for_operators_and_keys() {
 }
 
 #[test]
-fn a_login_is_kept_for_later_commands_until_logout() {
+fn login_persists_until_logout() {
     let home = Home::new();
     let (node, _) = with_operators(&home);
     let login = |user: &str, password: &str| {
@@ -269,7 +269,7 @@ fn a_login_is_kept_for_later_commands_until_logout() {
 }
 
 #[test]
-fn a_node_that_is_open_says_so() {
+fn insecure_node_is_flagged_in_log_and_status() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &["--insecure"]);
     assert!(node.log().contains("started with --insecure"));
@@ -280,7 +280,7 @@ fn a_node_that_is_open_says_so() {
 }
 
 #[test]
-fn changes_and_refusals_are_in_the_audit_log() {
+fn audit_log_records_changes_and_denials() {
     let home = Home::new();
     let dir = home.path().join("kept");
     let admin = home.file("default.password", "the password of default\n");

@@ -59,7 +59,7 @@ fn files_in(dir: &Path) -> Vec<std::path::PathBuf> {
 }
 
 #[test]
-fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
+fn peer_tls_is_enabled_without_client_errors() {
     let home = Home::for_busy_failover();
     let mut nodes = cluster(&home);
     let before = status(&home, &nodes[0]);
@@ -132,7 +132,7 @@ fn a_running_cluster_goes_over_to_encrypted_links_without_an_error() {
 }
 
 #[test]
-fn links_go_over_when_the_leader_dies_half_way() {
+fn enabling_peer_tls_survives_leader_failure() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let of = |status: &Value| {
@@ -162,7 +162,7 @@ fn links_go_over_when_the_leader_dies_half_way() {
 }
 
 #[test]
-fn going_over_can_be_taken_back_and_begun_again() {
+fn enabling_peer_tls_can_be_cancelled_and_retried() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let of = |status: &Value| status["nodes"].as_array().unwrap().iter().position(|node| node["leader"] == true);
@@ -182,7 +182,7 @@ fn going_over_can_be_taken_back_and_begun_again() {
 }
 
 #[test]
-fn nothing_acknowledged_under_strong_is_lost_when_nodes_with_encrypted_links_are_killed() {
+fn strong_writes_survive_kills_with_peer_tls() {
     let home = Home::for_busy_failover();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["cluster", "secure", "--yes"]);

@@ -27,7 +27,7 @@ fn send_plain(address: &str, words: &str) -> String {
 }
 
 #[test]
-fn one_port_serves_plain_and_encrypted_clients() {
+fn one_port_serves_tls_and_unencrypted_clients() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &[]);
     let config = authority.client(None);
@@ -64,7 +64,7 @@ fn one_port_serves_plain_and_encrypted_clients() {
 }
 
 #[test]
-fn large_replies_pipelines_and_pushes_come_whole() {
+fn large_replies_pipelines_and_pushes_arrive_intact() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &[]);
     let config = authority.client(None);
@@ -99,7 +99,7 @@ fn large_replies_pipelines_and_pushes_come_whole() {
 }
 
 #[test]
-fn a_slow_reader_by_tls_is_bounded_and_closed_as_a_plain_one() {
+fn slow_tls_reader_is_closed_at_output_limit() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &[]);
     let mut other = RespClient::connect(&node.gateway);
@@ -112,7 +112,7 @@ fn a_slow_reader_by_tls_is_bounded_and_closed_as_a_plain_one() {
 }
 
 #[test]
-fn a_plain_client_hears_that_a_door_takes_tls_only() {
+fn tls_only_port_explains_rejection_to_unencrypted_clients() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &["--tls-mode", "required", "--memcached", "127.0.0.1:0"]);
     for address in [&node.gateway, &node.cluster] {
@@ -141,7 +141,7 @@ fn a_plain_client_hears_that_a_door_takes_tls_only() {
 }
 
 #[test]
-fn clients_show_certificates_of_the_authority_that_the_node_knows() {
+fn client_certificates_must_come_from_the_configured_ca() {
     let home = Home::new();
     let clients = Authority::new(&home, "clients-ca");
     let ca = clients.file.display().to_string();
@@ -181,7 +181,7 @@ fn serial(node: &Node, authority: &Authority) -> String {
 }
 
 #[test]
-fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
+fn certificates_reload_under_load_unless_invalid() {
     let home = Home::new();
     let (authority, pair, node) = start(&home, &[]);
     let first = serial(&node, &authority);
@@ -234,7 +234,7 @@ fn files_are_renewed_under_load_and_a_pair_that_does_not_fit_changes_nothing() {
 }
 
 #[test]
-fn a_node_without_usable_files_says_what_is_wrong_and_does_not_start() {
+fn invalid_tls_files_prevent_startup() {
     let home = Home::new();
     let authority = Authority::new(&home, "ca");
     let (pair, other) = (authority.sign_node(&home, "node"), authority.sign_node(&home, "other"));
@@ -258,7 +258,7 @@ fn a_node_without_usable_files_says_what_is_wrong_and_does_not_start() {
 }
 
 #[test]
-fn clients_that_never_finish_their_handshake_hold_up_nobody() {
+fn stalled_handshakes_do_not_block_other_clients() {
     let home = Home::new();
     let (authority, _, node) = start(&home, &[]);
     // Send only the header of a 512-byte TLS record.

@@ -16,7 +16,7 @@ fn trusting(home: &Home, node: &Node, authority: &Authority, args: &[&str]) -> O
 }
 
 #[test]
-fn every_verb_works_by_tls() {
+fn commands_work_over_tls() {
     let home = Home::new();
     let authority = Authority::new(&home, "ca");
     let node = start(&home, &authority, &[home.host()], &[]);
@@ -41,7 +41,7 @@ fn every_verb_works_by_tls() {
 }
 
 #[test]
-fn it_says_why_a_node_is_not_trusted_and_what_to_do() {
+fn untrusted_node_error_has_cause_and_hint() {
     let home = Home::new();
     let (authority, outsider) = (Authority::new(&home, "ca"), Authority::new(&home, "other-ca"));
     let node = start(&home, &authority, &["cache-a1.internal"], &[]);
@@ -68,7 +68,7 @@ fn it_says_why_a_node_is_not_trusted_and_what_to_do() {
 }
 
 #[test]
-fn it_shows_a_certificate_to_nodes_that_want_one() {
+fn cli_presents_a_client_certificate() {
     let home = Home::new();
     let authority = Authority::new(&home, "ca");
     let ca = authority.file.display().to_string();

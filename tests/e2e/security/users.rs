@@ -63,7 +63,7 @@ fn leader(home: &Home, nodes: &[Node]) -> usize {
 }
 
 #[test]
-fn a_password_is_asked_for_at_every_node_and_after_all_were_restarted() {
+fn password_applies_everywhere_and_survives_restart() {
     let home = Home::new();
     let mut nodes = cluster(&home);
     assert_eq!(RespClient::connect(&nodes[1].gateway).request(&["PING"]), "+PONG\r\n", "nothing is set yet");
@@ -96,7 +96,7 @@ fn a_password_is_asked_for_at_every_node_and_after_all_were_restarted() {
 }
 
 #[test]
-fn rules_set_at_one_node_hold_at_another_and_when_the_leader_is_gone() {
+fn acl_rules_replicate_and_survive_leader_failure() {
     let home = Home::for_failover();
     let mut nodes = cluster(&home);
     let mut admin = RespClient::connect(&nodes[0].gateway);
@@ -127,7 +127,7 @@ fn rules_set_at_one_node_hold_at_another_and_when_the_leader_is_gone() {
 }
 
 #[test]
-fn scripts_at_another_node_may_do_what_their_caller_may() {
+fn forwarded_scripts_have_the_callers_permissions() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut admin = RespClient::connect(&nodes[0].gateway);
@@ -147,7 +147,7 @@ fn scripts_at_another_node_may_do_what_their_caller_may() {
 }
 
 #[test]
-fn whoever_may_not_listen_any_more_is_disconnected_wherever_it_is() {
+fn revoking_a_channel_disconnects_its_subscribers() {
     let home = Home::new();
     let nodes = cluster(&home);
     let mut admin = RespClient::connect(&nodes[1].gateway);
@@ -194,7 +194,7 @@ fn memcached_clients_log_in_with_their_first_set() {
 }
 
 #[test]
-fn a_first_password_comes_from_a_file_and_goes_with_the_node_into_a_cluster() {
+fn initial_password_file_carries_over_into_a_cluster() {
     let home = Home::new();
     let file = home.file("password", "the first one\n");
     let args = ["--password-file", file.to_str().unwrap()];
@@ -222,7 +222,7 @@ fn a_first_password_comes_from_a_file_and_goes_with_the_node_into_a_cluster() {
 }
 
 #[test]
-fn operators_set_show_try_and_carry_users() {
+fn user_commands_set_show_test_export_and_import() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);
     let ok = |args: &[&str]| node.ok(&home, args);
@@ -286,7 +286,7 @@ fn files(dir: &Path) -> Vec<(std::path::PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn no_password_is_kept_or_shown_anywhere() {
+fn passwords_are_never_stored_or_shown() {
     const SECRET: &str = "hunter2hunter2";
     let home = Home::new();
     let nodes = cluster(&home);

@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn orders_that_exist_are_found() {
+    fn linearizable_histories_are_accepted() {
         use Kind::*;
         for good in [
             &[(0, 1, Write(1)), (2, 3, Read(Some(1))), (4, 5, Read(None)), (6, 7, Read(None))][..],
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn an_operation_may_be_under_way_while_a_thousand_others_are_done() {
+    fn operation_may_overlap_a_thousand_others() {
         for (read, is_good) in [(500, true), (1000, true), (1001, false)] {
             let writes = (1..=1000).map(|n| (2 * n, 2 * n + 1, Kind::Write(n)));
             let whole: Vec<_> = writes.chain([(0, 2001, Kind::Read(Some(read)))]).collect();
@@ -153,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_order_explains_is_refused() {
+    fn non_linearizable_histories_are_rejected() {
         use Kind::*;
         for bad in [
             // The cases: a stale read, a value that returns after a miss, a value that was never written, and an

@@ -30,14 +30,14 @@ fn setting(seed: u64) -> Setting {
 }
 
 #[test]
-fn a_few_seeds_are_linearizable() {
+fn few_seeds_are_linearizable() {
     for seed in 1..=12 {
         assert_eq!(find_violation(&World::run(seed, setting(seed))), None, "seed {seed}");
     }
 }
 
 #[test]
-fn a_seed_is_a_history() {
+fn same_seed_produces_the_same_trace() {
     for seed in 1..=4 {
         let [one, other] = [(); 2].map(|()| World::run(seed, setting(seed)).trace);
         assert_eq!(one, other, "seed {seed}");

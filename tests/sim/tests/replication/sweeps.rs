@@ -11,7 +11,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
 }
 
 #[test]
-fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
+fn writes_are_durable_and_linearizable_under_faults() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 200));
     // Run two seeds at a time. Each run is independent.
     let check_seeds = |from: u64| -> Vec<(u64, Option<String>, Outcome)> {
@@ -68,7 +68,7 @@ mod mutants {
     }
 
     #[test]
-    fn every_broken_rule_is_seen() {
+    fn every_mutant_is_caught() {
         let mut unseen = Vec::new();
         for mutant in [
             Mutant::ReadsWithoutLease,

@@ -41,7 +41,7 @@ impl Staleness {
 }
 
 #[test]
-fn what_is_too_old_is_seen() {
+fn stale_reads_are_detected() {
     let mut staleness = Staleness::default();
     staleness.wrote("k", 1, (0, 10), Some(1));
     staleness.wrote("k", 2, (20, 30), Some(1));

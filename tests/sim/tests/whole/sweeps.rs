@@ -10,7 +10,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
 }
 
 #[test]
-fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
+fn writes_are_durable_and_linearizable_under_faults() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40));
     let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
     // Run two seeds at a time. Each run is independent.
@@ -64,7 +64,7 @@ fn under_faults_nothing_acknowledged_is_lost_and_every_key_is_linearizable() {
 /// With seed 620, a partition's only holder is marked down. With seed 1772, a node that missed invalidations sends a
 /// partition to another node.
 #[test]
-fn seeds_that_once_showed_a_fault_show_none() {
+fn regression_seeds_pass() {
     for seed in [620, 1772] {
         assert_eq!(world::run(seed, Setting::default()).violation, None, "seed {seed}");
     }
@@ -85,7 +85,7 @@ fn raised_failure_timeout_stays_linearizable() {
 }
 
 #[test]
-fn partitions_move_and_nobody_notices() {
+fn partition_moves_are_invisible_to_clients() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(8));
     let (mut moves, is_traced) = (0, std::env::var("DCACHE_SIM_TRACE").is_ok());
     for seed in first..first + seeds {
@@ -97,7 +97,7 @@ fn partitions_move_and_nobody_notices() {
 }
 
 #[test]
-fn nothing_old_is_read_when_faults_are_aimed_at_invalidations() {
+fn invalidations_hold_despite_targeted_faults() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(4));
     let (mut invalidations, is_traced) = (0, std::env::var("DCACHE_SIM_TRACE").is_ok());
     for seed in first..first + seeds {
@@ -109,7 +109,7 @@ fn nothing_old_is_read_when_faults_are_aimed_at_invalidations() {
 }
 
 #[test]
-fn a_seed_is_a_history() {
+fn same_seed_produces_the_same_trace() {
     if cfg!(not(tokio_unstable)) {
         panic!("RUSTFLAGS hides what .cargo/config.toml says; add to them: --cfg tokio_unstable");
     }
@@ -159,7 +159,7 @@ mod mutants {
     }
 
     #[test]
-    fn broken_rules_of_invalidation_are_seen_by_aimed_faults() {
+    fn targeted_faults_catch_invalidation_mutants() {
         for rule in [
             Rule::ClockIsReplicated,
             Rule::InvalidationsPassAllClocks,
@@ -174,7 +174,7 @@ mod mutants {
     }
 
     #[test]
-    fn every_broken_rule_is_seen() {
+    fn every_mutant_is_caught() {
         let rules = [
             Rule::LeaseCountsUponItsState,
             Rule::LeaderWaitsForEarlierLeases,

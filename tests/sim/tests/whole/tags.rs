@@ -110,7 +110,7 @@ async fn one(world: &Rc<World>, connection: &mut Connection, number: usize) -> b
 }
 
 #[test]
-fn what_was_written_before_is_told_from_what_was_not() {
+fn only_earlier_writes_count_as_invalidated() {
     let mut invalidated = Invalidated::default();
     invalidated.writes.extend([(1, (0, 10)), (2, (5, 25)), (3, (0, u64::MAX))]);
     invalidated.invalidations.insert("t".into(), vec![(20, 30)]);
