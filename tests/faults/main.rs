@@ -1,7 +1,10 @@
 //! Fault tests that need root. They run real processes in separate network namespaces.
 //!
-//! `cargo test --workspace` skips them. Run them as `.ci/run` does: `unshare --net cargo test --offline --workspace
-//! --test faults`.
+//! `cargo test --workspace` skips them. Run them as `.ci/run` does:
+//!
+//! ```sh
+//! unshare --net cargo test --offline --workspace --test faults
+//! ```
 //!
 //! | file | faults |
 //! |---|---|
