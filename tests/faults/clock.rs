@@ -95,13 +95,13 @@ fn clock_jump_loses_no_data_or_lease() {
             assert!((ahead.abs() - HOUR_MS).abs() < HOUR_MS / 60, "{ahead} ms ahead");
             time_to_write(&nodes[witness].gateway, &key_of(&before, name, "s:probe:"));
             let is_there = |client: &mut RespClient, key: &str| client.request(&["GET", key]) == "$1\r\nv\r\n";
-            assert!(is_there(&mut client, &long), "three hours are not over");
-            assert!(is_there(&mut client, &short), "half an hour is not over either");
+            assert!(is_there(&mut client, &long), "the three-hour TTL has not expired");
+            assert!(is_there(&mut client, &short), "the half-hour TTL has not expired");
             let left: i64 = client.request(&["PTTL", &short]).trim_matches([':', '\r', '\n']).parse().unwrap();
             assert!((HOUR_MS / 2 - 60_000..=HOUR_MS / 2).contains(&left), "{left} ms are left");
             assert_eq!(client.request(&["SET", &new, "v", "PX", "1000"]), "+OK\r\n");
             assert!(is_there(&mut client, &new));
-            wait_until("a second by any clock", || (!is_there(&mut client, &new)).then_some(()));
+            wait_until("the one-second TTL expires", || (!is_there(&mut client, &new)).then_some(()));
             pass(Duration::from_millis(4500), "three leases");
             jump(&lab, victim, "+0");
             assert!(is_there(&mut client, &long));
@@ -109,8 +109,8 @@ fn clock_jump_loses_no_data_or_lease() {
             let went_down =
                 nodes[witness].ok(&lab.home, &["events", "--node", name, "-o", "json"]).text().contains("node-down");
             let stall = longest_stall.load(SeqCst);
-            println!("clock: this process stood still for {stall} ms at most");
-            assert!(!went_down || stall > 200, "no lease rests on the wall clock");
+            println!("clock: this process stalled for at most {stall} ms");
+            assert!(!went_down || stall > 200, "leases must not depend on the wall clock");
         });
     });
 }
@@ -134,7 +134,7 @@ fn ttls_are_unaffected_by_clock_skew() {
             }
         };
         check("as written");
-        let found = wait_until("somebody says that a clock is off", || {
+        let found = wait_until("the clock skew is reported", || {
             let status = status(&lab.home, &nodes[1]);
             let findings = status["findings"].as_array().unwrap().clone();
             findings.into_iter().find(|finding| finding["check"] == "CLOCK-01")
@@ -143,7 +143,7 @@ fn ttls_are_unaffected_by_clock_skew() {
         // Move partitions off the skewed node, and then onto it.
         for node in [&nodes[wrong], &nodes[1]] {
             node.ok(&lab.home, &["cluster", "failover", &node.name]);
-            check("after a hand-over");
+            check("after a switchover");
         }
     }
 }

@@ -48,7 +48,7 @@ fn strong_writes_survive_nodes_cut_from_their_clients() {
             time_to_write(&witness.gateway, &key)
         })
     });
-    print_times("cut from clients, to a write of its keys through another", times);
+    print_times("cut from clients, time to write its keys through another node", times);
 }
 
 #[test]
@@ -77,7 +77,7 @@ fn eventual_loss_is_bounded_when_cut_from_their_peers() {
             // Keep writing only while the lease is certain to be valid. The clients then stop, so the reported lag
             // covers all of their writes.
             let until = Instant::now() + WITHIN_LEASE;
-            wait_until("writes that no copy gets", || {
+            wait_until("writes that no replica receives", || {
                 assert!(watch.poll(), "clients and operators reach it");
                 (Instant::now() > until).then_some(())
             });

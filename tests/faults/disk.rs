@@ -88,17 +88,17 @@ fn full_disk_removes_the_vote_but_keeps_data() {
             through.run(&lab.home, &args).code == 0
         };
         let mut changes = 10;
-        let why = wait_until("its log stops, and everybody is told", || {
+        let why = wait_until("its metadata log is reported as stopped", || {
             changes += 1;
             change(&nodes[witness], format!("{changes}s"));
             seen(&lab, &nodes[witness], &name)["report"]["logStopped"].as_str().map(String::from)
         });
         assert!(why.contains("No space left"), "{why}");
-        let expected = "the metadata log stopped; this node serves on without it";
-        wait_until("its own log says so", || nodes[victim].log().contains(expected).then_some(()));
+        let expected = "the metadata log stopped; this node keeps serving";
+        wait_until("the node logs the failure", || nodes[victim].log().contains(expected).then_some(()));
         let text = nodes[witness].run(&lab.home, &["cluster", "status"]).text().to_string();
-        assert!(text.contains("META-03") && text.contains("votes again once"), "{text}");
-        wait_until("another node votes in its place", || {
+        assert!(text.contains("META-03") && text.contains("will vote again once"), "{text}");
+        wait_until("another node replaces it as a voter", || {
             let votes = |name: &str| seen(&lab, &nodes[witness], name)["voter"] == true;
             (!votes(&name) && ["n1", "n2", "n3", "n4"].iter().filter(|name| votes(name)).count() == 3).then_some(())
         });
@@ -107,7 +107,9 @@ fn full_disk_removes_the_vote_but_keeps_data() {
         wait_until("a change through it", || change(&nodes[victim], "9h".into()).then_some(()));
         let list =
             |node: &Node| node.ok(&lab.home, &["namespace", "show", "changing", "-o", "json"]).json()["spec"].clone();
-        wait_until("it knows what was agreed", || (list(&nodes[victim]) == list(&nodes[witness])).then_some(()));
+        wait_until("it has applied the committed change", || {
+            (list(&nodes[victim]) == list(&nodes[witness])).then_some(())
+        });
         wait_until("it serves", || (seen(&lab, &nodes[witness], &name)["state"] == "up").then_some(()));
         nodes[witness].ok(&lab.home, &["cluster", "failover", &name]);
         disks[victim].free();
@@ -133,9 +135,9 @@ fn quorum_recovers_when_full_disks_are_freed() {
         let args = ["namespace", "set", "changing", "--prefix", "changing:", "--default-ttl", &value];
         nodes[2].run(&lab.home, &args).code == 0
     };
-    wait_until("nothing can be agreed on", || (!change()).then_some(()));
+    wait_until("no change can be committed", || (!change()).then_some(()));
     disks[..2].iter().for_each(Disk::free);
-    wait_until("the cluster agrees again, and nobody was restarted", || change().then_some(()));
+    wait_until("changes are committed again without a restart", || change().then_some(()));
     nodes.iter().for_each(|node| wait_until_healthy(&lab.home, node));
 }
 
@@ -149,10 +151,10 @@ fn full_disk_leaves_audit_gap_without_blocking() {
     // The file's last page may still have space for a few lines.
     wait_until("the audit log cannot be written", || {
         assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
-        node.log().contains("the audit log cannot be written").then_some(())
+        node.log().contains("cannot write the audit log").then_some(())
     });
     disk.free();
-    let text = wait_until("it says how much is missing", || {
+    let text = wait_until("the audit log records the gap", || {
         assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
         let text = std::fs::read_to_string(disk.path("audit.log")).unwrap();
         text.contains("\"event\":\"gap\"").then_some(text)
@@ -175,12 +177,12 @@ fn snapshot_waits_for_space_without_affecting_clients() {
     let operation = || node.ok(&lab.home, &["op", "list", "-o", "json"]).json()["items"][0].clone();
     node.ok(&lab.home, &["snapshot", "create", "--to", &disk.dir.to_string_lossy(), "--rate", "1MiB/s", "--no-wait"]);
     disk.fill();
-    let why = wait_until("it waits", || operation()["held"].as_str().map(String::from));
+    let why = wait_until("the snapshot is held", || operation()["held"].as_str().map(String::from));
     assert!(why.contains("free") || why.contains("No space"), "{why}");
     assert_eq!(client.request(&["STRLEN", "k7"]), ":30000\r\n");
     node.ok(&lab.home, &["namespace", "set", "later", "--prefix", "later:"]);
     disk.free();
-    let dir = wait_until("it goes on", || {
+    let dir = wait_until("the snapshot finishes", || {
         let operation = operation();
         (operation["state"] == "done").then(|| PathBuf::from(operation["snapshot"].as_str().unwrap()))
     });

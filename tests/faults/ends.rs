@@ -33,7 +33,7 @@ fn strong_writes_survive_leader_kill() {
         nodes[victim] = lab.start(victim, Path::Direct);
         took
     });
-    print_times("leader killed, to the next write of its keys", times);
+    print_times("leader killed, time to the next write of its keys", times);
 }
 
 #[test]
@@ -48,7 +48,7 @@ fn strong_writes_survive_leader_pause() {
         send("CONT", pid);
         took
     });
-    print_times("leader stopped, to the next write of its keys", times);
+    print_times("leader stopped, time to the next write of its keys", times);
 }
 
 /// Uses five nodes and two replicas per partition. The kills leave many partitions with a single holder.
@@ -68,7 +68,7 @@ fn strong_writes_survive_killing_leader_and_another_node() {
         }
         took
     });
-    print_times("leader and another killed, to the next write of its keys", times);
+    print_times("leader and another killed, time to the next write of its keys", times);
 }
 
 /// Without a quorum, no node serves. The survivor's data is available again once another node returns.
@@ -80,7 +80,7 @@ fn strong_writes_survive_killing_all_but_one_node() {
         let victims = [(round + 1) % 3, (round + 2) % 3];
         victims.iter().for_each(|victim| send("KILL", nodes[*victim].process.id()));
         let mut client = resp::RespClient::connect(&nodes[round % 3].gateway);
-        wait_until("one node alone serves nothing", || {
+        wait_until("the remaining node rejects writes", || {
             client.request(&["SET", "s:probe", "v"]).starts_with("-CLUSTERDOWN").then_some(())
         });
         for victim in victims {

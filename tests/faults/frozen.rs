@@ -53,16 +53,16 @@ fn stalled_thread_triggers_failover() {
     let key = key_of(&status(&lab.home, &nodes[0]), "n3", "s:");
     for thread in ["worker-0", "worker-1", "control"] {
         let mut stopper = stop_thread(&lab.home, &nodes[2], thread);
-        wait_until("others serve what it did", || {
+        wait_until("its partitions have failed over", || {
             let status = status(&lab.home, &nodes[0]);
             let lost = status["nodes"].as_array().unwrap().iter().find(|node| node["name"] == "n3").unwrap().clone();
             (lost["state"] == "down" && status["partitionsServed"] == status["partitions"]).then_some(())
         });
         time_to_write(&nodes[0].gateway, &key);
-        let output = wait_until("the node knows it itself", || {
+        let output = wait_until("the node's health check fails", || {
             Some(health(&nodes[2])).filter(|output| output.starts_with("HTTP/1.1 503"))
         });
-        assert!(output.contains(&format!("thread {thread} has not turned")), "{output}");
+        assert!(output.contains(&format!("thread {thread} has been stalled")), "{output}");
         drop(stopper.0.stdin.take());
         stopper.wait();
         wait_until_healthy(&lab.home, &nodes[0]);

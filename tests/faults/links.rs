@@ -39,7 +39,7 @@ fn strong_writes_survive_random_link_faults() {
         lab.proxy.heal();
         changes.len()
     });
-    println!("storm: {} changes of links", done.iter().sum::<usize>());
+    println!("storm: {} link changes", done.iter().sum::<usize>());
 }
 
 #[test]
@@ -70,7 +70,7 @@ fn eventual_loss_with_slow_links_is_within_reported_lag() {
             let late = Fault::Late { by: ms(60), up_to: ms(20) };
             lab.directions().into_iter().for_each(|direction| lab.proxy.set(direction, late));
             let until = Instant::now() + ms(300);
-            wait_until("copies are late", || {
+            wait_until("the replicas lag", || {
                 assert!(watch.poll());
                 (Instant::now() > until).then_some(())
             });

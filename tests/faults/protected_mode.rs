@@ -43,7 +43,7 @@ fn remote_clients_are_rejected_until_a_password_is_set() {
     assert_eq!(client.request(&["GET", "a"]), "-NOAUTH Authentication required.\r\n");
     assert_eq!(client.request(&["AUTH", "a password of some length"]), "+OK\r\n");
     assert_eq!(client.request(&["GET", "a"]), "$1\r\n1\r\n");
-    assert!(http("/v1/users").starts_with("HTTP/1.1 401") && http("/v1/users").contains("needs a login"));
+    assert!(http("/v1/users").starts_with("HTTP/1.1 401") && http("/v1/users").contains("requires a login"));
     // A remote client now only needs to log in.
     let password = home.file("password", "a password of some length\n");
     let login = ["--endpoint", control, "--password-file", password.to_str().unwrap()];
@@ -64,7 +64,11 @@ fn remote_nodes_join_by_token_without_insecure_flag() {
         Node::start_at(&home, &name, inside(place), ["127.0.0.1", "127.0.0.1", "127.0.0.1", &peers], args)
     };
     let first = start(0, &[]);
-    assert!(first.log().contains("let in once links are encrypted: dcache cluster secure"), "{}", first.log());
+    assert!(
+        first.log().contains("cannot connect until peer connections are encrypted: dcache cluster secure"),
+        "{}",
+        first.log()
+    );
     let request = |args: &[&str]| run(inside(0).args(["--endpoint", &first.control, "--yes"]).args(args));
     let ok = |args: &[&str]| {
         let outcome = request(args);

@@ -244,7 +244,7 @@ fn strong_writes_survive_all_faults_together() {
             nodes[witness].run(&site.lab.home, &["op", "cancel"]);
             until_done(&site.lab, &nodes[witness], &["cluster", "undrain", &nodes[full].name]);
         }
-        wait_until("what moves has moved", || guest.is_settled(&site.lab, &nodes[witness]).then_some(()));
+        wait_until("all moves have finished", || guest.is_settled(&site.lab, &nodes[witness]).then_some(()));
         nodes.iter().for_each(|node| wait_until_healthy(&site.lab.home, node));
         let took = ended.elapsed();
         println!("storm {round}: healthy after {took:?}");
@@ -255,9 +255,9 @@ fn strong_writes_survive_all_faults_together() {
         lines.filter(|line| reported.insert(line.clone())).for_each(|line| println!("  {line}"));
         took
     });
-    print_times("storm, from the last fault until all see the cluster healthy", times);
+    print_times("storm, time from the last fault until all nodes report healthy", times);
     for node in &nodes {
-        wait_until("what clients had is given back", || {
+        wait_until("client files and memory are released", || {
             let (files, resident_mib) = holds(node);
             (files < 200 && resident_mib <= 64 * 115 / 100 + 28).then_some(())
         });

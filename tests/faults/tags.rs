@@ -20,7 +20,7 @@ fn tagged_keys(lab: &Lab, node: &Node) -> [String; 2] {
 fn invalidate(node: &Node, what: &str) {
     let (mut client, begun) = (RespClient::connect(&node.gateway), Instant::now());
     wait_until(what, || (client.request(&["INVALIDATE", "TAG", "t"]) == "+OK\r\n").then_some(()));
-    println!("{what}: answered after {:?}", begun.elapsed());
+    println!("{what}: replied after {:?}", begun.elapsed());
 }
 
 fn get(node: &Node, key: &str) -> String {
@@ -40,7 +40,7 @@ fn isolated_node_serves_no_invalidated_values() {
     });
     wait_until_healthy(&lab.home, &nodes[0]);
     for (node, key) in nodes.iter().flat_map(|node| [(node, &strong), (node, &eventual)]) {
-        let reply = wait_until("an answer", || Some(get(node, key)).filter(|reply| !reply.starts_with('-')));
+        let reply = wait_until("a successful reply", || Some(get(node, key)).filter(|reply| !reply.starts_with('-')));
         assert_eq!(reply, "$-1\r\n");
     }
 }
@@ -50,7 +50,7 @@ fn invalidation_is_routed_around_a_cut_link() {
     let lab = Lab::new(3);
     let nodes = lab.cluster(Path::Direct, 1);
     let [_, eventual] = tagged_keys(&lab, &nodes[2]);
-    invalidate(&nodes[1], "an invalidation by all links");
+    invalidate(&nodes[1], "an invalidation with all links");
     tagged_keys(&lab, &nodes[2]);
     lab.net(&nodes[1]).cut_from(lab.net(&nodes[2]));
     invalidate(&nodes[1], "an invalidation without one link");

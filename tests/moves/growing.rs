@@ -29,7 +29,7 @@ fn started(home: &Home, names: &[&str], args: &[&str]) -> Vec<Node> {
 fn joined(home: &Home, name: &str, nodes: &[Node], args: &[&str]) -> Node {
     let node = Node::start(home, name, &[args, &["--join", &nodes[0].peers]].concat());
     let mut client = RespClient::connect(&node.gateway);
-    wait_until("the newcomer answers", || (client.request(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
+    wait_until("the new node serves requests", || (client.request(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
     node
 }
 
@@ -95,7 +95,7 @@ fn grow_and_shrink(replicas: usize) {
         load.report_latency("before", quiet, began, &times);
         load.report_latency("during", began, ended, &times);
     }
-    let what = format!("3, 4, 6, 5, 3 nodes with {replicas} further copies");
+    let what = format!("3, 4, 6, 5, 3 nodes with {replicas} replicas");
     load.must_be_right(&what);
     contended.must_be_linearizable(&what);
     Admin::of(&nodes).every_slot_is_served(&nodes);
@@ -110,7 +110,7 @@ fn operate(nodes: &[Node], kind: OperationKind, names: &[&str], replicas: usize)
     is_least(&plan, replicas + 1);
     let done = admin.wait_done(operation.id);
     assert_eq!((done.moves_total, done.moves_done), (plan.moves.len() as u64, plan.moves.len() as u64), "{done:#?}");
-    assert_eq!(done.notes, [], "nothing was taken back, nothing was waited for");
+    assert_eq!(done.notes, [], "no move was rolled back or delayed");
     let after = (admin.call(admin.control.partitions()).unwrap(), admin.held());
     let primary = |table: &dcache_protocol::control::PartitionTable, number: usize| {
         table.primary[number].map(|place| table.nodes[usize::from(place)].clone()).unwrap()
@@ -136,7 +136,7 @@ fn is_least(plan: &Plan, replicas: usize) {
         assert!(is_share(share.primaries_after, partitions), "{share:?} of {partitions}");
         assert!(
             is_share(share.replicas_after, partitions * replicas),
-            "{share:?} of {partitions} and {replicas} copies"
+            "{share:?} of {partitions} partitions with {replicas} holders each"
         );
     }
     let gained = |pair: &dyn Fn(&dcache_protocol::operation::PlannedShare) -> (u16, u16)| -> usize {
@@ -148,13 +148,13 @@ fn is_least(plan: &Plan, replicas: usize) {
     };
     let made: usize = plan.moves.iter().map(new).sum();
     println!(
-        "{} of {:?}: {} moves, {changed} primaries change, {made} copies are made",
+        "{} of {:?}: {} moves, {changed} primaries change, {made} replicas are created",
         plan.kind,
         plan.nodes,
         plan.moves.len()
     );
     assert_eq!(changed, gained(&|share| (share.primaries_before, share.primaries_after)), "primaries that change");
-    assert_eq!(made, gained(&|share| (share.replicas_before, share.replicas_after)), "copies that are made");
+    assert_eq!(made, gained(&|share| (share.replicas_before, share.replicas_after)), "replicas that are created");
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn is_whole(client: &mut RespClient, key: &str, value: &str) {
     let right = format!("${}\r\n", value.len());
     assert!(reply.starts_with(right.as_bytes()), "{:?}", String::from_utf8_lossy(&reply[..reply.len().min(60)]));
     let is_same = &reply[right.len()..reply.len() - 2] == value.as_bytes();
-    assert!(is_same, "{key} holds something else");
+    assert!(is_same, "{key} has a different value");
 }
 
 /// Writes `keys` keys to one slot, in pipelined batches.

@@ -27,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 #[test]
 fn operation_survives_client_disconnect() {
-    kill_while_moving("who asked", 4, 1, |_, _| Vec::new());
+    kill_while_moving("requester", 4, 1, |_, _| Vec::new());
 }
 
 #[test]
@@ -69,7 +69,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
     let mut nodes = formed_of(&home, first.iter().map(|name| Node::start(&home, name, &[])).collect(), &spec);
     nodes.push(Node::start(&home, newcomer, &["--join", &nodes[0].peers]));
     let mut client = RespClient::connect(&nodes[count - 1].gateway);
-    wait_until("the newcomer answers", || (client.request(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
+    wait_until("the new node serves requests", || (client.request(&["GET", "s:none"]) == "$-1\r\n").then_some(()));
     let mut rng = Rng(seed() * 1000 + what.len() as u64);
     survive_rounds(what, &home, &mut nodes, |round, nodes| {
         let admin = Admin::of(&*nodes);
@@ -82,7 +82,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
         });
         let begun = begin_and_go(&admin, &nodes[0], kind, newcomer);
         let point = rng.next_u64() % (begun.moves_total * 3 / 4);
-        let at = wait_until("enough is moved", || {
+        let at = wait_until("enough partitions have moved", || {
             let now = admin.operation(begun.id);
             (now.state.is_over() || now.moves_done >= point && !now.moving.is_empty()).then_some(now)
         });
@@ -94,7 +94,7 @@ fn kill_while_moving(what: &str, count: usize, replicas: usize, victims: impl Fn
         let admin = Admin::of(nodes.iter().filter(|node| !chosen.contains(&node.name)));
         let is_late = rng.next_u64().is_multiple_of(2);
         if !chosen.is_empty() {
-            wait_until("that is noticed", || is_noticed(&admin, &chosen, is_late.then_some(begun.id)));
+            wait_until("the failure is detected", || is_noticed(&admin, &chosen, is_late.then_some(begun.id)));
         }
         let back = killed.elapsed();
         for node in nodes.iter_mut().filter(|node| chosen.contains(&node.name)) {
@@ -149,7 +149,7 @@ fn begin_and_go(admin: &Admin, node: &Node, kind: OperationKind, name: &str) -> 
         Instant::now()
     };
     let mut output = request();
-    wait_until("the operation is known", || {
+    wait_until("the operation appears", || {
         let newest = admin.call(admin.control.operations()).ok()?.into_iter().next();
         let begun = newest.filter(|newest| Some(newest.id) != before);
         // Failback to a restarted node makes the plan stale. The rejection is never read, so request again after a

@@ -69,7 +69,7 @@ fn generated_is_fresh(verb: &str, checked_in: &str) {
     generate(fresh.path());
     let (fresh, old) = (content(fresh.path()), content(&checked_in));
     let names = |files: &BTreeMap<String, String>| files.keys().cloned().collect::<Vec<_>>();
-    let how = format!("write it anew: UPDATE=1 cargo test -p dcache --test tidy ({})", checked_in.display());
+    let how = format!("regenerate it with: UPDATE=1 cargo test -p dcache --test tidy ({})", checked_in.display());
     assert_eq!(names(&old), names(&fresh), "{how}");
     for (name, text) in &fresh {
         assert!(old[name] == *text, "{name} is out of date; {how}");

@@ -116,7 +116,7 @@ impl Walk<'_> {
     /// Waits until every node is up and all replicas are in sync. An operation may still be in progress.
     fn wait_until_whole(&self) {
         for node in &self.nodes {
-            wait_until("every copy is in sync", || {
+            wait_until("every replica is in sync", || {
                 let status = status(self.home, node);
                 let all = status["nodes"].as_array().unwrap();
                 let is_there = |node: &Value| node["reachable"] == true && node["state"] == "up";
@@ -159,7 +159,7 @@ impl Walk<'_> {
     /// Waits until the upgrade asks for a node to be restarted, and returns its name. Returns `None` if the upgrade has
     /// finished.
     fn next_node(&self) -> Option<String> {
-        wait_until("somebody's turn, or the end", || {
+        wait_until("the next node's turn, or the end of the upgrade", || {
             let state = self.upgrade_status();
             match (state["state"].as_str().unwrap(), state["doing"].as_str()) {
                 ("running", Some("restarts")) => Some(Some(state["current"].as_str().unwrap().to_string())),
@@ -173,10 +173,10 @@ impl Walk<'_> {
     /// Restarts the node `name` with the new binary, and waits until the upgrade marks it as done.
     fn turn(&mut self, name: &str) {
         let shown = self.nodes[0].ok(self.home, &["cluster", "upgrade", "status"]);
-        let now = format!("now: start {name} again with {NEW}; it has handed over what it serves");
+        let now = format!("now: restart {name} with {NEW}; it has switched its partitions over");
         assert!(shown.text().contains(&now), "{shown:?}");
         self.restart(self.place(name), self.new);
-        wait_until("its turn is over", || {
+        wait_until("the node is marked as done", || {
             let state = self.upgrade_status();
             let is_its = |node: &&Value| node["name"] == name && node["turn"] == "done" && node["version"] == NEW;
             state["nodes"].as_array().unwrap().iter().find(is_its).map(|_| ())
@@ -196,12 +196,12 @@ impl Walk<'_> {
         self.is_mixed();
 
         let pause = self.nodes[1].ok(self.home, &["cluster", "upgrade", "pause"]);
-        assert!(pause.stderr.contains("nodes may go back to the build before"), "{pause:?}");
+        assert!(pause.stderr.contains("nodes may be rolled back to the previous version"), "{pause:?}");
         self.restart(self.place(&first), &old_build());
         assert_eq!(version_of(&status(self.home, &self.nodes[0]), &first), OLD);
         self.is_mixed();
         let paused = self.nodes[0].ok(self.home, &["cluster", "upgrade", "status"]);
-        assert!(paused.text().contains("now: paused; go on with: dcache cluster upgrade resume"), "{paused:?}");
+        assert!(paused.text().contains("now: paused; to resume: dcache cluster upgrade resume"), "{paused:?}");
         self.nodes[0].ok(self.home, &["cluster", "upgrade", "resume"]);
 
         let mut turns = Vec::new();
@@ -214,7 +214,11 @@ impl Walk<'_> {
             }
         }
         let all: BTreeSet<&str> = turns.iter().map(String::as_str).collect();
-        assert_eq!(all, BTreeSet::from(["n1", "n2", "n3", "n4"]), "each once, and who went back again: {turns:?}");
+        assert_eq!(
+            all,
+            BTreeSet::from(["n1", "n2", "n3", "n4"]),
+            "every node has one turn, including the rolled-back one: {turns:?}"
+        );
         assert_eq!(turns.len(), 4, "{turns:?}");
     }
 }
@@ -239,11 +243,17 @@ fn rolling_upgrade_under_load_loses_nothing() {
     for (what, history) in [("strong", &strong), ("eventual", &eventual)] {
         history.check_end(&nodes[0].gateway);
         history.report(what);
-        println!("  {} errors of nodes that were stopping", history.farewells.lock().unwrap().len());
-        println!("  {} reads that were older than what was acknowledged", history.violations.lock().unwrap().len());
+        println!("  {} errors from nodes that were stopping", history.farewells.lock().unwrap().len());
+        println!(
+            "  {} reads returned a value older than an acknowledged write",
+            history.violations.lock().unwrap().len()
+        );
         let errors = history.errors.lock().unwrap();
-        assert!(errors.is_empty(), "{what}: {} errors of nodes that were up, as {}", errors.len(), errors[0]);
-        assert!(history.written.load(SeqCst) > 100 && history.read.load(SeqCst) > 100, "the clients hardly ran");
+        assert!(errors.is_empty(), "{what}: {} errors from nodes that were up, such as {}", errors.len(), errors[0]);
+        assert!(
+            history.written.load(SeqCst) > 100 && history.read.load(SeqCst) > 100,
+            "the clients made too few requests"
+        );
     }
     strong.must_be_linearizable();
 
@@ -263,7 +273,7 @@ fn the_next_release_is_everywhere(home: &Home, nodes: &[Node]) {
         assert_eq!(node.ok(home, &["config", "get", "failure-timeout"]).text(), "1500ms\n", "{}", node.name);
     }
     let again = nodes[0].ok(home, &["cluster", "upgrade", "start", "--to", NEW]);
-    assert!(again.stderr.contains(&format!("all 4 nodes run {NEW} already")), "{again:?}");
+    assert!(again.stderr.contains(&format!("all 4 nodes already run {NEW}")), "{again:?}");
     let shown = nodes[0].ok(home, &["op", "show", "0001"]);
     assert!(shown.text().contains(&format!("4 of 4 nodes run {NEW}")) && !shown.text().contains("moves"), "{shown:?}");
 }
@@ -271,9 +281,11 @@ fn the_next_release_is_everywhere(home: &Home, nodes: &[Node]) {
 /// Checks that the previous release can neither join the upgraded cluster nor restart one of its members.
 fn old_builds_are_refused(home: &Home, nodes: &mut Vec<Node>) {
     let outsider = start_old(home, "n5", &["--join", &nodes[0].peers]);
-    let why =
-        format!("node n5 runs {OLD}, which speaks level {OLD_LEVEL}; the cluster is at {LEVEL}: start a newer build");
-    wait_until("it says why it is in no cluster", || outsider.log().contains(&why).then_some(()));
+    let why = format!(
+        "node n5 runs {OLD} with protocol level {OLD_LEVEL}, but the cluster is at level {LEVEL}; start it \
+             with a newer release"
+    );
+    wait_until("the old node logs why it cannot join", || outsider.log().contains(&why).then_some(()));
     assert!(status(home, &nodes[0])["nodes"].as_array().unwrap().iter().all(|node| node["name"] != "n5"));
     drop(outsider);
 
@@ -298,7 +310,7 @@ fn failure_timeout_requires_every_node_upgraded() {
     let home = Home::for_failover();
     let mut nodes = vec![Node::start(&home, "n1", &[]), Node::start(&home, "n2", &[]), start_old(&home, "n3", &[])];
     let refused = init_with_failure_timeout(&home, &nodes[0], &nodes);
-    let why = format!("failure-timeout needs level {LEVEL}, but n3 runs {OLD} at level {OLD_LEVEL}");
+    let why = format!("failure-timeout requires protocol level {LEVEL}, but n3 runs {OLD} at level {OLD_LEVEL}");
     assert!(refused.code != 0 && refused.stderr.contains(&why), "{refused:?}");
     for node in &nodes {
         assert_eq!(status(&home, node)["formed"], false, "{}", node.name);
@@ -330,7 +342,7 @@ fn peer_tls_can_be_enabled_with_mixed_versions() {
     let history = History::new("s:", &nodes);
     // Retry, because failback to the restarted node makes the plan stale.
     let secure = || (nodes[0].run(&home, &["cluster", "secure", "--yes"]).code == 0).then_some(());
-    history.run(|| wait_until("links go over", secure));
+    history.run(|| wait_until("peer TLS is enabled", secure));
     history.must_be_linearizable();
     for node in &nodes {
         assert_eq!(status(&home, node)["links"]["mode"], "required", "{}", node.name);

@@ -29,7 +29,7 @@ fn bench_reports_results_and_preserves_existing_keys() {
     let second = ["bench", "--duration", "1s", "--keys", "10", "--rate", "100", "--zipf", "1", "--compare", saved];
     let unasked = node.run(&home, &second);
     assert!(
-        unasked.code == 2 && unasked.stderr.contains("already (1)") && unasked.stderr.contains("--yes"),
+        unasked.code == 2 && unasked.stderr.contains("already has keys (1)") && unasked.stderr.contains("--yes"),
         "{unasked:?}"
     );
     let compared = node.ok(&home, &[&second[..], &["--yes"]].concat());

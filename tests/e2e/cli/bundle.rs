@@ -36,7 +36,7 @@ fn bundle_covers_every_node_without_leaking_secrets() {
     let path = home.path().join("bundle.tar.gz");
     let out = path.to_string_lossy();
     let output = nodes[1].ok(&home, &["bundle", "create", "--out", &out]);
-    assert!(output.stderr.contains("no key, value or password"), "{output:?}");
+    assert!(output.stderr.contains("no keys, values or passwords"), "{output:?}");
     let files = files_of(&path);
     for name in ["about", "cluster", "doctor", "events", "namespaces", "operations", "partitions"] {
         serde_json::from_str::<serde_json::Value>(&files[&format!("{name}.json")]).unwrap();
@@ -54,11 +54,11 @@ fn bundle_covers_every_node_without_leaking_secrets() {
 
     send("KILL", nodes[2].process.id());
     let path = home.path().join("without.tar.gz");
-    let output = wait_until("the dead node is named", || {
+    let output = wait_until("the dead node is reported", || {
         let _ = std::fs::remove_file(&path);
         let output = nodes[0].run(&home, &["bundle", "create", "--out", &path.to_string_lossy()]);
-        output.stderr.contains("without n3").then_some(output)
+        output.stderr.contains("skipped n3").then_some(output)
     });
     assert_ne!(output.code, 0);
-    assert!(files_of(&path)["about.json"].contains("n3: the node does not answer"));
+    assert!(files_of(&path)["about.json"].contains("n3: the node is not responding"));
 }

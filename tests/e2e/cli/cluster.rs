@@ -20,13 +20,13 @@ fn local_cluster_from_init_to_destroy() {
     assert_eq!(home.ok(&["cluster", "status", "-o", "name"]).text(), "n1\nn2\nn3\n");
 
     let again = home.ok(&["cluster", "init", "--local", "3", "--name", "whole"]);
-    assert!(again.stderr.contains("already running, nothing to do"), "{again:?}");
+    assert!(again.stderr.contains("already running; nothing to do"), "{again:?}");
     let differs = home.run(&["cluster", "init", "--local", "2", "--name", "whole"]);
     assert!(differs.code == 7 && differs.stderr.contains("nodes: 3 -> 2"), "{differs:?}");
     let differs = home.run(&["cluster", "init", "--local", "3", "--name", "whole", "--memory", "1GiB"]);
     assert!(differs.code == 7 && differs.stderr.contains("memory"), "{differs:?}");
 
-    assert_eq!(home.run(&["cluster", "destroy", "whole"]).code, 2, "it asks");
+    assert_eq!(home.run(&["cluster", "destroy", "whole"]).code, 2, "confirmation is required");
     let near = home.run(&["cluster", "destroy", "whoel", "--yes"]);
     assert!(near.code == 3 && near.stderr.contains("did you mean whole?"), "{near:?}");
     home.ok(&["cluster", "destroy", "whole", "--dry-run"]);
@@ -43,7 +43,7 @@ fn init_restarts_dead_node_whose_port_is_taken() {
     let mut local = Local::start(&home, "mended", 3);
     let lost = local.nodes[2].clone();
     send("KILL", lost.pid);
-    let _squatter = wait_until("its gateway is free", || TcpListener::bind(("127.0.0.1", lost.gateway)).ok());
+    let _squatter = wait_until("its gateway port is free", || TcpListener::bind(("127.0.0.1", lost.gateway)).ok());
     let outcome = local.init_again();
     assert_eq!(outcome.json()["outcome"], "restarted");
     assert!(outcome.stderr.contains("n3 of \"mended\" is not running"), "{outcome:?}");
@@ -54,7 +54,7 @@ fn init_restarts_dead_node_whose_port_is_taken() {
     }
     let status = home.ok(&["cluster", "status", "-o", "json"]).json();
     let address = status["nodes"][2]["addresses"]["gateway"].as_str().unwrap().to_string();
-    assert!(address.ends_with(&format!(":{}", local.nodes[2].gateway)), "the cluster knows the new door: {address}");
+    assert!(address.ends_with(&format!(":{}", local.nodes[2].gateway)), "the cluster knows the new port: {address}");
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn status_works_while_one_node_hangs() {
     let home = Home::for_failover();
     let local = Local::start(&home, "hanging", 3);
     send("STOP", local.nodes[0].pid);
-    let status = wait_until("another node answers", || {
+    let status = wait_until("another node responds", || {
         let outcome = home.run(&["cluster", "status", "--timeout", "3s", "-o", "json"]);
         (outcome.code == 0).then(|| outcome.json())
     });
@@ -107,7 +107,7 @@ fn init_names_the_owner_of_the_default_port() {
     // If the bind fails, another process has the port. It is taken either way.
     let _redis = TcpListener::bind(("127.0.0.1", 6379));
     let output = home.ok(&["cluster", "init", "--local", "1", "--name", "beside", "--detach", "--memory", "64MiB"]);
-    assert!(output.stderr.contains("6379 is taken by"), "{output:?}");
+    assert!(output.stderr.contains("6379 is in use by"), "{output:?}");
     assert!(output.stderr.contains("redis-cli -p 6"), "{output:?}");
     home.ok(&["cluster", "destroy", "beside", "--yes"]);
 }
@@ -131,7 +131,7 @@ fn foreground_relays_logs_and_cleans_up_on_sigint() {
 
     // If one node dies, its exit is reported and the other node keeps running.
     send("KILL", nodes[1].pid);
-    let text = lines.by_ref().find(|line| line.starts_with("n2 has ended")).unwrap();
+    let text = lines.by_ref().find(|line| line.starts_with("n2 exited")).unwrap();
     assert!(text.contains("log"), "{text}");
     assert!(is_alive(nodes[0].pid));
 
@@ -140,7 +140,11 @@ fn foreground_relays_logs_and_cleans_up_on_sigint() {
     assert_eq!(process.wait(), 0, "{rest:?}");
     assert!(rest.iter().any(|line| line.starts_with("n1 ") && line.contains("stopping")), "relayed: {rest:?}");
     assert!(nodes.iter().all(|node| !is_alive(node.pid)));
-    assert_eq!(home.ok(&["context", "show", "-o", "name"]).text(), "before\n", "the selection is as before");
+    assert_eq!(
+        home.ok(&["context", "show", "-o", "name"]).text(),
+        "before\n",
+        "the previous context is selected again"
+    );
     assert!(!home.path().join("data/dcache/local/front").exists());
     assert_eq!(home.run(&["cluster", "destroy", "front", "--yes"]).code, 3);
 }
@@ -159,7 +163,7 @@ fn explicit_data_dir_survives_foreground_exit() {
         let mut line = String::new();
         while !line.starts_with("Running in this terminal") {
             line.clear();
-            assert!(reader.read_line(&mut line).unwrap() > 0, "ended early");
+            assert!(reader.read_line(&mut line).unwrap() > 0, "exited early");
         }
         (process, reader)
     };
@@ -198,12 +202,12 @@ fn init_forms_cluster_from_running_nodes() {
     let plan = init(&["--dry-run", "--exit-code"]);
     assert_eq!(plan.code, 10, "{plan:?}");
     assert!(plan.text().contains("a1") && plan.text().contains("86"), "{plan:?}");
-    assert_eq!(init(&[]).code, 2, "it asks");
+    assert_eq!(init(&[]).code, 2, "confirmation is required");
     let formed = init(&["--yes", "-o", "json"]);
     assert_eq!(formed.code, 0, "{formed:?}");
     assert_eq!(formed.json()["outcome"], "formed");
     let again = init(&["--yes"]);
-    assert!(again.code == 0 && again.stderr.contains("already initialised with this file"), "{again:?}");
+    assert!(again.code == 0 && again.stderr.contains("already initialized with this file"), "{again:?}");
     assert_eq!(init(&["--dry-run", "--exit-code"]).code, 0, "nothing left to do");
 
     home.file("cluster.yaml", yaml(512));
@@ -211,7 +215,7 @@ fn init_forms_cluster_from_running_nodes() {
     assert_eq!(differs.code, 7, "{differs:?}");
     assert!(differs.stderr.contains("partitions: 256 -> 512"), "{differs:?}");
 
-    assert_eq!(home.ok(&["context", "show", "-o", "name"]).text(), "prod\n", "the only one is selected");
+    assert_eq!(home.ok(&["context", "show", "-o", "name"]).text(), "prod\n", "the only context is selected");
     let status = home.ok(&["cluster", "status", "--check"]);
     assert!(status.text().contains("256/256 partitions"), "{status:?}");
 }
@@ -227,14 +231,14 @@ fn init_from_file_ignores_the_selected_context() {
     let lost = home.run(&["cluster", "init", "-f", path, "--yes"]);
     assert!(lost.code == 4 && lost.stderr.contains("--endpoint"), "{lost:?}");
     let formed = home.ok(&["cluster", "init", "-f", path, "--yes", "--endpoint", &node.control]);
-    assert!(formed.stderr.contains("context prod saved; selected stays selected"), "{formed:?}");
+    assert!(formed.stderr.contains("context prod saved; selected is still selected"), "{formed:?}");
     assert_eq!(home.ok(&["context", "show", "-o", "name"]).text(), "selected\n");
 
     // A context with this name belongs to another cluster. It is kept, and the conflict is reported.
     let other = Node::start(&home, "b1", &[]);
     let file = home.file("other.yaml", format!("name: prod\nnodes: [{}]\n", other.peers));
     let formed = home.ok(&["cluster", "init", "-f", file.to_str().unwrap(), "--yes", "--endpoint", &other.control]);
-    assert!(formed.stderr.contains("context prod is another cluster's"), "{formed:?}");
+    assert!(formed.stderr.contains("context prod already refers to another cluster"), "{formed:?}");
     assert_eq!(home.ok(&["context", "show", "prod", "-o", "json"]).json()["endpoints"][0], node.control.as_str());
 }
 
@@ -282,7 +286,7 @@ fn namespace_changes_apply_to_all_nodes() {
         let rows: Vec<Vec<&str>> = listed.text().lines().map(|row| row.split_whitespace().collect()).collect();
         (rows == [["default", "0"], ["sess", "1"]]).then_some(())
     };
-    wait_until("the entry is counted once, and not its copy", is_counted);
+    wait_until("the entry is counted once, without its replica", is_counted);
     home.ok(&["namespace", "set", "sess", "--eviction", "w-tinylfu", "--memory-min", "1MiB", "--ttl-jitter", "10"]);
     let seen = home.ok(&["namespace", "show", "sess", "-o", "json"]).json();
     let spec = &seen["spec"];
@@ -294,13 +298,13 @@ fn namespace_changes_apply_to_all_nodes() {
     assert_eq!(home.ok(&["namespace", "show", "sess", "-o", "json"]).json()["spec"]["eviction"], "lru");
     let default = home.ok(&["namespace", "show", "default"]);
     for node in ["n1", "n2"] {
-        let line = format!("  auto         lru on {node} from the start");
+        let line = format!("  auto         lru on {node} since startup");
         assert!(default.text().lines().any(|seen| seen == line), "{line:?} is missing in\n{default:?}");
     }
     assert_eq!(home.run(&["namespace", "delete", "default", "--yes"]).code, 2);
     home.ok(&["namespace", "delete", "sess", "--yes"]);
     assert_eq!(home.run(&["namespace", "show", "sess"]).code, 3);
-    assert_eq!(home.run(&["namespace", "set", "new"]).code, 2, "which keys?");
+    assert_eq!(home.run(&["namespace", "set", "new"]).code, 2, "a new namespace needs a key selector");
 }
 
 #[test]

@@ -22,7 +22,7 @@ fn settings_are_cluster_wide_durable_and_revertible() {
     let set = nodes[0].ok(&home, &["config", "set", "timeout=5m", "slowlog-log-slower-than=5ms"]);
     assert!(set.stderr.contains("timeout  0 -> 300") && set.stderr.contains("as revision 1"), "{set:?}");
     for node in &nodes {
-        wait_until("every node acts on it", || (read(node, "timeout") == "300").then_some(()));
+        wait_until("every node applies the setting", || (read(node, "timeout") == "300").then_some(()));
         assert_eq!(read(node, "commandlog-execution-slower-than"), "5000");
     }
     // `CONFIG SET` also applies to all nodes. Setting one class of `client-output-buffer-limit` leaves the others
@@ -49,7 +49,7 @@ fn settings_are_cluster_wide_durable_and_revertible() {
     nodes.iter_mut().for_each(|node| *node = node.again(&home, dcache_harness::binary().as_ref()));
     wait_until_healthy(&home, &nodes[0]);
     for node in &nodes {
-        wait_until("it is so after a start", || (read(node, "timeout") == "300").then_some(()));
+        wait_until("the setting survives a restart", || (read(node, "timeout") == "300").then_some(()));
         assert_eq!((read(node, "slowlog-max-len"), read(node, "notify-keyspace-events")), ("5".into(), "AKE".into()));
     }
 
@@ -83,10 +83,10 @@ fn invalid_settings_are_rejected_without_changes() {
     for (args, code, expected) in [
         (&["config", "set", "timeuot=5"][..], 3, "did you mean timeout?"),
         (&["config", "set", "timeout=soon"], 2, "timeout cannot be \"soon\""),
-        (&["config", "set", "timeout", "slowlog-max-len", "5"], 2, "write timeout=VALUE"),
+        (&["config", "set", "timeout", "slowlog-max-len", "5"], 2, "use timeout=VALUE"),
         (&["config", "set", "timeout=5", "slowlog-max-len=x"], 2, "slowlog-max-len cannot be \"x\""),
-        (&["config", "rollback"], 2, "nothing to take back"),
-        (&["config", "edit"], 2, "an editor needs a terminal"),
+        (&["config", "rollback"], 2, "nothing to roll back"),
+        (&["config", "edit"], 2, "editing requires an interactive terminal"),
         (&["config", "set", "timeout", "5", "--dry-run", "--exit-code"], 10, "timeout  0 -> 5"),
         (&["config", "set", "timeout", "0", "--dry-run", "--exit-code"], 0, "nothing would change"),
     ] {
@@ -112,7 +112,7 @@ fn settings_and_namespaces_can_be_edited() {
     assert!(edited.code == 0 && edited.text().contains("timeout  0 -> 300"), "{edited:?}");
     let kept = edit("config edit", "'s/^timeout: .*/timeout: never/'");
     let path =
-        kept.text().split("what you wrote is in ").nth(1).unwrap().split_whitespace().next().unwrap().to_string();
+        kept.text().split("your edits are saved in ").nth(1).unwrap().split_whitespace().next().unwrap().to_string();
     assert!(kept.code == 2 && std::fs::read_to_string(&path).unwrap().contains("timeout: never"), "{kept:?}");
     std::fs::remove_file(path).unwrap();
     assert_eq!(read(&node, "timeout"), "300");

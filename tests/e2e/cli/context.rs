@@ -16,7 +16,7 @@ fn precedence_is_flag_environment_file_default() {
     assert_eq!(meant(&[], &[]), "127.0.0.1:7401");
     home.ok(&["context", "add", "one", "one:1"]);
     home.ok(&["context", "add", "two", "two:2"]);
-    assert_eq!(meant(&[], &[]), "one:1", "the first one is selected");
+    assert_eq!(meant(&[], &[]), "one:1", "the first context is selected");
     home.ok(&["context", "use", "two"]);
     assert_eq!(meant(&[], &[]), "two:2");
     assert_eq!(meant(&[], &[("DCACHE_CONTEXT", "one")]), "one:1");

@@ -111,7 +111,7 @@ fn incr_counts_and_keeps_the_first_ttl() {
     node.ok(&home, &["incr", "n", "--ttl", "10m"]);
     node.ok(&home, &["incr", "n", "--ttl", "1h"]);
     let left = node.ok(&home, &["ttl", "n", "-o", "json"]).json()["ttlMs"].as_u64().unwrap();
-    assert!(left <= 600_000, "the span it began with stays: {left}");
+    assert!(left <= 600_000, "the first TTL is kept: {left}");
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn many_keys_are_listed_and_deleted_by_pattern() {
     all.dedup();
     assert_eq!(all.len(), 2500);
 
-    assert_eq!(node.run(&home, &["del", "--pattern", "tmp:*", "--yes"]).code, 2, "so many need the pattern itself");
+    assert_eq!(node.run(&home, &["del", "--pattern", "tmp:*", "--yes"]).code, 2, "a large deletion needs --confirm");
     let output = node.ok(&home, &["del", "--pattern", "tmp:*", "--dry-run"]);
     assert!(output.stderr.contains("about 2500 keys"), "{output:?}");
     node.ok(&home, &["del", "--pattern", "tmp:*", "--limit", "10", "--yes"]);
@@ -160,7 +160,7 @@ fn many_keys_are_listed_and_deleted_by_pattern() {
     assert_eq!(node.ok(&home, &["scan", "-o", "name"]).text(), "keep\n");
     node.ok(&home, &["del", "keep"]);
     let again = node.ok(&home, &["del", "keep"]);
-    assert!(again.stderr.contains("no such key"), "gone already is what was wanted, and is told: {again:?}");
+    assert!(again.stderr.contains("no such key"), "deleting a missing key succeeds with a note: {again:?}");
 }
 
 #[test]
@@ -175,7 +175,7 @@ fn namespace_flag_scopes_data_commands() {
     assert_eq!(node.ok(&home, &["get", "k", "-n", "three"]).stdout, b"b");
     assert_eq!(node.ok(&home, &["get", "k"]).stdout, b"c");
     let outside = node.run(&home, &["set", "other", "x", "-n", "user"]);
-    assert!(outside.code == 2 && outside.stderr.contains("begin with user:"), "{outside:?}");
+    assert!(outside.code == 2 && outside.stderr.contains("start with user:"), "{outside:?}");
     assert_eq!(node.ok(&home, &["scan", "-n", "user", "-o", "name"]).text(), "user:1\n");
     assert_eq!(node.ok(&home, &["scan", "-n", "three", "-o", "name"]).text(), "k\n");
     assert_eq!(node.ok(&home, &["scan", "-n", "default", "-o", "name"]).text(), "k\n");

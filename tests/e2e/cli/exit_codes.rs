@@ -157,7 +157,7 @@ fn recover_never_falls_back_to_another_endpoint() {
         &other,
     ]);
     one_shot_server.join().unwrap();
-    assert!(outcome.stderr.contains("n1 goes on alone"), "{outcome:?}");
+    assert!(outcome.stderr.contains("n1 will become the leader"), "{outcome:?}");
     // The exit code is 5 (outcome unknown) if the second connection was still accepted, and 4 otherwise.
     assert!([4, 5].contains(&outcome.code) && !is_requested.load(Relaxed), "{outcome:?}");
 }
@@ -198,7 +198,7 @@ fn unhealthy_names_node_and_slots_until_restart() {
     let well = home.ok(&["cluster", "status", "--check", "-q"]);
     assert!(well.stdout.is_empty() && well.stderr.is_empty(), "{well:?}");
     send("KILL", local.nodes[1].pid);
-    let sick = wait_until("the loss is seen", || {
+    let sick = wait_until("the failure is detected", || {
         let outcome = home.run(&["cluster", "status", "--check"]);
         (outcome.code == 8 && outcome.text().contains("down")).then_some(outcome)
     });
@@ -208,7 +208,7 @@ fn unhealthy_names_node_and_slots_until_restart() {
 
     let again = local.init_again();
     assert_eq!(again.json()["outcome"], "restarted");
-    wait_until("the cluster is well again", || {
+    wait_until("the cluster is healthy again", || {
         (home.run(&["cluster", "status", "--check", "--strict", "-q"]).code == 0).then_some(())
     });
 }
@@ -301,10 +301,10 @@ fn panic_writes_a_bug_report() {
     let outcome = run(home.dcache().env("DCACHE_TEST_PANIC", "1").args(["get", "secret"]));
     assert_eq!(outcome.code, 70, "{outcome:?}");
     assert!(outcome.stderr.contains("BUG (exit 70)") && !outcome.stderr.contains("RUST_BACKTRACE"), "{outcome:?}");
-    let path = outcome.stderr.split("with the file ").nth(1).unwrap().lines().next().unwrap();
+    let path = outcome.stderr.split("this bug and attach ").nth(1).unwrap().lines().next().unwrap();
     let report = std::fs::read_to_string(path).unwrap();
     assert!(report.contains("verb: get") && report.contains("bug.rs"), "{report}");
-    assert!(!report.contains("secret"), "arguments may be data");
+    assert!(!report.contains("secret"), "arguments may contain user data");
 }
 
 #[test]
@@ -317,7 +317,7 @@ fn signals_exit_with_128_plus_signal_number() {
         let mut process = Process(command.spawn().unwrap());
         let stdout = process.0.stdout.take().unwrap();
         let mut lines = std::io::BufRead::lines(std::io::BufReader::new(stdout));
-        assert!(lines.next().unwrap().unwrap().contains("nodes"), "it watches");
+        assert!(lines.next().unwrap().unwrap().contains("nodes"), "the watch has started");
         send(signal, process.id());
         assert_eq!(process.wait(), expected);
     }

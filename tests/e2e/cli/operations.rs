@@ -17,7 +17,7 @@ fn three(home: &Home, spec: &str) -> Vec<Node> {
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
     let file = home.file("cluster.yaml", format!("name: trio\npartitions: 32\n{spec}nodes:\n{list}"));
     nodes[0].ok(home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
-    wait_until("every copy is in sync", || is_green(home, &nodes[0]));
+    wait_until("every replica is in sync", || is_green(home, &nodes[0]));
     nodes
 }
 
@@ -28,7 +28,7 @@ fn is_green(home: &Home, node: &Node) -> Option<()> {
 /// Starts another node and waits until the cluster lists it as joined, reachable and up.
 fn join(home: &Home, nodes: &[Node], name: &str) -> Node {
     let node = Node::start(home, name, &["--join", &nodes[0].peers]);
-    wait_until("it has joined", || {
+    wait_until("the node has joined", || {
         let listed = of(&status(home, &nodes[0]), name)?;
         (listed["share"] == "joined" && listed["reachable"] == true && listed["state"] == "up").then_some(())
     });
@@ -104,20 +104,23 @@ fn add_drain_and_remove_are_idempotent() {
     assert!(of(&after, "n4").unwrap()["partitions"].as_u64().unwrap() >= 7, "{after}");
     assert_eq!(state_of(&home, first, "n4"), "up");
     let again = first.ok(&home, &["cluster", "add", "n4", "--yes"]);
-    assert!(again.stderr.contains("n4 is added already"), "{again:?}");
+    assert!(again.stderr.contains("n4 has already been added"), "{again:?}");
     let unreachable = first.ok(&home, &["cluster", "add", "--yes"]);
-    assert!(unreachable.stderr.contains("no node that is up has joined"), "{unreachable:?}");
+    assert!(unreachable.stderr.contains("no running node is waiting to be added"), "{unreachable:?}");
 
-    assert_eq!(first.run(&home, &["cluster", "drain", "n2"]).code, 2, "it asks");
+    assert_eq!(first.run(&home, &["cluster", "drain", "n2"]).code, 2, "confirmation is required");
     let drained = first.ok(&home, &["cluster", "drain", "n2", "--yes", "-q"]);
     assert!(drained.stdout.is_empty() && drained.stderr.is_empty(), "quiet: {drained:?}");
     assert_eq!(state_of(&home, first, "n2"), "drained");
     let again = first.ok(&home, &["cluster", "drain", "n2"]);
-    assert!(again.stderr.contains("n2 is drained already"), "{again:?}");
-    assert_eq!(count(second), ":300\r\n", "it still answers");
+    assert!(again.stderr.contains("n2 is already drained"), "{again:?}");
+    assert_eq!(count(second), ":300\r\n", "a drained node still serves clients");
 
     let removed = first.ok(&home, &["cluster", "remove", "n2"]);
-    assert!(removed.stderr.contains("remove 0003 of n2 done"), "nothing to lose, so nothing is asked: {removed:?}");
+    assert!(
+        removed.stderr.contains("remove 0003 of n2 done"),
+        "removing a drained node needs no confirmation: {removed:?}"
+    );
     let again = first.ok(&home, &["cluster", "remove", "n2"]);
     assert!(again.stderr.contains("n2 is not in the cluster"), "{again:?}");
     let near = first.run(&home, &["cluster", "remove", "n33", "--drain"]);
@@ -128,12 +131,12 @@ fn add_drain_and_remove_are_idempotent() {
     assert_eq!(first.ok(&home, &["op", "ls", "-o", "name"]).text(), "0003\n0002\n0001\n");
     let shown = first.ok(&home, &["op", "show", "0002"]);
     assert!(shown.text().contains("drain 0002") && shown.text().contains("done"), "{shown:?}");
-    assert_eq!(first.ok(&home, &["op", "watch", "0001"]).code, 0, "it is over, and well");
+    assert_eq!(first.ok(&home, &["op", "watch", "0001"]).code, 0, "the operation has succeeded");
     let unknown = first.run(&home, &["op", "show", "0009"]);
     assert!(unknown.code == 3 && unknown.stderr.contains("did you mean 000"), "{unknown:?}");
     let nothing = first.run(&home, &["op", "watch"]);
-    assert!(nothing.code == 3 && nothing.stderr.contains("no operation is under way"), "{nothing:?}");
-    wait_until("the cluster is whole", || is_green(&home, first));
+    assert!(nothing.code == 3 && nothing.stderr.contains("no operation is in progress"), "{nothing:?}");
+    wait_until("the cluster is healthy", || is_green(&home, first));
 }
 
 #[test]
@@ -151,9 +154,9 @@ fn plan_file_is_valid_for_one_topology() {
     first.ok(&home, &["cluster", "drain", "n2", "--yes", "-q"]);
     assert_eq!(first.run(&home, &["cluster", "undrain", "n9"]).code, 3);
     let undrained = first.ok(&home, &["cluster", "undrain", "n2"]);
-    assert!(undrained.stderr.contains("nothing has moved yet"), "{undrained:?}");
+    assert!(undrained.stderr.contains("no data has moved yet"), "{undrained:?}");
     let again = first.ok(&home, &["cluster", "undrain", "n2"]);
-    assert!(again.stderr.contains("may hold its share already"), "{again:?}");
+    assert!(again.stderr.contains("is not drained; nothing to do"), "{again:?}");
 
     let quiet = first.run(&home, &["rebalance", "--plan", "--exit-code", "-q"]);
     assert!(quiet.code == 10 && quiet.stdout.is_empty() && quiet.stderr.is_empty(), "{quiet:?}");
@@ -162,8 +165,8 @@ fn plan_file_is_valid_for_one_topology() {
     let kept = first.ok(&home, &["rebalance", "--plan", "--out", path, "-o", "json"]);
     let plan = kept.json();
     let again = first.ok(&home, &["rebalance", "--plan", "-o", "json"]).json();
-    assert_eq!(again["id"], plan["id"], "twice the same");
-    wait_until("what was moved away is dropped, and the figures are at rest", || {
+    assert_eq!(again["id"], plan["id"], "the plan id is stable");
+    wait_until("moved data is dropped and the sizes are stable", || {
         let [before, after] = [0, 1].map(|_| first.ok(&home, &["rebalance", "--plan", "-o", "json"]).json());
         assert_eq!([&before["id"], &after["id"]], [&plan["id"], &plan["id"]]);
         (before == after).then_some(())
@@ -181,21 +184,25 @@ fn plan_file_is_valid_for_one_topology() {
     let drain = first.ok(&home, &["cluster", "drain", "n1", "--dry-run", "-o", "yaml"]);
     let other = home.file("drain.yaml", &drain.stdout);
     let refused = first.run(&home, &["rebalance", "apply", other.to_str().unwrap(), "--yes"]);
-    assert!(refused.code == 2 && refused.stderr.contains("plan of a drain"), "{refused:?}");
-    assert_eq!(first.run(&home, &["rebalance", "--rate", "1MiB", "apply", path]).code, 2, "flags go after the verb");
+    assert!(refused.code == 2 && refused.stderr.contains("is a plan for drain"), "{refused:?}");
+    assert_eq!(
+        first.run(&home, &["rebalance", "--rate", "1MiB", "apply", path]).code,
+        2,
+        "flags go after the subcommand"
+    );
     assert_eq!(first.run(&home, &["rebalance", "apply", path, "--by", "memory"]).code, 2);
     assert_eq!(first.run(&home, &["rebalance", "apply", "--moves-at-once", "65"]).code, 2);
 
     let dry = first.ok(&home, &["rebalance", "apply", path, "--dry-run"]);
     assert!(dry.stderr.contains("no changes made"), "{dry:?}");
-    assert_eq!(first.run(&home, &["rebalance", "apply", path]).code, 2, "it asks");
+    assert_eq!(first.run(&home, &["rebalance", "apply", path]).code, 2, "confirmation is required");
     let done = first.ok(&home, &["rebalance", "apply", path, "--rate", "unlimited", "--guard-p99", "off", "--yes"]);
     assert!(done.stderr.contains("rebalance 0002 done"), "{done:?}");
-    assert_eq!(of(&status(&home, first), "n2").unwrap()["partitions"], 10, "its share of 32");
+    assert_eq!(of(&status(&home, first), "n2").unwrap()["partitions"], 10, "a third of 32 partitions");
     let stale = first.run(&home, &["rebalance", "apply", path, "--yes"]);
     assert_eq!(stale.code, 7, "{stale:?}");
-    assert!(stale.stderr.contains("was made for epoch") && stale.stderr.contains("make a new plan"), "{stale:?}");
-    assert_eq!(first.ok(&home, &["rebalance", "list", "-o", "name"]).text(), "0002\n", "and no drain");
+    assert!(stale.stderr.contains("was created at epoch") && stale.stderr.contains("create a new plan"), "{stale:?}");
+    assert_eq!(first.ok(&home, &["rebalance", "list", "-o", "name"]).text(), "0002\n", "the drain is not listed");
     assert_eq!(count(first), ":100\r\n");
 }
 
@@ -207,7 +214,7 @@ fn irreversible_removal_requires_the_node_name() {
     fill(first, 50, 100);
     let full = first.run(&home, &["cluster", "remove", "n3"]);
     assert_eq!(full.code, 7, "{full:?}");
-    assert!(full.stderr.contains("primaries and") && full.stderr.contains("further copies"), "{full:?}");
+    assert!(full.stderr.contains("primaries and") && full.stderr.contains("replicas"), "{full:?}");
     assert!(full.stderr.contains("dcache cluster drain n3") && full.stderr.contains("remove n3 --drain"), "{full:?}");
     for flags in [&[][..], &["--yes"], &["--yes", "--confirm", "n1"], &["--confirm", "n3"]] {
         let refused = first.run(&home, &[&["cluster", "remove", "n3", "--drain"], flags].concat());
@@ -218,7 +225,7 @@ fn irreversible_removal_requires_the_node_name() {
     assert!(declined.text().contains("[y/N]") && declined.text().contains("nothing was changed"), "{declined:?}");
     let mistyped = at_a_terminal(&home, first, "cluster remove n3 --drain", "y\n");
     assert_eq!(mistyped.code, 11, "{mistyped:?}");
-    assert_eq!(first.ok(&home, &["op", "list", "-o", "name"]).text(), "", "nothing of all that began");
+    assert_eq!(first.ok(&home, &["op", "list", "-o", "name"]).text(), "", "no operation was started");
 
     let typed = at_a_terminal(&home, first, "cluster remove n3 --drain", "n3\n");
     assert_eq!(typed.code, 0, "{typed:?}");
@@ -247,15 +254,18 @@ fn operation_continues_without_watcher_until_cancelled() {
     assert!(check.code == 8 && check.text().contains("operation 0001   drain of n2   running"), "{check:?}");
     assert_eq!(state_of(&home, first, "n2"), "draining");
     let shown = first.ok(&home, &["node", "show", "n2"]);
-    assert!(shown.text().contains("it is to hold nothing") && shown.text().contains("operation 0001"), "{shown:?}");
+    assert!(
+        shown.text().contains("the node is draining or drained") && shown.text().contains("operation 0001"),
+        "{shown:?}"
+    );
 
     // Only one operation runs at a time. Repeating the same command watches the running operation.
     for other in [&["cluster", "drain", "n3", "--yes"][..], &["cluster", "remove", "n3", "--drain", "--yes"]] {
         let refused = first.run(&home, other);
-        assert!(refused.code == 7 && refused.stderr.contains("drain 0001 of n2 is under way"), "{refused:?}");
+        assert!(refused.code == 7 && refused.stderr.contains("drain 0001 of n2 is in progress"), "{refused:?}");
     }
     let late = first.run(&home, &[&drain[..], &["--wait-timeout", "300ms"]].concat());
-    assert!(late.code == 5 && late.stderr.contains("is under way already"), "{late:?}");
+    assert!(late.code == 5 && late.stderr.contains("is already in progress"), "{late:?}");
     assert!(late.stderr.contains("dcache op watch 0001"), "{late:?}");
 
     let mut command = first.dcache(&home);
@@ -264,27 +274,29 @@ fn operation_continues_without_watcher_until_cancelled() {
     let mut output = BufReader::new(watcher.0.stderr.take().unwrap());
     let mut line = String::new();
     output.read_line(&mut line).unwrap();
-    assert!(line.contains("drain 0001 of n2"), "it watches: {line}");
+    assert!(line.contains("drain 0001 of n2"), "the watch has started: {line}");
     send("INT", watcher.id());
     assert_eq!(watcher.wait(), 130);
     let farewell = read_all(output);
     let dcache = dcache_harness::binary();
-    let hint =
-        format!("still running as 0001; watch again with: {dcache} op watch 0001   stop it: {dcache} op cancel 0001");
+    let hint = format!(
+        "operation 0001 is still running; watch it: {dcache} op watch 0001   cancel it: {dcache} op cancel \
+             0001"
+    );
     assert!(farewell.contains(&hint), "{farewell}");
 
     // Other clients can pause, throttle and resume the operation.
     let paused = first.ok(&home, &["op", "pause"]);
     assert!(paused.stderr.contains("drain 0001 of n2 paused"), "{paused:?}");
-    assert!(first.ok(&home, &["op", "pause", "0001"]).stderr.contains("is paused already"));
+    assert!(first.ok(&home, &["op", "pause", "0001"]).stderr.contains("is already paused"));
     let waiting = status(&home, first);
     assert!(checks(&waiting).contains(&"OPER-02"), "{waiting}");
     assert_eq!(first.run(&home, &["cluster", "status", "--check", "-q"]).code, 8);
     let not_its = first.run(&home, &["rebalance", "resume"]);
-    assert!(not_its.code == 7 && not_its.stderr.contains("is no rebalance"), "{not_its:?}");
+    assert!(not_its.code == 7 && not_its.stderr.contains("is not an operation of kind rebalance"), "{not_its:?}");
     let paced = first.ok(&home, &["op", "throttle", "--rate", "32KiB/s", "-o", "json"]).json();
     assert_eq!((&paced["pace"]["rateBytes"], &paced["pace"]["movesAtOnce"]), (&32768.into(), &1.into()));
-    assert_eq!(first.run(&home, &["op", "throttle", "0001"]).code, 2, "what is to change?");
+    assert_eq!(first.run(&home, &["op", "throttle", "0001"]).code, 2, "throttle needs a limit to change");
     first.ok(&home, &["op", "resume", "0001"]);
     let moves = first.ok(&home, &["op", "show", "--moves", "-o", "json"]).json();
     assert_eq!(moves["moves"].as_array().unwrap().len() as u64, moves["movesTotal"].as_u64().unwrap());
@@ -306,12 +318,12 @@ fn operation_continues_without_watcher_until_cancelled() {
     let rest = read_all(output);
     assert_eq!(watcher.wait(), 1, "{rest}");
     assert!(rest.contains("drain 0001 of n2 was cancelled"), "{rest}");
-    assert!(first.ok(&home, &["op", "cancel", "0001"]).stderr.contains("is cancelled already"));
-    assert_eq!(first.run(&home, &["op", "pause", "0001"]).code, 7, "it is over");
+    assert!(first.ok(&home, &["op", "cancel", "0001"]).stderr.contains("is already cancelled"));
+    assert_eq!(first.run(&home, &["op", "pause", "0001"]).code, 7, "the operation has finished");
 
     // After the cancellation, the node is eligible for partitions again.
     assert_eq!(of(&status(&home, first), "n2").unwrap()["share"], "full");
-    wait_until("the cluster is whole", || is_green(&home, first));
+    wait_until("the cluster is healthy", || is_green(&home, first));
     assert_eq!(count(first), ":400\r\n");
 }
 
@@ -330,9 +342,9 @@ fn watcher_survives_failure_of_its_endpoint() {
     let mut output = BufReader::new(watcher.0.stderr.take().unwrap());
     let mut line = String::new();
     output.read_line(&mut line).unwrap();
-    assert!(line.contains("drain 0001 of n2"), "it watches: {line}");
+    assert!(line.contains("drain 0001 of n2"), "the watch has started: {line}");
     nodes.remove(0);
-    let cancel = wait_until("another one leads", || {
+    let cancel = wait_until("another node is the leader", || {
         let outcome = nodes[1].run(&home, &["op", "cancel", "0001"]);
         // Retry, because a request sent during the election may fail even though it was committed.
         (outcome.code == 0).then_some(outcome)
@@ -349,11 +361,11 @@ fn check_fails_until_dead_nodes_are_forgotten() {
     let mut nodes = three(&home, "");
     fill(&nodes[0], 50, 100);
     nodes.push(join(&home, &nodes, "n4"));
-    wait_until("the cluster is whole", || is_green(&home, &nodes[0]));
+    wait_until("the cluster is healthy", || is_green(&home, &nodes[0]));
 
     // Kill a node that has no partitions.
     nodes.pop();
-    let silent = wait_until("its loss is seen", || {
+    let silent = wait_until("the failure is detected", || {
         let status = status(&home, &nodes[0]);
         checks(&status).contains(&"NODE-02").then_some(status)
     });
@@ -363,24 +375,24 @@ fn check_fails_until_dead_nodes_are_forgotten() {
     wait_until("it is down", || (of(&status(&home, &nodes[0]), "n4").unwrap()["state"] == "down").then_some(()));
     let dry = forget(&["n4", "--dry-run"]);
     assert!(dry.code == 0 && dry.stderr.contains("would forget n4"), "{dry:?}");
-    assert_eq!(forget(&["n4"]).code, 2, "it asks");
+    assert_eq!(forget(&["n4"]).code, 2, "confirmation is required");
     assert_eq!(forget(&["n4", "--yes"]).code, 0);
     let again = forget(&["n4", "--yes"]);
     assert!(again.code == 0 && again.stderr.contains("not in the cluster"), "{again:?}");
     let up = forget(&["n3", "--yes"]);
     assert!(up.code == 7 && up.stderr.contains("dcache cluster remove n3"), "{up:?}");
-    wait_until("the cluster is whole", || is_green(&home, &nodes[0]));
+    wait_until("the cluster is healthy", || is_green(&home, &nodes[0]));
 
     // Kill a node that has partitions. All partitions are still served, but some lack a replica.
     nodes.pop();
-    let missing = wait_until("others serve what it served", || {
+    let missing = wait_until("its partitions have failed over", || {
         let status = status(&home, &nodes[0]);
         (checks(&status).contains(&"COPY-02") && status["health"] == "degraded").then_some(status)
     });
     assert_eq!(missing["partitionsServed"], 32);
     assert_eq!(nodes[0].run(&home, &["cluster", "status", "--check", "-q"]).code, 8);
     nodes[0].ok(&home, &["cluster", "forget", "n3", "--yes"]);
-    wait_until("two nodes hold all copies", || is_green(&home, &nodes[0]));
+    wait_until("two nodes hold all partitions in sync", || is_green(&home, &nodes[0]));
     assert_eq!(status(&home, &nodes[0])["partitionsInSync"], 32);
     assert_eq!(count(&nodes[0]), ":50\r\n");
 }
@@ -395,7 +407,10 @@ fn forgetting_last_holder_requires_force_and_confirm() {
     let forget = |flags: &[&str]| nodes[0].run(&home, &[&["cluster", "forget", "n3", "--yes"], flags].concat());
     let refused = forget(&[]);
     assert_eq!(refused.code, 7, "{refused:?}");
-    assert!(refused.stderr.contains("only copy") && refused.stderr.contains("--force=last-replica"), "{refused:?}");
+    assert!(
+        refused.stderr.contains("last in-sync holder") && refused.stderr.contains("--force=last-replica"),
+        "{refused:?}"
+    );
     let unnamed = forget(&["--force=last-replica"]);
     assert!(unnamed.code == 2 && unnamed.stderr.contains("--confirm n3"), "{unnamed:?}");
     let done = forget(&["--force=last-replica", "--confirm", "n3"]);
@@ -421,7 +436,7 @@ fn maintenance_switches_over_then_fails_back() {
     assert!(again.stderr.contains("is not in maintenance"), "{again:?}");
     assert_eq!(first.run(&home, &["cluster", "maintenance", "off", "n2", "--for", "1m"]).code, 2);
     assert_eq!(first.run(&home, &["cluster", "maintenance", "on", "n9"]).code, 3);
-    wait_until("it serves its share of 32 again", || {
+    wait_until("it serves a third of the partitions again", || {
         let partitions = of(&status(&home, first), "n2").unwrap()["partitions"].as_u64();
         (10..=11).contains(&partitions.unwrap()).then_some(())
     });
@@ -438,13 +453,13 @@ fn upgrade_plans_order_waits_and_can_be_cancelled() {
     // If all nodes already run the target version, this is reported and no operation starts.
     let version = env!("CARGO_PKG_VERSION");
     let so = upgrade(&["plan", "--to", version, "--exit-code"]);
-    assert!(so.code == 0 && so.text().contains(&format!("all 3 nodes run {version} already")), "{so:?}");
+    assert!(so.code == 0 && so.text().contains(&format!("all 3 nodes already run {version}")), "{so:?}");
     let so = upgrade(&["start", "--to", version]);
-    assert!(so.code == 0 && so.stderr.contains(&format!("all 3 nodes run {version} already")), "{so:?}");
+    assert!(so.code == 0 && so.stderr.contains(&format!("all 3 nodes already run {version}")), "{so:?}");
     let slip = upgrade(&["start", "--to", "99"]);
-    assert!(slip.code == 2 && slip.stderr.contains("a version is three numbers"), "{slip:?}");
+    assert!(slip.code == 2 && slip.stderr.contains("expected three numbers"), "{slip:?}");
     let none = upgrade(&["status"]);
-    assert!(none.code == 3 && none.stderr.contains("there was no upgrade lately"), "{none:?}");
+    assert!(none.code == 3 && none.stderr.contains("no recent upgrade found"), "{none:?}");
     assert_eq!(upgrade(&["watch"]).code, 3);
 
     // The leader is upgraded last.
@@ -463,13 +478,13 @@ fn upgrade_plans_order_waits_and_can_be_cancelled() {
     let output = upgrade(&["start", "--to", "99.0.0"]);
     assert!(output.code == 2 && output.stderr.contains("--yes"), "{output:?}");
     let declined = at_a_terminal(&home, first, "cluster upgrade start --to 99.0.0", "n\n");
-    assert!(declined.code == 11 && declined.text().contains("3 nodes hand over"), "{declined:?}");
-    assert_eq!(first.ok(&home, &["op", "list", "-o", "name"]).text(), "", "nothing began");
+    assert!(declined.code == 11 && declined.text().contains("Switch the partitions of 3 nodes over"), "{declined:?}");
+    assert_eq!(first.ok(&home, &["op", "list", "-o", "name"]).text(), "", "no operation was started");
 
     // The upgrade waits for the operator to restart the first node.
     let begun = upgrade(&["start", "--to", "99.0.0", "--yes", "--no-wait"]);
     assert_eq!((begun.code, begun.text()), (0, "0001\n"), "{begun:?}");
-    let now = format!("now: start {} again with 99.0.0; it has handed over what it serves", order[0]);
+    let now = format!("now: restart {} with 99.0.0; it has switched its partitions over", order[0]);
     let shown = wait_until("the first one's turn", || {
         let shown = upgrade(&["status"]);
         shown.text().contains(&now).then_some(shown)
@@ -481,7 +496,7 @@ fn upgrade_plans_order_waits_and_can_be_cancelled() {
     let turns: Vec<&str> =
         state["nodes"].as_array().unwrap().iter().map(|node| node["turn"].as_str().unwrap()).collect();
     assert_eq!(turns, ["now", "waits", "waits"]);
-    assert_eq!(of(&status(&home, first), &order[0]).unwrap()["partitions"], 0, "it has handed over");
+    assert_eq!(of(&status(&home, first), &order[0]).unwrap()["partitions"], 0, "its partitions have switched over");
     let check = first.run(&home, &["cluster", "status", "--check"]);
     assert!(check.code == 8 && check.text().contains("0 of 3 nodes are done"), "{check:?}");
     let shown = first.ok(&home, &["op", "show"]);
@@ -491,13 +506,13 @@ fn upgrade_plans_order_waits_and_can_be_cancelled() {
 
     // Repeating the command watches the running upgrade. Other target versions and other operations are rejected.
     let late = upgrade(&["start", "--to", "99.0.0", "--wait-timeout", "300ms"]);
-    assert!(late.code == 5 && late.stderr.contains("it goes on: 0 of 3 nodes run 99.0.0"), "{late:?}");
+    assert!(late.code == 5 && late.stderr.contains("it is still running: 0 of 3 nodes run 99.0.0"), "{late:?}");
     assert_eq!(upgrade(&["start", "--to", "98.0.0", "--yes"]).code, 7);
     assert_eq!(first.run(&home, &["cluster", "drain", "n2", "--yes"]).code, 7);
     let paced = first.run(&home, &["op", "throttle", "--rate", "1MiB"]);
-    assert!(paced.code == 7 && paced.stderr.contains("it has no pace"), "{paced:?}");
+    assert!(paced.code == 7 && paced.stderr.contains("it does not move data"), "{paced:?}");
     let other = first.run(&home, &["rebalance", "watch"]);
-    assert!(other.code == 7 && other.stderr.contains("is no rebalance"), "{other:?}");
+    assert!(other.code == 7 && other.stderr.contains("is not an operation of kind rebalance"), "{other:?}");
 
     // Interrupting a watcher leaves the upgrade running. Another client can pause, resume and cancel it.
     let mut command = first.dcache(&home);
@@ -509,7 +524,7 @@ fn upgrade_plans_order_waits_and_can_be_cancelled() {
     assert!(line.contains("started: 0 of 3 nodes run 99.0.0"), "{line}");
     send("INT", watcher.id());
     assert_eq!(watcher.wait(), 130);
-    assert!(read_all(text).contains("still running as 0001"));
+    assert!(read_all(text).contains("operation 0001 is still running"));
     assert_eq!(upgrade(&["pause"]).code, 0);
     assert!(upgrade(&["status"]).text().contains("now: paused"));
     assert_eq!(upgrade(&["resume"]).code, 0);
@@ -517,5 +532,5 @@ fn upgrade_plans_order_waits_and_can_be_cancelled() {
     assert!(cancelled.code == 0 && cancelled.stderr.contains("cancelled"), "{cancelled:?}");
     let over = upgrade(&["status"]);
     assert!(over.code == 0 && over.text().contains("cancelled") && !over.text().contains("now:"), "{over:?}");
-    wait_until("the cluster is whole", || is_green(&home, first));
+    wait_until("the cluster is healthy", || is_green(&home, first));
 }

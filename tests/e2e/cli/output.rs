@@ -11,11 +11,11 @@ fn colour_follows_flag_environment_and_terminal() {
         command.args(["cluster", "status"]).args(flags).envs(variables.iter().copied());
         run(&mut command).text().contains('\x1b')
     };
-    assert!(!coloured(&[], &[]), "not into a pipe");
+    assert!(!coloured(&[], &[]), "no colour in a pipe");
     assert!(coloured(&[], &[("CLICOLOR_FORCE", "1")]));
     assert!(!coloured(&[], &[("CLICOLOR_FORCE", "0")]));
     assert!(!coloured(&[], &[("CLICOLOR_FORCE", "1"), ("NO_COLOR", "1")]));
-    assert!(coloured(&["--color", "always"], &[("NO_COLOR", "1")]), "the flag beats the environment");
+    assert!(coloured(&["--color", "always"], &[("NO_COLOR", "1")]), "the flag overrides the environment");
     assert!(!coloured(&["--color", "never"], &[("CLICOLOR_FORCE", "1")]));
     let at_terminal = |variables: &[(&str, &str)]| {
         let line = format!("{} cluster status", dcache_harness::binary());
@@ -68,7 +68,7 @@ fn node_list_supports_every_output_format() {
     let chosen = node.ok(&home, &["node", "list", "--columns", "zone,node", "--no-headers"]);
     assert_eq!(chosen.text().split_whitespace().collect::<Vec<_>>(), ["a", "n1"]);
     let rows = node.ok(&home, &["cluster", "status", "--columns", "node", "--no-headers"]);
-    assert_eq!(rows.text(), "n1\n", "rows alone, for awk");
+    assert_eq!(rows.text(), "n1\n", "only rows, for awk");
     let wrong = node.run(&home, &["node", "list", "--columns", "zoen"]);
     assert!(wrong.code == 2 && wrong.stderr.contains("ZONE"), "{wrong:?}");
 }
@@ -135,7 +135,7 @@ fn help_goes_to_stdout_and_topics_exist() {
     let home = Home::new();
     for args in [&[][..], &["--help"], &["help"], &["-h"]] {
         let page = home.ok(args);
-        assert!(page.text().contains("Cluster (the fleet)") && page.stderr.is_empty(), "{args:?}: {page:?}");
+        assert!(page.text().contains("Cluster (all nodes)") && page.stderr.is_empty(), "{args:?}: {page:?}");
     }
     let by_flag = home.ok(&["cluster", "init", "--help"]);
     assert!(by_flag.text().contains("Examples:"));

@@ -48,7 +48,7 @@ fn stale_plan_is_recomputed() {
     let file = home.file("cluster.yaml", format!("name: trio\npartitions: 32\nnodes:\n{list}"));
     let first = &nodes[0];
     first.ok(&home, &["cluster", "init", "-f", &file.to_string_lossy(), "--yes"]);
-    wait_until("every copy is in sync", || {
+    wait_until("every replica is in sync", || {
         (first.run(&home, &["cluster", "status", "--check", "-q"]).code == 0).then_some(())
     });
     first.ok(&home, &["cluster", "drain", "n2", "--yes", "-q"]);
@@ -71,7 +71,8 @@ fn stale_plan_is_recomputed() {
         run_with_input(&mut command, b"y\nn\n")
     });
     assert_eq!(declined.code, 11, "{declined:?}");
-    let (old, new) = declined.text().split_once("the cluster has changed since").expect("a new plan");
+    let (old, new) =
+        declined.text().split_once("the cluster has changed; this is the updated plan").expect("a new plan");
     assert!([old, new].iter().all(|text| text.contains("Drain n2? [y/N]")), "{declined:?}");
-    assert_eq!(first.ok(&home, &["op", "list", "-o", "name"]).text().lines().count(), 2, "nothing has begun");
+    assert_eq!(first.ok(&home, &["op", "list", "-o", "name"]).text().lines().count(), 2, "no operation was started");
 }

@@ -59,7 +59,7 @@ fn terminal_is_restored_after_any_exit_signal() {
         let screen = Screen::open(&home, "");
         wait_until("the dashboard is drawn", || screen.text().contains("HEALTHY").then_some(()));
         send(signal, screen.top());
-        let text = wait_until("the shell goes on", || Some(screen.text()).filter(|text| text.contains("iexten")));
+        let text = wait_until("the shell continues", || Some(screen.text()).filter(|text| text.contains("iexten")));
         let after = text.rsplit("left ").next().unwrap();
         assert!(after.starts_with(&code.to_string()), "{signal}: {after}");
         assert!(after.contains(" echo ") && after.contains(" icanon "), "{signal}: {after}");
@@ -85,7 +85,7 @@ fn dashboard_suspends_and_resumes() {
         let before = screen.text().matches("HEALTHY").count();
         send("CONT", top);
         wait_until("it draws again", || (screen.text().matches("HEALTHY").count() > before).then_some(()));
-        wait_until("keys are its own again", || screen.stty(&["-a"]).contains("-icanon").then_some(()));
+        wait_until("the terminal is in raw mode again", || screen.stty(&["-a"]).contains("-icanon").then_some(()));
     }
     send("TERM", top);
 }
@@ -107,11 +107,14 @@ fn recording_replays_without_the_cluster() {
         send("INT", recorder.id());
         assert_eq!(recorder.wait(), 130);
         let refused = run(&mut record(&home));
-        assert!(refused.code == 1 && refused.stderr.contains("night.ndjson"), "nothing is written over: {refused:?}");
+        assert!(
+            refused.code == 1 && refused.stderr.contains("night.ndjson"),
+            "the file is not overwritten: {refused:?}"
+        );
     }
     let mut screen = Screen::open(&home, &format!("--replay '{}' --speed 0.1 --screen nodes", file.display()));
-    wait_until("it is shown", || screen.text().contains("RECORDED").then_some(()));
+    wait_until("the recording is shown", || screen.text().contains("RECORDED").then_some(()));
     assert!(screen.text().contains("HEALTHY") && screen.text().contains("n1"));
     screen.shell.0.stdin.take().unwrap().write_all(b"q").unwrap();
-    wait_until("it is left", || screen.text().contains("left 0").then_some(()));
+    wait_until("the dashboard exits", || screen.text().contains("left 0").then_some(()));
 }

@@ -30,11 +30,13 @@ fn field(node: &Node, name: &str) -> String {
 }
 
 fn until_waiting(node: &Node, count: usize) {
-    wait_until("so many clients wait", || (field(node, "blocked_clients") == count.to_string()).then_some(()));
+    wait_until("the expected number of clients is blocked", || {
+        (field(node, "blocked_clients") == count.to_string()).then_some(())
+    });
 }
 
 fn until_keys(node: &Node, count: usize) {
-    wait_until("so many keys are waited for", || {
+    wait_until("the expected number of keys has blocked clients", || {
         (field(node, "total_blocking_keys") == count.to_string()).then_some(())
     });
 }
@@ -52,7 +54,7 @@ fn clients_block_through_any_node_on_any_key() {
             until_waiting(node, 1);
             let mut pusher = RawClient::to(&nodes[(at + 1) % 3].gateway);
             pusher.request(&format!("RPUSH {key} a"), ":1|");
-            client.expect(&(popped(&key, "a") + "+PONG|"), "served, and what it said behind that");
+            client.expect(&(popped(&key, "a") + "+PONG|"), "the blocked command and the next one are served");
             until_waiting(node, 1);
             pusher.request(&format!("RPUSH {key} b"), ":1|");
             client.expect(&popped(&key, "b"), "once more");
@@ -65,7 +67,7 @@ fn clients_block_through_any_node_on_any_key() {
         direct.send(&format!("BLMOVE {key} {{{key}}}t LEFT RIGHT 0|"));
         until_waiting(&nodes[owner], 1);
         RawClient::to(&nodes[owner].cluster).request(&format!("RPUSH {key} c"), ":1|");
-        direct.expect("$1|c|", "at the cluster door");
+        direct.expect("$1|c|", "on the cluster port");
     }
     // Block on keys of several nodes, as a consumer of several queues does.
     let keys = ["n3", "n1", "n2"].map(|name| key_of(&status, name, "several"));
@@ -74,7 +76,7 @@ fn clients_block_through_any_node_on_any_key() {
         client.send(&format!("BRPOP {} 0|", keys.join(" ")));
         until_waiting(&nodes[0], 1);
         RawClient::to(&nodes[1].gateway).request(&format!("LPUSH {key} x"), ":1|");
-        client.expect(&popped(key, "x"), "whichever comes");
+        client.expect(&popped(key, "x"), "the first key with an item is served");
     }
     client.request(&format!("BRPOP {} 0.1", keys.join(" ")), "*-1|");
 }
@@ -152,7 +154,7 @@ fn shutdown_closes_local_waiters_while_remote_ones_resume() {
     until_waiting(&nodes[1], 1);
     until_waiting(&nodes[0], 1);
     send("TERM", nodes[1].process.id());
-    assert_eq!(here.rest(), "", "the connection ends without an answer");
+    assert_eq!(here.rest(), "", "the connection closes without a reply");
     assert_eq!(nodes[1].process.wait(), 0);
     // The cluster has no replicas, so the key is unavailable until the node restarts. The remote client stays blocked.
     nodes[1] = Node::start(&home, "n2", &["--workers", "2"]);
@@ -180,15 +182,15 @@ fn clients_stay_blocked_across_failover() {
         send("KILL", nodes[turn + 1].process.id());
         let mut pusher = RawClient::to(&nodes[0].gateway);
         let mut push = |key: &str| {
-            wait_until("another node has taken over", || {
+            wait_until("a replica has been promoted", || {
                 pusher.send(&format!("LPUSH {key} x|"));
                 pusher.line().starts_with(':').then_some(())
             });
         };
         push(&one);
-        clients[0].expect(&popped(&one, "x"), "by the node that took over");
+        clients[0].expect(&popped(&one, "x"), "served by the new primary");
         push(&other);
-        clients[1].expect(&popped(&other, "x"), "by the node that took over");
+        clients[1].expect(&popped(&other, "x"), "served by the new primary");
         nodes[turn + 1] = Node::start(&home, &victim, &[]);
         wait_until_healthy(&home, &nodes[0]);
     }
@@ -213,13 +215,13 @@ fn switchover_keeps_gateway_waiters_and_redirects_cluster_clients() {
     let mut pusher = RawClient::to(&nodes[0].gateway);
     for item in ["a", "b", "c"] {
         pusher.request(&format!("RPUSH {key} {item}"), ":1|");
-        wait_until("somebody has it", || {
+        wait_until("a client has popped the item", || {
             pusher.send(&format!("LLEN {key}|"));
             (pusher.integer() == 0).then_some(())
         });
     }
     let mut received = plain.map(|mut client| {
-        client.expect(&format!("*2|${}|{key}|$1|", key.len()), "each has something");
+        client.expect(&format!("*2|${}|{key}|$1|", key.len()), "each client gets an item");
         client.line()
     });
     received.sort();

@@ -37,7 +37,7 @@ fn non_reading_client_is_closed_at_output_limit() {
     // the overhead of a debug build.
     assert!(peak < before + 128, "{before} MiB before, {peak} MiB at the peak");
     assert_eq!(other.request(&["PING"]), "+PONG\r\n", "others are served");
-    wait_until("the log says so", || node.log().contains("left replies unread").then_some(()));
+    wait_until("the disconnect is logged", || node.log().contains("did not read its replies").then_some(()));
 }
 
 #[test]
@@ -91,6 +91,6 @@ fn malformed_requests_get_an_error_and_are_closed() {
     peers.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
     let mut reply = Vec::new();
     let _ = peers.read_to_end(&mut reply);
-    assert!(reply.is_empty(), "strangers at the peers door are told nothing");
+    assert!(reply.is_empty(), "the peer port sends nothing to unknown clients");
     assert_eq!(RespClient::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
 }

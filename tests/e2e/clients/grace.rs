@@ -14,7 +14,7 @@ fn stale_value_survives_failover() {
     let nodes = cluster(&home);
     let set = ["namespace", "set", "pages", "--prefix", "page:", "--grace", "5m", "--lease", "1m"];
     let output = nodes[0].ok(&home, &set);
-    assert!(output.stderr.contains("grace 5m; lease 1m"), "{output:?}");
+    assert!(output.stderr.contains("stale-while-revalidate 5m; lease 1m"), "{output:?}");
     let spec = &nodes[2].ok(&home, &["namespace", "show", "pages", "-o", "json"]).json()["spec"];
     assert_eq!((&spec["graceMs"], &spec["leaseMs"]), (&300_000.into(), &60_000.into()));
     let refused = nodes[0].run(&home, &["namespace", "set", "pages", "--consistency", "strong"]);
@@ -23,7 +23,9 @@ fn stale_value_survives_failover() {
     let key = key_of(&status(&home, &nodes[0]), "n2", "page:");
     let mut clients = [&nodes[0], &nodes[2]].map(|node| RespClient::connect(&node.gateway));
     assert_eq!(clients[0].request(&["SET", &key, "old", "PX", "300"]), "+OK\r\n");
-    wait_until("one client is to make the value anew", || (clients[0].request(&["GET", &key]) == MISSED).then_some(()));
+    wait_until("one client misses and must refresh the value", || {
+        (clients[0].request(&["GET", &key]) == MISSED).then_some(())
+    });
     for client in &mut clients {
         assert_eq!(client.request(&["GET", &key]), OLD);
         assert_eq!(client.request(&["EXISTS", &key]), ":0\r\n");
@@ -32,7 +34,7 @@ fn stale_value_survives_failover() {
     send("KILL", nodes[1].process.id());
     // The new primary does not know about the refresh lease, so one more client misses.
     let mut misses = 0;
-    wait_until("the old value is read from another node", || {
+    wait_until("the stale value is read from another node", || {
         let reply = clients[0].request(&["GET", &key]);
         misses += usize::from(reply == MISSED);
         (reply == OLD).then_some(())

@@ -106,7 +106,7 @@ fn memory_freed_by_collections_is_reused_for_strings() {
         assert!(client.request(&args).starts_with(':'));
         let set = |rng: &mut Rng| (vec!["SET".into(), format!("{:x}", rng.next_u64()), "s".repeat(2000)], 2050);
         fill(&node.gateway, 2 * LIMIT_MIB * MIB, round + 100, set);
-        wait_until("it is near its limit again", || (resident_mib(&node) <= allowed_mib(LIMIT_MIB)).then_some(()));
+        wait_until("memory is near the limit again", || (resident_mib(&node) <= allowed_mib(LIMIT_MIB)).then_some(()));
     }
 }
 
@@ -210,6 +210,6 @@ fn append_does_not_copy_a_large_value() {
     }
     // Copying the value for each change would move 120 GB, about a minute of CPU time.
     let took = cpu_ms() - before;
-    assert!(took < 15_000, "{took} ms of the processor for 6000 small changes");
+    assert!(took < 15_000, "{took} ms of CPU time for 6000 small changes");
     assert_eq!(client.request(&["STRLEN", "log"]), format!(":{}\r\n", (20 << 20) + 30_000));
 }

@@ -36,7 +36,7 @@ pub mod wire {
             let mut bytes = vec![0; expected.replace('|', "\r\n").len()];
             let read = self.0.read_exact(&mut bytes);
             let received = String::from_utf8_lossy(&bytes).replace("\r\n", "|");
-            assert!(read.is_ok() && received == expected, "{why}: heard {received:?}, wanted {expected:?}");
+            assert!(read.is_ok() && received == expected, "{why}: received {received:?}, expected {expected:?}");
         }
 
         /// Reads the rest of an array of two integers. The caller has already consumed the first `:`.
@@ -125,16 +125,16 @@ fn blocked_client_gets_invalidations_before_its_reply() {
         let none = if round == 0 { "_|" } else { "$1|v|" };
         waiting.expect(&none.repeat(keys.len()), "all are read");
         waiting.send("BLPOP queue 0|");
-        wait_until("it waits", || {
+        wait_until("the client is blocked", || {
             other.send("INFO clients|");
             other.rest().contains("blocked_clients:1").then_some(())
         });
         other.request(&format!("SET {} v", keys[0]), "+OK|");
-        waiting.expect(&stale(&keys[0]), "told while it waits");
+        waiting.expect(&stale(&keys[0]), "notified while blocked");
         let writes: String = keys[1..].iter().map(|key| format!("SET {key} v|")).collect();
         other.send(&format!("{writes}LPUSH queue job|"));
         let output: String = keys[1..].iter().map(|key| stale(key)).collect();
-        waiting.expect(&format!("{output}*2|$5|queue|$3|job|"), "told before the answer");
+        waiting.expect(&format!("{output}*2|$5|queue|$3|job|"), "notified before the reply");
         other.expect(&format!("{}:1|", "+OK|".repeat(keys.len() - 1)), "all are written");
     }
 }
@@ -178,7 +178,7 @@ fn tracking_client_is_notified_of_remote_changes() {
     let key = key_of(&status, "n3", "lost");
     reader.request(&format!("GET {key}"), "_|");
     nodes[2].process.0.kill().unwrap();
-    reader.expect(&format!(">2|$10|invalidate|*1|${}|{key}|", key.len()), "its slot went elsewhere");
+    reader.expect(&format!(">2|$10|invalidate|*1|${}|{key}|", key.len()), "its slot has moved");
 }
 
 #[test]
@@ -199,7 +199,7 @@ fn transactions_are_atomic_through_any_node() {
                         client.send(&format!("MULTI|INCR {one}|INCR {two}|EXEC|"));
                         client.expect("+OK|+QUEUED|+QUEUED|*2|:", "queued");
                         let numbers = client.numbers();
-                        assert_eq!(numbers.0, numbers.1, "both were added to together");
+                        assert_eq!(numbers.0, numbers.1, "both keys were incremented atomically");
                     }
                 });
             }
@@ -210,7 +210,7 @@ fn transactions_are_atomic_through_any_node() {
     client.request(&format!("WATCH {one}"), "+OK|");
     RawClient::to(&nodes[2].gateway).request(&format!("INCR {one}"), ":301|");
     client.send(&format!("MULTI|SET {one} 0|EXEC|"));
-    client.expect("+OK|+QUEUED|*-1|", "it has changed");
+    client.expect("+OK|+QUEUED|*-1|", "the watched key has changed");
 }
 
 #[test]
@@ -236,9 +236,9 @@ fn memcached_clients_share_keys_through_any_node() {
     one.send("mg key1 N30 v f|mg new N30 v t|");
     one.expect("VA 5 f7|va001|VA 0 t30 W||", "a token");
     two.send("mg new N30 v t|");
-    two.expect("VA 0 t30 Z||", "somebody else has it");
+    two.expect("VA 0 t30 Z||", "another client has the token");
     one.request("flush_all", "OK|");
-    wait_until("all is gone", || {
+    wait_until("all keys are deleted", || {
         let mut redis = RawClient::to(&nodes[2].gateway);
         redis.send("DBSIZE|");
         (redis.rest() == ":0|").then_some(())
@@ -261,7 +261,7 @@ fn only_the_slow_subscriber_is_disconnected() {
             break;
         }
     }
-    assert_eq!(receivers, 0, "32 MiB wait at most, beside what the sockets hold");
+    assert_eq!(receivers, 0, "at most 32 MiB are queued, plus the socket buffers");
     publisher.request("PING", "+PONG|");
     publisher.send("INFO stats|");
     assert!(publisher.rest().contains("client_output_buffer_limit_disconnections:1|"));
@@ -283,5 +283,5 @@ fn shard_subscriptions_end_when_the_slot_moves() {
     wrong.send(&format!("SSUBSCRIBE {channel}|"));
     assert!(wrong.rest().starts_with("-MOVED "));
     nodes[0].ok(&home, &["cluster", "failover", "n2", "--yes", "--timeout", "60s"]);
-    subscriber.expect(&format!("*3|$12|sunsubscribe|${length}|{channel}|:0|"), "its slot went elsewhere");
+    subscriber.expect(&format!("*3|$12|sunsubscribe|${length}|{channel}|:0|"), "its slot has moved");
 }

@@ -166,7 +166,7 @@ redis.register_function('one', function() return 1 end)";
     );
     let mut endless = RespClient::connect(&node.gateway);
     endless.send(&request(&["FCALL", "endless", "1", "held"]));
-    wait_until("it to run long and be killed", || (client.request(&["FUNCTION", "KILL"]) == "+OK\r\n").then_some(()));
+    wait_until("the endless function is killed", || (client.request(&["FUNCTION", "KILL"]) == "+OK\r\n").then_some(()));
     let reply = String::from_utf8(endless.reply()).unwrap();
     assert!(reply.starts_with("-ERR Script killed by user with FUNCTION KILL."), "{reply}");
 }

@@ -88,7 +88,7 @@ fn tag_rules_apply_to_existing_keys() {
     assert_eq!(there(&mut clients, &keys[..2]), [":0"; 3]);
     assert_eq!(there(&mut clients, &keys[2..]), [":1"; 3]);
     let refused = nodes[0].run(&home, &["namespace", "set", "pages", "--tags", "page:{id}"]);
-    assert!(refused.code == 2 && refused.stderr.contains("a pattern of keys, `=`, and a tag"), "{refused:?}");
+    assert!(refused.code == 2 && refused.stderr.contains("a key pattern, `=` and a tag"), "{refused:?}");
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn invalidations_survive_node_failure_and_restart() {
     fill(&mut two);
     send("KILL", nodes[2].process.id());
     // Until the node is marked down, `INVALIDATE` may fail with a retryable error.
-    wait_until("it is invalidated without the third", || {
+    wait_until("the invalidation succeeds without the third node", || {
         (two[0].request(&["INVALIDATE", "TAG", "t"]) == OK).then_some(())
     });
     assert_eq!(there(&mut two, &keys), [":0"; 2]);
@@ -163,7 +163,7 @@ fn fill_guard_discards_stale_writes() {
         assert_eq!(clients[0].request(&["GET", &key]), left, "{key}");
     }
     let refused = nodes[0].run(&home, &["namespace", "set", "pages", "--fills", "1h"]);
-    assert!(refused.code == 2 && refused.stderr.contains("`fills` is 100 ms to 10 minutes"), "{refused:?}");
+    assert!(refused.code == 2 && refused.stderr.contains("`fill-guard` must be 100 ms to 10 minutes"), "{refused:?}");
 }
 
 #[test]
@@ -200,13 +200,13 @@ fn values_written_after_invalidation_survive_restarts() {
         nodes[restarted].process.wait();
         nodes[restarted] = nodes[restarted].again(&home, dcache_harness::binary().as_ref());
         nodes[restarted].wait_until_ready();
-        wait_until("it serves most of its share again", || {
+        wait_until("it serves most of its partitions again", || {
             (status(&home, &nodes[0])["nodes"][restarted]["partitions"].as_u64()?
                 > u64::from(dcache_harness::PARTITIONS / 4))
             .then_some(())
         });
         wait_until_healthy(&home, &nodes[0]);
         let is_there = |client: &mut RespClient, key: &String| client.request(&["EXISTS", key]) == ":1\r\n";
-        wait_until("all keys are there", || keys.iter().all(|key| is_there(&mut client, key)).then_some(()));
+        wait_until("all keys exist", || keys.iter().all(|key| is_there(&mut client, key)).then_some(()));
     }
 }

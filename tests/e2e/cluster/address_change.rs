@@ -36,9 +36,9 @@ fn foreign_node_at_a_reused_address_is_ignored() {
     }
     here.request(&["FLUSHALL"]);
     for key in &keys {
-        assert_eq!(there.request(&["GET", key]), "$6\r\ntheirs\r\n", "nobody else may touch it");
+        assert_eq!(there.request(&["GET", key]), "$6\r\ntheirs\r\n", "the other cluster's keys are untouched");
     }
-    let seen = wait_until("it is taken for down", || {
+    let seen = wait_until("the node is marked down", || {
         let status = status(&home, &nodes[0]);
         let lost = status["nodes"].as_array().unwrap().iter().find(|node| node["name"] == "n3").unwrap().clone();
         (lost["state"] == "down").then_some(lost)
@@ -114,19 +114,19 @@ fn recover_restores_service_after_permanent_quorum_loss() {
     let early = nodes[0].run(&home, &["cluster", "recover", "--yes", "--confirm", "trio"]);
     assert_eq!(early.code, 7, "it has a quorum: {early:?}");
     nodes.drain(1..).for_each(kill);
-    let recovered = wait_until("it is known that nobody answers", || {
+    let recovered = wait_until("the other voters are known to be unreachable", || {
         let outcome = nodes[0].run(&home, &["cluster", "recover", "--yes", "--confirm", "trio"]);
         (outcome.code == 0).then_some(outcome)
     });
     assert!(recovered.stderr.contains("n2, n3"), "{recovered:?}");
     for lost in ["n2", "n3"] {
-        wait_until("it is agreed that it is down", || {
+        wait_until("the node is marked down", || {
             let outcome = nodes[0].run(&home, &["cluster", "forget", lost, "--yes", "--force=last-replica"]);
             let confirmed = ["cluster", "forget", lost, "--yes", "--confirm", lost, "--force=last-replica"];
             (outcome.code == 0 || nodes[0].run(&home, &confirmed).code == 0).then_some(())
         });
     }
-    wait_until("it serves what it has", || (client.request(&["GET", &key]) == "$4\r\nkept\r\n").then_some(()));
+    wait_until("the survivor serves its keys", || (client.request(&["GET", &key]) == "$4\r\nkept\r\n").then_some(()));
     let newcomer = Node::start(&home, "n4", &["--join", &nodes[0].peers]);
     wait_until("the cluster grows again", || {
         let status = status(&home, &newcomer);

@@ -71,7 +71,12 @@ fn joined_and_restarted_nodes_keep_the_value() {
         assert_eq!(node.process.wait(), 0, "{}", node.log());
     }
     let stopped = nodes[0].log();
-    assert!(stopped.contains("handed over") && !stopped.contains("stopping with"), "{stopped}");
+    assert!(
+        stopped.contains("switched over")
+            && !stopped.contains("stopping without")
+            && !stopped.contains("partial switchover"),
+        "{stopped}"
+    );
 
     // Without a quorum, the node knows the value from its data directory alone.
     let binary = home.dcache().get_program().to_owned();

@@ -40,7 +40,7 @@ fn join_under_large_writes_stalls_no_node() {
         }
         let args = ["--data-dir", &dir.to_string_lossy(), "--memory", "64MiB", "--join", &nodes[0].peers];
         let joined = Node::start(&home, "n4", &args);
-        wait_until("it is one of them", || {
+        wait_until("the node has joined", || {
             let status = nodes[1].run(&home, &["node", "show", "n4", "-o", "json"]);
             (status.code == 0).then_some(())
         });

@@ -140,10 +140,10 @@ fn node_without_data_directory_rejoins_under_its_name() {
     nodes[2].process.wait();
     let empty = home.path().join("empty");
     nodes[2] = Node::start(&home, "n3", &["--join", &nodes[0].peers.clone(), "--data-dir", &empty.to_string_lossy()]);
-    wait_until("it is another node of the name", || (id_of(&nodes[0], "n3") != before).then_some(()));
+    wait_until("the name belongs to a new node id", || (id_of(&nodes[0], "n3") != before).then_some(()));
     wait_until_healthy(&home, &nodes[0]);
     // Once the new node is a voter, one of the other two can fail without loss of quorum.
-    wait_until("it votes", || {
+    wait_until("the new node is a voter", || {
         let status = status(&home, &nodes[0]);
         status["nodes"]
             .as_array()
@@ -155,7 +155,7 @@ fn node_without_data_directory_rejoins_under_its_name() {
     send("KILL", nodes[1].process.id());
     let mut client = RespClient::connect(&nodes[2].gateway);
     for n in 0..200 {
-        wait_until("what was written is read", || {
+        wait_until("the key is readable", || {
             (client.request(&["GET", &format!("s:{n}")]) == "$1\r\nv\r\n").then_some(())
         });
     }
@@ -174,7 +174,7 @@ fn stats_report_replication_lag() {
     send("STOP", nodes[1].process.id());
     // Write keys of n1, some of which have their replica on n2, until the lag is reported. This must happen before n2
     // is marked down.
-    let seen = wait_until("what is behind is shown", || {
+    let seen = wait_until("the lag is reported", || {
         for n in 0..50 {
             client.request(&["SET", &key_of(&before, "n1", &format!("e:{n}:")), "v"]);
         }
@@ -186,9 +186,9 @@ fn stats_report_replication_lag() {
     });
     send("CONT", nodes[1].process.id());
     let text = nodes[0].ok(&home, &["stats", "replication"]).text().to_string();
-    assert!(text.contains("BEHIND") && text.contains("taken over"), "{text}\n{seen}");
+    assert!(text.contains("BEHIND") && text.contains("promotions"), "{text}\n{seen}");
     wait_until_healthy(&home, &nodes[0]);
-    wait_until("nothing is behind", || {
+    wait_until("no replica lags", || {
         links().as_array().unwrap().iter().all(|link| link["entries"] == 0 && link["lagMs"] == 0).then_some(())
     });
     let metrics = nodes[0].ok(&home, &["stats", "--prometheus"]).text().to_string();
@@ -210,8 +210,8 @@ fn events_are_ordered_and_identical_on_all_nodes() {
         let items = node.ok(&home, &["events", "-o", "json"]).json()["items"].clone();
         items.as_array().unwrap().iter().map(|event| event["kind"].as_str().unwrap().to_string()).collect()
     };
-    wait_until("the loss is told", || kinds(&nodes[0]).contains(&"node-down".into()).then_some(()));
-    wait_until("by every node", || (kinds(&nodes[0]) == kinds(&nodes[1])).then_some(()));
+    wait_until("the failure is reported", || kinds(&nodes[0]).contains(&"node-down".into()).then_some(()));
+    wait_until("the nodes list the same events", || (kinds(&nodes[0]) == kinds(&nodes[1])).then_some(()));
     let seen = kinds(&nodes[0]);
     let order = ["cluster-formed", "copies-in-sync", "namespace-set", "handed-over", "node-down"];
     let places: Vec<usize> = order
@@ -220,7 +220,9 @@ fn events_are_ordered_and_identical_on_all_nodes() {
     assert!(places.is_sorted(), "{seen:?}");
     let down = nodes[0].ok(&home, &["events", "--level", "warning", "--node", "n3"]).text().to_string();
     assert!(down.contains("is down"), "{down}");
-    wait_until("who follows sees it", || std::fs::read_to_string(&log).unwrap().contains("node-down").then_some(()));
+    wait_until("the follower sees the event", || {
+        std::fs::read_to_string(&log).unwrap().contains("node-down").then_some(())
+    });
 }
 
 #[test]
@@ -237,7 +239,7 @@ fn writes_are_rejected_below_min_in_sync() {
     send("KILL", nodes[2].process.id());
     // Each round writes a different value. A rejected value must never be read.
     let (mut round, mut may_be) = (1, vec![BTreeSet::from([1]); keys.len()]);
-    wait_until("writes with one copy are refused, and the others are not", || {
+    wait_until("only writes to partitions without a replica are rejected", || {
         round += 1;
         let replies = set_all(&round.to_string());
         let is_refused = |reply: &String| reply.starts_with("-NOREPLICAS");
@@ -251,12 +253,15 @@ fn writes_are_rejected_below_min_in_sync() {
     for (key, may_be) in keys.iter().zip(&may_be) {
         let reply = client.request(&["GET", key]);
         let value: u64 = reply.split("\r\n").nth(1).unwrap().parse().unwrap();
-        assert!(may_be.contains(&value), "{key} is {value}, of {may_be:?}: what is refused did not happen");
+        assert!(
+            may_be.contains(&value),
+            "{key} is {value}, expected one of {may_be:?}: a rejected write must have no effect"
+        );
     }
     nodes[2] = Node::start(&home, "n3", &[]);
     wait_until_healthy(&home, &nodes[0]);
     // Each primary learns separately that its replicas are in sync again.
-    wait_until("all writes are taken again", || set_all("0").iter().all(|reply| reply == "+OK\r\n").then_some(()));
+    wait_until("all writes are accepted again", || set_all("0").iter().all(|reply| reply == "+OK\r\n").then_some(()));
 }
 
 /// Puts the first of three nodes in a minority by pausing the other two.
@@ -264,7 +269,7 @@ fn in_a_minority(nodes: &[Node], home: &Home) {
     for node in &nodes[1..] {
         send("STOP", node.process.id());
     }
-    wait_until("it knows", || {
+    wait_until("the node reports the loss of quorum", || {
         let outcome = nodes[0].run(home, &["cluster", "status", "--check"]);
         (outcome.code != 0).then_some(())
     });
@@ -287,7 +292,7 @@ fn minority_rejects_writes_unless_the_namespace_allows_them() {
     });
     assert!(client.request(&["SET", &key("s:"), "2"]).starts_with("-CLUSTERDOWN"));
     assert!(client.request(&["SET", &key("e:"), "2"]).starts_with("-CLUSTERDOWN"));
-    assert_eq!(client.request(&["GET", &key("e:")]), "$1\r\n1\r\n", "eventual reads go on");
+    assert_eq!(client.request(&["GET", &key("e:")]), "$1\r\n1\r\n", "eventual reads continue");
     assert_eq!(client.request(&["SET", &key("g:"), "2"]), "+OK\r\n");
     assert_eq!(client.request(&["GET", &key("g:")]), "$1\r\n2\r\n");
     for node in &nodes[1..] {
@@ -295,7 +300,7 @@ fn minority_rejects_writes_unless_the_namespace_allows_them() {
     }
     wait_until_healthy(&home, &nodes[0]);
     for prefix in ["s:", "e:", "g:"] {
-        wait_until("it is written again", || (set_key(&nodes[1], &key(prefix)) == "+OK\r\n").then_some(()));
+        wait_until("the key is writable again", || (set_key(&nodes[1], &key(prefix)) == "+OK\r\n").then_some(()));
     }
 }
 
@@ -330,14 +335,16 @@ fn confirmed_reads_are_current_and_wait_for_replicas() {
     for node in &nodes[1..] {
         send("STOP", node.process.id());
     }
-    assert_eq!(own.request(&["GET", &leased]), "$1\r\nv\r\n", "by its lease");
+    assert_eq!(own.request(&["GET", &leased]), "$1\r\nv\r\n", "served under the lease");
     let started = Instant::now();
     let reply = own.request(&["GET", &sure]);
     assert!(reply.starts_with("-TIMEOUT the value is not confirmed"), "{reply} after {:?}", started.elapsed());
     for node in &nodes[1..] {
         send("CONT", node.process.id());
     }
-    wait_until("it is read again", || (client.try_request(&["GET", &sure]).ok()? == "$1\r\nv\r\n").then_some(()));
+    wait_until("the key is readable again", || {
+        (client.try_request(&["GET", &sure]).ok()? == "$1\r\nv\r\n").then_some(())
+    });
 }
 
 #[test]
@@ -358,7 +365,7 @@ fn replicas_serve_reads_only_within_max_staleness() {
     for key in &keys {
         assert_eq!(at_n2.request(&["SET", key, "v"]), "+OK\r\n");
     }
-    wait_until("copies answer", || {
+    wait_until("a replica serves reads", || {
         for key in &keys {
             let reply = at_n1.request(&["GET", key]);
             assert!(reply == "$1\r\nv\r\n" || reply == "$-1\r\n", "{reply}");
@@ -369,7 +376,7 @@ fn replicas_serve_reads_only_within_max_staleness() {
     // eventually marked down.
     send("STOP", nodes[1].process.id());
     let stopped = Instant::now();
-    wait_until("copies are too old to answer", || {
+    wait_until("the replicas are too stale to serve reads", || {
         let read = replica_reads(&nodes[0]);
         let late = stopped.elapsed() > Duration::from_millis(700);
         keys.iter().for_each(|key| drop(at_n1.try_request(&["GET", key])));
@@ -384,9 +391,12 @@ fn replicas_serve_reads_only_within_max_staleness() {
     let other = key_of(&now, "n3", "e:");
     assert!(readonly.request(&["GET", &other]).starts_with("-MOVED"));
     assert_eq!(readonly.request(&["READONLY"]), "+OK\r\n");
-    assert_eq!(readonly.request(&["GET", &other]), "$-1\r\n", "forwarded, or from the copy here");
-    assert!(readonly.request(&["SET", &other, "v"]).starts_with("-MOVED"), "writes are not");
-    assert!(readonly.request(&["GET", &key_of(&now, "n3", "s:")]).starts_with("-MOVED"), "nor what is never stale");
+    assert_eq!(readonly.request(&["GET", &other]), "$-1\r\n", "forwarded, or served by the local replica");
+    assert!(readonly.request(&["SET", &other, "v"]).starts_with("-MOVED"), "writes are still redirected");
+    assert!(
+        readonly.request(&["GET", &key_of(&now, "n3", "s:")]).starts_with("-MOVED"),
+        "strong reads are still redirected"
+    );
     assert_eq!(readonly.request(&["READWRITE"]), "+OK\r\n");
     assert!(readonly.request(&["GET", &other]).starts_with("-MOVED"));
 }
@@ -396,13 +406,13 @@ fn wait_counts_replicas_with_the_clients_writes() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let mut client = RespClient::connect(&nodes[0].gateway);
-    assert_eq!(client.request(&["WAIT", "1", "1000"]), ":1\r\n", "of nothing, every copy has all");
+    assert_eq!(client.request(&["WAIT", "1", "1000"]), ":1\r\n", "without writes, every replica is up to date");
     for n in 0..60 {
         assert_eq!(client.request(&["SET", &format!("e:{n}"), "v"]), "+OK\r\n");
     }
     assert_eq!(client.request(&["WAIT", "1", "10000"]), ":1\r\n");
     let began = Instant::now();
-    assert_eq!(client.request(&["WAIT", "2", "300"]), ":1\r\n", "there is no second copy");
+    assert_eq!(client.request(&["WAIT", "2", "300"]), ":1\r\n", "there is no second replica");
     assert!(began.elapsed() >= Duration::from_millis(300));
     let mut other = RespClient::connect(&nodes[1].cluster);
     let own = key_of(&status(&home, &nodes[0]), "n2", "e:");
@@ -416,7 +426,7 @@ fn wait_counts_replicas_with_the_clients_writes() {
     let own = key_of(&status_of(&nodes[0], &home), "n1", "e:");
     let mut client = RespClient::connect(&nodes[0].cluster);
     assert_eq!(client.request(&["SET", &own, "v"]), "+OK\r\n");
-    assert_eq!(client.request(&["WAIT", "1", "100"]), ":0\r\n", "its copy stands still");
+    assert_eq!(client.request(&["WAIT", "1", "100"]), ":0\r\n", "the replica is paused");
     for node in &nodes[1..] {
         send("CONT", node.process.id());
     }

@@ -54,7 +54,7 @@ fn rolling_restart_keeps_data_and_fails_back() {
     for prefix in ["e:", "s:"] {
         assert_eq!(kept(&nodes[0].gateway, prefix), KEYS, "{prefix}");
     }
-    wait_until("each serves what it served", || (served(&nodes) == before).then_some(()));
+    wait_until("each node has its original partition count", || (served(&nodes) == before).then_some(()));
 }
 
 #[test]
@@ -90,7 +90,7 @@ fn manual_failover_persists_until_the_node_restarts() {
     assert!(result["moved"].as_u64().is_some_and(|moved| moved > 0), "{result}");
     // n2 checks for partitions to fail back twice a second, so wait for several checks.
     let then = uptime(&nodes[1]) + 2;
-    wait_until("n2 has looked", || (uptime(&nodes[1]) >= then).then_some(()));
+    wait_until("n2 has checked for failback", || (uptime(&nodes[1]) >= then).then_some(()));
     assert_eq!(served(&nodes), 0);
     restart(&home, &mut nodes[1]);
     wait_until("n2 serves again", || (served(&nodes) > 0).then_some(()));
@@ -109,7 +109,7 @@ fn cluster_restart_restarts_all_nodes_without_loss() {
     (0..500).for_each(|n| assert_eq!(client.request(&["SET", &format!("k{n}"), "v"]), "+OK\r\n"));
     let before = processes();
     let planned = home.ok(&["cluster", "restart", "--dry-run"]);
-    assert!(planned.stderr.contains("to start again, one after the other"), "{planned:?}");
+    assert!(planned.stderr.contains("to restart, one at a time"), "{planned:?}");
     let done = home.ok(&["cluster", "restart", "--yes", "-o", "json"]).json();
     assert_eq!((&done["state"], &done["kind"]), (&"done".into(), &"Operation".into()), "{done}");
     // The nodes keep their pids, but each has a new incarnation.
@@ -133,13 +133,13 @@ fn restarted_node_never_reports_unserved_slots() {
         let node = &mut nodes[2];
         send("KILL", node.process.id());
         node.process.wait();
-        wait_until("others have taken over", || {
+        wait_until("its partitions have failed over", || {
             let status = status(&home, &nodes[0]);
             (status["nodes"][2]["partitions"] == 0 && status["partitionsServed"] == status["partitions"]).then_some(())
         });
         let (address, old) = (nodes[2].gateway.clone(), &nodes[2]);
         let client = std::thread::spawn(move || {
-            let mut client = wait_until("the door is open", || {
+            let mut client = wait_until("the gateway port is open", || {
                 RespClient::try_connect(&address, std::time::Duration::from_secs(10))
             });
             let keys: Vec<String> = (0..300).map(|n| format!("none:{n}")).collect();

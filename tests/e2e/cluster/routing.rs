@@ -78,7 +78,10 @@ fn cluster_port_redirects_and_slot_maps_agree() {
     let slot = slot_of(key.as_bytes());
     assert_eq!(clients[0].request(&["SET", &key, "v"]), format!("-MOVED {slot} {}\r\n", nodes[1].cluster));
     assert_eq!(clients[1].request(&["SET", &key, "v"]), "+OK\r\n");
-    assert!(clients[2].request(&["CLUSTER", "MEET", "127.0.0.1", "1"]).contains("dcache"), "names the verb to use");
+    assert!(
+        clients[2].request(&["CLUSTER", "MEET", "127.0.0.1", "1"]).contains("dcache"),
+        "the error names the CLI command to use"
+    );
 }
 
 #[test]
@@ -91,7 +94,7 @@ fn lost_node_is_reported_and_regains_its_slots() {
     assert_eq!(client.request(&["SET", &there, "v"]), "+OK\r\n");
 
     drop(nodes.pop());
-    let lost = wait_until("the loss is agreed", || {
+    let lost = wait_until("the node is marked down", || {
         let outcome = nodes[0].run(&home, &["cluster", "status", "--check", "-o", "json"]);
         let committed = outcome.json()["nodes"].as_array().unwrap().iter().any(|node| node["state"] == "down");
         committed.then_some(outcome)
@@ -123,7 +126,7 @@ fn new_node_joins_without_slots_and_forwards() {
     let fourth = Node::start(&home, "n4", &["--join", &nodes[1].peers]);
     let mut client = RespClient::connect(&fourth.gateway);
     wait_until("the newcomer serves", || (client.request(&["GET", "a"]) == "$1\r\n1\r\n").then_some(()));
-    let joined = wait_until("everyone sees it", || {
+    let joined = wait_until("another node lists it as reachable", || {
         let status = status(&home, &nodes[2]);
         let nodes = status["nodes"].as_array().unwrap();
         nodes.iter().find(|node| node["name"] == "n4" && node["reachable"] == true).cloned()

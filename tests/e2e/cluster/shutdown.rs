@@ -43,13 +43,13 @@ fn stop(home: &Home, victim: &mut Node, other: &Node) -> String {
     send("TERM", victim.process.id());
     assert_eq!(victim.process.wait(), 0, "{}", victim.log());
     let took = started.elapsed();
-    wait_until("others serve what it did", || {
+    wait_until("the other nodes serve all partitions", || {
         let status = status(home, other);
         (status["partitionsServed"] == status["partitions"]).then_some(())
     });
     let log = victim.log();
-    let position = log.find("handed over").unwrap_or_else(|| panic!("{log}"));
-    format!("{} ended after {took:?}: {}", victim.name, log[position..].lines().next().unwrap())
+    let position = log.find("switched over").unwrap_or_else(|| panic!("{log}"));
+    format!("{} exited after {took:?}: {}", victim.name, log[position..].lines().next().unwrap())
 }
 
 #[test]
@@ -61,7 +61,7 @@ fn simultaneous_shutdowns_do_not_deadlock() {
     nodes.iter().for_each(|node| send("TERM", node.process.id()));
     for node in &mut nodes {
         assert_eq!(node.process.wait(), 0, "{}", node.log());
-        println!("{} ended after {:?}", node.name, started.elapsed());
+        println!("{} exited after {:?}", node.name, started.elapsed());
     }
 }
 
@@ -71,7 +71,7 @@ fn sighup_and_sigusr_do_not_stop_the_node() {
     let node = Node::start(&home, "n1", &[]);
     for signal in ["HUP", "USR1", "USR2"] {
         send(signal, node.process.id());
-        wait_until("the log names it", || node.log().contains(&format!("SIG{signal}")).then_some(()));
+        wait_until("the signal is logged", || node.log().contains(&format!("SIG{signal}")).then_some(()));
     }
     assert_eq!(resp::RespClient::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
 }
@@ -82,7 +82,7 @@ fn stopping_node_does_not_report_max_clients() {
     let mut node = Node::start(&home, "n1", &[]);
     assert_eq!(resp::RespClient::connect(&node.gateway).request(&["PING"]), "+PONG\r\n");
     send("TERM", node.process.id());
-    wait_until("the door is closed", || {
+    wait_until("the gateway port is closed", || {
         for _ in 0..100 {
             let Some(mut client) = resp::RespClient::try_connect(&node.gateway, TIMEOUT) else { return Some(()) };
             let reply = client.try_request(&["PING"]).unwrap_or_default();

@@ -42,7 +42,7 @@ fn node_notifies_ready_and_stopping() {
 
     send("TERM", node.process.id());
     let lines = manager.until("STOPPING=1");
-    assert!(!lines.iter().any(|line| line == "READY=1"), "said once: {lines:?}");
+    assert!(!lines.iter().any(|line| line == "READY=1"), "READY=1 is sent only once: {lines:?}");
     // The timeout is 10 s for the switchover, 10 s to exit, and 90 s for persistence.
     assert!(lines.iter().any(|line| line == "EXTEND_TIMEOUT_USEC=110000000"), "{lines:?}");
     assert_eq!(node.process.wait(), 0, "{}", node.log());

@@ -33,7 +33,7 @@ fn watched<T>(node: &Node, causes: impl FnOnce() -> T) -> T {
         });
         let _over = Over(&is_over);
         let result = causes();
-        assert!(sick.load(SeqCst) > 0, "nobody was told");
+        assert!(sick.load(SeqCst) > 0, "the cluster was always reported as healthy");
         result
     })
 }
@@ -46,8 +46,8 @@ fn unhealthy_while_a_replica_is_missing() {
     let first = nodes.remove(0);
     watched(&first, || {
         send("KILL", nodes[1].process.id());
-        assert_ne!(admin.status().health, Health::Healthy, "at once");
-        wait_until("others serve what it did, in one copy", || {
+        assert_ne!(admin.status().health, Health::Healthy, "reported immediately");
+        wait_until("its partitions are served without a replica", || {
             let status = admin.status();
             assert_ne!(status.health, Health::Healthy, "{status:#?}");
             let is_missing = status.findings.iter().any(|finding| finding.check == "COPY-02");
@@ -67,10 +67,10 @@ fn unhealthy_while_an_operation_runs_or_is_paused() {
     let admin = Admin::of(&nodes[..1]);
     watched(&nodes[0], || {
         let (_, add) = admin.begin(OperationKind::Add, &["n4"], unbounded(1));
-        assert_ne!(admin.status().health, Health::Healthy, "it runs");
+        assert_ne!(admin.status().health, Health::Healthy, "the operation is running");
         let paused = admin.call(admin.control.pause_operation(add.id)).unwrap();
         assert_eq!(paused.state, OperationState::Paused);
-        wait_until("what had begun is finished", || admin.operation(add.id).moving.is_empty().then_some(()));
+        wait_until("the moves in progress have finished", || admin.operation(add.id).moving.is_empty().then_some(()));
         let status = admin.status();
         assert_eq!((status.health, status.partitions_moving), (Health::Degraded, 0), "{:?}", status.findings);
         assert!(status.findings.iter().any(|finding| finding.check.starts_with("OPER-")), "{:?}", status.findings);
@@ -90,8 +90,8 @@ fn unhealthy_while_a_node_is_unreachable() {
     watched(&nodes[0], || {
         send("STOP", nodes[2].process.id());
         let status = admin.status();
-        assert!(status.health != Health::Healthy && !status.findings.is_empty(), "at once: {status:#?}");
-        wait_until("it is taken for down", || {
+        assert!(status.health != Health::Healthy && !status.findings.is_empty(), "reported immediately: {status:#?}");
+        wait_until("the node is marked down", || {
             let status = admin.status();
             assert_ne!(status.health, Health::Healthy, "{status:#?}");
             status

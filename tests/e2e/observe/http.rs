@@ -58,7 +58,7 @@ fn health_metrics_and_versioned_responses() {
         _ => name,
     });
     let mut seen = std::collections::BTreeSet::new();
-    families.for_each(|family| assert!(seen.insert(family), "{family} is told twice"));
+    families.for_each(|family| assert!(seen.insert(family), "{family} is declared twice"));
 }
 
 #[test]

@@ -71,7 +71,7 @@ fn any_node_reports_cluster_wide_key_usage() {
 
     // A dead node is listed as missing, and its clients' requests are not extrapolated.
     send("KILL", nodes[2].process.id());
-    wait_until("it is known to be down", || (status(&home, &nodes[0])["nodes"][2]["state"] == "down").then_some(()));
+    wait_until("the node is marked down", || (status(&home, &nodes[0])["nodes"][2]["state"] == "down").then_some(()));
     let partial = nodes[0].run(&home, &["stats", "clients", "-o", "json"]);
     assert_eq!((partial.code, &partial.json()["missing"]), (9, &serde_json::json!(["n3"])));
 }
@@ -101,7 +101,7 @@ fn misses_are_classified_by_cause() {
         assert!(near(&all["new"]["error"], 0.0), "{misses}");
     }
     let table = nodes[1].ok(&home, &["stats", "misses"]);
-    assert!(table.text().contains("50.0%") && table.stderr.contains("240 misses"), "{table:?}");
+    assert!(table.text().contains("50.0%") && table.stderr.contains("240 sampled misses"), "{table:?}");
     let counted = |node: &Node| -> u64 {
         let metrics = node.ok(&home, &["stats", "--prometheus"]);
         let of_cause = |line: &str| {
@@ -115,8 +115,8 @@ fn misses_are_classified_by_cause() {
 
     // With so little data, `advise` makes no recommendation and explains why.
     let advice = nodes[2].ok(&home, &["advise"]);
-    assert!(advice.text().contains("nothing that would bring"), "{advice:?}");
-    assert!(advice.stderr.contains("default: nothing had to go"), "{advice:?}");
+    assert!(advice.text().contains("no change would clearly help"), "{advice:?}");
+    assert!(advice.stderr.contains("default: no recent evictions"), "{advice:?}");
     let advice = nodes[0].ok(&home, &["advise", "-o", "json"]).json();
     assert_eq!((&advice["items"], &advice["curves"]), (&serde_json::json!([]), &serde_json::json!([])), "{advice}");
 }
@@ -158,12 +158,15 @@ fn errors_are_grouped_by_command_and_client() {
 fn doctor_reports_a_dead_node() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
-    let well = wait_until("all is well", || Some(nodes[0].run(&home, &["doctor"])).filter(|output| output.code == 0));
-    assert!(well.text().contains("found nothing"), "{well:?}");
+    let well = wait_until("doctor finds no problem", || {
+        Some(nodes[0].run(&home, &["doctor"])).filter(|output| output.code == 0)
+    });
+    assert!(well.text().contains("checks passed"), "{well:?}");
     assert_eq!(nodes[0].ok(&home, &["doctor", "--nagios"]).text().split(" - ").next(), Some("DCACHE OK"));
     send("KILL", nodes[2].process.id());
-    let ill =
-        wait_until("it is missed", || Some(nodes[0].run(&home, &["doctor", "node"])).filter(|output| output.code == 8));
+    let ill = wait_until("doctor reports the node", || {
+        Some(nodes[0].run(&home, &["doctor", "node"])).filter(|output| output.code == 8)
+    });
     assert!(ill.text().contains("n3") && ill.text().contains("why:") && ill.text().contains("do:"), "{ill:?}");
     let nagios = nodes[1].run(&home, &["doctor", "--nagios", "node"]);
     assert!(matches!(nagios.code, 1 | 2) && nagios.text().lines().count() == 1, "{nagios:?}");
@@ -241,7 +244,7 @@ fn hidden_key_names_appear_in_no_output() {
     nodes[0].ok(&home, &["config", "set", "key-names=groups", "slowlog-log-slower-than=0"]);
     for node in &nodes {
         let is_set = || node.ok(&home, &["config", "get", "key-names", "-o", "json"]).json()["revision"] == 1;
-        wait_until("every node acts on it", || is_set().then_some(()));
+        wait_until("every node applies the setting", || is_set().then_some(()));
     }
     let mut client = RespClient::connect(&nodes[0].gateway);
     let traced = std::thread::scope(|scope| {

@@ -34,7 +34,7 @@ fn write_latency_includes_waiting_for_replicas() {
     nodes[1..].iter().for_each(|node| send("STOP", node.process.id()));
     let begun = Instant::now();
     client.send(&request(&["SET", &key, "v"]));
-    wait_until("copies have stood still", || (begun.elapsed() > STALL).then_some(()));
+    wait_until("the replicas have been paused long enough", || (begun.elapsed() > STALL).then_some(()));
     nodes[1..].iter().for_each(|node| send("CONT", node.process.id()));
     assert_eq!(client.reply(), b"+OK\r\n");
 
@@ -70,7 +70,7 @@ fn read_behind_a_script_reports_queue_time() {
     }
     let (mut script, mut reader) = (RespClient::connect(&nodes[0].gateway), RespClient::connect(&nodes[0].gateway));
     let long = "local sum = 0 for i = 1, 30000000 do sum = sum + i end return redis.call('GET', KEYS[1])";
-    let found = wait_until("a read comes while a script is on its slot", || {
+    let found = wait_until("a read arrives while a script holds its slot", || {
         script.send(&request(&["EVAL", long, "1", "{job}"]));
         assert_eq!(reader.request(&["GET", "{job}:3"]), "$-1\r\n");
         assert_eq!(script.reply(), b"$-1\r\n");

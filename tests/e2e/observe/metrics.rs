@@ -28,7 +28,7 @@ fn alerts_and_dashboard_use_existing_metrics() {
     });
     let listed: Vec<BTreeSet<String>> = listed.collect();
     let leaders = listed.iter().filter(|listed| listed.contains("dcache_health")).count();
-    assert_eq!(leaders, 1, "one node tells of the cluster");
+    assert_eq!(leaders, 1, "exactly one node exports cluster metrics");
     let there: BTreeSet<String> = listed.into_iter().flatten().collect();
     let (alerts, grafana) = (nodes[0].ok(&home, &["metrics", "alerts"]), nodes[0].ok(&home, &["metrics", "grafana"]));
     // Only nodes with TLS export certificate metrics.
@@ -54,9 +54,9 @@ fn leader_exports_metrics_for_a_dead_node() {
     };
     wait_until("all are up", || (matches("dcache_nodes{state=\"up\"} 3") <= 1).then_some(()));
     send("KILL", nodes[2].process.id());
-    wait_until("it is missed", || (matches("dcache_nodes{state=\"down\"} 1") == 1).then_some(()));
+    wait_until("the node is reported as down", || (matches("dcache_nodes{state=\"down\"} 1") == 1).then_some(()));
     // The finding is critical until the partitions have failed over, and a warning afterwards.
     let findings = ["check=\"NODE-02\",level=\"warning\"", "check=\"NODE-01\",level=\"critical\""];
     let output = || findings.iter().map(|finding| matches(&format!("dcache_finding{{{finding}}} 1"))).sum::<usize>();
-    wait_until("one node tells what that means", || (output() == 1).then_some(()));
+    wait_until("exactly one node exports the finding", || (output() == 1).then_some(()));
 }

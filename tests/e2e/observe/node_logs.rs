@@ -36,15 +36,15 @@ fn any_node_shows_logs_and_sets_log_levels() {
     nodes[0].ok(&home, &["node", "log-level", "DEBUG", "--node", "n2"]);
     let changed = filters(&home, &nodes[2]);
     assert!(changed[1].1.contains("dcache_node=debug") && changed[1].2, "{changed:?}");
-    assert_eq!([&changed[0], &changed[2]], [&before[0], &before[2]], "of one node only");
+    assert_eq!([&changed[0], &changed[2]], [&before[0], &before[2]], "only one node is changed");
     nodes[0].ok(&home, &["node", "log-level", "default"]);
     assert_eq!(filters(&home, &nodes[0]), before);
 
     nodes[1].ok(&home, &["node", "log-level", "error", "--for", "1ms"]);
-    wait_until("the logs are as they were", || (filters(&home, &nodes[1]) == before).then_some(()));
+    wait_until("the filters have reverted", || (filters(&home, &nodes[1]) == before).then_some(()));
 
     let refused = nodes[0].run(&home, &["node", "log-level", "debgu"]);
-    assert!(refused.code == 2 && refused.stderr.contains("neither error, warn, info, debug or trace"), "{refused:?}");
+    assert!(refused.code == 2 && refused.stderr.contains("use error, warn, info, debug, trace"), "{refused:?}");
     assert_eq!(nodes[0].run(&home, &["node", "log-level", "debug", "--for", "25h"]).code, 2);
     assert_eq!(nodes[0].run(&home, &["node", "logs", "n9"]).code, 3);
 }

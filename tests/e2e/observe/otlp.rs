@@ -111,7 +111,7 @@ fn collector_receives_child_spans_and_all_metrics() {
     let listed = nodes[0].ok(&home, &["metrics", "list", "-o", "json"]).json();
     // Pending telemetry is flushed before the node exits.
     send("TERM", nodes[0].process.id());
-    wait_until("the node has ended", || nodes[0].log().contains("stopped, bye").then_some(()));
+    wait_until("the node has exited", || nodes[0].log().contains("stopped, bye").then_some(()));
 
     // On a busy machine, slow requests may have produced other spans.
     let mut spans = collector.spans();
@@ -201,7 +201,7 @@ fn unavailable_collector_does_not_block_requests() {
     // Slow requests would produce spans that this test does not count.
     assert_eq!(client.request(&["CONFIG", "SET", "slowlog-log-slower-than", "-1"]), "+OK\r\n");
     let count_in_log = |text: &str| node.log().matches(text).count();
-    wait_until("it is missed", || (count_in_log("does not take metrics") == 1).then_some(()));
+    wait_until("the failed metrics export is logged", || (count_in_log("cannot export metrics") == 1).then_some(()));
     for _ in 0..REQUESTS {
         traced(&mut client, &["PING"]);
     }
@@ -211,13 +211,13 @@ fn unavailable_collector_does_not_block_requests() {
         metrics.text().lines().find_map(|text| text.strip_prefix(&line)).unwrap().parse::<usize>().unwrap()
     };
     // Spans are exported periodically, and all of these may have been queued before the first attempt.
-    wait_until("they are missed", || (count_in_log("does not take spans") == 1).then_some(()));
+    wait_until("the failed span export is logged", || (count_in_log("cannot export spans") == 1).then_some(()));
     let dropped = count("dropped");
     assert!(0 < dropped && dropped < REQUESTS, "{dropped}");
     collector.is_there.store(true, Relaxed);
     wait_until("the others arrive", || (collector.spans().len() == REQUESTS - dropped).then_some(()));
     wait_until("they are counted", || (count("sent") == REQUESTS - dropped).then_some(()));
-    assert_eq!((count_in_log("does not take spans"), count_in_log("takes spans again")), (1, 1));
+    assert_eq!((count_in_log("cannot export spans"), count_in_log("is accepting spans again")), (1, 1));
 }
 
 #[test]

@@ -38,5 +38,5 @@ fn unwritable_log_does_not_affect_the_node() {
         nodes.iter().skip(1).for_each(|node| wait_until_healthy(&home, node));
     }
     send("TERM", nodes[0].process.id());
-    assert_eq!(nodes[0].process.wait(), 0, "it hands over and ends in order");
+    assert_eq!(nodes[0].process.wait(), 0, "the node shuts down gracefully");
 }

@@ -99,15 +99,15 @@ fn truncated_corrupt_and_foreign_files_are_reported() {
     let import = |bytes: &[u8]| run_with_input(node.dcache(&home).args(["import", "-"]), bytes);
     assert_eq!(import(&file).code, 0);
     let cut = import(&file[..3000]);
-    assert!(cut.code == 9 && cut.stderr.contains("stdin cannot be read on from byte 3000"), "{cut:?}");
+    assert!(cut.code == 9 && cut.stderr.contains("cannot read stdin past byte 3000"), "{cut:?}");
     let mut wrong = file.clone();
     let last = wrong.len() - 1;
     wrong[last] ^= 1;
     let wrong = import(&wrong);
-    assert!(wrong.code == 9 && wrong.stderr.contains("checksum is wrong"), "{wrong:?}");
+    assert!(wrong.code == 9 && wrong.stderr.contains("checksum mismatch"), "{wrong:?}");
     for (bytes, why) in [
-        (&b"hello, this is a text"[..], "no RDB file"),
-        (b"REDIS0018\xff", "later version"),
+        (&b"hello, this is a text"[..], "not an RDB file"),
+        (b"REDIS0018\xff", "version is newer"),
         (b"*1\r\n$4\r\nPING\r\n", "AOF"),
     ] {
         let refused = import(bytes);
@@ -132,14 +132,14 @@ fn interrupted_import_resumes() {
     send("INT", import.id());
     assert_eq!(import.wait().unwrap().code(), Some(130));
     let output = read_all(import.stderr.take().unwrap());
-    assert!(output.contains("the same command goes on there"), "{output}");
+    assert!(output.contains("run the same command again to resume"), "{output}");
     client.request(&["CLIENT", "UNPAUSE"]);
     let rest = node.ok(&home, &["import", path.to_str().unwrap()]);
-    assert!(rest.stderr.contains("going on at byte"), "{rest:?}");
-    assert!(rest.text().contains(&format!("string  {KEYS}")), "the report is of the whole file: {rest:?}");
+    assert!(rest.stderr.contains("resuming the interrupted run at byte"), "{rest:?}");
+    assert!(rest.text().contains(&format!("string  {KEYS}")), "the report covers the whole file: {rest:?}");
     assert_eq!(client.request(&["DBSIZE"]), format!(":{KEYS}\r\n"));
     let again = node.ok(&home, &["import", path.to_str().unwrap(), "--dry-run"]);
-    assert!(!again.stderr.contains("going on"), "{again:?}");
+    assert!(!again.stderr.contains("resuming"), "{again:?}");
 }
 
 /// Returns every key in databases 0 and 2 with its `DUMP` payload and expiry time, sorted.
@@ -200,7 +200,7 @@ fn export_replaces_the_file_atomically() {
     let mut export = node.dcache(&home);
     export.args(["export", "--rdb", out.to_str().unwrap(), "--timeout", "60s"]).stderr(Stdio::null());
     let mut export = export.spawn().unwrap();
-    wait_until("a file that is begun", || (std::fs::read_dir(&dir).unwrap().count() == 2).then_some(()));
+    wait_until("the temporary file exists", || (std::fs::read_dir(&dir).unwrap().count() == 2).then_some(()));
     send("INT", export.id());
     assert_eq!(export.wait().unwrap().code(), Some(130));
     assert_eq!(std::fs::read_dir(&dir).unwrap().count(), 1);
@@ -214,7 +214,7 @@ fn sync_streams_an_rdb_file_to_authorized_clients() {
     let connect = || RespClient::connect(&format!("127.0.0.1:{}", local.nodes[0].gateway));
     home.ok(&["import", home.file("dump.rdb", file_of(2500)).to_str().unwrap(), "--database", "0=2"]);
     let mut client = connect();
-    assert!(client.request(&["SYNC"]).contains("REPLCONF capa eof"), "its end could not be found");
+    assert!(client.request(&["SYNC"]).contains("REPLCONF capa eof"), "the client could not detect the end of the file");
     assert_eq!(client.request(&["REPLCONF", "capa", "eof", "rdb-only", "1"]), "+OK\r\n");
     client.send(b"SYNC\r\nPING\r\n");
     let sent = client.rest().unwrap();
@@ -224,9 +224,9 @@ fn sync_streams_an_rdb_file_to_authorized_clients() {
     assert_eq!((&report["imported"]["string"], &report["checksum"]), (&2500.into(), &true.into()), "{report}");
 
     let mut replica = connect();
-    assert!(replica.request(&["REPLCONF", "listening-port", "7000"]).starts_with("-ERR no Redis can be a replica"));
+    assert!(replica.request(&["REPLCONF", "listening-port", "7000"]).starts_with("-ERR Redis cannot be a replica"));
     replica.request(&["REPLCONF", "capa", "eof", "capa", "psync2"]);
-    assert!(replica.request(&["SYNC"]).starts_with("-ERR no Redis can be a replica"));
+    assert!(replica.request(&["SYNC"]).starts_with("-ERR Redis cannot be a replica"));
 
     let mut reader = connect();
     assert_eq!(reader.request(&["ACL", "SETUSER", "ann", "on", ">secret", "~*", "+@all", "-@dangerous"]), "+OK\r\n");

@@ -35,7 +35,7 @@ fn every_data_directory_format_opens_intact() {
         let has = |feature: &str| format.ends_with(format!("format-1-{feature}")) || format.ends_with("release-0.1.0");
         let key = if has("disk-sealed") { &["--persist-key", KEY][..] } else { &[] };
         let node = Node::start(&home, "n1", &[&["--data-dir", &*dir], key].concat());
-        let status = wait_until("it serves what it served", || {
+        let status = wait_until("the node is healthy", || {
             let status = node.run(&home, &["cluster", "status", "-o", "json"]);
             (status.code == 0 && status.json()["health"] == "healthy").then(|| status.json())
         });
@@ -73,7 +73,7 @@ fn every_data_directory_format_opens_intact() {
             // Rotation proves that the node's key can decrypt the cluster CA.
             node.ok(&home, &["cert", "rotate"]);
         } else {
-            wait_until("it becomes secure", || {
+            wait_until("peer TLS is enabled", || {
                 (node.run(&home, &["cluster", "secure", "--yes"]).code == 0).then_some(())
             });
         }

@@ -108,7 +108,11 @@ fn restart_restores_only_persisted_namespaces() {
 
     node = node.again(&home, binary());
     node.wait_until_ready();
-    assert_eq!(["cart:", "s:"].map(|prefix| count(&node.gateway, prefix)), [Some(KEYS); 2], "at once: it said so");
+    assert_eq!(
+        ["cart:", "s:"].map(|prefix| count(&node.gateway, prefix)),
+        [Some(KEYS); 2],
+        "a ready node serves its keys immediately"
+    );
     assert_eq!(served(&node.gateway, "other:"), 0);
     let mut client = RespClient::connect(&node.gateway);
     assert_eq!(client.request(&["EXISTS", "cart:short"]), ":0\r\n");
@@ -188,7 +192,7 @@ fn partition_file_is_a_point_in_time_snapshot() {
         let got = (0..KEYS).map(|n| client.request(&["GET", &format!("{{t}}:{n}")]));
         now = got.map(|reply| reply.lines().nth(1).map_or(0, |value| value.parse().unwrap())).collect();
         let count = now.iter().take_while(|value| **value == now[0]).count();
-        assert!(now[0] > 0, "nothing came back");
+        assert!(now[0] > 0, "nothing was restored");
         assert_eq!(now[count..], before[&now[0]][count..], "{count} keys of round {}", now[0]);
     }
 }
@@ -230,7 +234,7 @@ fn encrypted_files_leak_nothing_and_need_their_key() {
         let mut node = start(&keys);
         assert_eq!(served(&node.gateway, "name"), 0);
         let shown = node.ok(&home, &["node", "show", "n1"]);
-        assert!(shown.text().contains("neither read nor written: they are sealed with the key"), "{shown:?}");
+        assert!(shown.text().contains("cannot be read or written: the files are encrypted with key"), "{shown:?}");
         stop(&mut node);
     }
     for keys in [vec![&*new, &*old], vec![&*new]] {
@@ -258,7 +262,11 @@ fn graceful_cluster_shutdown_preserves_every_key() {
     nodes.iter_mut().for_each(stop);
     start_all(&home, &mut nodes);
     nodes.iter().for_each(Node::wait_until_ready);
-    assert_eq!(["e:", "s:"].map(|prefix| count(&nodes[0].gateway, prefix)), [Some(KEYS); 2], "at once: they said so");
+    assert_eq!(
+        ["e:", "s:"].map(|prefix| count(&nodes[0].gateway, prefix)),
+        [Some(KEYS); 2],
+        "ready nodes serve their keys immediately"
+    );
     wait_until_healthy(&home, &nodes[0]);
     // The keys are replicated again, so any node can fail.
     send("KILL", nodes[2].process.id());
@@ -287,7 +295,7 @@ fn restarted_node_resumes_from_its_own_files() {
             let node = nodes[other].run(&home, &["node", "show", &name, "-o", "json"]);
             node.json()["report"]["disk"]["partitionsRead"].as_u64().filter(|read| *read > 0)
         });
-        assert!(read > 10, "{read} of some 42 partitions");
+        assert!(read > 10, "{read} of about 42 partitions");
         wait_until_healthy(&home, &nodes[restarted]);
     }
     // Each replica must be complete, whichever node fails.
@@ -341,7 +349,7 @@ fn node_behind_the_log_receives_only_differences() {
     nodes[2] = nodes[2].again(&home, binary());
     nodes[2].wait_until_ready();
     wait_until_healthy(&home, &nodes[0]);
-    wait_until("most of its copies were compared", || {
+    wait_until("most of its partitions were synced by comparison", || {
         let shown = nodes[0].run(&home, &["node", "show", "n3", "-o", "json"]).json();
         let metric = |name: &str| shown["report"]["replication"][name].as_u64();
         // The node holds two thirds of the keys, so a full sync would send much more.
@@ -384,7 +392,7 @@ fn cluster_crash_restores_eventual_but_not_strong_keys() {
     start_all(&home, &mut nodes);
     assert_eq!((served(&nodes[0].gateway, "e:"), served(&nodes[1].gateway, "s:")), (KEYS, 0));
     let events = nodes[0].ok(&home, &["events"]);
-    for expected in ["started again; its disk may have keys", "partitions from its disk, as they were up to"] {
+    for expected in ["restarted; it may have keys on disk", "partitions from disk, with data up to"] {
         assert!(events.text().contains(expected), "{events:?}");
     }
 
@@ -429,7 +437,7 @@ fn invalidations_survive_a_cluster_crash() {
     };
     // A node hides all tagged values until it has the other nodes' invalidation records. The invalidated keys are
     // therefore counted after the valid ones.
-    wait_until("the living ones are shown", || {
+    wait_until("the valid keys are visible", || {
         let living = count("t:", 0);
         assert_eq!([count("t:", 1), count("page:", 0)], [0, 0]);
         (living == 100).then_some(())

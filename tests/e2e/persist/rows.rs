@@ -25,7 +25,7 @@ fn all_types_round_trip_through_ndjson_and_csv() {
         let (option, first_name) = (format!("--{format}"), first.to_str().unwrap());
         let report = node.ok(&home, &["export", &option, first_name, "-o", "json"]).json();
         assert_eq!(format!(":{}\r\n", report["keys"]), keys, "{format}");
-        assert!(report["partly"]["groups of streams"].as_u64() > Some(0), "{report}");
+        assert!(report["partly"]["consumer groups"].as_u64() > Some(0), "{report}");
         client.request(&["FLUSHALL"]);
         let back = node.ok(&home, &["import", first_name, "-o", "json"]).json();
         assert_eq!((client.request(&["DBSIZE"]), &back["skipped"]), (keys, &serde_json::json!({})), "{format}");
@@ -62,15 +62,15 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
     import("tabs.tsv", "value\tkey\n1\ta\nZürich, \"\"x\"\"\tb\n".replace("\"\"x\"\"", "\"x\"").as_bytes(), 0, &both);
 
     let partly = import("partly.ndjson", b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"c\"}\nnonsense\n", 9, &both[..1]);
-    assert!(partly.contains("it has no value: 1 keys (line 2)") && partly.contains("(line 3)"), "{partly}");
+    assert!(partly.contains("missing value: 1 keys (line 2)") && partly.contains("(line 3)"), "{partly}");
     let utf16: Vec<u8> = "\u{feff}{\"key\":\"a\"}".encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (name, text, why) in [
-        ("utf16.json", &utf16[..], "it is UTF-16"),
+        ("utf16.json", &utf16[..], "the file is UTF-16"),
         ("latin1.csv", b"key,value\na,Z\xfcrich\n", "save the table as CSV UTF-8"),
         ("list.json", b"[{\"key\":\"a\",\"value\":1}]", "jq -c '.[]'"),
         ("typo.json", b"{\"kee\":\"a\",\"value\":1}", "line 1: unknown field `kee`"),
-        ("headless.csv", b"a,1\nb,2\n", "its first line has to name the columns"),
-        ("short.csv", b"key,value\na\n", "it has 1 fields, and the first line 2"),
+        ("headless.csv", b"a,1\nb,2\n", "the header row must include the columns"),
+        ("short.csv", b"key,value\na\n", "the row has 1 fields, but the header has 2"),
     ] {
         let output = import(name, text, 2, &[]);
         assert!(output.contains(why), "{name}: {output}");

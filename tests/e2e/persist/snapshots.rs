@@ -101,7 +101,7 @@ fn snapshot_restores_into_a_different_topology() {
     assert_eq!((&report, &report["expired"], &report["libraries"]), (&dry, &1.into(), &1.into()));
     let all = rows(&home, &one);
     assert_eq!((all["carts"].len(), all["strong"].len()), (500, 500));
-    assert!(all == rows(&home, &nodes[0]), "some key has another value or expiry");
+    assert!(all == rows(&home, &nodes[0]), "a key has a different value or expiry");
 
     // Compare the state that exported rows do not include.
     let [mut before, mut after] = [&nodes[0], &one].map(|node| RespClient::connect(&node.gateway));
@@ -117,7 +117,7 @@ fn snapshot_restores_into_a_different_topology() {
         assert_eq!(reply, before.request(command), "{command:?}");
     }
     assert_eq!(after.request(&["INVALIDATE", "TAG", "product:42"]), "+OK\r\n");
-    assert_eq!(after.request(&["GET", "page:7"]), "$-1\r\n", "it has its tag still");
+    assert_eq!(after.request(&["GET", "page:7"]), "$-1\r\n", "the key kept its tag");
     let carts = one.ok(&home, &["namespace", "show", "carts", "-o", "json"]).json();
     assert_eq!(carts["spec"]["defaultTtlMs"], 3_600_000);
 
@@ -153,7 +153,7 @@ fn snapshot_is_complete_despite_a_killed_node() {
     assert_eq!(done["state"], "done", "{done}");
     let [first, second] = ["n1", "n2"].map(|name| listed(&home, &own(name)).remove(0));
     let missing = home.run(&["snapshot", "restore", path(&first), "--dry-run"]);
-    assert!(missing.code == 8 && missing.stderr.contains("copy the folders of n2 here"), "{missing:?}");
+    assert!(missing.code == 8 && missing.stderr.contains("copy the directories of n2 here"), "{missing:?}");
     assert!(run(home.program("cp").args(["-r", path(&second.join("n2")), path(&first)])).code == 0);
     home.ok(&["snapshot", "verify", path(&first)]);
     let report = nodes[0].ok(&home, &["snapshot", "restore", path(&first), "--dry-run", "-o", "json"]).json();
@@ -168,14 +168,14 @@ fn snapshot_pauses_and_cancel_removes_its_files() {
     let dir = snapshot_dir(&home, "backup");
     begin_slowly(&home, &nodes[0], path(&dir));
     let second = nodes[1].run(&home, &["snapshot", "create", "--to", path(&dir)]);
-    assert!(second.code == 7 && second.stderr.contains("one operation at a time"), "{second:?}");
+    assert!(second.code == 7 && second.stderr.contains("only one operation can run at a time"), "{second:?}");
     nodes[1].ok(&home, &["op", "pause"]);
     assert_eq!(operation(&home, &nodes[0]).unwrap()["state"], "paused");
     assert_eq!(listed(&home, &dir), Vec::<PathBuf>::new());
     nodes[1].ok(&home, &["op", "resume"]);
     nodes[1].ok(&home, &["op", "cancel"]);
     assert_eq!(operation(&home, &nodes[0]).unwrap()["state"], "cancelled");
-    wait_until("what was written is gone", || std::fs::read_dir(&dir).unwrap().next().is_none().then_some(()));
+    wait_until("the partial snapshot is removed", || std::fs::read_dir(&dir).unwrap().next().is_none().then_some(()));
     create(&home, &nodes[2], &dir);
     assert_eq!(listed(&home, &dir).len(), 1);
 }
@@ -192,7 +192,7 @@ fn corruption_and_missing_encryption_keys_are_reported() {
     let verify = |more: &[&str]| home.run(&[&["snapshot", "verify", path(&snapshot)], more].concat());
     for key in [&[][..], &["--persist-key", "command:printf %064d 1"]] {
         let locked = verify(key);
-        assert!(locked.code == 6 && locked.stderr.contains("sealed with the key 007a402e"), "{locked:?}");
+        assert!(locked.code == 6 && locked.stderr.contains("encrypted with key 007a402e"), "{locked:?}");
     }
     assert_eq!(verify(&["--persist-key", KEY, "--deep"]).code, 0);
 
@@ -205,7 +205,7 @@ fn corruption_and_missing_encryption_keys_are_reported() {
     assert!(partly.code == 9 && partly.stderr.contains("n1/00007.part"), "{partly:?}");
     std::fs::remove_file(&file).unwrap();
     let missing = node.run(&home, &["snapshot", "restore", path(&snapshot), "--persist-key", KEY]);
-    assert!(missing.code == 8 && missing.stderr.contains("n1/00007.part: it is missing"), "{missing:?}");
+    assert!(missing.code == 8 && missing.stderr.contains("n1/00007.part: the file is missing"), "{missing:?}");
 
     let manifest = snapshot.join("manifest.json");
     let text = std::fs::read_to_string(&manifest).unwrap();
@@ -214,10 +214,10 @@ fn corruption_and_missing_encryption_keys_are_reported() {
     assert!(newer.code == 13 && newer.stderr.contains("newer release"), "{newer:?}");
     std::fs::remove_file(&manifest).unwrap();
     let foreign = verify(&["--persist-key", KEY]);
-    assert!(foreign.code == 3 && foreign.stderr.contains("it has no manifest.json"), "{foreign:?}");
+    assert!(foreign.code == 3 && foreign.stderr.contains("manifest.json is missing"), "{foreign:?}");
     for (to, code) in [(path(&home.path().join("nowhere")), 3), ("backup", 2), ("/", 2), (path(&manifest), 3)] {
         let refused = node.run(&home, &["snapshot", "create", "--to", to]);
-        assert!(refused.code == code && refused.stderr.contains("folder"), "{to}: {refused:?}");
+        assert!(refused.code == code && refused.stderr.contains("directory"), "{to}: {refused:?}");
     }
 }
 
@@ -227,23 +227,23 @@ fn schedule_creates_snapshots_and_keeps_the_newest() {
     let node = Node::start(&home, "n1", &[]);
     let dir = snapshot_dir(&home, "backup");
     let half = snapshot_dir(&home, "backup/half");
-    assert!(node.ok(&home, &["snapshot", "schedule"]).stderr.contains("no snapshots"));
+    assert!(node.ok(&home, &["snapshot", "schedule"]).stderr.contains("automatic snapshots are disabled"));
     node.ok(&home, &["snapshot", "schedule", "--every", "6h", "--keep", "1", "--to", path(&dir)]);
     let schedule = node.ok(&home, &["snapshot", "schedule", "-o", "json"]).json();
     assert_eq!((&schedule["everyMs"], &schedule["keep"]), (&21_600_000.into(), &1.into()), "{schedule}");
-    let first = wait_until("one is made by itself", || listed(&home, &dir).pop());
+    let first = wait_until("a scheduled snapshot is created", || listed(&home, &dir).pop());
     // Retry, because the first snapshot's operation may still be finishing.
-    let second = wait_until("another one is made", || {
+    let second = wait_until("a second snapshot is created", || {
         let created = node.run(&home, &["snapshot", "create", "--to", path(&dir), "-o", "json"]);
         (created.code == 0).then(|| PathBuf::from(created.json()["snapshot"].as_str().unwrap()))
     });
     assert_ne!(first, second);
     wait_until("the older one is removed", || (listed(&home, &dir) == [second.clone()]).then_some(()));
-    assert!(half.exists(), "what is no snapshot stays");
+    assert!(half.exists(), "other directories are not removed");
     node.ok(&home, &["snapshot", "schedule", "--off"]);
-    assert!(node.ok(&home, &["snapshot", "schedule"]).stderr.contains("no snapshots"));
+    assert!(node.ok(&home, &["snapshot", "schedule"]).stderr.contains("automatic snapshots are disabled"));
     let wrong = node.run(&home, &["snapshot", "schedule", "--every", "1s", "--keep", "1", "--to", path(&dir)]);
-    assert!(wrong.code == 2 && wrong.stderr.contains("every 1m"), "{wrong:?}");
+    assert!(wrong.code == 2 && wrong.stderr.contains("interval must be 1m"), "{wrong:?}");
 }
 
 /// `tests/fixtures/snapshots` has a sample of each format, written by the release that `node/README.md` lists for it.

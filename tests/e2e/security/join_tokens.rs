@@ -56,20 +56,20 @@ fn join_token_admits_only_its_number_of_uses() {
     assert_eq!(RespClient::connect(&first.gateway).request(&["GET", "a"]), "$1\r\n1\r\n");
 
     let outcome = refused(&home, &first.peers, &good);
-    assert!(outcome.code == 6 && outcome.stderr.contains("the token is used up"), "{outcome:?}");
+    assert!(outcome.code == 6 && outcome.stderr.contains("the join token has no uses left"), "{outcome:?}");
     let guessed = std::fs::read_to_string(&good).unwrap().trim_end()[..70].to_string() + &"0".repeat(32);
     let outcome = refused(&home, &first.peers, &home.file("guessed", guessed));
-    assert!(outcome.code == 6 && outcome.stderr.contains("the cluster knows no such token"), "{outcome:?}");
+    assert!(outcome.code == 6 && outcome.stderr.contains("unknown join token"), "{outcome:?}");
     let late = token(&home, &first, "late", &["--for", "1ms"]);
     let outcome = refused(&home, &first.peers, &late);
-    assert!(outcome.code == 6 && outcome.stderr.contains("the token has run out"), "{outcome:?}");
+    assert!(outcome.code == 6 && outcome.stderr.contains("the join token has expired"), "{outcome:?}");
     let other = Home::new();
     let other = token(&other, &secured(&other, "m1"), "other", &[]);
     let text = std::fs::read_to_string(other).unwrap();
     let outcome = refused(&home, &first.peers, &home.file("other", &text));
-    assert!(outcome.code == 6 && outcome.stderr.contains("is not for the cluster at"), "{outcome:?}");
+    assert!(outcome.code == 6 && outcome.stderr.contains("does not match the cluster at"), "{outcome:?}");
     let outcome = refused(&home, &first.peers, &home.file("cut", &text[..40]));
-    assert!(outcome.code == 2 && outcome.stderr.contains("cut off"), "{outcome:?}");
+    assert!(outcome.code == 2 && outcome.stderr.contains("truncated"), "{outcome:?}");
 
     // A member can restart without its token.
     std::fs::remove_file(good).unwrap();
@@ -94,7 +94,7 @@ fn join_token_admits_only_its_number_of_uses() {
 
     // A removed node's certificate is no longer accepted, although it has not expired.
     first.ok(&home, &["cluster", "remove", "n3", "--drain", "--yes", "--confirm", "n3"]);
-    assert_ne!(nodes[1].process.wait(), 137, "it hears that it was removed, and ends");
+    assert_ne!(nodes[1].process.wait(), 137, "the removed node exits on its own");
     assert_eq!(status(&home, &first)["nodes"].as_array().unwrap().len(), 2);
 }
 

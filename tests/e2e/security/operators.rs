@@ -83,7 +83,7 @@ fn every_route_requires_its_role_or_higher() {
             assert_eq!(is_refused, role < needs, "{what} as {role}: {response}");
             assert_ne!(status, 401, "{what} as {role}: {response}");
             if is_refused {
-                let expected = [format!("needs the role {needs}"), format!("user {role} has the role {role}")];
+                let expected = [format!("requires the {needs} role"), format!("user {role} has the {role} role")];
                 assert!(expected.iter().all(|part| response.contains(part)), "{response}");
             }
         }
@@ -100,7 +100,7 @@ fn only_admin_may_force_data_loss() {
         http_with(&node, "POST", "/v1/operations", &basic(role, &format!("password of {role}")), &body)
     };
     let (status, response) = start("operate", r#""last-replica""#);
-    assert!(status == 403 && response.contains("override a safety check"), "{response}");
+    assert!(status == 403 && response.contains("overriding a safety check"), "{response}");
     // These requests pass authorization and then fail, because the plan is for another cluster.
     for (role, force) in [("operate", ""), ("admin", r#""last-replica""#)] {
         let (status, response) = start(role, force);
@@ -115,7 +115,7 @@ fn local_cluster_restarts_despite_a_password() {
     let passwd = run_with_input(home.dcache().args(["user", "passwd", "default"]), b"the password of default");
     assert_eq!(passwd.code, 0, "{passwd:?}");
     send("KILL", local.nodes[1].pid);
-    wait_until("a node is gone", || (!is_alive(local.nodes[1].pid)).then_some(()));
+    wait_until("the node has exited", || (!is_alive(local.nodes[1].pid)).then_some(()));
     assert_eq!(local.init_again().json()["outcome"], "restarted");
     assert_eq!(local.init_again().json()["outcome"], "alreadyRunning");
     assert_eq!(home.run(&["cluster", "status"]).code, 6);
@@ -133,19 +133,22 @@ fn login_is_required_once_a_password_is_set() {
     let shown = node.ok(&home, &["user", "show", "ana", "-o", "json"]).json();
     assert_eq!(shown["role"], "operate");
     let refused = node.run(&home, &["user", "set", "ana:b", "on"]);
-    assert!(refused.code == 2 && refused.stderr.contains("HTTP ends the name at the first colon"), "{refused:?}");
+    assert!(
+        refused.code == 2 && refused.stderr.contains("HTTP authentication ends the name at the first colon"),
+        "{refused:?}"
+    );
     assert!(node.ok(&home, &["user", "list"]).text().contains("operate"));
     let passwd = run_with_input(node.dcache(&home).args(["user", "passwd", "default"]), b"the password of default");
     assert_eq!(passwd.code, 0, "{passwd:?}");
 
     let file = home.file("default.password", "the password of default\n");
     let refused = node.run(&home, &["cluster", "status"]);
-    assert!(refused.code == 6 && refused.stderr.contains("role view"), "{refused:?}");
+    assert!(refused.code == 6 && refused.stderr.contains("view role"), "{refused:?}");
     assert_eq!(node.run(&home, &["cluster", "status", "-o", "json"]).error_json()["code"], "AUTH");
     as_admin(&home, &node, &file, &["cluster", "status"], "");
     let wrong = home.file("wrong", "something else\n");
     let refused = run(node.dcache(&home).env("DCACHE_PASSWORD_FILE", &wrong).args(["cluster", "status"]));
-    assert!(refused.code == 6 && refused.stderr.contains("refused"), "{refused:?}");
+    assert!(refused.code == 6 && refused.stderr.contains("rejected"), "{refused:?}");
     assert!(!refused.stderr.contains("something else"), "{refused:?}");
     // A `nopass` user cannot authenticate to the control API.
     assert_eq!(http(&node, "GET", "/v1/cluster", &basic("ana", "x")).0, 401);
@@ -154,7 +157,7 @@ fn login_is_required_once_a_password_is_set() {
     as_admin(&home, &node, &file, &["user", "set", "default", "--role", "view"], "");
     let refused =
         run(node.dcache(&home).env("DCACHE_PASSWORD_FILE", &file).args(["namespace", "set", "x", "--prefix", "x:"]));
-    assert!(refused.code == 6 && refused.stderr.contains("role operate"), "{refused:?}");
+    assert!(refused.code == 6 && refused.stderr.contains("operate role"), "{refused:?}");
 }
 
 /// Runs a command, authenticating with the token in `file`.
@@ -182,14 +185,14 @@ fn admin_token_recovers_from_a_lost_password() {
     assert_eq!(passwd.code, 0, "{passwd:?}");
     // The admin token is valid only for the control API.
     let refused = by_token(&home, &node, &token, &["get", "a"]);
-    assert!(refused.code == 6 && refused.stderr.contains("control API alone"), "{refused:?}");
+    assert!(refused.code == 6 && refused.stderr.contains("only for the control API"), "{refused:?}");
 
     let before = home.file("before.token", fs::read(&token).unwrap());
     fs::set_permissions(&before, Permissions::from_mode(0o600)).unwrap();
     send("TERM", node.process.id());
     node.process.wait();
     node = Node::start(&home, "n1", &args);
-    assert_eq!(by_token(&home, &node, &before, &["user", "list"]).code, 6, "each start makes a new one");
+    assert_eq!(by_token(&home, &node, &before, &["user", "list"]).code, 6, "each start creates a new token");
     assert_eq!(by_token(&home, &node, &token, &["user", "list"]).code, 0);
 }
 
@@ -212,11 +215,14 @@ fn token_authenticates_control_api_and_data_commands() {
 
     // A token has its owner's permissions, but cannot create more tokens.
     let refused = by_token(&home, &node, &file, &["namespace", "set", "x", "--prefix", "x:"]);
-    assert!(refused.code == 6 && refused.stderr.contains("role operate"), "{refused:?}");
+    assert!(refused.code == 6 && refused.stderr.contains("operate role"), "{refused:?}");
     let refused = by_token(&home, &node, &file, &["token", "create", "more"]);
-    assert!(refused.code == 6 && refused.stderr.contains("no further tokens"), "{refused:?}");
+    assert!(
+        refused.code == 6 && refused.stderr.contains("only an admin's token can be used to create other tokens"),
+        "{refused:?}"
+    );
     let refused = by_token(&home, &node, &file, &["token", "create", "more", "--owner", "default"]);
-    assert!(refused.code == 6 && refused.stderr.contains("only an admin"), "{refused:?}");
+    assert!(refused.code == 6 && refused.stderr.contains("for another user requires the admin role"), "{refused:?}");
 
     // A context can get the token from a command.
     let (address, command) = (node.control.as_str(), format!("cat '{path}'"));
@@ -237,7 +243,7 @@ fn token_authenticates_control_api_and_data_commands() {
     assert_eq!((token["name"].as_str(), token["user"].as_str()), (Some("ci"), Some("ana")), "{listed}");
     as_admin(&home, &node, &admin, &["token", "delete", token["id"].as_str().unwrap()], "");
     let refused = by_token(&home, &node, &file, &["get", "a"]);
-    assert!(refused.code == 6 && refused.stderr.contains("was deleted"), "{refused:?}");
+    assert!(refused.code == 6 && refused.stderr.contains("has been deleted"), "{refused:?}");
 }
 
 #[test]
@@ -248,7 +254,7 @@ fn login_persists_until_logout() {
         run_with_input(node.dcache(&home).args(["login", "--user", user]), password.as_bytes())
     };
     let refused = login("view", "wrong");
-    assert!(refused.code == 6 && refused.stderr.contains("refused"), "{refused:?}");
+    assert!(refused.code == 6 && refused.stderr.contains("rejected"), "{refused:?}");
     let outcome = login("view", "password of view");
     assert!(outcome.code == 0 && outcome.stderr.contains("logged in as view"), "{outcome:?}");
     let kept = home.path().join("state/dcache/logins.json");
@@ -257,7 +263,7 @@ fn login_persists_until_logout() {
     assert!(text.contains("dct_") && !text.contains("password of"), "{text}");
     node.ok(&home, &["cluster", "status"]);
     let refused = node.run(&home, &["namespace", "set", "x", "--prefix", "x:"]);
-    assert!(refused.code == 6 && refused.stderr.contains("role operate"), "{refused:?}");
+    assert!(refused.code == 6 && refused.stderr.contains("operate role"), "{refused:?}");
     // A second login replaces the first.
     assert_eq!(login("operate", "password of operate").code, 0);
     node.ok(&home, &["namespace", "set", "x", "--prefix", "x:"]);

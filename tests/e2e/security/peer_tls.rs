@@ -77,7 +77,9 @@ fn peer_tls_is_enabled_without_client_errors() {
         wait_until_encrypted(&home, &nodes);
         // Rotating the node certificates does not interrupt peer connections.
         let first = certificates(&home, &nodes[0]);
-        wait_until("every node has a new one", || (nodes[2].run(&home, &["cert", "rotate"]).code == 0).then_some(()));
+        wait_until("every node has a new certificate", || {
+            (nodes[2].run(&home, &["cert", "rotate"]).code == 0).then_some(())
+        });
         let second = certificates(&home, &nodes[0]);
         assert!(first.iter().zip(&second).all(|(first, second)| first["serial"] != second["serial"]));
         assert!(second.iter().all(|certificate| certificate["root"] == first[0]["root"]), "{second:?}");
@@ -87,14 +89,14 @@ fn peer_tls_is_enabled_without_client_errors() {
         let root = &third[0]["root"];
         assert!(*root != first[0]["root"] && third.iter().all(|certificate| certificate["root"] == *root), "{third:?}");
     });
-    load.must_be_right("links that go over to encryption");
-    assert!(nodes[0].ok(&home, &["cluster", "status"]).text().contains("links between nodes: encrypted"));
-    assert!(nodes[0].ok(&home, &["cluster", "secure", "--yes"]).stderr.contains("encrypted already"));
+    load.must_be_right("enabling peer TLS");
+    assert!(nodes[0].ok(&home, &["cluster", "status"]).text().contains("peer connections: encrypted"));
+    assert!(nodes[0].ok(&home, &["cluster", "secure", "--yes"]).stderr.contains("already encrypted"));
 
     // A node without a certificate logs why it is rejected.
     let outsider = Node::start(&home, "stranger", &["--join", &nodes[0].peers]);
-    wait_until("it hears why", || {
-        outsider.log().contains("links between nodes of this cluster are encrypted").then_some(())
+    wait_until("the rejection is logged", || {
+        outsider.log().contains("this cluster requires encrypted peer connections").then_some(())
     });
     let output = status(&home, &nodes[0]);
     assert_eq!(output["nodes"].as_array().unwrap().len(), 3);
@@ -122,7 +124,7 @@ fn peer_tls_is_enabled_without_client_errors() {
         let now = certificates(&home, &nodes[0]);
         now.iter().all(|certificate| !before.contains(&certificate["serial"])).then_some(())
     });
-    wait_until("audit logs tell so", || {
+    wait_until("the audit logs record the renewal", || {
         let logs = files_in(&home.path().join("data")).into_iter().filter(|path| path.ends_with("audit.log"));
         let matching = logs.filter(|log| std::fs::read_to_string(log).unwrap().contains("\"certificate.renewed\""));
         (matching.count() == 3).then_some(())
@@ -141,7 +143,7 @@ fn enabling_peer_tls_survives_leader_failure() {
         };
         nodes.iter().position(leads)
     };
-    let leader = wait_until("somebody leads", || of(&status(&home, &nodes[0])));
+    let leader = wait_until("a leader is elected", || of(&status(&home, &nodes[0])));
     let (silent, other) = ((leader + 1) % 3, (leader + 2) % 3);
     // A paused node gets no certificate, so the operation waits for it.
     send("STOP", nodes[silent].process.id());
@@ -150,15 +152,15 @@ fn enabling_peer_tls_survives_leader_failure() {
         let operation = &status(&home, node)["operation"];
         operation["held"].as_str().is_some_and(|held| held.contains(name)).then_some(())
     };
-    wait_until("it is said who is waited for", || held(&nodes[other], &nodes[silent].name));
+    wait_until("the operation names the paused node", || held(&nodes[other], &nodes[silent].name));
     send("KILL", nodes[leader].process.id());
     send("CONT", nodes[silent].process.id());
-    wait_until("another leader goes on, and waits for the one before", || held(&nodes[other], &nodes[leader].name));
+    wait_until("the new leader continues and waits for the old one", || held(&nodes[other], &nodes[leader].name));
     nodes[leader].process.wait();
     restart(&home, &mut nodes[leader]);
     wait_until_encrypted(&home, &nodes);
     wait_until_healthy(&home, &nodes[0]);
-    wait_until("the operation is over", || status(&home, &nodes[other])["operation"].is_null().then_some(()));
+    wait_until("the operation has finished", || status(&home, &nodes[other])["operation"].is_null().then_some(()));
 }
 
 #[test]
@@ -166,14 +168,14 @@ fn enabling_peer_tls_can_be_cancelled_and_retried() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     let of = |status: &Value| status["nodes"].as_array().unwrap().iter().position(|node| node["leader"] == true);
-    let leader = wait_until("somebody leads", || of(&status(&home, &nodes[0])));
+    let leader = wait_until("a leader is elected", || of(&status(&home, &nodes[0])));
     let silent = &nodes[(leader + 1) % 3];
     // Pause a node so that the operation cannot finish.
     send("STOP", silent.process.id());
     nodes[leader].ok(&home, &["cluster", "secure", "--yes", "--no-wait"]);
     nodes[leader].ok(&home, &["op", "cancel", "--yes"]);
     send("CONT", silent.process.id());
-    wait_until("links are plain", || {
+    wait_until("peer connections are unencrypted", || {
         let output = status(&home, silent);
         (output["operation"].is_null() && output["links"]["mode"] == "off").then_some(())
     });

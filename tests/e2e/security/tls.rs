@@ -39,7 +39,7 @@ fn one_port_serves_tls_and_unencrypted_clients() {
         assert_eq!(
             plain.request(&["CLUSTER", "SLOTS"]),
             encrypted.request(&["CLUSTER", "SLOTS"]),
-            "one port, one answer"
+            "both clients get the same reply"
         );
         let info = plain.request(&["INFO", "ssl"]);
         for line in ["ssl_enabled:yes", "tls_mode_connected_tcp_clients:1", "tls_mode_connected_tls_clients:1"] {
@@ -52,7 +52,7 @@ fn one_port_serves_tls_and_unencrypted_clients() {
         assert_eq!(encrypted.rest().unwrap(), b"+OK\r\n");
         drop(plain);
         let mut other = RespClient::connect(address);
-        wait_until("both are gone", || {
+        wait_until("both clients have disconnected", || {
             other.request(&["INFO", "clients"]).contains("connected_clients:1").then_some(())
         });
     }
@@ -71,7 +71,7 @@ fn large_replies_pipelines_and_pushes_arrive_intact() {
     let mut client = RespClient::connect_tls(&node.gateway, &config);
     let big = "x".repeat(20 << 20);
     assert_eq!(client.request(&["SET", "big", &big]), "+OK\r\n");
-    assert!(client.request(&["GET", "big"]) == format!("${}\r\n{big}\r\n", big.len()), "20 MiB come back as they went");
+    assert!(client.request(&["GET", "big"]) == format!("${}\r\n{big}\r\n", big.len()), "a 20 MiB value round-trips");
     let many: Vec<u8> = (0..20_000).flat_map(|n| request(&["SET", &format!("k{n}"), &format!("v{n}")])).collect();
     client.send(&many);
     (0..20_000).for_each(|_| assert_eq!(client.reply(), b"+OK\r\n"));
@@ -90,7 +90,7 @@ fn large_replies_pipelines_and_pushes_arrive_intact() {
     waiting.send(&request(&["BLPOP", "queue", "0"]));
     let blocked =
         |client: &mut RespClient| client.request(&["INFO", "clients"]).contains("blocked_clients:1").then_some(());
-    wait_until("one client waits for keys", || blocked(&mut client));
+    wait_until("one client is blocked", || blocked(&mut client));
     assert_eq!(client.request(&["PUBLISH", "news", "hello"]), ":1\r\n");
     assert_eq!(client.request(&["RPUSH", "queue", "job"]), ":1\r\n");
     assert!(String::from_utf8_lossy(&subscriber.reply()).contains("hello"));
@@ -107,7 +107,7 @@ fn slow_tls_reader_is_closed_at_output_limit() {
     let mut greedy = RespClient::connect_tls(&node.gateway, &authority.client(None));
     assert_eq!(greedy.request(&["PING"]), "+PONG\r\n");
     greedy.send(&request(&["GET", "big"]).repeat(100));
-    wait_until("the log says why it was closed", || node.log().contains("left replies unread").then_some(()));
+    wait_until("the disconnect is logged", || node.log().contains("did not read its replies").then_some(()));
     assert_eq!(other.request(&["PING"]), "+PONG\r\n", "others are served");
 }
 
@@ -117,11 +117,11 @@ fn tls_only_port_explains_rejection_to_unencrypted_clients() {
     let (authority, _, node) = start(&home, &["--tls-mode", "required", "--memcached", "127.0.0.1:0"]);
     for address in [&node.gateway, &node.cluster] {
         let output = send_plain(address, "PING\r\n");
-        assert_eq!(output, "-ERR this port takes TLS only: use rediss:// or --tls\r\n");
+        assert_eq!(output, "-ERR this port requires TLS: use rediss:// or --tls\r\n");
     }
     let log = node.log();
     let memcached = log.lines().find_map(|line| line.split_whitespace().skip_while(|word| *word != "memcached").nth(1));
-    assert_eq!(send_plain(memcached.unwrap(), "get a\r\n"), "SERVER_ERROR this port takes TLS only\r\n");
+    assert_eq!(send_plain(memcached.unwrap(), "get a\r\n"), "SERVER_ERROR this port requires TLS\r\n");
     let mut client = RespClient::connect_tls(memcached.unwrap(), &authority.client(None));
     client.send(b"set a 0 0 1\r\n1\r\nget a\r\nquit\r\n");
     assert_eq!(client.rest().unwrap(), b"STORED\r\nVALUE a 0 1\r\n1\r\nEND\r\n");
@@ -132,7 +132,7 @@ fn tls_only_port_explains_rejection_to_unencrypted_clients() {
     assert!(head.starts_with("HTTP/1.1 400 "), "{head}");
     assert_eq!(
         (&body["error"]["code"], &body["error"]["message"]),
-        (&"INVALID".into(), &"this port takes TLS only".into())
+        (&"INVALID".into(), &"this port requires TLS".into())
     );
     let mut client = RespClient::connect_tls(&node.control, &authority.client(None));
     client.send(b"GET /healthz HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n");
@@ -205,7 +205,7 @@ fn certificates_reload_under_load_unless_invalid() {
         let wait_for_log = |words: &str| wait_until(words, || node.log().contains(words).then_some(()));
         authority.sign_node(&home, "node");
         reload();
-        wait_for_log("new connections have the new certificate");
+        wait_for_log("reloaded the TLS certificate");
         let second = serial(node, authority);
         assert_ne!(first, second);
 
@@ -214,9 +214,9 @@ fn certificates_reload_under_load_unless_invalid() {
         authority.sign_node(&home, "node");
         std::fs::write(&pair.key, key).unwrap();
         reload();
-        wait_for_log("do not fit together: the key is that of another certificate; the certificate from before stays");
+        wait_for_log("do not match: the key belongs to a different certificate; keeping the previous certificate");
         let log = node.log();
-        let warning = log.lines().find(|line| line.contains("do not fit together")).unwrap();
+        let warning = log.lines().find(|line| line.contains("do not match")).unwrap();
         assert!(warning.contains("node.crt") && warning.contains("node.key"), "{warning}");
         assert_eq!(serial(node, authority), second);
 
@@ -240,12 +240,12 @@ fn invalid_tls_files_prevent_startup() {
     let (pair, other) = (authority.sign_node(&home, "node"), authority.sign_node(&home, "other"));
     let [cert, key, other_key] = [&pair.cert, &pair.key, &other.key].map(|path| path.to_str().unwrap());
     let cases: [(&[&str], &str); 6] = [
-        (&["--tls-mode", "required"], "encryption needs a certificate and its key"),
-        (&["--tls-cert", cert], "--tls-cert needs --tls-key"),
-        (&["--tls-cert", cert, "--tls-key", other_key], "do not fit together"),
-        (&["--tls-cert", key, "--tls-key", key], "it has no certificate in PEM form"),
+        (&["--tls-mode", "required"], "TLS is enabled but no certificate is set"),
+        (&["--tls-cert", cert], "--tls-cert requires --tls-key"),
+        (&["--tls-cert", cert, "--tls-key", other_key], "do not match"),
+        (&["--tls-cert", key, "--tls-key", key], "the file contains no PEM certificate"),
         (&["--tls-cert", cert, "--tls-key", "nowhere.key"], "No such file"),
-        (&["--tls-cert", cert, "--tls-key", key, "--tls-names", "cache.internal"], "it is not for cache.internal"),
+        (&["--tls-cert", cert, "--tls-key", key, "--tls-names", "cache.internal"], "is not valid for cache.internal"),
     ];
     for (args, output) in cases {
         let outcome = home.run(&[&["node", "start", "--check"], args].concat());

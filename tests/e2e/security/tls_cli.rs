@@ -46,8 +46,8 @@ fn untrusted_node_error_has_cause_and_hint() {
     let (authority, outsider) = (Authority::new(&home, "ca"), Authority::new(&home, "other-ca"));
     let node = start(&home, &authority, &["cache-a1.internal"], &[]);
     let cases: [(&Authority, &str, &str); 2] = [
-        (&outsider, "an authority that is not trusted here", "--cacert"),
-        (&authority, "its certificate is for cache-a1.internal", "--announce NAME"),
+        (&outsider, "was not signed by a trusted CA", "--cacert"),
+        (&authority, "certificate is valid only for cache-a1.internal", "--announce NAME"),
     ];
     for (trusted, why, hint) in cases {
         for verb in [&["cluster", "status"][..], &["namespace", "delete", "x", "--yes"]] {
@@ -58,11 +58,11 @@ fn untrusted_node_error_has_cause_and_hint() {
     }
     let plain = node.run(&home, &["cluster", "status"]);
     assert_eq!(plain.code, 2, "{plain:?}");
-    assert!(plain.stderr.contains("this port takes TLS only") && plain.stderr.contains("https://"), "{plain:?}");
+    assert!(plain.stderr.contains("this port requires TLS") && plain.stderr.contains("https://"), "{plain:?}");
 
     let other = Node::start(&home, "n2", &[]);
     let not_tls = trusting(&home, &other, &authority, &["cluster", "status"]);
-    assert!(not_tls.code == 4 && not_tls.stderr.contains("does not speak TLS"), "{not_tls:?}");
+    assert!(not_tls.code == 4 && not_tls.stderr.contains("does not use TLS"), "{not_tls:?}");
     let missing = run(other.dcache(&home).args(["cluster", "status", "--cacert", "nowhere.crt"]));
     assert!(missing.code == 2 && missing.stderr.contains("nowhere.crt"), "{missing:?}");
 }

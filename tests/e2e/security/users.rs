@@ -46,14 +46,14 @@ fn is_over(client: &RespClient) -> bool {
 /// Waits until all nodes require a login. The control API responds once the contacted node has applied a change, and
 /// the other nodes apply it later.
 fn wait_for_login(nodes: &[Node]) {
-    wait_until("all nodes ask for a login", || {
+    wait_until("all nodes require a login", || {
         let mut clients = nodes.iter().map(|node| RespClient::connect(&node.gateway).request(&["PING"]));
         clients.all(|reply| reply == NO_LOGIN).then_some(())
     });
 }
 
 fn leader(home: &Home, nodes: &[Node]) -> usize {
-    wait_until("a leader among them", || {
+    wait_until("one of the nodes is the leader", || {
         let status = nodes.iter().find_map(|node| {
             let outcome = node.run(home, &["cluster", "status", "-o", "json", "--timeout", "2s"]);
             (!outcome.stdout.is_empty()).then(|| outcome.json())
@@ -119,7 +119,9 @@ fn acl_rules_replicate_and_survive_leader_failure() {
     // Rules can still be changed without the old leader.
     let left = leader(&home, &nodes);
     let mut admin = RespClient::connect(&nodes[1 - left].gateway);
-    wait_until("the others agree", || (admin.request(&["ACL", "SETUSER", "app", "-get"]) == "+OK\r\n").then_some(()));
+    wait_until("the change is committed", || {
+        (admin.request(&["ACL", "SETUSER", "app", "-get"]) == "+OK\r\n").then_some(())
+    });
     for node in &nodes {
         let refused = login(node, "app", "pw of app").request(&["GET", "app:1"]);
         assert_eq!(refused, "-NOPERM User app has no permissions to run the 'get' command\r\n");
@@ -183,7 +185,8 @@ fn memcached_clients_log_in_with_their_first_set() {
     };
     request(
         "get m:1\r\n",
-        "CLIENT_ERROR unauthenticated: log in with set, whose value is the user, a space and the password\r\n",
+        "CLIENT_ERROR unauthenticated: log in with a set command whose value is the user name, a space and \
+             the password\r\n",
     );
     request("set auth 0 0 8\r\nmc wrong\r\n", "CLIENT_ERROR authentication failure\r\n");
     request("set auth 0 0 11\r\nmc pw of mc\r\n", "STORED\r\n");
@@ -214,7 +217,7 @@ fn initial_password_file_carries_over_into_a_cluster() {
     assert_eq!(formed.code, 0, "{formed:?}");
     assert_eq!(RespClient::connect(&second.gateway).request(&["PING"]), NO_LOGIN);
     login(&second, "default", "the second one");
-    for (content, why) in [("", "it is empty"), ("a\nb\n", "more than one line")] {
+    for (content, why) in [("", "the file is empty"), ("a\nb\n", "more than one line")] {
         let wrong = home.file("wrong", content);
         let refused = home.run(&["node", "start", "--check", "--password-file", wrong.to_str().unwrap()]);
         assert!(refused.code == 2 && refused.stderr.contains(why), "{refused:?}");
@@ -237,12 +240,12 @@ fn user_commands_set_show_test_export_and_import() {
     let cannot = node.run(&home, &["user", "can", "orders", "GET", "x"]);
     assert!(cannot.code == 6 && cannot.text().contains("'x' key"), "{cannot:?}");
     for (args, code, text) in [
-        (&["user", "set", "orders", ">secret"][..], 2, "never an argument"),
+        (&["user", "set", "orders", ">secret"][..], 2, "cannot be passed as arguments"),
         (&["user", "set", "orders", "+nosuch"], 2, "Unknown command or category name in ACL"),
         (&["user", "set", "orders", "nosuch"], 2, "Syntax error"),
         (&["user", "show", "ordres"], 3, "did you mean orders?"),
         (&["user", "delete", "default", "--yes"], 2, "dcache user set default off"),
-        (&["user", "can", "orders", "nosuch"], 2, "no command"),
+        (&["user", "can", "orders", "nosuch"], 2, "unknown command"),
     ] {
         let refused = node.run(&home, args);
         assert!(refused.code == code && refused.stderr.contains(text), "{args:?}: {refused:?}");

@@ -169,7 +169,7 @@ fn commands() -> &'static [&'static Command] {
         // These commands close the connection or block all clients of the process.
         let is_wanted = |command: &&Command| !matches!(command.name, "quit" | "shutdown" | "client|pause");
         let chosen: Vec<_> = all.filter(of_group).filter(is_wanted).collect();
-        assert!(!chosen.is_empty(), "no command is of the group {group}");
+        assert!(!chosen.is_empty(), "no command belongs to the group {group}");
         chosen
     })
 }
@@ -225,7 +225,7 @@ fuzz_target!(|input: &[u8]| {
     }
     let mut rest = &out[..];
     while !rest.is_empty() {
-        let length = skip_value(rest).expect("well-formed replies").expect("whole replies");
+        let length = skip_value(rest).expect("well-formed replies").expect("complete replies");
         rest = &rest[length..];
     }
     check_memory();

@@ -61,12 +61,12 @@ fuzz_target!(|input: (bool, &[u8])| {
         match advance.step {
             Step::NeedInput { .. } | Step::Close | Step::SendFile => break,
             Step::OutputFull => out.clear(),
-            Step::Forward(_) => panic!("a single node without users has nobody to forward to and no wrong passwords"),
-            Step::Pause | Step::BlockedByScript | Step::Wait(_) => panic!("a single node waits for nobody"),
+            Step::Forward(_) => panic!("a single node without users neither forwards nor delays a reply"),
+            Step::Pause | Step::BlockedByScript | Step::Wait(_) => panic!("a single node never waits"),
         }
     }
     // Binary protocol requests start with this byte, and are rejected with a binary response.
     let may_be_binary = bytes.contains(&0x80);
-    assert!(out.is_empty() || out.ends_with(b"\r\n") || may_be_binary, "whole lines only");
+    assert!(out.is_empty() || out.ends_with(b"\r\n") || may_be_binary, "complete lines only");
     check_memory();
 });

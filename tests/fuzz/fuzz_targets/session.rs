@@ -52,7 +52,7 @@ fuzz_target!(|input: (bool, bool, &[u8])| {
             // This target has no script thread, so scripts are skipped.
             Step::Forward(fanout) if fanout.job().is_some() => {}
             Step::Forward(fanout) => {
-                assert!(fanout.sub_requests.is_empty(), "a single node has nobody to forward to");
+                assert!(fanout.sub_requests.is_empty(), "a single node never forwards");
                 // The reply to a wrong password is delayed.
                 assert!(matches!(fanout.finish(node, Vec::new(), &mut out), FanoutOutcome::Done(..)));
             }
@@ -62,7 +62,7 @@ fuzz_target!(|input: (bool, bool, &[u8])| {
     }
     let mut rest = &out[..];
     while !rest.is_empty() {
-        let length = skip_value(rest).expect("well-formed replies").expect("whole replies");
+        let length = skip_value(rest).expect("well-formed replies").expect("complete replies");
         rest = &rest[length..];
     }
     check_memory();

@@ -37,7 +37,7 @@ impl Admin {
 
     /// Returns the cluster status, retrying until a node responds.
     pub fn status(&self) -> ClusterStatus {
-        wait_until("somebody tells how the cluster is", || self.call(self.control.cluster()).ok())
+        wait_until("a node returns the cluster status", || self.call(self.control.cluster()).ok())
     }
 
     /// Plans an operation of `kind` on the named nodes.
@@ -63,7 +63,7 @@ impl Admin {
 
     /// Returns the status of an operation, retrying until a node responds.
     pub fn operation(&self, id: OperationId) -> OperationStatus {
-        wait_until("somebody tells of the operation", || self.call(self.control.operation(id, false)).ok())
+        wait_until("a node returns the operation's status", || self.call(self.control.operation(id, false)).ok())
     }
 
     /// Waits for an operation to end. Panics if it makes no progress for [`DEADLINE`].
@@ -78,7 +78,7 @@ impl Admin {
             if now != std::mem::replace(&mut seen, now) {
                 until = Instant::now() + DEADLINE;
             }
-            assert!(Instant::now() < until, "the operation does not go on: {operation:#?}");
+            assert!(Instant::now() < until, "the operation makes no progress: {operation:#?}");
         }
     }
 
@@ -112,9 +112,9 @@ impl Admin {
             slots.for_each(|slot| owners[usize::from(slot)].push(&node.name));
         }
         let wrong = owners.iter().position(|owners| owners.len() != 1);
-        assert_eq!(wrong, None, "of slots {owners:?}");
+        assert_eq!(wrong, None, "slot owners: {owners:?}");
         let slots = |node: &Node| super::resp::RespClient::connect(&node.cluster).request(&["CLUSTER", "SLOTS"]);
-        wait_until("all nodes name the same owners", || {
+        wait_until("all nodes report the same slot map", || {
             let first = slots(&nodes[0]);
             nodes.iter().all(|node| slots(node) == first).then_some(())
         });

@@ -110,6 +110,6 @@ impl Contended {
             check(&operations).unwrap_or_else(|why| panic!("{what}: {name}: {why}"));
         }
         println!("{what}: {count} operations of {CLIENTS} clients on the same {KEYS} keys are linearizable");
-        assert!(count > 100, "the clients hardly ran");
+        assert!(count > 100, "the clients made too few requests");
     }
 }

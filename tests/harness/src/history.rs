@@ -241,7 +241,7 @@ impl History {
     pub fn check_end(&self, address: &str) {
         let mut client = RespClient::connect(address);
         for key in &self.keys {
-            let reply = wait_until("an answer at the end", || {
+            let reply = wait_until("a successful final read", || {
                 let reply = client.request(&["GET", &key.name]);
                 (!reply.starts_with('-')).then_some(reply)
             });
@@ -271,7 +271,7 @@ impl History {
     pub fn must_be_linearizable(&self) {
         let violations = self.violations.lock().unwrap();
         assert!(violations.is_empty(), "{} violations:\n{}", violations.len(), violations.join("\n"));
-        assert!(self.written.load(SeqCst) > 100 && self.read.load(SeqCst) > 100, "the clients hardly ran");
+        assert!(self.written.load(SeqCst) > 100 && self.read.load(SeqCst) > 100, "the clients made too few requests");
     }
 }
 
@@ -291,7 +291,7 @@ impl Drop for FailureReporter<'_> {
         if std::thread::panicking() {
             let request = |control: &String| run(self.home.dcache().env("DCACHE_ENDPOINTS", control).arg("events"));
             let reply = self.controls.iter().map(request).find(|reply| reply.code == 0);
-            println!("{}", reply.map_or("no node tells what happened".into(), |reply| reply.text().to_string()));
+            println!("{}", reply.map_or("no node returned the events".into(), |reply| reply.text().to_string()));
         }
     }
 }
@@ -353,7 +353,7 @@ pub fn wait_until_healthy(home: &Home, node: &Node) {
         if status["quorum"] == true && findings.iter().all(|finding| finding["check"] == "CLOCK-01") {
             return;
         }
-        assert!(Instant::now() < until, "{} does not see the cluster healthy: {}", node.name, status["findings"]);
+        assert!(Instant::now() < until, "{} does not report the cluster as healthy: {}", node.name, status["findings"]);
     }
 }
 
@@ -366,7 +366,7 @@ pub fn time_to_write(address: &str, key: &str) -> Duration {
         if reply == "+OK\r\n" {
             return began.elapsed();
         }
-        assert!(began.elapsed() < DEADLINE, "{key} was not written again: {reply}");
+        assert!(began.elapsed() < DEADLINE, "{key} did not become writable: {reply}");
     }
 }
 
@@ -398,7 +398,7 @@ pub fn survive_with(what: &str, home: &Home, mut nodes: Vec<Node>, fault: impl F
         fault(home, &mut nodes[victim], &|| took.set(time_to_write(&address, &key)));
         took.get()
     });
-    print_times(&format!("{what}, to the next write of its keys"), times);
+    print_times(&format!("{what}, time to the next write of its keys"), times);
 }
 
 /// Runs clients on the strong namespace while `round` injects faults, and returns each round's result.

@@ -111,7 +111,7 @@ pub fn wait_until<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
         if let Some(response) = probe() {
             return response;
         }
-        assert!(Instant::now() < until, "waited in vain: {what}");
+        assert!(Instant::now() < until, "timed out waiting for: {what}");
         // Many checks start a process. Backing off leaves the CPU to the nodes that the test is waiting for.
         std::thread::sleep((start.elapsed() / 4).clamp(Duration::from_millis(10), Duration::from_millis(200)));
     }
@@ -123,7 +123,7 @@ pub fn send(signal: &str, pid: u32) {
     let status = Command::new("sh").args(["-c", &format!("kill -{signal} {pid}")]).status().unwrap();
     assert!(status.success(), "kill -{signal} {pid}");
     if signal == "STOP" {
-        wait_until("all its threads stand still", || {
+        wait_until("all its threads have stopped", || {
             threads_of(pid).into_iter().all(|state| state == 'T').then_some(())
         });
     }
@@ -150,7 +150,7 @@ impl Process {
 
     /// Waits for the process to exit and returns its exit code.
     pub fn wait(&mut self) -> i32 {
-        wait_until("a process ends", || self.0.try_wait().unwrap()).pipe(code)
+        wait_until("a process exits", || self.0.try_wait().unwrap()).pipe(code)
     }
 }
 
@@ -217,16 +217,16 @@ impl Node {
         }
         let child = command.args(args).stdout(Stdio::null()).stderr(stderr).spawn().unwrap();
         let mut process = Process(child);
-        let text = wait_until("a node's doors are open", || {
+        let text = wait_until("a node's ports are open", || {
             let text = std::fs::read_to_string(&log).unwrap();
-            assert!(process.0.try_wait().unwrap().is_none(), "node {name} ended:\n{text}");
+            assert!(process.0.try_wait().unwrap().is_none(), "node {name} exited:\n{text}");
             HAS_STARTED.iter().any(|line| text.contains(line)).then_some(text)
         });
         let endpoint = |word: &str| {
             let mut lines = text.lines().map(|line| line.split_whitespace().skip_while(|w| *w != word));
             let has_port = |text: &&str| text.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
             let address = lines.find_map(|mut words| words.nth(1)?.rsplit('/').next().filter(has_port));
-            address.unwrap_or_else(|| panic!("no {word} door in\n{text}")).to_string()
+            address.unwrap_or_else(|| panic!("no {word} address in\n{text}")).to_string()
         };
         let (gateway, cluster, control, peers) =
             (endpoint("gateway"), endpoint("cluster"), endpoint("control"), endpoint("peers"));
@@ -285,7 +285,7 @@ impl Drop for Node {
             let log = std::fs::read_to_string(&self.log).unwrap_or_default();
             let lines: Vec<&str> = log.lines().collect();
             eprintln!(
-                "{} ended: {state:?}; it said:\n{}",
+                "{} exit status: {state:?}; end of its log:\n{}",
                 self.name,
                 lines[lines.len().saturating_sub(30)..].join("\n")
             );
@@ -412,7 +412,7 @@ pub fn key_of(status: &serde_json::Value, name: &str, prefix: &str) -> String {
         })
     };
     let is_its = |key: &String| owns(slot_of(key.as_bytes()).number());
-    (0..100_000).map(|n| format!("{prefix}{n}")).find(is_its).unwrap_or_else(|| panic!("{name} serves nothing"))
+    (0..100_000).map(|n| format!("{prefix}{n}")).find(is_its).unwrap_or_else(|| panic!("{name} serves no slots"))
 }
 
 /// Returns the index of the node with the most partitions, among those whose status matches `may_be`.

@@ -44,7 +44,7 @@ const TIMED_BYTES_MAX: usize = 16 << 10;
 /// The redirect limit per request, similar to that of real clients.
 const REDIRECTS_MAX: usize = 16;
 
-const AGAIN: &str = "redirected again and again";
+const AGAIN: &str = "too many redirects";
 
 /// The port through which a client sends its requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -201,7 +201,7 @@ impl Load {
             wrong.append(&mut seen.wrong);
         }
         println!(
-            "{what}: {request} requests, {} errors, {} lost or wrong values, {redirects} redirects, {chain} for one request at most, {again} tried again",
+            "{what}: {request} requests, {} errors, {} lost or wrong values, {redirects} redirects, at most {chain} per request, {again} retries",
             errors.len(),
             wrong.len()
         );

@@ -107,7 +107,7 @@ pub fn lose_no_more_than_was_shown(
                 scope.spawn(move || write(history, address, keys));
             }
             let _over = Over(&history.is_over);
-            wait_until("enough is written", || {
+            wait_until("enough writes are acknowledged", || {
                 watch.poll();
                 (watch.acknowledged() > WRITES).then_some(())
             });
@@ -125,10 +125,18 @@ pub fn lose_no_more_than_was_shown(
         let shown = watch.shown.lock().unwrap().last().copied().unwrap();
         let bound = shown.entries as usize + acknowledged.saturating_sub(shown.acknowledged) + 1;
         let since = bound - shown.entries as usize;
-        println!("{what}: lost {lost} acknowledged writes; shown: {} entries behind, and {since} since", shown.entries);
-        assert!(lost <= bound, "{what}: lost {lost}, of {acknowledged} acknowledged; shown last: {shown:?}");
+        println!(
+            "{what}: lost {lost} acknowledged writes; reported lag: {} entries, plus {since} writes since",
+            shown.entries
+        );
+        assert!(lost <= bound, "{what}: lost {lost} of {acknowledged} acknowledged writes; last sample: {shown:?}");
         for (number, key) in history.keys.iter().enumerate().filter(|(number, _)| !watch.keys.contains(number)) {
-            assert_eq!(lost_of(key, values[number]), 0, "{what}: {} is not the failed node's", key.name);
+            assert_eq!(
+                lost_of(key, values[number]),
+                0,
+                "{what}: {} lost writes, but its primary did not fail",
+                key.name
+            );
         }
         lost_at_all += lost;
         shown_at_all += bound;
@@ -136,7 +144,7 @@ pub fn lose_no_more_than_was_shown(
         wait_until_healthy(home, &nodes[witness]);
         assert_replicas_match(home, &nodes, &history);
     }
-    println!("{what}: {lost_at_all} acknowledged writes lost in all, {shown_at_all} could have been");
+    println!("{what}: {lost_at_all} acknowledged writes lost in total, with a bound of {shown_at_all}");
 }
 
 fn lost(history: &History, key: usize, value: u64) -> usize {
@@ -166,7 +174,7 @@ pub fn assert_replicas_match(home: &Home, nodes: &[Node], history: &History) {
     for node in nodes {
         node.ok(home, &["cluster", "failover", &node.name]);
         wait_until_healthy(home, node);
-        assert_eq!(before, values(history, &node.gateway), "after {} handed over", node.name);
+        assert_eq!(before, values(history, &node.gateway), "after the switchover from {}", node.name);
     }
 }
 

@@ -84,7 +84,7 @@ impl Search<'_> {
             self.end(index);
             if self.states.is_empty() {
                 let near = &self.operations[index.saturating_sub(4)..(index + 5).min(self.operations.len())];
-                return Err(format!("no order explains {:?}, about {near:#?}", self.operations[index]));
+                return Err(format!("no order explains {:?}, near {near:#?}", self.operations[index]));
             }
         }
         Ok(())

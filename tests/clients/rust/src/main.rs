@@ -11,11 +11,11 @@ const KEYS: usize = 10_000;
 
 fn main() -> Result<()> {
     let mut args = std::env::args().skip(1);
-    let cluster_address = args.next().context("cluster door")?;
+    let cluster_address = args.next().context("cluster address")?;
     let gateway = args.next().context("gateway")?;
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
     if rustls::crypto::ring::default_provider().install_default().is_err() {
-        anyhow::bail!("another cryptography was chosen before");
+        anyhow::bail!("another crypto provider is already installed");
     }
     let authority = std::env::var_os("TLS_CA").map(std::fs::read).transpose()?;
     runtime.block_on(async {

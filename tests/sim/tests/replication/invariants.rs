@@ -90,7 +90,7 @@ impl Invariants {
             .map(|replica| replica.member)
             .collect();
         if serving.len() > 1 {
-            return Err(format!("I1: {serving:?} serve at once"));
+            return Err(format!("I1: {serving:?} serve at the same time"));
         }
         if self.checked_version != config.version {
             self.checked_version = config.version;
@@ -115,7 +115,7 @@ impl Invariants {
             let seq = entry.position.seq;
             let has = replica.replica.entry(seq).map_or(seq <= replica.replica.base().seq, |held| held == entry);
             if !has || !replica.replica.has_data() {
-                return Err(format!("I2: {:?} is in sync and has not {entry:?}", replica.member));
+                return Err(format!("I2: {:?} is in sync but lacks {entry:?}", replica.member));
             }
         }
         Ok(())
@@ -131,7 +131,7 @@ impl Invariants {
             // I3: each position has only one entry.
             let known = self.entries.entry((generation, entry.position)).or_insert_with(|| entry.effect.clone());
             if *known != entry.effect {
-                return Err(format!("I3: {:?} has another entry at {:?}", replica.member, entry.position));
+                return Err(format!("I3: {:?} has a different entry at {:?}", replica.member, entry.position));
             }
         }
         let commit = replica.replica.commit();

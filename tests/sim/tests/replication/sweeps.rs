@@ -42,16 +42,17 @@ fn writes_are_durable_and_linearizable_under_faults() {
         sum.moves += outcome.moves;
         sum.settled += outcome.settled;
     }
-    eprintln!("{} moves begun, {} settled; {} copies read from disk", sum.moves, sum.settled, sum.returned);
+    eprintln!("{} moves started, {} settled; {} replicas restored from disk", sum.moves, sum.settled, sum.returned);
     eprintln!(
-        "{} events, {} operations answered, {} terms, {} generations, {} full syncs of which {} ended, {} entries lost",
+        "{} events, {} operations completed, {} terms, {} generations, {} full syncs of which {} finished, \
+             {} entries lost",
         sum.events, sum.completed, sum.terms, sum.generations, sum.syncs, sum.synced, sum.lossy
     );
     assert!(wrong.is_empty(), "{} of {seeds} seeds:\n{}", wrong.len(), wrong.join("\n"));
-    assert!(sum.settled > seeds / 2, "too little moved to say anything");
+    assert!(sum.settled > seeds / 2, "too few moves for a meaningful result");
     assert!(
         sum.completed > seeds * 500 && sum.terms > seeds * 2 && sum.synced > seeds * 5,
-        "too little happened to say anything"
+        "too little activity for a meaningful result"
     );
 }
 
@@ -102,6 +103,6 @@ mod mutants {
             eprintln!("{rule:?}: seed {seed:?}");
             unseen.extend(seed.is_none().then(|| format!("{rule:?}")));
         }
-        assert!(unseen.is_empty(), "not noticed: {unseen:?}");
+        assert!(unseen.is_empty(), "not caught: {unseen:?}");
     }
 }

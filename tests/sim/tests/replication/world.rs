@@ -48,7 +48,7 @@ const IN_FLIGHT_BYTES: u64 = 900;
 
 /// A rule of the simulated world that a mutant breaks. Mutants of a replica are in `dcache_cluster::replication`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[cfg_attr(not(debug_assertions), allow(dead_code, reason = "broken by the mutants' test only"))]
+#[cfg_attr(not(debug_assertions), allow(dead_code, reason = "used only by the mutant test"))]
 pub enum Broken {
     FailoverWithoutLease,
     RestartKeepsIncarnation,
@@ -990,13 +990,13 @@ impl World {
             let wrong = match serving {
                 None => {
                     let why: Vec<_> = up.iter().map(|node| node.replica.read(node.clock(self.now), 0)).collect();
-                    Some(format!("nobody serves in the end: {why:?}, {:?}", self.committed))
+                    Some(format!("no node serves at the end: {why:?}, {:?}", self.committed))
                 }
                 Some(_)
                     if self.committed.in_sync.len() < self.committed.replicas.len()
                         || self.committed.moving.is_some() =>
                 {
-                    Some(format!("not all are in sync in the end: {:?}", self.committed))
+                    Some(format!("not all replicas are in sync at the end: {:?}", self.committed))
                 }
                 Some(primary) => {
                     let is_replica = |node: &&&Node| self.committed.replicas.contains(&node.member.node);
@@ -1006,7 +1006,7 @@ impl World {
                     // Allow for entries that are still in flight.
                     behind
                         .filter(|last| last + 30 < primary.replica.last().seq)
-                        .map(|last| format!("one is at {last} of {:?}", primary.replica.last()))
+                        .map(|last| format!("a replica is at {last}, behind {:?}", primary.replica.last()))
                 }
             };
             self.outcome.violation = wrong;

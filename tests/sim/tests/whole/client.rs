@@ -159,7 +159,7 @@ async fn any_replica(world: &Rc<World>, connection: &mut Connection, number: usi
             if let Err(wrong) = checked
                 && !world.setting.ignores_age
             {
-                world.violate(format!("too old, by a read since {begin} us: {wrong}"));
+                world.violate(format!("stale read starting at {begin} us: {wrong}"));
             }
         }
         (None, None) => {}
@@ -173,7 +173,7 @@ pub async fn check_calm(world: Rc<World>) {
     let mut connections: Vec<Connection> =
         world.nodes().filter_map(|node| world.process(node)).map(Connection::open).collect();
     if connections.len() < world.nodes().len() {
-        return world.violate("a node is not there after all faults are over".into());
+        return world.violate("a node is missing after the faults have stopped".into());
     }
     for (turn, key) in all_keys().into_iter().enumerate() {
         let (writer, reader) = (turn % connections.len(), (turn + 1) % connections.len());
@@ -181,7 +181,7 @@ pub async fn check_calm(world: Rc<World>) {
         let left = END.saturating_sub(now());
         let reply = connections[writer].request(&world, &["SET", &key, &value], left).await;
         if reply.as_deref() != Some("+OK\r\n") {
-            return world.violate(format!("{key} cannot be written after all faults are over: {reply:?}"));
+            return world.violate(format!("{key} cannot be written after the faults have stopped: {reply:?}"));
         }
         if key.starts_with("a:") {
             // A replica may lag by up to `MAX_STALENESS`.
@@ -189,19 +189,19 @@ pub async fn check_calm(world: Rc<World>) {
         }
         let reply = connections[reader].request(&world, &["GET", &key], left).await;
         if reply != Some(format!("${}\r\n{value}\r\n", value.len())) {
-            return world.violate(format!("{key} is not what was written after all faults are over: {reply:?}"));
+            return world.violate(format!("{key} has the wrong value after the faults have stopped: {reply:?}"));
         }
     }
     // An expired key must be removed from all replicas.
     let (key, left) = (strong_key(STRONG_KEYS - 1), END.saturating_sub(now()));
     let reply = connections[0].request(&world, &["SET", &key, "0", "PX", "20"], left).await;
     if reply.as_deref() != Some("+OK\r\n") {
-        return world.violate(format!("{key} cannot be written with a time to live: {reply:?}"));
+        return world.violate(format!("{key} cannot be written with a TTL: {reply:?}"));
     }
     sleep(MS * 100).await;
     while !world.diverged().is_empty() {
         if now() >= END {
-            return world.violate(format!("copies of {:?} differ after all faults are over", world.diverged()));
+            return world.violate(format!("replicas of {:?} differ after the faults have stopped", world.diverged()));
         }
         sleep(MS * 20).await;
     }

@@ -75,7 +75,7 @@ impl Transport for SimTransport {
         let (responder, receiver) = oneshot::channel();
         let sent = self.0.send(Rpc { to, rpc, deadline, responder });
         Box::pin(async move {
-            let lost = || TransportError { why: "no answer".into() };
+            let lost = || TransportError { why: "no response".into() };
             sent.map_err(|_| lost())?;
             receiver.await.map_err(|_| lost())
         })
@@ -317,7 +317,7 @@ impl Process {
                 FanoutOutcome::Done(commit_waits, _) => return self.settle(world, out, commit_waits).await,
                 FanoutOutcome::Again(again) => fanout = again,
                 FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => {
-                    panic!("no client of a simulation waits for keys, or has a pinned database")
+                    panic!("simulated clients never block on keys or have a pinned database")
                 }
             }
         }
@@ -428,10 +428,7 @@ async fn follow_log(process: Rc<Process>) {
         }
         process.control(ControlInput::Leadership { leader: known.leader });
         if let Some(world) = process.world.upgrade() {
-            world.note(&format!(
-                "node {} takes {:?} for the leader of term {}",
-                process.index, known.leader, known.term
-            ));
+            world.note(&format!("node {} sees {:?} as the leader of term {}", process.index, known.leader, known.term));
         }
         let lead = known.is_me.then(|| LeadingTerm { term: known.term, quiet: known.quiet.unwrap_or_default() });
         process.beat(Input::Leadership { leader: known.leader, lead });
@@ -563,7 +560,10 @@ async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize)
             }
             for frame in frames(&bytes) {
                 there.with(|core| {
-                    assert!(core.receive_replication_frames(process.member(), &[frame]), "a frame of the product's own")
+                    assert!(
+                        core.receive_replication_frames(process.member(), &[frame]),
+                        "a node's own frames are valid"
+                    )
                 });
             }
             there.flush();

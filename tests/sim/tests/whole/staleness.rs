@@ -35,7 +35,9 @@ impl Staleness {
         };
         match writes.iter().find(is_missed) {
             None => Ok(()),
-            Some(Write { value, end, .. }) => Err(format!("{key}: read {seen:?}, but {value} was there at {end} us")),
+            Some(Write { value, end, .. }) => {
+                Err(format!("{key}: read {seen:?}, but {value} was acknowledged at {end} us"))
+            }
         }
     }
 }

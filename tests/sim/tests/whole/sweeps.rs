@@ -47,15 +47,18 @@ fn writes_are_durable_and_linearizable_under_faults() {
         }
     }
     eprintln!(
-        "{} operations of which {} unknown, {} answered by copies, {} faults, {} terms, {} generations, {} terms of leaders; \
-         refused: {:#?}",
+        "{} operations of which {} unknown, {} served by replicas, {} faults, {} terms, {} generations, {} \
+             leader terms; errors: {:#?}",
         sum.operations, sum.unknown, sum.replica_reads, sum.faults, sum.terms, sum.generations, sum.leaders, sum.errors
     );
-    eprintln!("{} operations begun, {} cancelled, {} moves", sum.operations_begun, sum.operations_cancelled, sum.moves);
+    eprintln!(
+        "{} operations started, {} cancelled, {} moves",
+        sum.operations_begun, sum.operations_cancelled, sum.moves
+    );
     assert!(wrong.is_empty(), "{} of {seeds} seeds:\n{}", wrong.len(), wrong.join("\n"));
     assert!(sum.moves > seeds * 3, "{} moves", sum.moves);
-    assert!(sum.operations > seeds * 200 && sum.terms > seeds * 10, "too little happened to say anything");
-    assert!(sum.replica_reads > seeds, "copies answered {} reads", sum.replica_reads);
+    assert!(sum.operations > seeds * 200 && sum.terms > seeds * 10, "too little activity for a meaningful result");
+    assert!(sum.replica_reads > seeds, "replicas served {} reads", sum.replica_reads);
     let (invalidations, reads) = (sum.invalidations, sum.tagged_reads);
     eprintln!("{invalidations} invalidations, {reads} reads of tagged values");
     assert!(invalidations > seeds * 20 && reads > seeds * 50, "{invalidations} invalidations, {reads} reads");
@@ -111,7 +114,7 @@ fn invalidations_hold_despite_targeted_faults() {
 #[test]
 fn same_seed_produces_the_same_trace() {
     if cfg!(not(tokio_unstable)) {
-        panic!("RUSTFLAGS hides what .cargo/config.toml says; add to them: --cfg tokio_unstable");
+        panic!("RUSTFLAGS overrides the flags in .cargo/config.toml; add `--cfg tokio_unstable` to it");
     }
     for seed in 1..=3 {
         // Use a new thread for each run, because some random state is thread-local.
@@ -169,7 +172,7 @@ mod mutants {
             break_rule(Some(rule));
             let seen = caught(Some(rule), Setting { targets_invalidation: true, ..Setting::default() });
             eprintln!("{rule:?}: {seen:?}");
-            assert!(seen.is_some_and(|(_, what)| what.contains("after its invalidation")), "not noticed: {rule:?}");
+            assert!(seen.is_some_and(|(_, what)| what.contains("after its invalidation")), "not caught: {rule:?}");
         }
     }
 
@@ -208,6 +211,6 @@ mod mutants {
             let other = scope.spawn(|| unseen_of(1));
             [unseen_of(0), other.join().expect("no check panics")].concat()
         });
-        assert!(unseen.is_empty(), "not noticed: {unseen:?}");
+        assert!(unseen.is_empty(), "not caught: {unseen:?}");
     }
 }

@@ -210,7 +210,7 @@ impl World {
 
     pub fn count_error(&self, reply: &str) {
         if self.setting.is_calm {
-            self.violate(format!("a client was told {reply:?}"));
+            self.violate(format!("a client received {reply:?}"));
         }
         let text = reply.split(':').next().unwrap_or_default().trim_end().to_string();
         *self.outcome.borrow_mut().errors.entry(text).or_default() += 1;
@@ -356,14 +356,14 @@ impl World {
             namespaces: namespaces.clone(),
         };
         let form = Command::Form { cluster_id: NodeId(99), spec, nodes, table, namespaces, users: Default::default() };
-        assert!(processes[0].propose(self, form).await, "a new log agrees");
+        assert!(processes[0].propose(self, form).await, "a new log commits its first proposal");
         let is_formed = |process: &Rc<Process>| process.core.view().metadata.is_formed();
         // The fourth node receives the metadata only after it is added as a learner.
         while !processes[..VOTERS].iter().all(is_formed) {
             sleep(MS).await;
         }
         let enrolled = timeout(Duration::from_secs(5), processes[0].log.add_learner(self.id_of(3))).await;
-        assert!(enrolled.is_ok(), "the fourth is taken in");
+        assert!(enrolled.is_ok(), "the fourth node is added as a learner");
         while !processes.iter().all(is_formed) {
             sleep(MS).await;
         }
@@ -400,7 +400,7 @@ impl World {
     }
 
     async fn heal(self: &Rc<Self>) {
-        self.note("all is healed");
+        self.note("all faults are healed");
         self.net.cuts.borrow_mut().clear();
         self.net.loss_per_mille.set(0);
         self.net.slow.set(MS * 20);
@@ -425,7 +425,7 @@ impl World {
             };
             let servers: Vec<usize> = self.nodes().filter(serves).collect();
             if servers.len() > 1 {
-                self.violate(format!("partition {number:?} is served by nodes {servers:?} at once"));
+                self.violate(format!("partition {number:?} is served by nodes {servers:?} at the same time"));
             }
         }
     }
@@ -457,7 +457,7 @@ impl World {
             }
         }
         if outcome.violation.is_none() && !self.was_calm.get() {
-            outcome.violation = Some("the last checks did not end".into());
+            outcome.violation = Some("the final checks did not finish".into());
         }
         if let Some(process) = self.process(0) {
             let view = process.core.view();
@@ -472,7 +472,7 @@ impl World {
             if outcome.violation.is_none()
                 && let Some(operation) = view.metadata.operation()
             {
-                outcome.violation = Some(format!("an operation does not end: {operation:?}"));
+                outcome.violation = Some(format!("an operation did not finish: {operation:?}"));
             }
             outcome.operations_begun = view.metadata.last_operation;
             for operation in view.metadata.operations.values() {
@@ -481,7 +481,7 @@ impl World {
             }
             let whole = view.metadata.table.iter().all(|partition| partition.in_sync.len() == 2);
             if outcome.violation.is_none() && !whole {
-                outcome.violation = Some(format!("not every copy is in sync again: {:?}", view.metadata.table));
+                outcome.violation = Some(format!("not every replica is in sync again: {:?}", view.metadata.table));
             }
         }
         outcome.trace = self.hasher.borrow().finish();
@@ -583,7 +583,7 @@ fn pause(world: &Rc<World>, node: usize, lasts: Duration) {
     if now() >= CALM_FROM {
         return;
     }
-    world.note(&format!("node {node} stands still for {lasts:?}"));
+    world.note(&format!("node {node} is paused for {lasts:?}"));
     world.net.paused_until[node].set(now() + lasts);
 }
 
@@ -608,7 +608,7 @@ fn disturb(world: &Rc<World>, lasts: Duration) {
         return;
     }
     let (loss, slow) = (world.random(0..300), MS * world.random(1..400) as u32);
-    world.note(&format!("{loss} of a thousand messages are lost and some take {slow:?}, for {lasts:?}"));
+    world.note(&format!("{loss} in 1000 messages are lost and some take {slow:?}, for {lasts:?}"));
     world.net.loss_per_mille.set(loss);
     world.net.slow.set(slow);
     let world = world.clone();
