@@ -199,7 +199,7 @@ fn large_value_and_full_slot_move_without_blocking() {
     }
 }
 
-/// Returns `mib` MiB of text in which every 16-byte block is different.
+/// Returns text in which every 16-byte block is different. Its length is `mib` times 64 KiB.
 fn text(mib: usize) -> String {
     let mut text = String::with_capacity(mib << 20);
     let mut rng = Rng(7);
