@@ -72,7 +72,7 @@ peers: 127.0.0.1:7402
 data-dir: /var/lib/dcache
 
 # How long writing keys to disk may take at a stop; 0 writes none. Only namespaces with --persist have keys on disk.
-#persist-within: 30s
+#persist-timeout: 30s
 
 # Key that seals them: file:PATH, env:NAME or command:LINE. To change it, list the new one first and the one before it second.
 #persist-key: file:/etc/dcache/disk.key

@@ -195,7 +195,12 @@ pub struct NodeStart {
     pub otlp_endpoint: Option<String>,
 
     /// Time limit for writing keys to disk at shutdown; 0 skips the write [default: 30s]
-    #[arg(long, env = "DCACHE_PERSIST_WITHIN", value_name = "DUR")]
+    #[arg(
+        long = "persist-timeout",
+        visible_alias = "persist-within",
+        env = "DCACHE_PERSIST_WITHIN",
+        value_name = "DUR"
+    )]
     pub persist_within: Option<String>,
 
     /// Encrypt data at rest with the key from file:PATH, env:NAME or command:LINE; repeat the flag to supply the

@@ -114,7 +114,8 @@ pub struct PaceFlags {
     pub rate: Option<u64>,
 
     /// Maximum number of concurrent moves per node, 1 to 64 [default: 2]
-    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=64))]
+    #[arg(long = "max-concurrent-moves", visible_alias = "moves-at-once", value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u16).range(1..=64))]
     pub moves_at_once: Option<u16>,
 
     /// Slow down if client p99 latency rises by more than this, such as 2ms; `off` to disable [default: 2ms]

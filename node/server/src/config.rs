@@ -189,7 +189,7 @@ struct NodeFile {
     audit: Option<String>,
     #[serde(alias = "otlpEndpoint")]
     otlp_endpoint: Option<String>,
-    #[serde(alias = "persistWithin")]
+    #[serde(alias = "persistWithin", alias = "persist-timeout")]
     persist_within: Option<String>,
     #[serde(alias = "persistKey", deserialize_with = "one_or_many")]
     persist_key: Vec<String>,

@@ -27,7 +27,7 @@ struct ClusterFile {
     name: String,
     #[serde(default = "partitions_default")]
     partitions: u16,
-    #[serde(rename = "copies", default = "default_replicas")]
+    #[serde(rename = "copies", alias = "replicas", default = "default_replicas")]
     replicas: u8,
     #[serde(default, alias = "rebuildAfter")]
     rebuild_after: DurationMs,
@@ -72,7 +72,7 @@ struct NamespaceFile {
     ttl_jitter: Percent,
     #[serde(default)]
     tags: Vec<String>,
-    #[serde(default)]
+    #[serde(default, alias = "stale-while-revalidate")]
     grace: DurationMs,
     #[serde(default, alias = "graceMs")]
     grace_ms: Milliseconds,
@@ -80,15 +80,15 @@ struct NamespaceFile {
     lease: DurationMs,
     #[serde(default, alias = "leaseMs")]
     lease_ms: Milliseconds,
-    #[serde(default)]
+    #[serde(default, alias = "refresh-ahead")]
     ahead: DurationMs,
     #[serde(default, alias = "aheadMs")]
     ahead_ms: Milliseconds,
-    #[serde(default)]
+    #[serde(default, alias = "fill-guard")]
     fills: DurationMs,
     #[serde(default, alias = "fillsMs")]
     fills_ms: Milliseconds,
-    #[serde(default)]
+    #[serde(default, alias = "source-lag")]
     settle: DurationMs,
     #[serde(default, alias = "settleMs")]
     settle_ms: Milliseconds,
@@ -323,6 +323,18 @@ mod tests {
             assert!(error.message.contains(expected), "{text}: {error:?}");
         }
     }
+    #[test]
+    fn standard_and_released_field_names_are_equivalent() {
+        let file = |[replicas, grace, ahead, fills, settle]: [&str; 5]| {
+            let namespace = format!("{{name: default, {grace}: 5m, {ahead}: 2s, {fills}: 30s, {settle}: 3s}}");
+            cluster(&format!("name: c\nnodes: [a]\n{replicas}: 2\nnamespaces: [{namespace}]\n")).unwrap()
+        };
+        let standard = file(["replicas", "stale-while-revalidate", "refresh-ahead", "fill-guard", "source-lag"]);
+        assert_eq!(standard, file(["copies", "grace", "ahead", "fills", "settle"]));
+        assert_eq!((standard.replicas, standard.namespaces[0].settle_ms), (2, Some(3000)));
+        assert!(cluster("name: c\nnodes: [a]\nreplicas: 1\ncopies: 2\n").is_err());
+    }
+
     #[test]
     fn config_docs_have_valid_examples_and_all_fields() {
         let page = include_str!("../../../docs/config.md");

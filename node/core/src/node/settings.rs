@@ -165,9 +165,12 @@ pub(crate) const ROWS: &[SettingRow] = &[
         |node| node.slow.bound(SlowLogKind::LargeRequest).to_string(),
         |text| Ok(New::Bound(SlowLogKind::LargeRequest, signed(text)?)),
     ),
-    of_cluster(FAILBACK, "yes: return partitions to their preferred primary", |metadata| {
-        yes(metadata.is_failback_enabled())
-    }),
+    also(
+        of_cluster(FAILBACK, "yes: return partitions to their preferred primary", |metadata| {
+            yes(metadata.is_failback_enabled())
+        }),
+        &["failback"],
+    ),
     packing(
         "hash-max-listpack-entries",
         &["hash-max-ziplist-entries"],
