@@ -1,109 +1,111 @@
-# What this node runs with. Each line below is explained; those that begin with '#' show the default, or an example.
+# Configuration of this node. Commented-out lines show the default or an example.
 #
-#   after a change   systemctl restart dcache        (certificates alone: systemctl reload dcache)
-#   is it right?     dcache node start --file /etc/dcache/node.yaml --check
-#   more             man dcache-install, man dcache.yaml
+#   validate   dcache node start --file /etc/dcache/node.yaml --check
+#   apply      systemctl restart dcache        (for certificates only: systemctl reload dcache)
+#   read more  man dcache-install, man dcache.yaml
 apiVersion: dcache/v1
 kind: Node
 
-# --- Who it is
+# --- Identity
 
-# Unique in the cluster. The host's name, unless given.
+# Node name, unique in the cluster. Defaults to the host name.
 #name: cache-a1
 
-# Zone or rack. Copies of a key go to different zones where they can.
+# Zone or rack. A partition's primary and replicas are placed in different zones where possible.
 #zone: a
 
-# Share of the keys relative to other nodes, 1 to 10000.
+# Share of the partitions relative to other nodes, 1 to 10000.
 #weight: 100
 
-# --- What it takes of the machine
+# --- Resources
 
-# Bound of the process, as a size or a share. The share is of the machine, or of the unit's MemoryMax where it has one. Resident
-# memory may be 15 % and 28 MiB above it, and what clients have not read yet comes on top.
+# Memory limit, as a size or as a percentage of the machine (or of the unit's MemoryMax, if set). Resident memory can exceed the
+# limit by 15 % plus 28 MiB, plus replies that clients have not read yet.
 memory: 40%
 
-# Threads for clients. One a core, unless given.
+# Number of worker threads. Defaults to one per core.
 #workers: 4
 
-# --- Where it listens
+# --- Network
 #
-# 127.0.0.1 serves this machine only. For others give an address of this machine, or 0.0.0.0 together with `announce`. Clients and
-# operators of other machines are served once there is a password (dcache user passwd default), other nodes once links are
-# encrypted (man dcache-security).
+# By default the node serves only this machine. Remote clients and operators are accepted once a password is set
+# (dcache user passwd default), and remote nodes once peer connections are encrypted (man dcache-production).
 
-# Any Redis client. A Redis server on this machine may hold the port already.
-gateway: 127.0.0.1:6379
+# Host to listen on, for every port below that has no host of its own. 0.0.0.0 also needs `announce`.
+#bind: 127.0.0.1
 
-# Redis clients that know of clusters.
-listen: 127.0.0.1:7400
-
-# The command line, the dashboard, Prometheus (/metrics), probes (/readyz, /healthz).
-control: 127.0.0.1:7401
-
-# Other nodes.
-peers: 127.0.0.1:7402
-
-# Clients of memcached's text protocol. Closed, unless given.
-#memcached: 127.0.0.1:11211
-
-# Name or address that others are told, when it is not the one listened on. Without a port.
+# Host name or address to advertise to clients and nodes, if it differs from the listen address. Do not include a port.
 #announce: cache-a1.internal
 
-# --- Its cluster
+# Gateway port, for any Redis client. Change it if a Redis server on this machine already uses it.
+#gateway: 127.0.0.1:6379
 
-# Peers doors of some other nodes. A new node joins their cluster, and one that has moved finds the others again. Leave it out on
-# the nodes that a cluster is formed of.
+# Cluster port, for cluster-aware Redis clients.
+#listen: 127.0.0.1:7400
+
+# Control API port, for the CLI, the dashboard, Prometheus (/metrics) and probes (/readyz, /healthz).
+#control: 127.0.0.1:7401
+
+# Peer port, for other nodes.
+#peers: 127.0.0.1:7402
+
+# Port for memcached's text protocol. Disabled by default.
+#memcached: 127.0.0.1:11211
+
+# --- Cluster
+
+# Peer addresses of other nodes. A new node joins their cluster, and a node whose address has changed uses them to reconnect.
+# Omit this on the nodes that you pass to `dcache cluster init`.
 #join: [cache-a2.internal:7402, cache-a3.internal:7402]
 
-# Has what `dcache cluster token create` printed, for the first start in a cluster with encrypted links.
+# File with the output of `dcache cluster token create`. Needed once, to join a cluster with encrypted peer connections.
 #token-file: /etc/dcache/join.token
 
-# Lets other machines in without a login, and nodes without encryption: on a network that you trust.
+# Accept remote clients without a password and remote nodes without encryption. Use only on a trusted network.
 #insecure: false
 
-# Has the password that the user `default` begins with, in one line. Read at the first start.
+# File with the initial password of the user `default`, on one line. Applied at the first start.
 #password-file: /etc/dcache/password
 
-# --- What it writes
+# --- Storage and logs
 
-# Who the node is, what the cluster agreed on, keys that go to disk. For another folder, the unit needs a ReadWritePaths= too:
+# Directory for the node's identity, the cluster metadata and persisted keys. If you change it, add it to ReadWritePaths= with
 # systemctl edit dcache
 data-dir: /var/lib/dcache
 
-# How long writing keys to disk may take at a stop; 0 writes none. Only namespaces with --persist have keys on disk.
+# Time limit for writing keys to disk at shutdown; 0 writes none. Applies to namespaces with --persist.
 #persist-timeout: 30s
 
-# Key that seals them: file:PATH, env:NAME or command:LINE. To change it, list the new one first and the one before it second.
+# Key for encryption at rest: file:PATH, env:NAME or command:LINE. To rotate it, list the new key first and the old key second.
 #persist-key: file:/etc/dcache/disk.key
 
-# Lines of the log: text for people (journalctl -u dcache), json for programs.
+# Log format: text or json. Read the log with journalctl -u dcache
 log-format: text
 
-# Where it is noted who changed what, and who was refused: file (audit.log in the data directory), stderr (the journal) or off.
+# Audit log destination: file (audit.log in the data directory), stderr (the journal) or off.
 #audit: file
 
-# Where metrics and spans go by OTLP over HTTP: the URL of an OpenTelemetry collector.
+# URL of an OpenTelemetry collector that receives metrics and spans over OTLP/HTTP.
 #otlp-endpoint: http://127.0.0.1:4318
 
-# Allows DEBUG, with which one client can hold up all others. For test suites only.
+# Allow the DEBUG command, which lets one client block all others. For test suites only.
 #debug-commands: false
 
-# --- Encrypted connections of clients and operators (man dcache-tls)
+# --- TLS for clients and operators (man dcache-tls)
 
 #tls:
-  # The node's certificate in PEM form, authorities between behind it, and its key. The user dcache must be able to read both.
+  # PEM certificate chain (server certificate first) and its private key. Both must be readable by the user dcache.
   #cert: /etc/dcache/node.crt
   #key: /etc/dcache/node.key
 
-  # Names that clients use for every node. The certificate must have them.
+  # Host names that all nodes share. The certificate must cover them.
   #names: [cache.internal]
 
-  # Authorities of clients' certificates, and whether clients show one: off, optional or required.
+  # CA certificates for verifying clients (mTLS), and whether clients must present a certificate: off, optional or required.
   #ca: /etc/dcache/clients-ca.crt
   #client-certificates: off
 
-  # What doors take: off (plain connections only), optional (both) or required (encrypted ones only). Then for single doors.
+  # TLS mode of all ports: off, optional (TLS and unencrypted) or required. The other fields override it for one port.
   #mode: optional
   #gateway: optional
   #listen: optional

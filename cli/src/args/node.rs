@@ -117,6 +117,10 @@ pub struct NodeStart {
     #[arg(long, env = "DCACHE_ZONE", value_name = "ZONE")]
     pub zone: Option<String>,
 
+    /// Host to listen on, for every port that has no host of its own; 0.0.0.0 also needs --announce [default: 127.0.0.1]
+    #[arg(long, env = "DCACHE_BIND", value_name = "HOST")]
+    pub bind: Option<String>,
+
     /// Gateway address, for any Redis client [default: 127.0.0.1:6379]
     #[arg(long, env = "DCACHE_GATEWAY", value_name = "HOST:PORT")]
     pub gateway: Option<String>,

@@ -16,6 +16,7 @@ use data_dir::Identity;
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::TlsSettings;
 use dcache_node_io::net::tls::links::are_required;
+use dcache_node_io::net::tls::token::JoinSecret;
 use dcache_node_io::persist::KeySource;
 use dcache_node_io::sys::paths::expand_dir;
 use dcache_node_io::sys::{os, xdg};
@@ -26,7 +27,7 @@ use dcache_protocol::size::{format_size, parse_duration_ms, parse_size};
 use dcache_protocol::user::{self, hash_password};
 use serde::Deserialize;
 use std::io::Read;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 use yaml::{load_yaml, one_or_many};
@@ -40,6 +41,8 @@ pub struct StartOptions {
     pub name: Option<String>,
     /// Availability zone or other failure domain of the node.
     pub zone: Option<String>,
+    /// Default host of all listeners.
+    pub bind: Option<String>,
     /// Listen address of the gateway port.
     pub gateway: Option<String>,
     /// Listen address of the cluster port.
@@ -164,6 +167,7 @@ struct NodeFile {
     kind: Option<String>,
     name: Option<String>,
     zone: Option<String>,
+    bind: Option<String>,
     weight: Option<u32>,
     memory: Option<String>,
     gateway: Option<String>,
@@ -230,13 +234,14 @@ impl Config {
                 .hint("omit the option to use one worker per CPU core"));
         }
         let insecure = options.insecure || file.insecure;
-        let resolve = |flag: &str, given: Option<&String>, in_file: Option<&String>, default: &str| {
-            let text = given.or(in_file).map_or(default, String::as_str);
-            resolve_listen_address(flag, text, default, insecure)
+        let bind = options.bind.as_deref().or(file.bind.as_deref()).map(bind_address).transpose()?;
+        let resolve = |flag: &str, given: Option<&String>, port: u16, is_guarded: bool| {
+            let default = SocketAddr::new(bind.unwrap_or(Ipv4Addr::LOCALHOST.into()), port).to_string();
+            resolve_listen_address(flag, given.unwrap_or(&default), &default, is_guarded)
         };
-        let gateway = resolve("gateway", options.gateway.as_ref(), file.gateway.as_ref(), "127.0.0.1:6379")?;
-        let cluster = resolve("listen", options.listen.as_ref(), file.listen.as_ref(), "127.0.0.1:7400")?;
-        let control = resolve("control", options.control.as_ref(), file.control.as_ref(), "127.0.0.1:7401")?;
+        let gateway = resolve("gateway", options.gateway.as_ref().or(file.gateway.as_ref()), 6379, insecure)?;
+        let cluster = resolve("listen", options.listen.as_ref().or(file.listen.as_ref()), 7400, insecure)?;
+        let control = resolve("control", options.control.as_ref().or(file.control.as_ref()), 7401, insecure)?;
         let join = if options.join.is_empty() { &file.join } else { &options.join };
         let join: Vec<String> =
             join.iter().map(|text| address("join", text, "127.0.0.1:7402")).collect::<Result<_, _>>()?;
@@ -256,12 +261,16 @@ impl Config {
                 .join(&name),
         };
         let is_guarded = insecure || refuses_remote_peers(&data_dir, token_file.is_some() || join.is_empty());
-        let text = options.peers.as_ref().or(file.peers.as_ref()).map_or("127.0.0.1:7402", String::as_str);
-        let peers = resolve_listen_address("peers", text, "127.0.0.1:7402", is_guarded)?;
+        let peers = resolve("peers", options.peers.as_ref().or(file.peers.as_ref()), 7402, is_guarded)?;
         let memcached = match options.memcached.as_ref().or(file.memcached.as_ref()) {
-            Some(address) => Some(resolve("memcached", Some(address), None, "127.0.0.1:11211")?),
+            Some(address) => Some(resolve("memcached", Some(address), 11211, insecure)?),
             None => None,
         };
+        if let Some(bind) = bind
+            && [gateway, cluster, control, peers].iter().chain(&memcached).all(|address| address.ip() != bind)
+        {
+            warnings.push(format!("bind address {bind} has no effect, because every port has a host of its own"));
+        }
         let announce = options.announce.as_ref().or(file.announce.as_ref()).map(|host| announced(host)).transpose()?;
         if announce.is_none()
             && let Some(address) = [gateway, cluster, control, peers].iter().find(|a| a.ip().is_unspecified())
@@ -320,6 +329,12 @@ impl Config {
 /// Validates the configuration like [`Config::load`], also loads the TLS certificate, and returns any warnings.
 pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
     let mut config = Config::load(options)?;
+    // A node that is already in a cluster does not read its join token.
+    if let Some(path) = config.token_file.take()
+        && !matches!(Identity::peek(&config.data_dir), Ok(Some(state)) if state.cluster.is_some())
+    {
+        JoinSecret::from_file(path)?;
+    }
     let tls = config.tls.map(dcache_node_io::net::tls::ListenerTls::open).transpose()?;
     config.warnings.extend(tls.and_then(|tls| tls.warning()));
     Ok(CheckReport { file: options.file.clone(), warnings: config.warnings })
@@ -480,6 +495,18 @@ fn announced(text: &str) -> Result<String, ConfigError> {
     }
 }
 
+/// Resolves the host given for `--bind`.
+fn bind_address(text: &str) -> Result<IpAddr, ConfigError> {
+    let invalid = |why: String| {
+        ConfigError::usage(format!("invalid host {text:?} for --bind"))
+            .why(why)
+            .hint("give a host without a port: --bind 10.0.1.11")
+    };
+    let host = parse_host(text).map_err(invalid)?;
+    let mut addresses = format!("{host}:0").to_socket_addrs().map_err(|error| invalid(error.to_string()))?;
+    addresses.next().map(|address| address.ip()).ok_or_else(|| invalid("it resolves to no address".into()))
+}
+
 fn is_loopback(ip: IpAddr) -> bool {
     match ip {
         IpAddr::V4(ip) => ip.is_loopback(),
@@ -490,6 +517,38 @@ fn is_loopback(ip: IpAddr) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bind_is_the_default_host_of_every_listener() {
+        let bind = |host: &str| StartOptions { bind: Some(host.into()), insecure: true, ..StartOptions::default() };
+        let addresses =
+            |config: Config| [config.gateway, config.cluster, config.control, config.peers].map(|a| a.to_string());
+        let some = |text: &str| Some(text.to_owned());
+        let options = StartOptions { gateway: some(":6380"), control: some("127.0.0.1"), ..bind("192.0.2.1") };
+        let config = Config::load(&options).expect("valid");
+        assert_eq!(addresses(config), ["192.0.2.1:6380", "192.0.2.1:7400", "127.0.0.1:7401", "192.0.2.1:7402"]);
+        assert_eq!(addresses(Config::load(&bind("::1")).expect("IPv6"))[0], "[::1]:6379");
+
+        let local = || some("127.0.0.1");
+        let overridden = StartOptions { gateway: local(), listen: local(), peers: local(), ..options };
+        assert!(Config::load(&overridden).expect("valid").warnings[0].contains("has no effect"));
+        assert!(Config::load(&bind("0.0.0.0")).expect_err("not advertisable").hints[0].contains("--announce"));
+        assert!(Config::load(&bind("192.0.2.1:6379")).expect_err("a port").hints[0].contains("without a port"));
+        let unencrypted = StartOptions { join: vec!["192.0.2.2".into()], insecure: false, ..bind("192.0.2.1") };
+        assert!(Config::load(&unencrypted).is_err());
+    }
+
+    #[test]
+    fn check_reads_the_join_token() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let options = StartOptions {
+            join: vec!["127.0.0.1".into()],
+            token_file: Some(dir.path().join("missing.token")),
+            data_dir: Some(dir.path().join("data")),
+            ..StartOptions::default()
+        };
+        assert!(check(&options).expect_err("no such file").message.contains("missing.token"));
+    }
 
     #[test]
     fn load_applies_flags_and_rejects_unsafe_addresses() {

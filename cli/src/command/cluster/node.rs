@@ -22,6 +22,7 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
         file: args.file,
         name: args.name,
         zone: args.zone,
+        bind: args.bind,
         gateway: args.gateway,
         listen: args.listen,
         control: args.control,
