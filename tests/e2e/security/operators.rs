@@ -109,11 +109,33 @@ fn only_admin_may_force_data_loss() {
 }
 
 #[test]
+fn caller_stays_logged_in_after_passwd_and_init() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    // Another spelling of the endpoint than the advertised one, which `cluster init` saves in the context.
+    let endpoint = node.control.replace(':', ":0");
+    for password in ["the first password", "the second password"] {
+        let args = ["--endpoint", &endpoint, "user", "passwd", "default"];
+        let passwd = run_with_input(home.dcache().args(args), password.as_bytes());
+        assert!(passwd.code == 0 && passwd.stderr.contains("logged in as default"), "{passwd:?}");
+        home.ok(&["--endpoint", &endpoint, "user", "list"]);
+    }
+    assert_eq!(node.run(&home, &["user", "list"]).code, 6);
+
+    let file = home.file("cluster.yaml", format!("name: prod\nnodes: [\"{}\"]\n", node.peers));
+    home.ok(&["--endpoint", &endpoint, "cluster", "init", "-f", file.to_str().unwrap(), "--yes"]);
+    home.ok(&["-c", "prod", "user", "list"]);
+    home.ok(&["-c", "prod", "logout"]);
+    assert_eq!(home.run(&["-c", "prod", "user", "list"]).code, 6);
+}
+
+#[test]
 fn local_cluster_restarts_despite_a_password() {
     let home = Home::for_failover();
     let mut local = Local::start(&home, "locked", 2);
     let passwd = run_with_input(home.dcache().args(["user", "passwd", "default"]), b"the password of default");
     assert_eq!(passwd.code, 0, "{passwd:?}");
+    home.ok(&["logout"]);
     send("KILL", local.nodes[1].pid);
     wait_until("the node has exited", || (!is_alive(local.nodes[1].pid)).then_some(()));
     assert_eq!(local.init_again().json()["outcome"], "restarted");
@@ -140,6 +162,7 @@ fn login_is_required_once_a_password_is_set() {
     assert!(node.ok(&home, &["user", "list"]).text().contains("operate"));
     let passwd = run_with_input(node.dcache(&home).args(["user", "passwd", "default"]), b"the password of default");
     assert_eq!(passwd.code, 0, "{passwd:?}");
+    node.ok(&home, &["logout"]);
 
     let file = home.file("default.password", "the password of default\n");
     let refused = node.run(&home, &["cluster", "status"]);
@@ -175,6 +198,7 @@ fn admin_token_recovers_from_a_lost_password() {
     assert_eq!(fs::metadata(&token).unwrap().permissions().mode() & 0o777, 0o600);
     let passwd = run_with_input(node.dcache(&home).args(["user", "passwd", "default"]), b"a password that gets lost");
     assert_eq!(passwd.code, 0, "{passwd:?}");
+    node.ok(&home, &["logout"]);
     // The authentication error mentions the token file.
     let refused = node.run(&home, &["user", "list"]);
     let output = format!("--token-file {}", token.display());

@@ -258,6 +258,7 @@ fn user_commands_set_show_test_export_and_import() {
     assert_eq!(ok(&[&["get", "orders:1"], &login[..]].concat()).stdout, b"x");
     assert_eq!(node.run(&home, &[&["get", "x"], &login[..]].concat()).code, 6);
     passwd(&home, &node, "default", "another long one");
+    ok(&["logout"]);
     let refused = node.run(&home, &["get", "orders:1"]);
     assert!(refused.code == 6 && refused.stderr.contains("--password-file"), "{refused:?}");
     ok(&[&["context", "add", "shop", &node.control], &login[..]].concat());

@@ -65,6 +65,24 @@ impl Logins {
         }
     }
 
+    /// Returns `true` if no flag, variable or context supplies credentials, so that a saved login applies.
+    pub fn is_saved(&self) -> bool {
+        matches!(self.source, SecretSource::Saved(_))
+    }
+
+    /// Makes the saved login that is in use, if any, apply to `endpoints` too. They must belong to the same cluster.
+    pub fn extend_saved(&self, endpoints: &[String]) -> Result<()> {
+        let SecretSource::Saved(known) = &self.source else { return Ok(()) };
+        let mut logins = SavedLogins::load()?;
+        let Some(mut saved) = logins.take(known) else { return Ok(()) };
+        // Older logins for these endpoints would be found first.
+        while logins.take(endpoints).is_some() {}
+        saved.endpoints.retain(|endpoint| !endpoints.contains(endpoint));
+        saved.endpoints.extend_from_slice(endpoints);
+        logins.add(saved);
+        logins.save()
+    }
+
     /// Loads the credentials. Returns `None` if there are none.
     pub fn find(&self) -> Result<Option<Login>> {
         let dir = |path: &PathBuf| dcache_node::expand_dir(path.clone());

@@ -103,9 +103,7 @@ fn list(app: &App, tokens: &[TokenStatus]) -> Result<Exit> {
 /// Exchanges a password for a token, and saves the token in the state directory for later commands.
 pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
     let target = app.target()?;
-    let control =
-        |login| Ok::<_, CliError>(target.trust.control(&target.endpoints, app.global.timeout)?.logged_in(login));
-    match control(None)?.whoami().await {
+    match target.trust.control(&target.endpoints, app.global.timeout)?.whoami().await {
         Ok(caller) if !caller.needs_login => {
             app.out.status("no login is required: the cluster has no password yet");
             app.out.next("to require a login: dcache user passwd default");
@@ -124,8 +122,14 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
             Login::Password { user, password }
         }
     };
-    let control = control(Some(login))?;
-    let request = TokenRequest { name: "dcache login".into(), user: None, life_ms: Some(ms(args.life)) };
+    save_login(app, &target, login, args.life).await?;
+    Ok(Exit::Ok)
+}
+
+/// Exchanges `login` for a token that is valid for `life`, and saves it for later commands to `target`.
+pub async fn save_login(app: &App, target: &Target, login: Login, life: Duration) -> Result<()> {
+    let control = target.trust.control(&target.endpoints, app.global.timeout)?.logged_in(Some(login));
+    let request = TokenRequest { name: "dcache login".into(), user: None, life_ms: Some(ms(life)) };
     let made = control.make_token(&request).await?;
     let role = control.whoami().await?.role;
     let TokenStatus { user, ends_unix_ms, .. } = made.status;
@@ -143,7 +147,7 @@ pub async fn login(app: &App, args: &LoginArgs) -> Result<Exit> {
         paint(Style::Green, "✔"),
         clean(&user)
     ));
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// Deletes the token saved by [`login`] and revokes it in the cluster.

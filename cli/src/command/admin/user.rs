@@ -3,6 +3,7 @@
 //! Rules use the syntax of Redis's `ACL SETUSER`, so Redis ACL files can be imported unchanged. New passwords are
 //! hashed before they are sent to the cluster.
 
+use super::token;
 use crate::args::user::{UserImport, UserPasswd, UserSet, UserVerb as Verb};
 use dcache_app::auth::profile::write_private;
 use dcache_app::auth::secret;
@@ -12,7 +13,7 @@ use dcache_app::exit::Exit;
 use dcache_app::flags::Format;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
-use dcache_client::Control;
+use dcache_client::{Control, Login};
 use dcache_protocol::control::{UserChange, UserRefusal, UserStatus};
 use dcache_protocol::encoding::to_hex;
 use dcache_protocol::time::rfc3339;
@@ -20,12 +21,16 @@ use dcache_protocol::user::{DEFAULT_USER, User, any_command, hash_password, hash
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::path::Path;
+use std::time::Duration;
 
 /// Recommended minimum password length, in characters. Shorter passwords are accepted with a warning.
 const LENGTH_GOOD: usize = 12;
 
 /// Maximum size of an imported file. It allows for as many rules as a cluster accepts, plus comments.
 const FILE_BYTES_MAX: u64 = 4 << 20;
+
+/// Lifetime of the login that `user passwd` saves for its caller. Matches the default of `dcache login`.
+const LOGIN_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
 const COLUMNS: &[Column] = &[
     Column::new("USER", "user name"),
@@ -218,6 +223,12 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
     }
     let reset = (!args.add).then(|| "resetpass".to_owned());
     let rules = reset.into_iter().chain([format!("#{}", hash_password(password.as_bytes()))]).collect();
+    // The first password makes a login necessary, and a new password revokes the caller's saved token.
+    let (caller, target) = (control.whoami().await?, app.target()?);
+    let is_own = match caller.needs_login {
+        true => caller.user.as_ref() == Some(name) && !args.add,
+        false => name == DEFAULT_USER,
+    };
     control.change_users(&of_one(name, rules)).await?;
     app.out.status(&format!("{} new password set for {} on all nodes", paint(Style::Green, "✔"), clean(name)));
     if let Some(path) = &args.generate {
@@ -225,6 +236,13 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
     }
     if !user.enabled {
         app.out.next(&format!("enable the user so that it can log in: dcache user set {name} on"));
+    } else if is_own && target.logins.is_saved() {
+        let login = Login::Password { user: name.clone(), password };
+        if let Err(error) = token::save_login(app, &target, login, LOGIN_LIFETIME).await {
+            let warning = paint(Style::Yellow, "warning:");
+            app.out.status(&format!("{warning} the password is set, but logging in failed: {}", clean(&error.message)));
+            app.out.next("dcache login");
+        }
     }
     Ok(Exit::Ok)
 }

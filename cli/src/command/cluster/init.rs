@@ -141,7 +141,7 @@ async fn find_node(app: &App, spec: &ClusterSpec, timeout: Duration) -> Result<(
     }
     Err(CliError::new(Exit::Unreachable, format!("cannot reach any node of {}", clean(&spec.name)))
         .why(format!("none of its nodes responded at {}", addresses.join(", ")))
-        .hint("start the nodes first: dcache node start")
+        .hint("start each node on an address that this machine can reach: dcache node start --bind ADDRESS")
         .hint("or pass the control API address of one of them: --endpoint HOST:PORT"))
 }
 
@@ -199,6 +199,10 @@ async fn await_replicas(app: &App, control: &Control) {
 async fn remember(app: &App, name: &str, control: &Control) -> Result<()> {
     let status = control.cluster().await?;
     let endpoints: Vec<String> = status.nodes.iter().map(|node| control.beside(&node.addresses.control)).collect();
+    // The context lists advertised addresses, which can differ from the one that the caller logged in at.
+    if control.whoami().await?.user.is_some() {
+        app.target()?.logins.extend_saved(&endpoints)?;
+    }
     let mut profiles = Profiles::load()?;
     let shown = clean(name);
     let is_other = |known: &Context| !known.endpoints.iter().any(|endpoint| endpoints.contains(endpoint));
