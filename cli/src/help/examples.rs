@@ -706,7 +706,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         "metrics scrape",
         &[
             ("dcache metrics scrape", "print the scrape configuration for all nodes"),
-            ("dcache metrics scrape >> prometheus.yml", "append it, if the file has no scrape_configs section"),
+            ("dcache metrics scrape --job-only >> prometheus.yml", "append to a file that ends with scrape_configs"),
         ],
     ),
     (

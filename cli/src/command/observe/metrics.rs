@@ -26,7 +26,7 @@ pub async fn run(app: &App, verb: MetricsVerb) -> Result<Exit> {
     }
     match verb {
         MetricsVerb::List => list(app, &app.control()?.metrics().await?)?,
-        MetricsVerb::Scrape => scrape(app).await?,
+        MetricsVerb::Scrape { job_only } => scrape(app, job_only).await?,
         MetricsVerb::Alerts => app.out.data(ALERTS.as_bytes())?,
         MetricsVerb::Grafana => app.out.data(grafana::dashboard().as_bytes())?,
     }
@@ -51,7 +51,7 @@ fn list(app: &App, text: &str) -> Result<()> {
     app.out.table(&table)
 }
 
-async fn scrape(app: &App) -> Result<()> {
+async fn scrape(app: &App, job_only: bool) -> Result<()> {
     let control = app.control()?;
     let status = control.cluster().await?;
     let is_https = control.beside("").starts_with("https");
@@ -71,5 +71,5 @@ async fn scrape(app: &App) -> Result<()> {
     let quoted = |text: &str| serde_json::Value::from(text).to_string();
     lines.extend(status.nodes.iter().map(|node| format!("          - {}", quoted(&node.addresses.control))));
     lines.push(format!("        labels: {{cluster: {}}}", quoted(&status.name)));
-    lines.iter().try_for_each(|line| app.out.line(line))
+    lines.iter().skip(usize::from(job_only)).try_for_each(|line| app.out.line(line))
 }
