@@ -165,9 +165,10 @@ impl Drop for Hidden {
 /// Prints `question` and reads a line from the terminal without echoing it.
 fn prompt(out: &Output, question: &str) -> Result<String> {
     let failed = |error: io::Error| CliError::failed("cannot read the password").why(error);
-    out.prompt(question);
+    // Turn echo off first: a password that is pasted as soon as the prompt appears must not be shown.
     enable_raw_mode().map_err(failed)?;
     let hidden = Hidden;
+    out.prompt(question);
     let mut typed = String::new();
     let is_given = loop {
         match read().map_err(failed)? {
