@@ -14,7 +14,7 @@ Requires(pre):  shadow-utils
 Any Redis client uses it unchanged, several nodes act as one cache, and one
 command-line tool with a live dashboard operates it.
 
-The package runs one node, which serves this machine until it is told more.
+The package runs one node, which by default serves only the local machine.
 
 %install
 mkdir -p %{buildroot}

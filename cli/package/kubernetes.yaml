@@ -1,15 +1,15 @@
-# A cluster of three nodes, which forms itself and is updated without losing a key:
+# A three-node cluster that forms automatically and supports rolling updates without losing keys:
 #
 #   kubectl apply -f kubernetes.yaml
 #   kubectl rollout status statefulset/dcache
 #   kubectl exec dcache-0 -- dcache cluster status
 #
-# Put in the name of your image (cli/package/Containerfile). Redis clients of the same Kubernetes namespace use dcache:6379.
+# Set your image below (see cli/package/Containerfile). Redis clients in the same Kubernetes namespace connect to dcache:6379.
 #
-#   sed -i 's/#~//' kubernetes.yaml    clients and operators log in, with the password in the Secret below
-#   sed -i 's/#+//' kubernetes.yaml    clients may connect by TLS, with the certificate in the Secret `dcache-tls`
+#   sed -i 's/#~//' kubernetes.yaml    enables authentication, with the password in the Secret below
+#   sed -i 's/#+//' kubernetes.yaml    enables TLS for clients, with the certificate in the Secret `dcache-tls`
 ---
-# For clients and operators: nodes that are ready.
+# Service for clients and operators. Selects only ready nodes.
 apiVersion: v1
 kind: Service
 metadata:
@@ -22,7 +22,7 @@ spec:
     - {name: cluster, port: 7400}
     - {name: control, port: 7401}
 ---
-# For nodes: each has its own name, also while it is not ready.
+# Headless Service that gives each node a stable name, even while it is not ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -35,8 +35,8 @@ spec:
   ports:
     - {name: peers, port: 7402}
 ---
-# Links between nodes are plain until `dcache cluster secure` has run, and without a password everybody who reaches a node is its
-# administrator. So only nodes reach nodes, and only this Kubernetes namespace reaches the rest.
+# Peer connections are unencrypted until `dcache cluster secure` has run, and without a password every caller is an administrator.
+# This policy limits the peer port to the nodes, and the other ports to this Kubernetes namespace.
 apiVersion: networking.k8s.io/v1
 kind: NetworkPolicy
 metadata:
@@ -50,7 +50,7 @@ spec:
     - from: [{podSelector: {}}]
       ports: [{port: 6379}, {port: 7400}, {port: 7401}]
 ---
-# A drain of machines takes one node at a time.
+# Allows a Kubernetes drain to evict only one node at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
@@ -64,14 +64,14 @@ kind: ConfigMap
 metadata:
   name: dcache
 data:
-  # What the cluster is formed of. It cannot be changed by another run: see dcache help moving, and dcache namespace set.
+  # The initial cluster. Later edits have no effect: see dcache help scaling and dcache namespace set.
   cluster.yaml: |
     name: dcache
     copies: 1
-    auto-rebalance: true     # kubectl scale: new nodes get their share by themselves
+    auto-rebalance: true     # assigns partitions to new nodes after kubectl scale
     nodes: ['dcache-0.dcache-nodes:7402', 'dcache-1.dcache-nodes:7402', 'dcache-2.dcache-nodes:7402']
 ---
-# Password of the user `default`, in one line.
+# Password of the user `default`, on one line.
 #~apiVersion: v1
 #~kind: Secret
 #~metadata:
@@ -87,24 +87,24 @@ metadata:
 spec:
   serviceName: dcache-nodes
   replicas: 3
-  # No node is ready before there is a majority. Updates still go one by one, and wait until each node is ready.
+  # No node is ready before there is a quorum. Updates still replace one pod at a time and wait for it to be ready.
   podManagementPolicy: Parallel
   selector: {matchLabels: {app: dcache}}
   template:
     metadata:
       labels: {app: dcache}
     spec:
-      # Variables that Kubernetes makes of a service's name would begin with DCACHE_, as the node's own do.
+      # Service link variables would start with DCACHE_ and collide with the node's own.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # Five seconds before SIGTERM, 10 s to hand over, 30 s to write keys to disk.
+      # 5 s for the preStop hook, 10 s for the switchover and 30 s to persist keys.
       terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-        # Files of the node stay as private as it made them.
+        # Preserves the restrictive permissions of the node's files.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       topologySpreadConstraints:
@@ -118,11 +118,11 @@ spec:
           env:
             - name: DCACHE_NAME
               valueFrom: {fieldRef: {fieldPath: metadata.name}}
-            # A name that stays, whatever address the node comes back at.
+            # A stable name, independent of the pod's IP address.
             - {name: DCACHE_ANNOUNCE, value: $(DCACHE_NAME).dcache-nodes}
-            # Where a node finds its cluster, and the others when all have moved.
+            # Seed address for joining, and for reconnecting after all pods have new addresses.
             - {name: DCACHE_JOIN, value: 'dcache-nodes:7402'}
-            # A share of the limit below; resident memory is up to 15 % above it, and what clients have not read yet comes on top.
+            # A percentage of the limit below. Resident memory can exceed it by 15 %, plus replies that clients have not read.
             - {name: DCACHE_MEMORY, value: 60%}
             - {name: DCACHE_INSECURE, value: 'true'}
             #~- {name: DCACHE_PASSWORD_FILE, value: /etc/dcache/password/password}
@@ -145,7 +145,7 @@ spec:
             timeoutSeconds: 2
             failureThreshold: 6
           lifecycle:
-            # Clients are sent to other nodes first.
+            # Gives the Service time to route clients to other nodes.
             preStop: {exec: {command: [sleep, '5']}}
           resources:
             requests: {cpu: 500m, memory: 2Gi}
@@ -168,10 +168,10 @@ spec:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
-        # Room for the keys of namespaces with --persist, twice.
+        # Allow twice the size of the namespaces with --persist.
         resources: {requests: {storage: 4Gi}}
 ---
-# Forms the cluster once. Another run finds it formed and changes nothing.
+# Forms the cluster once. Running it again changes nothing.
 apiVersion: batch/v1
 kind: Job
 metadata:
