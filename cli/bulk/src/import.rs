@@ -275,7 +275,7 @@ impl ImportRun<'_> {
                         (Purpose::Last(..), _) => {
                             large.begun = None;
                             broken.push(vec![b"UNLINK".to_vec(), key.to_vec()]);
-                            let why = large.error.take().unwrap_or_else(|| "evicted while being written".into());
+                            let why = large.error.take().unwrap_or_else(|| "evicted while it was written".into());
                             self.report.skipped(&why, key);
                         }
                         (Purpose::Whole(kind), _) => self.report.imported(kind.name()),

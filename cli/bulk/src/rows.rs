@@ -254,7 +254,7 @@ impl RowMaker {
                             Some(serde_json::json!({ "id": id, "fields": words.collect::<Vec<String>>() }))
                         }
                         Element::Group { .. } => {
-                            lost.insert("consumer groups", ());
+                            lost.insert("groups of streams", ());
                             None
                         }
                         _ => None,

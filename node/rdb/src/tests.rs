@@ -61,7 +61,7 @@ fn stream() -> impl Strategy<Value = Vec<Element>> {
                 let name = number.to_string().into_bytes();
                 elements.push(Element::Consumer { name, seen_ms, active_ms: Some(seen_ms) });
                 for (index, (ms, delivered_ms, count)) in pending.into_iter().enumerate() {
-                    // Make the IDs unique, because an entry is pending for only one consumer.
+                    // Generate a distinct ID for each pending entry, because an entry belongs to only one consumer.
                     let id = Id::new(ms, (10 * number + index) as u64);
                     elements.push(Element::Pending { id, delivered_ms, count });
                 }
@@ -269,7 +269,7 @@ fn auxiliary_records_are_skipped() {
         key(b"h", Some(2000), LastUse::SecondsAgo(9), Ok(RdbKind::Hash)),
         Record::Element(Element::Field { field: b"name".to_vec(), value: b"v".to_vec(), expires_at_ms: None }),
         end.clone(),
-        key(b"m", None, LastUse::Frequency(8), Err("a module value")),
+        key(b"m", None, LastUse::Frequency(8), Err("a value of a module")),
         end,
         Record::End(Checksum::None),
     ];

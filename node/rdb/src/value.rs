@@ -108,9 +108,9 @@ pub type Templates = BTreeMap<u64, Vec<Vec<u8>>>;
 /// Descriptions of the parts of a value that are dropped because dcache does not support them.
 pub mod lost {
     /// The TTLs of set members.
-    pub const MEMBER_EXPIRY: &str = "expiry of set members";
+    pub const MEMBER_EXPIRY: &str = "expiry of a set's members";
     /// The IDs with which a stream deduplicates entries from its producers.
-    pub const PRODUCERS: &str = "stream producer deduplication IDs";
+    pub const PRODUCERS: &str = "IDs by which a stream tells repeated entries of producers";
 }
 
 /// The layout of a collection's elements.
@@ -244,9 +244,9 @@ impl ValueReader {
     /// Returns a description of the value's type, for types that dcache does not support.
     pub fn foreign_name(&self) -> &'static str {
         match self.shape {
-            ValueLayout::Module { .. } => "a module value",
+            ValueLayout::Module { .. } => "a value of a module",
             ValueLayout::Array { .. } => "an array",
-            ValueLayout::Paths { .. } => "a path hash",
+            ValueLayout::Paths { .. } => "a hash of paths",
             _ => "a value",
         }
     }

@@ -25,7 +25,7 @@ fn all_types_round_trip_through_ndjson_and_csv() {
         let (option, first_name) = (format!("--{format}"), first.to_str().unwrap());
         let report = node.ok(&home, &["export", &option, first_name, "-o", "json"]).json();
         assert_eq!(format!(":{}\r\n", report["keys"]), keys, "{format}");
-        assert!(report["partly"]["consumer groups"].as_u64() > Some(0), "{report}");
+        assert!(report["partly"]["groups of streams"].as_u64() > Some(0), "{report}");
         client.request(&["FLUSHALL"]);
         let back = node.ok(&home, &["import", first_name, "-o", "json"]).json();
         assert_eq!((client.request(&["DBSIZE"]), &back["skipped"]), (keys, &serde_json::json!({})), "{format}");

@@ -13,7 +13,7 @@ const NAMES_MAX: usize = 5;
 
 /// Maximum number of distinct reasons. Nodes could return any number of different errors.
 const REASONS_MAX: usize = 50;
-const OTHER: &str = "other reasons";
+const OTHER: &str = "another reason";
 
 /// A group of keys that share a reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -23,6 +23,7 @@ pub struct KeyGroup {
     pub first: Vec<String>,
 }
 
+/// Keys grouped by reason. Reasons are keys in the JSON report, so the wording of the fixed ones must not change.
 pub type Reasons = BTreeMap<String, KeyGroup>;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -47,9 +47,7 @@ impl ImportFilter {
     pub fn target(&self, database: u64) -> Option<Result<u16, String>> {
         if self.databases.is_empty() {
             let own = u16::try_from(database).ok().filter(|database| *database < DATABASES);
-            return Some(own.ok_or_else(|| {
-                format!("database {database} is out of range (dcache has {DATABASES}; see --database)")
-            }));
+            return Some(own.ok_or_else(|| format!("database {database}: dcache has {DATABASES}; see --database")));
         }
         self.databases.iter().find(|(from, _)| *from == database).map(|(_, to)| Ok(*to))
     }
@@ -162,7 +160,7 @@ impl ImportRequests {
             Record::Note { name, value } => {
                 // KeyDB stores the expiries of members in auxiliary fields after their key.
                 if name == b"keydb-subexpire-key" {
-                    self.batch.report.partly("KeyDB member expiries", &value);
+                    self.batch.report.partly("expiry of its members, as KeyDB has it", &value);
                 }
             }
             Record::Library(code) => {
@@ -218,7 +216,7 @@ impl ImportRequests {
         let (target, kind) = match (target, key.kind) {
             (Ok(target), Ok(kind)) => (target, kind),
             (Err(why), _) => return report.skipped(&why, &key.name),
-            (_, Err(what)) => return report.skipped(&format!("{what}, which dcache does not support"), &key.name),
+            (_, Err(what)) => return report.skipped(&format!("{what}, which dcache does not have"), &key.name),
         };
         if self.selected != Some(target) {
             self.push(owned_args(&[b"SELECT", target.to_string().as_bytes()]), Purpose::Select);
