@@ -151,7 +151,8 @@ fn lost(node: &NodeStatus) -> Finding {
         count => ("NODE-01", format!("; {count} slots ({}) are unavailable", list(&node.slot_ranges))),
     };
     let hint = (!node.restarted).then(|| {
-        format!("restart it with its existing data directory; its last address was {}", node.addresses.cluster)
+        let (name, address) = (&node.name, &node.addresses.cluster);
+        format!("restart it with its existing data directory (it was at {address}), or: dcache cluster forget {name}")
     });
     finding(check, Some(&node.name), format!("{} {what}{slots}", node.name), hint)
 }
@@ -370,7 +371,7 @@ pub(crate) mod tests {
         let (health, findings) = assess(ClusterSnapshot { nodes: &nodes, ..snapshot() });
         let checks: Vec<&str> = findings.iter().map(|finding| finding.check.as_str()).collect();
         assert_eq!((health, checks), (Health::Critical, vec!["NODE-01"]), "the node still votes");
-        assert!(findings[0].message.starts_with("n2 started again"), "{}", findings[0].message);
+        assert!(findings[0].message.starts_with("n2 restarted"), "{}", findings[0].message);
     }
 
     #[test]

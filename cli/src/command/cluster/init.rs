@@ -63,7 +63,7 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
             app.out.object("InitResult", &planned)?;
         }
         if !args.dry_run {
-            remember(app, &request.spec.name, &control).await?;
+            remember(app, &request.spec.name, &control, &target).await?;
         }
         return Ok(Exit::Ok);
     }
@@ -72,7 +72,7 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
         app.out.status("no changes made");
         return Ok(if args.exit_code { Exit::Changes } else { Exit::Ok });
     }
-    let question = format!("Initialize {name} with these {} nodes?", request.spec.nodes.len());
+    let question = format!("Initialize {name} with this plan?");
     app.confirm(&question, Danger::Moderate, &target)?;
     let formed = control.init(&InitRequest { dry_run: false, ..request.clone() }).await?;
     app.out.status(&format!("  {} {name} created, id {}", paint(Style::Green, "✔"), formed.cluster_id));
@@ -80,7 +80,7 @@ async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {
     if app.out.is_machine() {
         app.out.object("InitResult", &formed)?;
     }
-    remember(app, &request.spec.name, &control).await?;
+    remember(app, &request.spec.name, &control, &target).await?;
     Ok(Exit::Ok)
 }
 
@@ -196,7 +196,7 @@ async fn await_replicas(app: &App, control: &Control) {
 }
 
 /// Saves the cluster as a context, and reports which context is now selected.
-async fn remember(app: &App, name: &str, control: &Control) -> Result<()> {
+async fn remember(app: &App, name: &str, control: &Control, target: &Target) -> Result<()> {
     let status = control.cluster().await?;
     let endpoints: Vec<String> = status.nodes.iter().map(|node| control.beside(&node.addresses.control)).collect();
     // The context lists advertised addresses, which can differ from the one that the caller logged in at.
@@ -205,7 +205,8 @@ async fn remember(app: &App, name: &str, control: &Control) -> Result<()> {
     }
     let mut profiles = Profiles::load()?;
     let shown = clean(name);
-    let is_other = |known: &Context| !known.endpoints.iter().any(|endpoint| endpoints.contains(endpoint));
+    let is_ours = |endpoint: &String| endpoints.contains(endpoint) || target.endpoints == [endpoint.as_str()];
+    let is_other = |known: &Context| !known.endpoints.iter().any(is_ours);
     if let Some(known) = profiles.contexts.get(name).filter(|known| is_other(known)) {
         let (sign, addresses) = (paint(Style::Yellow, "▲"), clean(&known.endpoints.join(", ")));
         app.out.status(&format!(

@@ -177,6 +177,7 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
         let error =
             CliError::new(Exit::Unhealthy, format!("{count} of {} files are damaged or missing", of.files.len()));
         let shown = damaged.iter().skip(1).take(DAMAGED_SHOWN - 1).fold(error.why(first), CliError::hint);
+        let shown = shown.hint("if each node has its own disk, merge their directories first: dcache help backup");
         return Err(if count > DAMAGED_SHOWN {
             shown.hint("more files are affected; use -o json to list them all")
         } else {

@@ -74,6 +74,7 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, memcached: Op
             tracing::warn!("INSECURE: reachable from the network without {lacks}: {open:?}");
         }
         (false, false) if needs_login => tracing::info!("clients and operators must log in"),
+        (false, false) if is_member => tracing::info!("the cluster's users and passwords apply here"),
         (false, false) => {
             tracing::info!("remote clients are rejected until a password is set: dcache user passwd default")
         }
