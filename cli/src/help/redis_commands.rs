@@ -190,7 +190,7 @@ mod tests {
         assert_eq!(help("CLIENT List"), help("client|list"));
         assert_eq!(text(&["CLIENT LIST".into()]).unwrap(), help("client list"), "quoted as one argument");
         assert!(help("client").contains("CLIENT PAUSE"));
-        assert!(help("module load").contains("MODULE LOAD is not supported. There are no modules."));
+        assert!(help("module load").contains("MODULE LOAD is not supported. Modules are not supported."));
     }
 
     #[test]

@@ -464,7 +464,7 @@ fn failover_event_is_merged_with_cluster_log() {
     let seen = frame(&app, 120, 40);
     assert!(seen.contains("cache-1 and cache-2 took over 341 partitions"), "{seen}");
     let is_reported = |words: &str| app.events().iter().any(|seen| seen.text.contains(words));
-    assert!(is_reported("342 of its 342 partitions are served by other copies"), "the cluster's own log");
+    assert!(is_reported("342 of its 342 partitions failed over to replicas"), "the cluster's own log");
     let times: Vec<u64> = app.events().iter().map(|seen| seen.unix_ms).collect();
     assert!(times.is_sorted_by(|a, b| a >= b), "newest first: {times:?}");
 }

@@ -312,11 +312,11 @@ mod tests {
     fn invalid_fields_are_rejected_with_specific_errors() {
         for (text, expected) in [
             ("name: c\nnodes: [a]\nfailure-timeout: 1s\n", "between 1500ms and 1m"),
-            ("name: c\nnodes: [a]\nrebuild-after: soon\n", "not a duration"),
+            ("name: c\nnodes: [a]\nrebuild-after: soon\n", "invalid duration"),
             ("name: c\nnodes: [a]\nrebuild-after: 1m\nrebuild-after-ms: 5\n", "`rebuild-after`"),
             ("name:\nnodes: [a]\n", "`name` is empty"),
             ("nodes: [a]\n", "`name` is missing"),
-            ("name: c\nnodes: [a b]\n", "cannot be in the name of a host"),
+            ("name: c\nnodes: [a b]\n", "invalid character ' ' in host name"),
             ("name: c\nnodes: [a]\nkind: Node\n", "kind must be Cluster"),
         ] {
             let error = cluster(text).unwrap_err();

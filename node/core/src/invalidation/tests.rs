@@ -66,7 +66,7 @@ fn invalidation_waits_for_unresponsive_node_until_down() {
     let cluster = leased(3);
     let mut client = cluster.client(0, ListenerKind::Gateway);
     cluster.broken.borrow_mut().insert(id(2), ForwardError::TimedOut);
-    let late = "-TIMEOUT the invalidation is not confirmed by n3; say it again\r\n";
+    let late = "-TIMEOUT the invalidation was not confirmed by n3; retry the command\r\n";
     assert_eq!(client.run("INVALIDATE TAG t"), late);
     let mut metadata = fixture::metadata(3);
     metadata.epoch.0 += 1;
@@ -130,8 +130,8 @@ fn invalid_invalidate_requests_return_errors() {
     assert_eq!(client.run("INVALIDATE THING t"), "-ERR syntax error\r\n");
     assert_eq!(client.run("INVALIDATE TAG"), "-ERR wrong number of arguments for 'invalidate' command\r\n");
     let long = "x".repeat(1025);
-    assert_eq!(client.run(&format!("INVALIDATE TAG {long}")), "-ERR a tag has at most 1024 bytes\r\n");
-    assert_eq!(client.run(&format!("INVALIDATE PREFIX {long}")), "-ERR a prefix has at most 1024 bytes\r\n");
+    assert_eq!(client.run(&format!("INVALIDATE TAG {long}")), "-ERR tag name must be at most 1024 bytes\r\n");
+    assert_eq!(client.run(&format!("INVALIDATE PREFIX {long}")), "-ERR a prefix can be at most 1024 bytes long\r\n");
     client.run("MULTI");
     assert_eq!(client.run("INVALIDATE TAG t"), "-ERR Command not allowed inside a transaction\r\n");
 }
@@ -143,7 +143,7 @@ fn tags_are_rejected_at_older_protocol_level() {
     (metadata.level, metadata.epoch.0) = (2, metadata.epoch.0 + 1);
     cluster.publish(&metadata);
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    let refused = "-ERR keys can have tags once all nodes of the cluster run this release\r\n";
+    let refused = "-ERR cannot tag keys until all nodes in the cluster run this release\r\n";
     assert_eq!(client.run("SET a 1 TAGS 1 t"), refused);
     assert_eq!(client.run("SET a 1"), "+OK\r\n");
     assert_eq!(client.run("TAG ADD a t"), refused);
@@ -152,7 +152,7 @@ fn tags_are_rejected_at_older_protocol_level() {
         assert_eq!(client.run(&request.replace('_', &there)), refused);
     }
     assert_eq!(cluster.carried.get(), carried, "nothing is forwarded to a node that may not support tags");
-    let refused = "-ERR INVALIDATE works once all nodes of the cluster run this release\r\n";
+    let refused = "-ERR INVALIDATE is not available until all nodes in the cluster run this release\r\n";
     assert_eq!(client.run("INVALIDATE TAG t"), refused);
     assert_eq!(client.run("GET a"), "$1\r\n1\r\n");
 }

@@ -103,8 +103,8 @@ fn invalid_lease_requests_return_specific_errors() {
         "LEASE GET => -ERR wrong number of arguments for 'lease|get' command
          LEASE GET k WAIT => -ERR syntax error
          LEASE GET k SOON 5 => -ERR syntax error
-         LEASE GET k WAIT x => -ERR WAIT is a number of milliseconds, 0 or more
-         LEASE GET k WAIT -1 => -ERR WAIT is a number of milliseconds, 0 or more
+         LEASE GET k WAIT x => -ERR WAIT must be a non-negative number of milliseconds
+         LEASE GET k WAIT -1 => -ERR WAIT must be a non-negative number of milliseconds
          RPUSH list a => :1
          LEASE GET list => -WRONGTYPE Operation against a key holding the wrong kind of value
          SET k v LEASE => -ERR syntax error

@@ -52,7 +52,7 @@ impl EventLogger {
 pub fn log_event(event: &ClusterEvent) {
     let what = event.message();
     // Most messages read as a sentence whose subject is the node name. The others need a colon after the name.
-    let colon = if what.starts_with("its ") || what.starts_with("copies ") { ":" } else { "" };
+    let colon = if what.starts_with("rebuilding ") { ":" } else { "" };
     // The node name is also a field, so that logs can be filtered by node.
     match (&event.node, event.level) {
         (None, Severity::Info) => tracing::info!("{what}"),

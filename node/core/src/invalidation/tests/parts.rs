@@ -31,7 +31,7 @@ fn page_is_invalidated_by_any_tag_of_its_parts() {
              SET {page} html TAGS 3 tagsof 1 x => +OK
              SET {page} html TAGSOF 2 {nav} => -ERR syntax error
              SET {page} html TAGSOF -1 {nav} => -ERR TAGSOF takes 0 to 1024 keys
-             SET {page} html TAGDUMP x => -ERR TAGDUMP takes what TAG DUMP answered"
+             SET {page} html TAGDUMP x => -ERR TAGDUMP argument must be a reply from TAG DUMP"
         );
         let mut client = cluster.client(gateway, ListenerKind::Gateway);
         play(&mut client, &transcript);
@@ -53,7 +53,7 @@ fn tagsof_keys_obey_acl_slot_and_tag_limits() {
     play(
         &mut client,
         "SET p v TAGSOF 2 {p}a {p}b => +OK
-         SET p v TAGSOF 2 {p}a {p}c => -ERR a key has at most 128 tags
+         SET p v TAGSOF 2 {p}a {p}c => -ERR a key can have at most 128 tags
          SET q v TAGSOF 1 {p}a => -CROSSSLOT Keys in request don't hash to the same slot
          ACL SETUSER ana on nopass +@all ~p %R~{p}a => +OK
          AUTH ana x => +OK
