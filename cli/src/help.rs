@@ -8,9 +8,9 @@ mod examples;
 pub mod layout;
 pub mod redis_commands;
 pub mod suggestions;
+pub mod topics;
 
 use dcache_app::verbs::GROUPS;
-pub use docs::TOPICS;
 
 use crate::args::Cli;
 use clap::{Command, CommandFactory};
@@ -91,7 +91,7 @@ pub fn top_page(tree: &Command) -> String {
              -y, --timeout DUR, --color WHEN; for the full list, run dcache COMMAND --help\n\nTopics (dcache \
              help TOPIC)\n",
     );
-    page.push_str(&wrapped(&TOPICS.join(", "), 2));
+    page.push_str(&wrapped(&topics::listing(), 2));
     page
 }
 
@@ -201,22 +201,29 @@ returned at least once. A key that is added or deleted during the scan may or ma
 ";
 
 const GLOSSARY: &str = "\
-Words
+Glossary
 
-  node        one dcache process
-  door        a port a node listens on: gateway (any Redis client), cluster (cluster-aware Redis clients),
-              control (HTTP: this program, Prometheus), peers (other nodes)
-  slot        one of 16384 hash slots a key can fall into
-  partition   a range of slots with one owner, its primary
-  primary     the node that owns a partition
-  epoch       number that grows with every agreed change clients can see
-  metadata    what the nodes agree on: who is there, who owns what, namespaces
-  namespace   a set of keys, by prefix or database, with a policy of its own
-  policy      which entry goes when space is needed: auto (picks by itself), lru, lfu, fifo, s3-fifo, w-tinylfu, lhd, cost,
-              random, or none
-  evict       take an entry away for space; expire: because its time is over; delete: because somebody asked
-  context     a named cluster in this program's config file
-  finding     one thing an operator should know, with a stable id
+  node         one dcache process
+  gateway      the port on which a node acts as one standalone Redis server for the whole cluster
+  slot         one of the 16384 hash slots that keys map to
+  partition    a range of slots; the unit of replication and rebalancing
+  primary      the node that executes a partition's writes
+  replica      another node that holds a partition; an in-sync replica can be promoted
+  failover     promotion of a replica after its primary has failed
+  switchover   a planned change of primary, which loses no writes
+  failback     the return of a partition to its preferred primary
+  lease        a node's time-limited permission to act as a primary
+  metadata     membership, partition assignments, namespaces, users and settings, stored in a Raft log
+  voter        a node that votes in Raft elections and on metadata changes
+  quorum       a majority of the voters, needed for a failover or any other metadata change
+  epoch        a number that increases with every metadata change that clients can see
+  operation    a long-running change such as a rebalance; one runs at a time
+  namespace    a set of keys, selected by prefix or database, with its own limits and policies
+  eviction     removal of an entry to free memory, as opposed to expiry at the end of its TTL
+  policy       the rule that chooses entries to evict: auto, lru, lfu, fifo, s3-fifo, w-tinylfu, lhd,
+               cost, random or none
+  context      a named cluster in the CLI's config file
+  finding      a problem reported by a health check, with a stable ID
 ";
 
 #[cfg(test)]
@@ -276,7 +283,7 @@ mod tests {
 
     #[test]
     fn topics_exist_and_list_all_exit_codes() {
-        assert!(TOPICS.iter().all(|name| topic(name).is_some()));
+        assert!(topics::names().all(|name| topic(name).is_some()));
         let text = exit_codes();
         assert!(Exit::ALL.iter().all(|exit| text.contains(exit.name()) && text.contains(exit.meaning())));
         assert!(environment().contains("DCACHE_TIMEOUT") && environment().contains("DCACHE_DATA_DIR"));

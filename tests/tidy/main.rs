@@ -6,6 +6,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod layering;
+mod manual;
 mod profiles;
 mod serialized;
 

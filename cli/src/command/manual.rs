@@ -6,7 +6,7 @@ use crate::args::manual::{Completions, Man};
 use crate::help::complete;
 use crate::help::docs::{self, title};
 use crate::help::redis_commands;
-use crate::help::{self, TOPICS};
+use crate::help::{self, topics};
 use anyhow::Context as _;
 use clap::Command as Tree;
 use clap_complete::Shell;
@@ -76,8 +76,11 @@ pub fn man(app: &App, args: &Man) -> Result<Exit> {
         collect(&tree, "", &mut pages)?;
         pages.push(("dcache-exit-codes.7".into(), exit_codes_page()?));
         pages.push(("dcache-commands.7".into(), rendered(&redis_commands::page())?));
-        for (file, roff) in docs::names().filter_map(docs::man) {
+        for (file, roff) in topics::pages().filter_map(docs::man) {
             pages.push((file, rendered(&roff)?));
+        }
+        for (alias, topic) in topics::ALIASES {
+            pages.push((format!("dcache-{alias}.7"), format!(".so man7/dcache-{topic}.7\n").into_bytes()));
         }
         return pages.iter().try_for_each(|(file, page)| write(dir, file, page)).map(|()| Exit::Ok);
     }
@@ -114,7 +117,7 @@ fn find<'a>(tree: &'a Tree, words: &[String]) -> Result<&'a Tree> {
         command.find_subcommand(word).ok_or_else(|| {
             let known: Vec<&str> = command.get_subcommands().map(Tree::get_name).collect();
             let known: Vec<&str> =
-                if command.get_name() == "dcache" { [known, TOPICS.to_vec()].concat() } else { known };
+                if command.get_name() == "dcache" { [known, topics::names().collect()].concat() } else { known };
             let error = CliError::usage(format!("unknown command or topic {:?}", words.join(" ")));
             match nearest(word, &known) {
                 near if near.is_empty() => error.hint(format!("available: {}", known.join(", "))),
@@ -212,7 +215,7 @@ fn see_also(path: &str) -> Roff {
     let parent = path.rsplit_once(' ').map(|(noun, _)| format!("dcache-{noun}(1), "));
     // The main page links to every topic. A command's page links to its parent and the reference pages.
     let parent = parent.unwrap_or_else(|| match path {
-        "" => docs::names().filter(|name| *name != "config").map(|name| docs::reference(name) + ", ").collect(),
+        "" => topics::pages().filter(|name| *name != "config").map(|name| docs::reference(name) + ", ").collect(),
         _ => "dcache(1), ".into(),
     });
     roff.text([roman(format!("{parent}dcache-exit-codes(7), dcache-commands(7), dcache.yaml(5)"))]);

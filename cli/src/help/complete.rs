@@ -154,5 +154,5 @@ pub fn topics() -> Vec<CompletionCandidate> {
         return crate::help::redis_commands::names().into_iter().map(CompletionCandidate::new).collect();
     }
     let verbs = dcache_app::verbs::GROUPS.iter().flat_map(|(_, verbs)| verbs.iter().copied());
-    verbs.chain(super::docs::TOPICS).map(CompletionCandidate::new).collect()
+    verbs.chain(super::topics::names()).map(CompletionCandidate::new).collect()
 }

@@ -8,30 +8,11 @@
 //! ```
 //!
 //! Wide tables do not fit in a terminal, so each table is rendered as a list, with the first column as the term and the
-//! remaining columns as its description.
+//! remaining columns as its description. Lines that are HTML comments control `tests/manual/run`, and are not shown.
 
 use crate::help::layout::{beside, wrapped, wrapped_after};
+use crate::help::topics;
 use clap_mangen::roff::{Inline, Roff, bold, roman};
-
-/// The Markdown source of each page, keyed by topic name.
-const PAGES: [(&str, &str); 16] = [
-    ("install", include_str!("../../docs/install.md")),
-    ("nodes", include_str!("../../docs/nodes.md")),
-    ("clients", include_str!("../../docs/clients.md")),
-    ("namespaces", include_str!("../../docs/namespaces.md")),
-    ("invalidation", include_str!("../../docs/invalidation.md")),
-    ("users", include_str!("../../docs/users.md")),
-    ("security", include_str!("../../docs/security.md")),
-    ("copies", include_str!("../../docs/copies.md")),
-    ("disk", include_str!("../../docs/disk.md")),
-    ("snapshots", include_str!("../../docs/snapshots.md")),
-    ("moving", include_str!("../../docs/moving.md")),
-    ("redis", include_str!("../../docs/redis.md")),
-    ("tls", include_str!("../../docs/tls.md")),
-    ("usage", include_str!("../../docs/usage.md")),
-    ("load", include_str!("../../docs/load.md")),
-    ("config", include_str!("../../docs/config.md")),
-];
 
 /// Terminal column at which the description of a table row starts.
 const ABOUT_AT: usize = 18;
@@ -46,18 +27,13 @@ enum Block {
     Row(String, Vec<String>),
 }
 
-pub fn names() -> impl Iterator<Item = &'static str> {
-    PAGES.iter().map(|(name, _)| *name)
-}
-
 /// Parses the page `name` into blocks. Links to other pages are replaced with the result of `reference`.
 fn read(name: &str, reference: fn(&str) -> String) -> Option<Vec<Block>> {
-    let (_, text) = PAGES.iter().find(|(known, _)| *known == name)?;
-    let text =
-        names().fold((*text).to_string(), |text, page| text.replace(&format!("[{page}]({page}.md)"), &reference(page)));
+    let text = topics::markdown(name)?;
+    let text = topics::pages().fold(text, |text, page| text.replace(&format!("[{page}]({page}.md)"), &reference(page)));
     let mut blocks = Vec::new();
     let mut columns: Vec<&str> = Vec::new();
-    let mut lines = text.lines();
+    let mut lines = text.lines().filter(|line| !line.starts_with("<!--"));
     let mut is_continuation = false;
     while let Some(line) = lines.next() {
         let is_next = std::mem::replace(&mut is_continuation, !line.is_empty());
@@ -125,9 +101,9 @@ pub fn text(name: &str) -> Option<String> {
 
 /// Returns the name and section of a topic's man page, such as `dcache-tls(7)`.
 pub fn reference(name: &str) -> String {
-    match name {
+    match topics::resolve(name) {
         "config" => "dcache.yaml(5)".into(),
-        _ => format!("dcache-{name}(7)"),
+        name => format!("dcache-{name}(7)"),
     }
 }
 
@@ -181,52 +157,30 @@ pub fn title(name: &str, section: &str) -> Roff {
     roff
 }
 
-/// The topics of `dcache help`: the pages in `cli/docs`, followed by the reference lists.
-pub const TOPICS: [&str; 22] = [
-    "install",
-    "nodes",
-    "clients",
-    "namespaces",
-    "invalidation",
-    "usage",
-    "load",
-    "users",
-    "security",
-    "copies",
-    "disk",
-    "snapshots",
-    "moving",
-    "redis",
-    "tls",
-    "config",
-    "commands",
-    "exit-codes",
-    "environment",
-    "formats",
-    "patterns",
-    "glossary",
-];
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn pages_fit_terminal_and_contain_no_markdown() {
-        for name in names() {
+        for name in topics::pages() {
             let text = text(name).expect(name);
             assert!(text.lines().all(|line| line.chars().count() <= 100), "{text}");
-            let marks = ["**", "](", "```", "|--"];
+            let marks = ["**", "](", "```", "|--", "<!--"];
             assert!(!marks.iter().any(|mark| text.contains(mark)), "{text}");
         }
     }
 
     #[test]
     fn titles_headings_and_tables_are_rendered() {
-        let copies = text("copies").expect("a page");
-        for part in ["Copies, consistency", "\n\nTwo consistencies\n\n", "\n  a write is answered\n", "`strong`: when"]
-        {
-            assert!(copies.contains(part), "{part}: {copies}");
+        let page = text("replication").expect("a page");
+        for part in [
+            "Replication, consistency",
+            "\n\nConsistency\n\n",
+            "\n  event: a write is acknowledged\n",
+            "`strong`: once",
+        ] {
+            assert!(page.contains(part), "{part}: {page}");
         }
     }
 

@@ -1,144 +1,347 @@
-//! The table of cluster health checks. Findings refer to a check by its ID, whose meaning never changes.
+//! The health checks of `dcache doctor` and the error replies of a cluster, each with its runbook.
+//!
+//! Findings refer to checks by ID, and an ID never changes its meaning. The troubleshooting page of the manual is
+//! generated from these tables.
 
 use crate::control::{Finding, Severity};
 use serde::{Deserialize, Serialize};
 
-/// The definition of a health check.
+/// A health check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Check {
-    /// The stable ID, such as `NODE-01`.
+    /// Stable identifier, such as `NODE-01`.
     pub id: &'static str,
-    /// The severity of this check's findings.
+    /// Severity of a finding.
     pub level: Severity,
-    /// The problem that the check detects.
+    /// The condition that the check detects.
     pub finds: &'static str,
-    /// The reason why the problem matters.
+    /// The consequence of that condition.
     pub why: &'static str,
-}
-
-const fn check(id: &'static str, level: Severity, finds: &'static str, why: &'static str) -> Check {
-    Check { id, level, finds, why }
+    /// Steps that resolve it, in Markdown.
+    pub runbook: &'static str,
 }
 
 use Severity::{Critical, Info, Warning};
 
 /// All health checks.
 pub const CHECKS: &[Check] = &[
-    check("NODE-01", Critical, "a node is down and its slots are not served", "requests for keys in those slots fail"),
-    check("NODE-02", Warning, "a node is down and other nodes serve its slots", "another node failure could lose data"),
-    check("SLOT-01", Critical, "slots have no owner", "requests for keys in those slots fail"),
-    check(
-        "COPY-01",
-        Critical,
-        "partitions have no in-sync node that is up",
-        "requests for keys in those partitions fail",
+    Check {
+        id: "NODE-01",
+        level: Critical,
+        finds: "a node is down, and its slots are not served",
+        why: "requests for their keys fail",
+        runbook: "Restart the node with its data directory. If it is lost permanently, run `dcache cluster forget \
+                  NODE`; keys without a replica are lost.",
+    },
+    Check {
+        id: "NODE-02",
+        level: Warning,
+        finds: "a node is down, and its replicas were promoted",
+        why: "another node failure could lose data",
+        runbook: "Restart the node, or run `dcache cluster forget NODE` and add a replacement. Its replicas are \
+                  rebuilt automatically after `rebuild-after`.",
+    },
+    Check {
+        id: "SLOT-01",
+        level: Critical,
+        finds: "slots have no primary",
+        why: "requests for their keys fail",
+        runbook: "Find the nodes that are down with `dcache cluster status`, and restart them. `dcache events` \
+                  shows the cause.",
+    },
+    Check {
+        id: "COPY-01",
+        level: Critical,
+        finds: "partitions have no in-sync node that is up",
+        why: "requests for their keys fail",
+        runbook: "Restart the nodes that are down, with their data directories. If they are lost permanently, \
+                  forget them and restore a snapshot.",
+    },
+    Check {
+        id: "COPY-02",
+        level: Warning,
+        finds: "partitions are under-replicated",
+        why: "another node failure could lose data",
+        runbook: "Restart any nodes that are down, and follow the sync with `dcache stats replication`. Do not \
+                  stop another node until it is complete.",
+    },
+    Check {
+        id: "COPY-03",
+        level: Warning,
+        finds: "replication lag exceeds one second",
+        why: "a failover would lose these writes in eventual namespaces",
+        runbook: "Find the lagging node with `dcache stats replication`, and check its CPU and network. Throttle \
+                  any operation in progress.",
+    },
+    Check {
+        id: "META-01",
+        level: Critical,
+        finds: "the metadata has no Raft quorum",
+        why: "failover and configuration changes are impossible",
+        runbook: "Restart voters, or repair the network, until a majority is up. If most are lost permanently, run \
+                  `dcache cluster recover`.",
+    },
+    Check {
+        id: "META-02",
+        level: Warning,
+        finds: "losing one more voter would lose the quorum",
+        why: "failover would then be impossible",
+        runbook: "Restart the voter that is down, or add a node to replace it. Do not stop another node until \
+                  then.",
+    },
+    Check {
+        id: "META-03",
+        level: Warning,
+        finds: "a node cannot write its metadata log",
+        why: "the node does not vote",
+        runbook: "Free space in its data directory, or repair the disk. The node keeps serving, and rejoins once \
+                  it can write.",
+    },
+    Check {
+        id: "META-04",
+        level: Warning,
+        finds: "removed voters have not been replaced yet",
+        why: "the quorum tolerates fewer failures than usual",
+        runbook: "Wait a few seconds for the replacement before you stop another node.",
+    },
+    Check {
+        id: "OPER-01",
+        level: Warning,
+        finds: "an operation is in progress",
+        why: "partitions are still moving",
+        runbook: "Follow it with `dcache op watch ID`. To speed it up, use `dcache op throttle`.",
+    },
+    Check {
+        id: "OPER-02",
+        level: Warning,
+        finds: "an operation is blocked or paused",
+        why: "it may not finish without an operator",
+        runbook: "`dcache op show ID` gives the reason. Fix it, or run `dcache op resume ID` or `dcache op cancel \
+                  ID`.",
+    },
+    Check {
+        id: "VERS-01",
+        level: Warning,
+        finds: "nodes run different versions",
+        why: "new features are unavailable until all are upgraded",
+        runbook: "Finish the rolling upgrade. `dcache node list -o wide` shows the version of each node.",
+    },
+    Check {
+        id: "CLOCK-01",
+        level: Warning,
+        finds: "a node's clock is off by more than a second",
+        why: "its log timestamps are misleading",
+        runbook: "Synchronise the clock, for example with chrony. TTLs are not affected.",
+    },
+    Check {
+        id: "MEM-01",
+        level: Warning,
+        finds: "a node is full and rejects writes",
+        why: "clients get OOM errors",
+        runbook: "Raise the limit of the namespace or the node, or enable eviction with `dcache namespace set NAME \
+                  --eviction auto`.",
+    },
+    Check {
+        id: "MEM-03",
+        level: Warning,
+        finds: "over 10 % of evicted keys are requested again within a minute",
+        why: "more memory would raise the hit ratio",
+        runbook: "Run `dcache advise` to see the expected gain, then add memory or nodes.",
+    },
+    Check {
+        id: "MEM-04",
+        level: Warning,
+        finds: "resident memory exceeds the limit and buffers by 20 % plus 28 MiB",
+        why: "the kernel may kill the process",
+        runbook: "Lower `--memory`, or leave more headroom on the host. See [sizing](sizing.md).",
+    },
+    Check {
+        id: "DISK-01",
+        level: Warning,
+        finds: "the disk of a data directory is nearly full",
+        why: "a node with a full disk does not vote",
+        runbook: "Free space or enlarge the volume.",
+    },
+    Check {
+        id: "DISK-02",
+        level: Warning,
+        finds: "keys cannot be written to disk or read from it",
+        why: "the node would restart without them",
+        runbook: "`dcache node show NODE` and `dcache node logs NODE` give the reason. Check the disk, its \
+                  permissions and `--persist-key`.",
+    },
+    Check {
+        id: "LOAD-01",
+        level: Info,
+        finds: "a node is primary for less than half of its share",
+        why: "other nodes carry its load, as after a manual failover",
+        runbook: "Run `dcache rebalance`.",
+    },
+    Check {
+        id: "LAT-01",
+        level: Warning,
+        finds: "a node's p99 latency is eight times that of the others",
+        why: "its host is slow or overloaded",
+        runbook: "Check `dcache slowlog` and the host. `dcache cluster failover NODE` moves its load away.",
+    },
+    Check {
+        id: "HOT-01",
+        level: Warning,
+        finds: "one partition gets 20 % of a busy cluster's requests",
+        why: "adding nodes does not spread this load",
+        runbook: "Find the keys with `dcache keys hot`. Look for an overused hash tag or a pinned database.",
+    },
+    Check {
+        id: "HOT-02",
+        level: Warning,
+        finds: "one key gets 20 % of a busy cluster's requests",
+        why: "one node serves all of them",
+        runbook: "Find it with `dcache keys hot`. Cache it in the clients with `CLIENT TRACKING`, or split it.",
+    },
+    Check {
+        id: "BIG-01",
+        level: Warning,
+        finds: "a value over 16 MiB is requested every second",
+        why: "other requests queue behind it",
+        runbook: "Find it with `dcache keys big`. Split it, or read only the parts that you need.",
+    },
+    Check {
+        id: "ERR-01",
+        level: Warning,
+        finds: "more than 1 % of requests fail",
+        why: "a client is misbehaving, or a node cannot serve it",
+        runbook: "`dcache stats errors` shows the commands and clients. Look up the error reply below.",
+    },
+    Check {
+        id: "CLNT-01",
+        level: Info,
+        finds: "clients were rejected at the connection limit",
+        why: "applications cannot connect",
+        runbook: "Look for a connection leak with `CLIENT LIST`, or raise the open file limit (`ulimit -n`, \
+                  `LimitNOFILE`).",
+    },
+    Check {
+        id: "CLNT-02",
+        level: Info,
+        finds: "clients were disconnected for not reading their replies",
+        why: "their pending replies were lost",
+        runbook: "Find them with `dcache node logs --level warn`. Use smaller pipelines, or raise \
+                  `client-output-buffer-limit`.",
+    },
+    Check {
+        id: "OS-01",
+        level: Warning,
+        finds: "over 5 % of a node's memory is in swap",
+        why: "requests wait for the disk",
+        runbook: "Lower `--memory`, or move other programs off the host.",
+    },
+    Check {
+        id: "OS-02",
+        level: Info,
+        finds: "CPU steal time exceeds 20 %",
+        why: "requests are delayed, and leases may expire",
+        runbook: "Move the node to a machine with dedicated cores.",
+    },
+    Check {
+        id: "SEC-01",
+        level: Info,
+        finds: "nodes were started with --insecure",
+        why: "anyone who can reach them can read and change all keys",
+        runbook: "Set a password, run `dcache cluster secure`, and restart the nodes without the flag. See \
+                  [security](security.md).",
+    },
+];
+
+/// The first word and the runbook of each error reply that indicates a problem in the cluster or its configuration.
+pub const ERROR_REPLIES: &[(&str, &str)] = &[
+    (
+        "CLUSTERDOWN",
+        "The key's primary is unavailable, or this node has lost the quorum. Retry, if possible on another node. \
+         If it persists, run `dcache doctor`.",
     ),
-    check("COPY-02", Warning, "partitions have too few in-sync replicas", "another node failure could lose data"),
-    check(
-        "COPY-03",
-        Warning,
-        "replicas lag by more than a second",
-        "a failover would lose those writes in eventual namespaces",
+    (
+        "TRYAGAIN",
+        "The slot is changing primary. Retry, unless the message says that part of a script or transaction ran.",
     ),
-    check(
-        "META-01",
-        Critical,
-        "the metadata log has no quorum",
-        "the cluster cannot be changed and no node can be replaced",
+    (
+        "TIMEOUT",
+        "A write or invalidation was not confirmed in time, and may have been applied. Read the key, or repeat \
+         the request if that is safe. Check `dcache stats replication`.",
     ),
-    check(
-        "META-02",
-        Warning,
-        "losing one more voter would lose the quorum",
-        "failover is not possible without a quorum",
+    (
+        "NOREPLICAS",
+        "Fewer nodes are in sync than the namespace's `--min-in-sync`, which counts the primary. Restart the \
+         nodes that are down, or lower the setting.",
     ),
-    check("META-03", Warning, "a node's metadata log stopped, for example on a full disk", "the node does not vote"),
-    check(
-        "META-04",
-        Warning,
-        "permanently lost voters have not been replaced yet",
-        "fewer voters are available than it appears",
+    (
+        "OOM",
+        "The write does not fit: eviction is off, the value is too large, or scripts have used up their memory. \
+         Check the limits with `dcache namespace show NAME`.",
     ),
-    check("OPER-01", Warning, "an operation is in progress", "partitions are still being moved"),
-    check("OPER-02", Warning, "an operation is blocked or paused", "it needs an operator's attention to finish"),
-    check("VERS-01", Warning, "nodes run different versions", "new features require the new version on all nodes"),
-    check("CLOCK-01", Warning, "a node's clock is off by more than a second", "its log timestamps are misleading"),
-    check("MEM-01", Warning, "a node is full and rejects writes", "clients receive errors"),
-    check(
-        "MEM-03",
-        Warning,
-        "over 10% of evicted keys are requested within a minute",
-        "more memory would raise the hit ratio",
+    ("MOVED", "A standalone client is connected to the cluster port. Use the gateway port, or a cluster-aware client."),
+    (
+        "CROSSSLOT",
+        "The command needs its keys in one slot. Give them the same hash tag, or pin the database. See \
+         [clients](clients.md).",
     ),
-    check(
-        "MEM-04",
-        Warning,
-        "a process exceeds its limit plus buffers by 20% and 28 MiB",
-        "the OS may kill the process",
+    (
+        "EXECABORT",
+        "A queued command was invalid, or the watched keys and the commands are on different nodes. Nothing ran. \
+         Fix the command, or use a hash tag.",
     ),
-    check("DISK-01", Warning, "the disk of a data directory is nearly full", "a node with a full disk does not vote"),
-    check(
-        "DISK-02",
-        Warning,
-        "keys cannot be written to or read from disk",
-        "the node would restart without those keys",
+    (
+        "BUSY",
+        "A long script is running; wait, or run `SCRIPT KILL`. After `INVALIDATE`, the tag table is full; retry \
+         in a minute.",
     ),
-    check(
-        "LOAD-01",
-        Info,
-        "a node serves less than half of its assigned partitions",
-        "other nodes carry its load; this persists after a manual failover",
+    (
+        "LOADING",
+        "The node has started but has not reached its cluster yet. Wait for `/readyz`, and check the peer port if \
+         it persists.",
     ),
-    check(
-        "LAT-01",
-        Warning,
-        "a node's p99 latency is eight times that of the others",
-        "its host or disk is slow, or it has noisy neighbours",
+    (
+        "DENIED",
+        "The node refuses remote clients because no password is set. Run `dcache user passwd default` on its \
+         machine.",
     ),
-    check(
-        "HOT-01",
-        Warning,
-        "one partition receives 20% of a busy cluster's requests",
-        "adding nodes does not spread this load",
+    ("NOAUTH", "The client has not logged in. Configure its user and password."),
+    (
+        "WRONGPASS",
+        "The password is wrong, the token has expired, or the user is disabled. Check `dcache user show NAME`.",
     ),
-    check(
-        "HOT-02",
-        Warning,
-        "one key receives 20% of a busy cluster's requests",
-        "a single core serves the key; use client-side caching",
-    ),
-    check("BIG-01", Warning, "a value larger than 16 MiB is requested every second", "it delays other requests"),
-    check(
-        "ERR-01",
-        Warning,
-        "more than 1% of requests fail",
-        "a client sends invalid requests, or a node cannot serve them",
-    ),
-    check("CLNT-01", Info, "clients were rejected at the connection limit", "applications cannot connect"),
-    check(
-        "CLNT-02",
-        Info,
-        "clients were disconnected for not reading their replies",
-        "they lose the replies to their pending requests",
-    ),
-    check("OS-01", Warning, "5% of a node's memory is swapped out", "requests wait for disk I/O"),
-    check(
-        "OS-02",
-        Info,
-        "20% of CPU time is stolen by other virtual machines",
-        "requests are delayed and leases may expire",
-    ),
-    check(
-        "SEC-01",
-        Info,
-        "nodes were started with --insecure",
-        "anyone who can reach them can read and modify all keys",
+    (
+        "NOPERM",
+        "An ACL rule denied the command, key or channel. `dcache user log` and `dcache user can` show the reason.",
     ),
 ];
 
-/// Creates a finding for the check `id`, with that check's severity. Panics if `id` is not in [`CHECKS`].
+/// Returns the troubleshooting page of the manual, in Markdown.
+pub fn troubleshooting_page() -> String {
+    let mut page = String::from(
+        "# Troubleshooting\n\n\
+         <!-- Generated from node/protocol/src/checks.rs. -->\n\
+         Start with `dcache doctor`, and look up each finding below. For a bug report, attach the output of \
+         `dcache bundle create`.\n\n\
+         ## Doctor checks\n\n",
+    );
+    for Check { id, finds, why, runbook, .. } in CHECKS {
+        page += &format!("- **{id}**: {finds}; {why}. {runbook}\n");
+    }
+    page += "\n## Error replies\n\nOther errors mean the same as in Redis. For whether a failed write was applied, see \
+             [guarantees](guarantees.md).\n\n";
+    for (code, runbook) in ERROR_REPLIES {
+        page += &format!("- **{code}**: {runbook}\n");
+    }
+    page
+}
+
+/// Returns a finding with the severity of the check `id`.
+///
+/// # Panics
+///
+/// Panics if there is no such check.
 pub fn finding(id: &str, node: Option<&str>, message: String, hint: Option<String>) -> Finding {
-    let check = CHECKS.iter().find(|check| check.id == id).expect("check id is listed in CHECKS");
+    let check = CHECKS.iter().find(|check| check.id == id).expect("each check has a row");
     Finding { level: check.level, check: id.into(), message, hint, node: node.map(Into::into) }
 }
 
@@ -150,8 +353,8 @@ pub struct Checkup {
     pub cluster: String,
     /// The findings, most severe first.
     pub findings: Vec<Finding>,
-    /// The number of checks that ran.
+    /// Number of checks that ran.
     pub checks: u64,
-    /// Names of the nodes that did not respond. Their own problems are unknown.
+    /// Nodes that did not respond, and so could not be checked.
     pub missing: Vec<String>,
 }
