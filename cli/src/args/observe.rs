@@ -120,7 +120,7 @@ pub struct SlowLog {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum SlowBy {
-    /// Requests with a long execution time
+    /// Show requests that were slow to execute
     Time,
     /// Slow requests that spent most of their time queued, or waiting for another node or for replicas
     Waited,

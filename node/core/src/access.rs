@@ -22,8 +22,8 @@ pub(crate) struct Access {
     /// connected.
     user: Option<Arc<Permissions>>,
     pub limits: AccessChecks,
-    /// Permissions whose namespaces restrict database-wide requests, or `None` if those requests cover all namespaces.
-    /// Also set for requests forwarded by a peer.
+    /// The permissions that limit database-wide requests, such as `DBSIZE`, to the user's namespaces. `None` if those
+    /// requests cover all namespaces. Also set for requests forwarded by a peer.
     pub database_limits: Option<Arc<Permissions>>,
     /// Set after a wrong password, to delay the reply briefly.
     pub was_wrong: bool,
@@ -114,7 +114,8 @@ impl Access {
         }
     }
 
-    /// Returns the user number to send to nodes that run the client's scripts. 0 means unrestricted.
+    /// Returns the numeric ID of the client's user, which is sent to the nodes that run the client's scripts. 0 means
+    /// unrestricted.
     pub fn number(&self) -> u64 {
         match &self.limits {
             AccessChecks::Permissions(permissions) => permissions.account.number,

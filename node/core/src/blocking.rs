@@ -58,8 +58,8 @@ use std::time::Duration;
 /// Maximum number of keys that one request can block on.
 pub(crate) const KEYS_MAX: usize = 4096;
 
-/// Maximum number of places in all of a node's queues. `BYTES_MAX` limits their memory, and each place is charged
-/// `PLACE_BYTES` plus its key.
+/// Maximum total number of entries in a node's per-key wait queues. `BYTES_MAX` limits their memory, and each entry is
+/// charged `PLACE_BYTES` plus its key.
 const PLACES_MAX: usize = 1 << 20;
 const BYTES_MAX: usize = 64 << 20;
 const PLACE_BYTES: usize = 128;
@@ -80,7 +80,8 @@ pub(crate) struct Waiter {
     keys: Vec<Box<[u8]>>,
     /// The keys whose local queues contain this waiter.
     placed: Mutex<Vec<Box<[u8]>>>,
-    /// The nodes that have this waiter registered as a [`Requester`]. This node can be one of them.
+    /// The nodes that have this waiter registered as a [`Requester`], which they notify when it is its turn on one of
+    /// their keys. This node can be one of them.
     known_at: Mutex<BTreeSet<NodeId>>,
     request: Mutex<Arc<[u8]>>,
     state: Mutex<WaiterState>,
@@ -95,7 +96,7 @@ struct WaiterState {
     end: Option<WaitEnd>,
 }
 
-/// The outcome of a wait.
+/// The way in which a blocked client's wait ended.
 #[derive(Debug)]
 pub(crate) enum WaitEnd {
     Served(Vec<u8>, Vec<CommitWait>),
@@ -169,14 +170,14 @@ impl QueuePlace {
 #[derive(Clone)]
 enum WaiterRef {
     Own(Arc<Waiter>),
-    /// A waiter with keys on several nodes or on another node than its own, identified by its gateway node and token.
-    /// The gateway can be this node.
+    /// A waiter whose keys are not all on the node that its client is connected to. It is identified by that node (its
+    /// gateway) and its token. The gateway can be this node.
     Remote(NodeId, u64),
 }
 
 #[derive(Default)]
 struct WaiterQueue {
-    /// The places, keyed by age, oldest first.
+    /// The entries of the clients that wait for this key, keyed by order of arrival, oldest first.
     places: BTreeMap<u64, QueuePlace>,
     when_gone: usize,
 }
@@ -185,7 +186,7 @@ struct WaiterQueue {
 pub(crate) struct Waiters {
     places: AtomicUsize,
     next: AtomicU64,
-    /// The number of places per group of slots, as a fast filter for keys without waiters.
+    /// The number of wait queue entries per group of hash slots, as a fast filter for keys without waiters.
     buckets: Box<[AtomicU32]>,
     queues: Mutex<KeyQueues>,
     /// A lock that lets only one thread serve waiters at a time, so that they are served in order.
@@ -198,11 +199,12 @@ pub(crate) struct Waiters {
 #[derive(Default)]
 struct KeyQueues {
     keys: BTreeMap<(u16, Box<[u8]>), WaiterQueue>,
-    /// The number of places in each database.
+    /// The number of wait queue entries in each database.
     databases: BTreeMap<u16, usize>,
     own: BTreeMap<u64, Arc<Waiter>>,
     requesters: BTreeMap<(NodeId, u64), Registration>,
-    /// The tokens of departed waiters that each node still has to be notified of.
+    /// For each node, the tokens of the local clients that have stopped waiting and that the node has not been told
+    /// about yet.
     gone: BTreeMap<NodeId, Vec<u64>>,
     bytes: usize,
     /// Keys to check in the next background step.
@@ -444,7 +446,7 @@ pub struct Blocked {
 pub enum Waited {
     /// The client is still blocked.
     Pending(Blocked),
-    /// The wait is over. Holds the reply and its commit waits.
+    /// The wait is over. Holds the reply and the log entries that must be committed before it is sent.
     Done(Vec<u8>, Vec<CommitWait>),
     /// The request must be forwarded to other nodes.
     Forward(Fanout),

@@ -1,4 +1,4 @@
-//! Command metadata, and the lookup of a request's row in the command [`table`].
+//! Command metadata, and the lookup of a request's entry (row) in the command [`table`].
 //!
 //! The table is the single source for `COMMAND`, arity checks, key extraction, ACL categories and gateway fan-out.
 //! Handlers are grouped into one file per command group and named after the command (`string::get`), or
@@ -45,7 +45,8 @@ pub enum Run {
     Node(fn(&mut Context<'_>) -> Result<(), WireError>),
 }
 
-/// A row of the command table: a command or a subcommand. Subcommand rows directly follow their container's row.
+/// An entry (row) of the command table, which describes a command or a subcommand. The entries of subcommands directly
+/// follow that of their parent command, which is called a container.
 #[derive(Clone, Copy, Debug)]
 pub struct Command {
     /// The lowercase name. A subcommand is named `container|subcommand`.
@@ -69,9 +70,9 @@ pub struct Command {
     pub gateway: Gateway,
     /// The command's handler.
     pub run: Run,
-    /// The row's index in [`COMMANDS`], used to index per-command counters.
+    /// This command's index in [`COMMANDS`], used to index per-command counters.
     pub id: u16,
-    /// Whether the command has subcommands, whose rows follow this one.
+    /// Whether the command has subcommands, whose entries follow this one in the command table.
     pub is_container: bool,
     /// Properties that the node uses internally and does not report to clients.
     pub internal_flags: InternalFlags,
@@ -389,7 +390,7 @@ pub struct Arg {
 }
 
 impl Command {
-    /// Returns the rows of this container's subcommands, or an empty slice if the command is not a container.
+    /// Returns the command table entries of this command's subcommands, or an empty slice if it has none.
     pub fn subcommands(&self) -> &'static [Command] {
         let first = usize::from(self.id) + 1;
         let is_mine = |row: &Command| row.container() == Some(self.name);
@@ -397,13 +398,14 @@ impl Command {
         &COMMANDS[first..first + count]
     }
 
-    /// Returns `true` if the command name alone selects this row for a request with `count` arguments. That is not the
-    /// case for a subcommand, which depends on the second argument, or for a long `SET`, which depends on its options.
+    /// Returns `true` if the command name alone selects this command table entry for a request with `count` arguments.
+    /// That is not the case for a subcommand, which depends on the second argument, or for a `SET` that is long enough
+    /// to have a `TAGSOF` option.
     pub fn is_named_alone(&self, count: usize) -> bool {
         !self.is_container && self.container().is_none() && !table::has_forms(self, count)
     }
 
-    /// Returns the container's name if this row is a subcommand.
+    /// Returns the parent command's name if this is a subcommand: `client` for `client|list`.
     pub fn container(&self) -> Option<&'static str> {
         self.name.split_once('|').map(|(container, _)| container)
     }
@@ -505,7 +507,8 @@ impl Command {
         self.is_write() || self.gateway == Gateway::Script && !self.is_read()
     }
 
-    /// Returns `true` if the command has the [`InternalFlags::PASSED_ON`] flag.
+    /// Returns `true` if the command has side effects although it is not a write command, like `PUBLISH`
+    /// ([`InternalFlags::PASSED_ON`]).
     pub fn is_passed_on(&self) -> bool {
         self.internal_flags.has(InternalFlags::PASSED_ON)
     }
@@ -531,18 +534,19 @@ pub fn lookup_subcommand(container: &Command, name: &[u8]) -> Option<&'static Co
     container.subcommands().iter().find(|row| own_name(row))
 }
 
-/// Returns the name of the command at index `row` for client listings, or `NULL` if there is no such row.
+/// Returns the name of the command at index `row` of the command table, for client listings, or `NULL` if the index is
+/// out of range.
 pub(crate) fn name_of(row: usize) -> String {
     COMMANDS.get(row).map_or_else(|| "NULL".into(), |command| command.name.into())
 }
 
-/// Returns the row for a request, or an error if the command is unknown or the arity is wrong. `args` must not be
-/// empty.
+/// Returns the command table entry for a request, or an error if the command is unknown or the arity is wrong. `args`
+/// must not be empty.
 pub fn resolve(args: Args<'_>) -> Result<&'static Command, WireError> {
     find(args).ok_or_else(|| misfit(args))
 }
 
-/// Returns the row for a request like [`resolve`], but returns `None` instead of building an error.
+/// Returns the command table entry for a request like [`resolve`], but returns `None` instead of building an error.
 pub fn find(args: Args<'_>) -> Option<&'static Command> {
     let mut command = lookup(args.get(0)?)?;
     if command.is_container
@@ -554,7 +558,7 @@ pub fn find(args: Args<'_>) -> Option<&'static Command> {
     command.takes(args.len()).then(|| table::form_of(command, args))
 }
 
-/// Builds the error for a request that matches no row.
+/// Builds the error for a request that matches no entry in the command table.
 #[cold]
 fn misfit(args: Args<'_>) -> WireError {
     let Some(command) = lookup(args.get(0).unwrap_or_default()) else { return unknown_command(args) };

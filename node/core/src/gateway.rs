@@ -96,31 +96,34 @@ pub struct Fanout {
     /// A sub-request addressed to this node is a local fragment that could not be served yet. The caller must complete
     /// it with [`ForwardError::NotOwner`] after the delay. Do not remove entries: retries are planned from them.
     pub sub_requests: Vec<SubRequest>,
-    /// Whether the caller must finish this fan-out before advancing the session again.
+    /// Whether this fan-out is a barrier: the caller must finish it before the session runs any more of the client's
+    /// requests.
     pub barrier: bool,
     /// Delay before the sub-requests are sent.
     pub delay: Duration,
-    /// Commit waits of the fragments that ran locally.
+    /// The log entries that must be committed before the reply is sent, for the parts of the request that ran on this
+    /// node.
     commit_waits: Vec<CommitWait>,
     plan: FanoutPlan,
     origin: Origin,
-    /// Registration that orders the client's later requests after this one until it finishes.
+    /// A guard that records this request as outstanding, so that the client's later requests are ordered after it until
+    /// it finishes.
     underway: Option<InProgress>,
-    /// Destination of the reply if it is part of a larger reply.
+    /// The cell that receives the reply instead of the client, if the reply is part of a larger one.
     kept: Option<PartialReply>,
     /// Time spent on the remote node, if that node reported it.
     served: ServedTimes,
     /// The audit record to complete with the outcome.
     audited: Option<Box<AuditedRequest>>,
-    /// Set if the client's request has a span.
+    /// Set if the client's request has a trace span.
     traced: Option<Box<TracedRequest>>,
 }
 
 /// The result of [`Fanout::finish`].
 #[derive(Debug)]
 pub enum FanoutOutcome {
-    /// The reply has been written. It may be sent once the commit waits complete, and the held requests are timed at
-    /// that point.
+    /// The reply has been written. It may be sent once the listed log entries are committed, and the latency of the
+    /// held requests is recorded at that point.
     Done(Vec<CommitWait>, Vec<HeldRequest>),
     /// Another round is needed, for example because slot ownership changed. Run this fan-out in place of the finished
     /// one.
@@ -142,9 +145,9 @@ pub(crate) struct Origin {
     pub client: u64,
     /// The number of the client's user, or 0 if the user is unrestricted.
     pub user: u64,
-    /// See [`DataHeader::host`].
+    /// A hash of the client's address, used to match its writes to its earlier misses. See [`DataHeader::host`].
     pub host: u64,
-    /// See [`DataHeader::writer`].
+    /// The ID by which a `NOLOOP` tracking client recognizes its own writes. See [`DataHeader::writer`].
     pub writer: u64,
     /// Whether the client has suppressed the reply to this request.
     pub is_silent: bool,
@@ -225,7 +228,8 @@ enum Destination {
 }
 
 impl Fanout {
-    /// Creates a fan-out with no sub-requests and no barrier.
+    /// Creates a fan-out that has no sub-requests and is not a barrier, so the session may run later requests
+    /// meanwhile.
     fn new(origin: Origin, plan: FanoutPlan) -> Fanout {
         let (sub_requests, commit_waits) = (Vec::new(), Vec::new());
         Fanout {
@@ -282,13 +286,13 @@ impl Fanout {
         Fanout { underway: order.as_ref().map(|order| order.begin(place, is_read)), ..self }
     }
 
-    /// Returns the line that this client's requests use on a peer connection.
+    /// Returns the line (the ordering channel on a peer connection) that this client's requests use.
     pub fn client(&self) -> u64 {
         self.origin.client % SCRIPTS
     }
 
-    /// Stores the reply in `kept` for the session instead of sending it to the client, and makes this fan-out a
-    /// barrier.
+    /// Stores the reply in `kept` for the session instead of sending it to the client. Also makes this fan-out a
+    /// barrier, so the client's later requests wait until it finishes.
     pub(crate) fn keeping(self, kept: &PartialReply) -> Fanout {
         Fanout { kept: Some(Arc::clone(kept)), barrier: true, ..self }
     }
@@ -436,7 +440,8 @@ impl Fanout {
         node.sampled(&node.view(), weight, key, self.origin.client, bytes_in)
     }
 
-    /// Like `settle`, but for a blocking command.
+    /// Like `settle`, but for a blocking command: processes the replies to the sub-requests and returns the command's
+    /// next step.
     fn settle_blocking(
         self,
         node: &Node,
@@ -528,7 +533,8 @@ fn done(
     )
 }
 
-/// Widens the commit wait of each fragment to cover the whole reply, which can be sent only when all of them complete.
+/// Makes the whole merged reply wait for the log entries that each node's part of it depends on. The reply can be sent
+/// only when all of them are committed.
 fn wait_for_all(reply: Range<usize>, fragments: Vec<CommitWait>, commit_waits: &mut Vec<CommitWait>) {
     commit_waits.extend(fragments.into_iter().map(|wait| CommitWait { start: reply.start, end: reply.end, ..wait }));
 }
@@ -556,8 +562,8 @@ impl Origin {
         SubRequest { epoch: view.epoch_named(), ..self.sub_request(to, args) }
     }
 
-    /// Returns the header for a local or remote fragment. It names the user only if permissions affect more than access
-    /// to the request's keys.
+    /// Returns the header for a part of the request, whether it runs here or on another node. The header names the user
+    /// only for scripts, all-node commands and `EXEC`, where permissions affect more than access to the request's keys.
     fn header(&self) -> DataHeader {
         let command::Command { gateway, internal_flags: invalidations, .. } = self.command;
         let is_of_keys = !matches!(gateway, command::Gateway::Script | command::Gateway::Everywhere(_));
@@ -571,7 +577,7 @@ impl Origin {
         }
     }
 
-    /// Runs a fragment on this node, which owns its keys.
+    /// Runs the part of a request whose keys this node owns.
     fn run_here(
         &self,
         node: &Node,

@@ -1,6 +1,6 @@
 //! Handlers for commands about the node, its clients and the cluster, with one file per command group.
 //!
-//! The rows of the [command table](crate::command::table) refer to these handlers. Every command, including keyspace
+//! The entries of the [command table](crate::command::table) refer to these handlers. Every command, including keyspace
 //! commands, is executed through the `run` submodule. Handlers read and modify a client through its [`ClientState`].
 
 pub(crate) mod acl;
@@ -52,7 +52,7 @@ pub struct Context<'a> {
     pub only_reads: bool,
     /// The request's arguments, starting with the command name.
     pub args: Args<'a>,
-    /// The request's first key and its location.
+    /// The request's first key, with its database, slot and hash.
     pub first_key: Option<(&'a [u8], &'a KeyPlace)>,
     /// The writer for the command's reply.
     pub reply: Reply<'a>,

@@ -86,7 +86,8 @@ pub(crate) struct InvalidationState {
 #[derive(Debug, Default)]
 struct CatchingUp {
     since: Duration,
-    /// The epoch since which this node knows all records, or `None` if there is no such epoch yet.
+    /// The metadata epoch since which this node has had every invalidation record, or `None` if there is no such epoch
+    /// yet.
     knows_from: Option<u64>,
     /// The epoch at which the lease was last renewed.
     leased_at: u64,
@@ -118,7 +119,8 @@ impl Node {
     pub(crate) fn follow_members(&self, view: &View) {
         let has_others = view.cluster_id().is_some() && view.nodes().len() > 1;
         if !has_others && self.may_lack_invalidations(self.now()) {
-            // No node is left that could report the invalidations that this node missed.
+            // No node is left that could report the invalidations that this node missed, so invalidate all tagged
+            // entries.
             self.engine().invalidations().invalidate_all_tagged();
         }
         self.invalidations.has_others.store(has_others, Release);

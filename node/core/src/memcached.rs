@@ -106,8 +106,8 @@ fn id_of(value: &[u8]) -> u64 {
     (hash ^ (hash >> 31)) >> 1 | 1
 }
 
-/// Synthetic command rows for routing, guarding and counting memcached reads and writes. They share the counters of
-/// `GET` and `SET`.
+/// Two command descriptors outside the command table, one for memcached reads and one for writes. They are used for
+/// routing, consistency checks and stats. They share the counters of `GET` and `SET`.
 static ROWS: LazyLock<[Command; 2]> = LazyLock::new(|| {
     const KEY: &[KeySpec] = &[KeySpec { first: 1, last: 0, step: 1, flags: &[], notes: None, find: Find::Range }];
     let row = |name: &'static str, flags: Flags| {
@@ -125,8 +125,8 @@ static ROWS: LazyLock<[Command; 2]> = LazyLock::new(|| {
     [row("get", Flags::READONLY), row("set", Flags::WRITE.or(Flags::DENYOOM))]
 });
 
-/// Returns the read or write row for a memcached command. `mg` is a read unless it has one of the flags `N`, `R`, `T`
-/// or `E`.
+/// Returns the read or the write command descriptor for a memcached command. `mg` is a read unless it has one of the
+/// flags `N`, `R`, `T` or `E`.
 pub(crate) fn row_of<'w>(verb: &[u8], mut args: impl Iterator<Item = &'w [u8]>) -> &'static Command {
     let reads = match verb {
         b"get" | b"gets" | b"me" => true,
@@ -848,7 +848,7 @@ impl<'a> Item<'a> {
 }
 
 impl<'a> FoundItem<'a> {
-    /// Describes an item that has just been written.
+    /// Builds the lookup result for an item that has just been written.
     fn stored(value: Cow<'a, [u8]>, expires_at_ms: Option<u64>, note: ItemMeta) -> FoundItem<'a> {
         FoundItem { value, expires_at_ms, note, idle_seconds: 0, is_used: false, bytes: 0 }
     }

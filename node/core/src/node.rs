@@ -149,7 +149,7 @@ pub struct Node {
     pub(crate) certificate: Mutex<Option<Certificate>>,
     /// The baseline set by `CONFIG RESETSTAT`, which `INFO` subtracts.
     pub(crate) info_base: Mutex<InfoBase>,
-    /// Created on first use.
+    /// The private node that runs cross-node requests on fetched values. Created on first use.
     pub(crate) scratch: OnceLock<ScratchNode>,
 }
 

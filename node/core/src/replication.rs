@@ -235,8 +235,8 @@ struct Partition {
     committed_by: AtomicU64,
     /// Set if the log may contain uncommitted entries.
     is_unsettled: AtomicBool,
-    /// On a replica, the time of the latest [`freshness`] query for which it has applied everything that the primary
-    /// had. 0 if its staleness is unknown.
+    /// On a replica, the time at which its data is known to have been current: it has applied everything that the
+    /// primary had when a [`freshness`] query was sent at that time. 0 if its staleness is unknown.
     fresh_at: AtomicU64,
     /// Set while a step's changes are being applied to the engine.
     is_applying: AtomicBool,
@@ -611,7 +611,7 @@ impl Replication {
                 ReplicaOutput::ReadUnreplicated { to, cursor } => {
                     self.unreplicated.lock().push_back(UnreplicatedChunk { partition: number, to, cursor });
                 }
-                // The new configuration arrives through the metadata log without being requested.
+                // Nothing to do: the new configuration arrives through the metadata log without being requested.
                 ReplicaOutput::FetchConfiguration => {}
                 other => rest(other),
             }
@@ -688,7 +688,8 @@ impl Replication {
         self.of(number).map_or(0, |partition| partition.in_sync.load(Relaxed))
     }
 
-    /// Returns the commit state of a key's current value. Call it after reading the key in `term`.
+    /// Returns whether a key's current value is committed, is still waiting for replicas, or can no longer be
+    /// confirmed. Call it after reading the key as the primary of `term`.
     pub(crate) fn key_commit_state(&self, number: PartitionId, term: u64, key: u64) -> CommitState {
         let Some(partition) = self.of(number) else { return CommitState::Lost };
         // This check follows the read. A successor is promoted only after this node stops serving, so the read was

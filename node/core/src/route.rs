@@ -24,7 +24,7 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{SLOTS, Slot, slot_in, slot_of};
 use std::time::Duration;
 
-/// The place where a request runs.
+/// The routing decision for a request: the node or nodes that run it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route<'a> {
     /// Runs on this node.

@@ -163,7 +163,7 @@ impl Scripts {
         let _ = self.wake.0.set(wake);
     }
 
-    /// Queues a job. `wake` is called when the job has settled.
+    /// Queues a job. `wake` is called when the job's result has been set.
     pub fn submit(&self, job: &Arc<Job>, wake: Wake) {
         job.set_wake(wake);
         if self.queue.is_used()

@@ -209,7 +209,8 @@ impl Session {
         let common = Common { node, view: &view, stats, sampler, bounds };
         let step = loop {
             if stalled.is_some_and(|stalled| consumed >= stalled.bytes) {
-                // The remaining input arrived after the stall, so it has no queue time.
+                // The remaining input arrived after the session had to stop and wait, so none of that wait counts as
+                // its queue time.
                 span.end();
                 (stalled, span.queue) = (None, Duration::ZERO);
             }
@@ -266,7 +267,8 @@ impl Session {
                 defers_events: false,
             };
             if self.state.has_open_requests() && request.is_out_of_order(&self.state) {
-                // Give up the ticket, because the earlier request may be queued behind it.
+                // Release this client's reservation in the script queue, because the earlier request that it must wait
+                // for may be queued behind that reservation.
                 self.state.ticket = None;
                 consumed -= ahead.bytes();
                 self.batch.put_back();
@@ -290,7 +292,7 @@ impl Session {
             let reply_at = out.len();
             let executed = request.execute(&mut self.state, out, &mut commit_waits);
             if !matches!(executed, Executed::NotServing(_)) {
-                // Reset on forwarding too, so that a later request gets its own full timeout.
+                // Reset the pause timer on forwarding too, so that a later request gets its own full timeout.
                 self.paused_since = None;
             }
             match executed {
@@ -396,8 +398,8 @@ impl Session {
         self.client.is_ending()
     }
 
-    /// Releases the session's ticket in the script queue. Call this if the next request will not run soon, so that
-    /// other jobs can proceed.
+    /// Releases the session's reservation (ticket) in the script queue. Call this if the next request will not run
+    /// soon, so that other jobs can proceed.
     pub fn let_go(&mut self) {
         self.state.ticket = None;
     }

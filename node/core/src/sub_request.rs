@@ -21,9 +21,9 @@ pub struct SubRequest {
     pub user: u64,
     /// The minimum metadata epoch that the receiver must have applied. 0 means any epoch.
     pub epoch: u64,
-    /// See [`DataHeader::host`].
+    /// A hash of the client's address, used to match its writes to its earlier misses. See [`DataHeader::host`].
     pub host: u64,
-    /// See [`DataHeader::writer`].
+    /// The ID by which a `NOLOOP` tracking client recognizes its own writes. See [`DataHeader::writer`].
     pub writer: u64,
     /// Time allowed in addition to the normal forwarding timeout.
     pub extra_timeout: Duration,

@@ -94,8 +94,8 @@ fn other(text: impl Into<String>) -> WireError {
     WireError::Other(text.into())
 }
 
-/// A synthetic command row for routing, guarding and counting a whole transaction. It is counted as `EXEC` and has one
-/// key.
+/// A command descriptor outside the command table that stands for a whole transaction in routing, consistency checks
+/// and stats. It is counted as `EXEC` and has one key.
 pub(crate) static ROW: LazyLock<Command> = LazyLock::new(|| {
     const KEY: &[KeySpec] = &[KeySpec { first: 1, last: 0, step: 1, flags: &[], notes: None, find: Find::Range }];
     let exec = command::lookup(b"exec").expect("EXEC is a command");
@@ -187,7 +187,8 @@ fn value_number(node: &Node, database: u16, key: &[u8]) -> u64 {
     let Some(entry) = guard.peek(database, key, node.unix_ms()) else { return 0 };
     let expiry = entry.expires_at_ms().unwrap_or(u64::MAX).to_le_bytes();
     let value = entry.value();
-    // Stamps are only comparable within one process, so mix in the incarnation.
+    // A collection's change stamp is only comparable within one process, so mix in the incarnation, which identifies
+    // this process.
     let stamp = value
         .stamp()
         .map_or(0, |stamp| stamp ^ node.config.incarnation.0.wrapping_mul(0x9E37_79B9_7F4A_7C15))

@@ -38,7 +38,7 @@ pub const TAG_MAX: u16 = 4095;
 
 const NO_OWNER: u16 = u16::MAX;
 
-/// Flag on an owner index: the partition is waiting for that node, which is not serving it at present.
+/// Flag set on an entry of `owners` if the partition is waiting for that node, which is not serving it at present.
 const WAITED_FOR: u16 = 1 << 15;
 
 /// Time allowed for a partition's new primary to learn of a switchover after the old primary has.
@@ -513,8 +513,8 @@ fn split_address(address: &str) -> (&str, u16) {
     (host.trim_start_matches('[').trim_end_matches(']'), port.parse().unwrap_or(0))
 }
 
-/// Assigns each node a tag derived from its id. On a collision, the lower id keeps the tag and the higher id takes the
-/// next free one.
+/// Assigns each node a tag, the small number that identifies it in `SCAN` cursors, derived from its id. On a collision,
+/// the lower id keeps the tag and the higher id takes the next free one.
 fn tags(ids: impl Iterator<Item = NodeId>) -> BTreeMap<NodeId, u16> {
     let mut taken = BTreeSet::new();
     let mut tags = BTreeMap::new();

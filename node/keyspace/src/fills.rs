@@ -40,8 +40,8 @@ impl Context<'_> {
         }
     }
 
-    /// Like `expiry_of_fill`, but for a write with a lease token. The token already dates the value, so only the source
-    /// lag window applies.
+    /// Like `expiry_of_fill`, but skips the fill guard, because the lease token identifies when the miss occurred. The
+    /// TTL is still shortened if the data source may lag behind an invalidation (`settle_ms`).
     pub(crate) fn expiry_of_leased(
         &self,
         guard: &mut Guard<'_>,

@@ -1,4 +1,4 @@
-//! Set commands.
+//! Redis commands on sets.
 
 use super::collection::{ScanOptions, SetOperation, SlotLock, bytes_needed, distinct, error, is, when};
 use super::sorted_set::positive;

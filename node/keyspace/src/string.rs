@@ -1,4 +1,4 @@
-//! String commands.
+//! Redis commands on strings.
 //!
 //! Each command locks its key's slot itself. `MSET` and `MSETNX` lock one slot after another, so they are not atomic
 //! across slots. A write reserves memory before it locks, so a write that is rejected with `-OOM` changes nothing.

@@ -72,7 +72,7 @@ limits! {
     /// These threads run at a lower priority, and no client request waits for them.
     thread_hang = 5000,
 
-    // Raft.
+    // Raft election and replication timeouts.
 
     /// Returns how long a voter rejects pre-votes after its last contact with the leader. It starts an election of its
     /// own after 1.6 to 2 times as long, which is within one lease.

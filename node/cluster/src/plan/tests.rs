@@ -360,7 +360,7 @@ fn down_nodes_and_unavailable_partitions_stay_in_place() {
         assert!(after.backups_of(NodeId(3)).count() + after.partitions_of(NodeId(3)).count() >= kept);
         check(&plan, &metadata).expect("the plan is valid");
     }
-    // Removing the node is the exception: its partitions move, except for those that have no primary.
+    // Unlike rebalance and drain, removal moves replicas off a down node. Partitions without a primary stay.
     let plan = planned(&metadata, &request(OperationKind::Remove, &["n3"]));
     assert!(plan.moves.iter().all(|each| !each.to.contains(&"n3".to_string())));
     let left = plan.shares.iter().find(|share| share.node == "n3").expect("the node held partitions").replicas_after;

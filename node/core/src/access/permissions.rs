@@ -57,11 +57,11 @@ pub struct Scope<'a> {
     pub database: u16,
 }
 
-/// An ACL selector, compiled to a bitmap over the rows of the command table.
+/// An ACL selector in compiled form. Its allowed commands are a bitmap with one bit per command table entry.
 #[derive(Debug)]
 struct Allowed {
     commands: Box<[u64]>,
-    /// Commands that are allowed only with a specific first argument, as pairs of row id and argument.
+    /// Commands that are allowed only with a specific first argument, as pairs of command id and argument.
     first_arguments: Vec<(u16, Box<str>)>,
     keys: Box<[Keys]>,
     rules: Selector,
@@ -118,7 +118,8 @@ impl UserPermissions {
         UserPermissions { by_name: permissions.collect(), are_known: metadata.epoch > Epoch(0) }
     }
 
-    /// Returns `true` if this table, which was built from `before`, is also valid for `metadata`.
+    /// Returns `true` if this user table, which was built from the metadata `before`, is also valid for `metadata`, so
+    /// that it need not be rebuilt.
     pub(crate) fn are_of(&self, metadata: &Metadata, before: &Metadata) -> bool {
         self.are_known == (metadata.epoch > Epoch(0)) && metadata.users == before.users
     }
@@ -204,8 +205,8 @@ impl Permissions {
         Err(reason)
     }
 
-    /// Returns the key patterns left to check for each request in a run of `command`, whose only key is its first
-    /// argument.
+    /// Returns the key patterns that authorize `command`, whose only key is its first argument. Consecutive requests
+    /// for that command then only need their key checked against these patterns.
     pub(crate) fn key_rules(&self, command: &Command) -> KeyRules<'_> {
         let decides = |allowed: &&Allowed| allowed.has_command(command) && allowed.rules.namespaces.is_empty();
         KeyRules(self.selectors.iter().find(decides).filter(|_| !command.flags.has(Flags::PUBSUB)))

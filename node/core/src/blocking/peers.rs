@@ -25,7 +25,7 @@ use std::ops::Bound;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
-/// Time for which an element stays reserved for a requester that has been notified.
+/// Time for which an element stays reserved for a remote waiter after it is notified of its turn.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(1000);
 
 /// Interval at which a gateway sends each owner the list of its waiters there.
@@ -39,7 +39,7 @@ const FORGET_AFTER: Duration = Duration::from_secs(10);
 const WALK_KEYS: usize = 64;
 const WALK_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Maximum number of registered requesters.
+/// Maximum number of remote waiters (requesters) that can be registered on this node.
 const REQUESTERS_MAX: usize = 1 << 17;
 
 /// The registration of a gateway client that waits for keys on this node.
@@ -122,7 +122,8 @@ impl KeyQueues {
 }
 
 impl Waiters {
-    /// Returns a requester's position in the queue order, or `u64::MAX`, which sorts last, if it is not registered.
+    /// Returns a remote waiter's position in the order of arrival, or `u64::MAX`, which sorts last, if it is not
+    /// registered.
     pub fn age_of(&self, requester: Requester) -> u64 {
         let queues = self.queues.lock();
         queues.requesters.get(&(requester.node, requester.token)).map_or(u64::MAX, |registration| registration.age)
@@ -234,8 +235,8 @@ impl Waiters {
         (!tokens.is_empty()).then_some(tokens)
     }
 
-    /// Refreshes the registrations in another node's [`Waiters::listing`]. Returns the encoded tokens that are not
-    /// registered here.
+    /// Refreshes the registrations of the waiters that another node lists as still blocked ([`Waiters::listing`]).
+    /// Returns the encoded tokens of those that are not registered here.
     pub fn receive_listing(&self, node: NodeId, incarnation: Incarnation, tokens: &[u8], now: Duration) -> Vec<u8> {
         let mut queues = self.queues.lock();
         let mut missing = Vec::new();
@@ -248,7 +249,8 @@ impl Waiters {
         missing
     }
 
-    /// Handles the reply to a listing by retrying the waiters that node `at` does not have registered.
+    /// Handles node `at`'s reply to this node's periodic list of waiters, by retrying the waiters that `at` does not
+    /// have registered.
     pub fn receive_missing(&self, at: NodeId, tokens: &[u8]) {
         let queues = self.queues.lock();
         for waiter in tokens_of(tokens).filter_map(|token| queues.own.get(&token)) {

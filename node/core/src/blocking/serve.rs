@@ -68,8 +68,8 @@ impl Waiters {
         ahead
     }
 
-    /// Returns the first place after the age `after` in a key's queue, with its age and whether any waiter in the queue
-    /// wakes on deletion.
+    /// Returns the first entry in a key's wait queue whose arrival number is above `after`. Also returns that number,
+    /// and whether any waiter in the queue wakes when the key is deleted.
     fn next_place(&self, key: &WaitedKey, after: u64) -> Option<(u64, QueuePlace, bool)> {
         let queues = self.queues.lock();
         let queue = queues.keys.get(key)?;

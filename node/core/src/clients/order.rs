@@ -78,7 +78,9 @@ impl RequestOrder {
         InProgress { order: Arc::clone(self), is_read }
     }
 
-    /// Returns `true` if a request can be sent to `place` now without violating the client's request order.
+    /// Returns `true` if a request can be sent to the destination `place` now without violating the client's request
+    /// order. That holds if nothing is outstanding, if all outstanding requests went to the same ordered destination,
+    /// or if this request and all outstanding ones are reads.
     pub fn admits(&self, place: OrderedTarget, is_read: bool) -> bool {
         let requests = self.requests.lock();
         let is_in_line = place != OrderedTarget::Several && requests.place == Some(place);

@@ -1,6 +1,7 @@
 //! Command properties that the node needs internally and that `COMMAND INFO` does not report.
 //!
-//! They are stored in the command's row, so that other code does not have to recognize commands by name.
+//! They are stored in the command's entry in the command table, so that other code does not have to recognize commands
+//! by name.
 
 /// A set of internal command flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -45,7 +46,7 @@ impl InternalFlags {
     pub const INVALIDATES: InternalFlags = InternalFlags(1 << 15);
     /// The key that the command writes receives the tags of the request's first key.
     pub const KEEPS_TAGS: InternalFlags = InternalFlags(1 << 16);
-    /// The row is `SET … TAGSOF`, which needs only the tags of every key after the first.
+    /// The command is `SET … TAGSOF`. For every key after the first, the gateway fetches only the tags, not the value.
     pub const TAGS_OF_PARTS: InternalFlags = InternalFlags(1 << 17);
     /// The command operates on a key's tags, which nodes on the previous release do not support.
     pub const OF_TAGS: InternalFlags = InternalFlags(1 << 18);

@@ -43,7 +43,7 @@ pub fn title(name: &str) -> String {
 pub fn syntax(command: &Command) -> String {
     let mut words = vec![title(command.name)];
     match command.docs.args {
-        // Rows for refused commands document no arguments, so derive placeholders from the arity.
+        // Commands that dcache always rejects have no documented arguments, so derive placeholders from the arity.
         [] => {
             let named = 1 + usize::from(command.container().is_some());
             let needed = usize::from(command.arity.unsigned_abs()).saturating_sub(named);

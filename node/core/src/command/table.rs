@@ -1,9 +1,9 @@
 //! The command table: every command and subcommand, with the metadata for `COMMAND`, ACLs and the gateway.
 //!
-//! A subcommand's row follows its container's row. Arity, flags, key positions and tips match Redis 7.2, because
-//! clients rely on them. `LEASE` is specific to dcache; `IFEQ`, `DELIFEQ` and `CLIENT CAPA` come from Valkey; and
-//! `CLIENT MAINT_NOTIFICATIONS` comes from Redis 8. `MIGRATE` and the `CLUSTER` subcommands that change the cluster
-//! only return an error that names the equivalent `dcache` command.
+//! Each entry is called a row, and a subcommand's row follows that of its parent command (its container). Arity, flags,
+//! key positions and tips match Redis 7.2, because clients rely on them. `LEASE` is specific to dcache; `IFEQ`,
+//! `DELIFEQ` and `CLIENT CAPA` come from Valkey; and `CLIENT MAINT_NOTIFICATIONS` comes from Redis 8. `MIGRATE` and the
+//! `CLUSTER` subcommands that change the cluster only return an error that names the equivalent `dcache` command.
 //!
 //! Names are looked up in a hash table that is built at compile time. A name of up to eight bytes is compared as a
 //! single `u64`.
@@ -34,7 +34,7 @@ mod watch;
 use super::{Command, Find, Gateway, InternalFlags, KeySpec, string, uses};
 use dcache_protocol::resp::parse::Args;
 
-/// The rows of each submodule, in the order in which they appear in [`COMMANDS`].
+/// The command table entries of each submodule, in the order in which they appear in [`COMMANDS`].
 const GROUPS: &[&[Command]] = &[
     connection::ROWS,
     cluster::ROWS,
@@ -59,13 +59,13 @@ const GROUPS: &[&[Command]] = &[
     tags::ROWS,
 ];
 
-/// All commands and subcommands. Each row's `id` is its index in this array.
+/// All commands and subcommands. Each entry's `id` is its index in this array.
 pub static COMMANDS: [Command; count()] = numbered();
 
-/// The row for `SET … TAGSOF n key…`, which reads additional keys and so needs its own key specs for ACL checks and
-/// routing.
+/// The command table entry for `SET … TAGSOF n key…`, which reads additional keys and so needs its own key specs for
+/// ACL checks and routing.
 ///
-/// It is counted as `SET` in the stats, and `COMMAND` reports only the plain `SET` row. If `SET` were reported as
+/// It is counted as `SET` in the stats, and `COMMAND` reports only the plain `SET` entry. If `SET` were reported as
 /// having movable keys, cluster clients would need an extra round trip per request to find them.
 static SET_TAGSOF: Command = {
     const SET: Command = {
@@ -85,14 +85,16 @@ static SET_TAGSOF: Command = {
     }
 };
 
-/// Returns `true` if a request for `command` with `count` arguments might need an alternative row.
+/// Returns `true` if `command` is `SET` and `count` arguments are enough for a `TAGSOF` option, which selects a
+/// different command table entry.
 #[inline]
 pub(super) fn has_forms(command: &Command, count: usize) -> bool {
     // The shortest such request is `SET key value TAGSOF 1 part`.
     count >= 6 && command.id == SET_TAGSOF.id
 }
 
-/// Returns the row that applies to this request: `SET_TAGSOF` for a `SET` with `TAGSOF`, and otherwise `command`.
+/// Returns the command table entry that applies to this request: `SET_TAGSOF` for a `SET` with `TAGSOF`, and otherwise
+/// `command`.
 #[inline]
 pub(super) fn form_of(command: &'static Command, args: Args<'_>) -> &'static Command {
     if has_forms(command, args.len()) && !string::parts_of_set(args).is_empty() { &SET_TAGSOF } else { command }
@@ -111,7 +113,7 @@ const BUCKETS: usize = 512;
 pub(super) const SHORT: usize = 8;
 
 /// An open-addressing hash table of the top-level commands, indexed by [`bucket_of`]. Each bucket holds the [`packed`]
-/// name and the row's index plus one, or 0 if the bucket is empty.
+/// name and the command's index in the command table plus one, or 0 if the bucket is empty.
 static INDEX: [(u64, u16); BUCKETS] = index();
 
 /// Looks up a top-level command by its case-insensitive name.
@@ -226,7 +228,8 @@ const fn count() -> usize {
     count
 }
 
-/// Concatenates all rows and fills in the derived fields: `id`, `uses` and `is_container`.
+/// Builds the command table by concatenating the entries of all submodules, and fills in the derived fields: `id`,
+/// `uses` and `is_container`.
 const fn numbered() -> [Command; count()] {
     let mut rows = [GROUPS[0][0]; count()];
     let (mut at, mut group, mut row) = (0, 0, 0);

@@ -67,7 +67,7 @@ impl CompletedFanout<'_> {
     }
 }
 
-/// Handles [`PeerCommand::Acts`].
+/// Handles [`PeerCommand::Acts`]: replies 1 if this node has applied the given metadata epoch, and 0 otherwise.
 pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
     let epoch = args.get(1).and_then(dcache_keyspace::key::parse_cursor).ok_or(WireError::Syntax)?;
     Reply::new(out, version).integer(i64::from(node.epoch_in_force().0 >= epoch));

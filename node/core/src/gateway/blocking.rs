@@ -41,8 +41,8 @@ use std::time::Duration;
 /// no timeout. An optional second line holds the rewritten request to use for later attempts.
 const NOTHING: &[u8] = b"+dcache.waits ";
 
-/// Maximum number of fragments that preserve key order. Beyond it, each remaining key joins an existing fragment of its
-/// owner, if there is one.
+/// Maximum number of fragments (groups of keys with the same owner) that a request is split into to preserve key order.
+/// Beyond it, each remaining key joins an existing fragment of its owner, if there is one.
 const FRAGMENTS_MAX: usize = 64;
 
 /// Retry delay for a blocked client if one of the owners was unavailable.
@@ -62,7 +62,7 @@ pub(super) struct BlockingAttempt {
 
 #[derive(Debug)]
 struct WaitingFragment {
-    /// `None` for this node.
+    /// The node that owns this group of keys, or `None` if it is this node.
     owner: Option<NodeId>,
     request: Vec<u8>,
 }
@@ -101,7 +101,8 @@ pub(crate) fn begin(
 /// Retries the command of a blocked client.
 pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     let origin = Origin { started: node.now(), queue: Duration::ZERO, ..blocked.origin };
-    // Holding the worker's view counts as a batch, so transactions wait for this to finish.
+    // A transaction locks every worker's view before it runs, so holding this one makes transactions wait until the
+    // retry has finished.
     let view = node.view_of_worker(origin.worker);
     let request = blocked.request();
     let planned = with_request(&request, |command, args| {
@@ -453,7 +454,7 @@ fn peer_request(requester: Requester, request: &[u8]) -> Vec<u8> {
     bytes
 }
 
-/// Handles a [`PeerCommand::Block`] from another node.
+/// Handles a [`PeerCommand::Block`], which runs a blocking command for another node's client.
 #[allow(clippy::too_many_arguments)]
 pub(super) fn handle_block(
     node: &Node,

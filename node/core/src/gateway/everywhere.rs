@@ -176,7 +176,8 @@ impl CompletedFanout<'_> {
         commit_waits.clear();
         let origin = self.retried();
         let run_here = |argv: &[&[u8]], commit_waits: &mut Vec<CommitWait>| {
-            // Holding the worker's view counts as a batch, so transactions wait for this to finish.
+            // A transaction locks every worker's view before it runs, so holding this one makes transactions wait until
+            // the retry has finished.
             let _turn = self.node.view_of_worker(origin.worker);
             let mut parser = Parser::new(Limits::default());
             let args = own_request(&mut parser, &all.request);

@@ -47,7 +47,7 @@ pub(super) struct Fetched {
 /// The computed reply and the writes that apply the result.
 #[derive(Debug)]
 struct ComputedWrites {
-    /// `None` if the client gets the reply to the only write.
+    /// The reply for the client, or `None` if the client gets the reply to the only write instead.
     reply: Option<Vec<u8>>,
     /// Arguments of the remaining writes, which run last to first. The key is the second argument of each.
     writes: Vec<Vec<Vec<u8>>>,
@@ -61,7 +61,7 @@ struct FetchedKey {
     replies: Vec<Vec<u8>>,
 }
 
-/// A list of commands, each without its key argument.
+/// The commands that fetch one key from its owner, each without its key argument.
 type Questions = &'static [&'static [&'static [u8]]];
 
 const VALUE: Questions = &[&[b"DUMP"], &[b"PEXPIRETIME"]];

@@ -131,7 +131,7 @@ impl AwaitedReplicas {
     }
 }
 
-/// Handles [`PeerCommand::ReplicaAcks`].
+/// Handles [`PeerCommand::ReplicaAcks`], which asks how many replicas have a client's writes, for `WAIT`.
 pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
     let argv: Option<Vec<u64>> = args.iter().skip(1).map(|arg| std::str::from_utf8(arg).ok()?.parse().ok()).collect();
     let argv = argv.filter(|argv| argv.len().is_multiple_of(3)).ok_or(WireError::Syntax)?;

@@ -70,7 +70,8 @@ impl CompletedFanout<'_> {
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
             }
             _ => {
-                // Holding the worker's view counts as a batch, so transactions wait for this to finish.
+                // A transaction locks every worker's view before it runs, so holding this one makes transactions wait
+                // until the retry has finished.
                 let _turn = self.node.view_of_worker(worker);
                 let header = DataHeader { database, ..self.origin.header() };
                 let has_entered = match scripts::turn_of(self.node, self.view, worker, header, request) {
@@ -158,7 +159,8 @@ impl CompletedFanout<'_> {
         Ok(Some(again.into_fanout(merge).with_barrier(delay)))
     }
 
-    /// Returns the only sub-request in the form that a script job takes.
+    /// Converts the fan-out's only sub-request to an `EncodedRequest`, so that it can run as a job on a local script
+    /// thread.
     fn script_request(&self) -> EncodedRequest {
         EncodedRequest {
             bytes: self.sub_requests.first().map(|sub_request| sub_request.request.clone()).unwrap_or_default(),

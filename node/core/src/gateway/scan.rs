@@ -27,7 +27,7 @@ pub(super) struct Page {
     wanted: usize,
     /// The gateway cursor at which the current node was queried.
     cursor: u64,
-    /// Tag of the node being queried.
+    /// The tag (the number that identifies a node in a cursor) of the node being queried.
     tag: u16,
     found: usize,
     /// Encoded keys.

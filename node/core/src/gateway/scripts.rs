@@ -205,7 +205,8 @@ pub(super) fn is_unknown(reply: &[u8]) -> bool {
     reply.strip_prefix(b"-").is_some_and(|reply| reply.starts_with(NOSCRIPT.as_bytes()))
 }
 
-/// Handles [`PeerCommand::Script`].
+/// Handles [`PeerCommand::Script`]: replies with the source of the cached script that has the given digest, or with a
+/// null.
 pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
     let script = args.get(1).and_then(cache::parse_sum).and_then(|sum| node.scripts.cache.lock().find(&sum));
     let mut reply = Reply::new(out, version);
@@ -218,9 +219,10 @@ pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut V
 
 /// The scheduling decision for a forwarded request.
 pub(crate) enum RunOrder {
-    /// Run it now. If the flag is set, the worker has entered the script queue and must call `leave` afterwards.
+    /// Run the request now. If the flag is set, the worker has announced to the script queue that it is using the
+    /// request's slots, and must call `leave` afterwards.
     Now(bool),
-    /// Run it on a script thread.
+    /// Run the request as this job on a script thread.
     Later(Arc<Job>),
     NotOwner,
 }
@@ -309,7 +311,7 @@ pub enum Settled {
 }
 
 impl Node {
-    /// Returns the outcome of a job from [`Node::serve_peer`]. Call it only after the job has settled.
+    /// Returns the outcome of a job from [`Node::serve_peer`]. Call it only after the job's result has been set.
     pub fn settled(&self, job: &Job) -> Settled {
         let fails = |error: WireError| {
             let mut out = Vec::new();

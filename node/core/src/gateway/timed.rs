@@ -86,7 +86,7 @@ impl Origin {
         }
     }
 
-    /// Takes the span of a blocking command that has been waiting for keys.
+    /// Takes the trace span that was stored in the client while its blocking command waited for keys, if there is one.
     pub(super) fn waited(&self, node: &Node) -> Option<Box<TracedRequest>> {
         let may_have = node.spans.is_on() && self.command.flags.has(Flags::BLOCKING);
         if may_have { self.client(node)?.traced.lock().take() } else { None }
@@ -99,8 +99,8 @@ impl Origin {
         node.trace(&client, self.command, own_request(&mut parser, request), stages);
     }
 
-    /// Builds the record for a reply that now waits for commits. Only the command name is kept, because the arguments
-    /// are no longer available.
+    /// Builds the record used to time a request whose reply now waits for replicas. Only the command name is kept,
+    /// because the arguments are no longer available.
     pub(super) fn held(&self, node: &Node, stages: Stages, replies: std::ops::Range<usize>) -> HeldRequest {
         let mut request = Vec::new();
         encode_request(&[self.command.name.as_bytes()], &mut request);

@@ -45,7 +45,7 @@ impl WatchedKeys {
     }
 }
 
-/// Handles [`PeerCommand::Watch`]. Returns `None` if this node does not own the key.
+/// Handles [`PeerCommand::Watch`] by returning the key's fingerprint. Returns `None` if this node does not own the key.
 pub(super) fn respond(node: &Node, view: &View, database: u16, args: Args<'_>) -> Option<String> {
     let key = args.get(1).filter(|key| view.is_mine(slot_in(database, key)))?;
     node.keyspace.changes.watch(&node.keyspace);

@@ -153,8 +153,8 @@ pub(crate) fn change_of_password(password: &[u8]) -> Change {
     Change::SetUsers { rules: UserRules::from([(DEFAULT_USER.to_owned(), rules)]), roles: UserRoles::new() }
 }
 
-/// Rejects `ACL SETUSER` and `ACL DELUSER` when they are run inline. The session normally proposes them to the metadata
-/// log without calling this handler.
+/// Rejects `ACL SETUSER` and `ACL DELUSER` inside an atomic transaction. Otherwise the session proposes them to the
+/// metadata log without calling this handler.
 pub fn acl_change(_: &mut Context<'_>) -> Result<(), WireError> {
     Err(other("ERR users cannot be changed inside an atomic transaction"))
 }

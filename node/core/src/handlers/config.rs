@@ -253,7 +253,8 @@ pub(crate) fn proposed_change(
     Ok(Some(changed_settings(values, by)))
 }
 
-/// Applies the arguments of a `CONFIG SET` request to the database's namespace. See [`namespace_with`].
+/// Returns the spec of the database's namespace with the arguments of a `CONFIG SET` request applied, or `None` if they
+/// change nothing. See [`namespace_with`].
 fn changed_namespace(node: &Node, database: u16, args: Args<'_>) -> Result<Option<NamespaceSpec>, String> {
     let argv: Vec<&[u8]> = args.iter().skip(2).collect();
     if !argv.len().is_multiple_of(2) {
@@ -492,7 +493,7 @@ mod tests {
         assert_eq!(other.request("CONFIG GET maxmemory-policy"), "*2|$16|maxmemory-policy|$10|noeviction|");
         assert_eq!(client.request("CONFIG SET maxmemory 0"), "+OK|");
         assert_eq!(other.request("CONFIG GET maxmemory"), "*2|$9|maxmemory|$8|67108864|");
-        // They can also be set together with other settings, and inside a transaction.
+        // Namespace settings can also be set together with other settings, and inside a transaction.
         assert_eq!(client.request("CONFIG SET timeout 10 maxmemory 2mb maxmemory-policy allkeys-lfu"), "+OK|");
         cluster.commit();
         assert_eq!(client.request("CONFIG GET timeout"), "*2|$7|timeout|$2|10|");

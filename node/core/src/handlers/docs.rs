@@ -11,8 +11,8 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 
-/// Returns an arity error. This is the placeholder handler for containers, whose requests always resolve to a
-/// subcommand's row.
+/// Returns an arity error. This is the placeholder handler for commands that have subcommands, because their requests
+/// always resolve to a subcommand's handler.
 pub fn container(context: &mut Context<'_>) -> Result<(), WireError> {
     Err(WireError::WrongArity { command: dcache_keyspace::text(context.arg(0), 128).to_ascii_lowercase() })
 }

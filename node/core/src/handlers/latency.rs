@@ -201,7 +201,7 @@ pub fn latency_histogram(context: &mut Context<'_>) -> Result<(), WireError> {
                     (Some(container), Some(own)) => lookup_subcommand(container, own),
                     (container, _) => container,
                 };
-                // Naming a container selects all its subcommands.
+                // Naming a parent command, such as `CLIENT`, selects all its subcommands.
                 found.is_some_and(|found| {
                     found.id == command.id || found.is_container && command.container() == Some(found.name)
                 })

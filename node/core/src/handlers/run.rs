@@ -27,7 +27,7 @@ pub(crate) struct Invocation<'a> {
     pub command: &'static Command,
     pub args: Args<'a>,
     pub database: u16,
-    /// The location of the request's first key.
+    /// The database, slot and hash of the request's first key.
     pub place: Option<KeyPlace>,
     /// A monotonic time between the request's arrival and the start of its execution. Only used for replicated
     /// partitions.

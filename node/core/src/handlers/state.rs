@@ -79,7 +79,8 @@ pub struct ClientState {
     pub(crate) client: Option<Arc<Client>>,
     /// The partitions that the client has written to, for `WAIT`.
     pub(crate) written: WrittenPartitions,
-    /// The next request's reservation in the slot queues, which orders it after earlier scripts.
+    /// The next request's reservation in the per-slot script queues, which makes it run after earlier scripts on its
+    /// slots.
     pub(crate) ticket: Option<Ticket>,
     /// The client's outstanding requests, or `None` for a request from another node.
     pub(crate) order: Option<Arc<RequestOrder>>,
@@ -147,8 +148,8 @@ impl ClientState {
         }
     }
 
-    /// Returns the host hash to send with a forwarded request. It is 0 unless a namespace needs it for the fill guard,
-    /// because nodes on the previous release cannot parse it.
+    /// Returns the hash of the client's address to send with a forwarded request. It is 0 unless a namespace needs it
+    /// to match writes to earlier misses (the fill guard), because nodes on the previous release cannot parse it.
     pub(crate) fn forwarded_host(&self, view: &View) -> u64 {
         if view.by_key().has_fills() { self.host } else { 0 }
     }

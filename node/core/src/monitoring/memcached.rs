@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 
-/// Number of counter rows. If there are more threads, they share rows.
+/// Number of separate sets of counters. If there are more threads than this, some threads share a set.
 const ROWS: usize = 16;
 
 /// Maximum number of key prefixes that `stats detail` tracks.
@@ -44,7 +44,8 @@ pub(crate) enum MemcachedCounter {
 
 const COUNTS: usize = MemcachedCounter::NoMemory as usize + 1;
 
-/// One thread's counters, possibly shared with other threads. Aligned so that two rows never share a cache line.
+/// One thread's counters, possibly shared with other threads. Aligned so that two sets of counters never share a cache
+/// line.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 struct CounterRow([AtomicU64; COUNTS]);

@@ -37,7 +37,7 @@ pub(crate) enum SlowLogKind {
     Waited,
 }
 
-/// The measurement that may qualify a request for a log.
+/// A request's duration or size, which is compared with a log's threshold to decide whether the request is logged.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Measurement {
     Took(Stages),

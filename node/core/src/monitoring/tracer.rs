@@ -31,7 +31,8 @@ struct TraceSession {
     id: u64,
     filter: TraceFilter,
     requested_at: Duration,
-    /// The Unix second in which `of_second` requests have been kept.
+    /// The Unix second that `of_second` refers to. `of_second` counts the requests that the trace has kept in that
+    /// second.
     second: u64,
     of_second: u32,
     found: TracedRequests,
@@ -75,7 +76,8 @@ impl Tracer {
         }
     }
 
-    /// Lowers the latency threshold in `bounds` if a trace wants faster requests from `client`.
+    /// Returns `bounds` with its latency threshold lowered to the smallest threshold of the traces that cover `client`,
+    /// if that is lower.
     #[cold]
     pub fn lower(&self, client: &Client, bounds: Bounds) -> Bounds {
         let traces = self.traces.lock();

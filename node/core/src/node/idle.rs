@@ -1,4 +1,4 @@
-//! Idle detection.
+//! Detects when the node is idle.
 //!
 //! A node becomes idle when it has had no requests for a while and no background work is left. Its workers then run
 //! maintenance less often, because the CPU cost of an idle node depends on how often its threads wake up.

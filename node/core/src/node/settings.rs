@@ -367,7 +367,7 @@ impl Node {
             default: row.default_of(&view.metadata),
             about: row.about.into(),
         });
-        // The failure timeout has no row because it cannot be changed.
+        // The failure timeout is not in the table of runtime settings because it cannot be changed.
         let failure_timeout = Setting {
             name: FAILURE_TIMEOUT.into(),
             aliases: Vec::new(),

@@ -94,8 +94,8 @@ fn others(view: &View) -> impl Iterator<Item = NodeId> + '_ {
 }
 
 impl Interests {
-    /// Records that `name` has gained its first local subscriber (`on`) or lost its last one. Returns the addition, if
-    /// any, that peers must receive before the client gets its reply.
+    /// Records that `name` has gained its first local subscriber (`on`) or lost its last one. If this widens the node's
+    /// advertised interest, returns the update that peers must receive before the client gets its reply.
     pub fn note(&self, kind: SubscriptionKind, name: &[u8], on: bool) -> Option<(u64, Addition)> {
         let mut own = self.own.lock();
         let addition = own.note(kind, name, on)?;
@@ -118,8 +118,8 @@ impl Node {
         let _ = self.interests.wake.0.set(wake);
     }
 
-    /// Builds the requests that announce `additions` to the other nodes. They must be delivered before a subscription
-    /// or tracking is confirmed to the client.
+    /// Builds the requests that announce `additions` to this node's interest (its summary of subscriptions) to the
+    /// other nodes. They must be delivered before a subscription or tracking is confirmed to the client.
     pub(crate) fn announce(&self, view: &View, additions: &[(u64, Addition)]) -> PeerRequests {
         let mut args: Vec<Vec<u8>> = vec![b"add".to_vec(), self.config.incarnation.to_string().into_bytes()];
         for (generation, addition) in additions {
@@ -155,7 +155,7 @@ impl Node {
         request
     }
 
-    /// Sets the keyspace events to publish, and returns the addition that announces the change to other nodes.
+    /// Sets the keyspace events to publish, and returns the interest update that announces the change to other nodes.
     pub(crate) fn want_events(&self, wanted: EventFilter) -> (u64, Addition) {
         let mut own = self.interests.own.lock();
         own.wanted_at_ms = self.unix_ms().max(own.wanted_at_ms + 1);
@@ -178,8 +178,8 @@ impl Node {
         }
     }
 
-    /// Updates key change reporting according to whether any local or remote client uses tracking. Returns the addition
-    /// to announce if this node has just gained its first tracking client.
+    /// Updates key change reporting according to whether any local or remote client uses tracking. Returns the interest
+    /// update to announce to peers if this node has just gained its first tracking client.
     pub(crate) fn review_tracking(&self) -> Option<(u64, Addition)> {
         let peers_track = self.interests.peers.lock().values().any(Peer::tracks);
         let tracks = self.interests.tracking.lock().count() > 0;
@@ -443,8 +443,8 @@ impl Node {
     }
 
     fn after_hearing(&self) {
-        // The returned addition can be ignored, because the caller that changes this node's own interest also announces
-        // it.
+        // The interest update that this returns can be ignored, because the caller that changes this node's own
+        // interest also announces it to peers.
         self.review_tracking();
         self.interests.wake();
     }

@@ -36,7 +36,7 @@ pub(crate) struct Mode {
     pub opts_in: bool,
     pub opts_out: bool,
     pub no_loop: bool,
-    /// See [`dcache_protocol::peer::DataHeader::writer`].
+    /// The ID by which a `NOLOOP` client recognizes its own writes. See [`dcache_protocol::peer::DataHeader::writer`].
     pub writer: u64,
     /// The `CLIENT CACHING` setting for the next request.
     pub caching: Option<bool>,

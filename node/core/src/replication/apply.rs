@@ -167,7 +167,8 @@ fn place_of(engine: &Engine, effect: &[u8]) -> Option<(u16, u64)> {
     Some((slot, engine.hash(database, key)))
 }
 
-/// The state machine's state once its pending changes have been applied to the engine.
+/// The state that a partition's replication state machine will be in once its pending changes have been applied to the
+/// engine.
 #[derive(Clone, Copy)]
 pub(super) struct After {
     /// The term of the last applied entry.
@@ -198,7 +199,7 @@ impl Node {
                     if partition.has_stale.load(Relaxed) && is_reported() {
                         self.drop_all_stale(partition);
                     }
-                    // The first run was prefetched when its message arrived.
+                    // The keys of the first group of effects were prefetched when the message arrived.
                     for (index, run) in effects.chunks(PREFETCH_MAX).enumerate() {
                         if index > 0 {
                             applier.prefetch(run);

@@ -87,7 +87,7 @@ pub(super) struct Inventory {
 struct InventorySent {
     to: Member,
     attempt: u64,
-    /// The queue's clear count at that time.
+    /// The number of times that the outgoing queue had been cleared when the inventory was sent.
     clearings: u64,
 }
 
@@ -225,7 +225,7 @@ fn replaced_key(engine: &Engine, effect: Effect<'_>) -> Option<u64> {
     effect.place().filter(|_| replaces).map(|(database, _, key)| engine.hash(database, key))
 }
 
-/// A learner's inventory as held by the primary.
+/// The primary's copy of a learner's inventory (the fingerprints of the entries that the syncing replica already has).
 #[derive(Debug)]
 pub(super) struct Comparison {
     pub learner: Member,
@@ -283,8 +283,8 @@ impl Comparing {
         }
     }
 
-    /// Takes the comparison to use for reading `chunk`. A comparison is valid for only one sync, and only if it was
-    /// used from the first chunk.
+    /// Takes the learner's inventory to compare entries against while reading `chunk`. A comparison is valid for only
+    /// one sync, and only if it was used from the first chunk.
     pub(super) fn take_for(&mut self, chunk: &WantedChunk) -> Option<Comparison> {
         let index = self.comparisons.iter().position(|comparison| comparison.learner == chunk.to)?;
         let mut comparison = self.comparisons.swap_remove(index);

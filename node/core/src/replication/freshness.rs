@@ -142,7 +142,8 @@ impl Node {
                 continue;
             }
             if replica.applied().seq < level.seq {
-                // Keep an existing target, because it will be reached first.
+                // If the replica is already waiting to apply an earlier log position, keep that one, because it will be
+                // reached first.
                 state.awaited_level.get_or_insert((requested_at, level.seq));
             } else if !partition.is_applying.load(Relaxed) {
                 partition.note_fresh(requested_at);

@@ -60,7 +60,7 @@ pub(crate) struct GuardedRequest<'a> {
     pub command: &'static Command,
     pub args: Args<'a>,
     pub database: u16,
-    /// The location of the request's first key.
+    /// The database, slot and hash of the request's first key.
     pub place: Option<KeyPlace>,
 }
 
@@ -200,7 +200,8 @@ impl GuardedRequest<'_> {
                         commit_waits.push(wait);
                     }
                 }
-                // The waits for the recorded entries already determine the outcome.
+                // The reply already waits for the log entries that this command wrote, and those waits determine the
+                // outcome.
                 CommitState::Lost if has_recorded => {}
                 CommitState::Lost => return Err(WireError::NotServing),
             }

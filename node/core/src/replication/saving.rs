@@ -23,7 +23,7 @@ use dcache_protocol::{PartitionId, SLOTS};
 use effect::Effect;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
-/// Maximum size of the changes buffered in a tap.
+/// Maximum size of the changes buffered while a partition is being saved.
 const TAP_BYTES_MAX: usize = 8 << 20;
 
 /// Memory overhead of each buffered change.
@@ -73,7 +73,7 @@ pub enum SavingStep {
 }
 
 impl Tap {
-    /// Buffers a change. Returns `false` if the tap has overflowed.
+    /// Buffers a change for the save in progress. Returns `false` if the buffer has overflowed.
     fn push(&mut self, change: Bytes) -> bool {
         self.bytes += change.len() + TAPPED_BYTES;
         self.changes.push(change);
@@ -82,8 +82,8 @@ impl Tap {
 }
 
 impl Partition {
-    /// Buffers changes for the save in progress, if any, and closes the tap if it overflows. Must be called in change
-    /// order while holding the `state` lock.
+    /// Buffers changes for the save in progress, if any, and stops buffering if the buffer overflows. Must be called in
+    /// change order while holding the `state` lock.
     pub(super) fn tap<'c>(tap: &mut Option<Tap>, changes: impl Iterator<Item = &'c Bytes>) {
         if let Some(open) = tap
             && !changes.cloned().all(|change| open.push(change))
@@ -209,8 +209,8 @@ impl Node {
             return SavingStep::Discarded;
         }
         let (position, changes) = {
-            // Holding `order` ensures that the tapped changes have been applied, so no chunk that is read later is
-            // older than them.
+            // Holding the `order` lock ensures that the buffered changes have been applied to the store, so no chunk
+            // that is read later is older than them.
             let _order = partition.order.lock();
             let position = self.position_of(&view.metadata, saving.number, saving.is_final);
             let Some(position) = position else { return SavingStep::Discarded };

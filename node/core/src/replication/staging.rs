@@ -47,7 +47,7 @@ pub(super) struct Stagings {
 #[derive(Debug)]
 struct Staging {
     staged: Staged,
-    /// The value of [`Stagings::term`] when this staging started.
+    /// The value of [`Stagings::term`] when the first part of this value arrived.
     term: u64,
 }
 
@@ -68,8 +68,8 @@ impl Stagings {
         self.list.is_empty() && self.collections.is_empty()
     }
 
-    /// Records that effects of `term` or earlier are about to be applied. Drops stagings that started before the
-    /// previous term, because their scan was abandoned.
+    /// Records that effects of `term` or earlier are about to be applied. Drops the partially received values that were
+    /// started before the previous term, because their scan was abandoned.
     pub fn note_term(&mut self, term: u64) {
         if term > self.term {
             let before = std::mem::replace(&mut self.term, term);
@@ -78,7 +78,7 @@ impl Stagings {
         }
     }
 
-    /// Cancels the stagings that `effect` supersedes.
+    /// Drops the partially received values that `effect` supersedes.
     pub fn note(&mut self, effect: &Effect<'_>) {
         if self.list.is_empty() && self.collections.is_empty() {
             return;

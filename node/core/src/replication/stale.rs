@@ -104,7 +104,8 @@ impl Node {
                 if self.now().saturating_sub(begun) >= TICK_MAX {
                     return true;
                 }
-                // The lock holder may be about to load data that must be kept.
+                // Skip the partition if its lock is taken, because the holder may be about to load data that must be
+                // kept.
                 let Some(_order) = partition.order.try_lock() else { break };
                 if partition.drops_all() && !partition.awaits_all() {
                     // Cancel the sweep. If this node has given up the partition, background upkeep drops its slots.
@@ -249,7 +250,8 @@ mod tests {
 
     #[test]
     fn sole_holder_keeps_keys_while_marked_down() {
-        // Add a replica never, while the node is down, or as it comes back.
+        // Test three cases: no replica is ever added, one is added while the node is down, and one is added as it comes
+        // back.
         for replicated_from in [3, 1, 2] {
             let mut metadata = metadata(2);
             let node = node(0, &metadata);

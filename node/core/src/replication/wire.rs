@@ -77,7 +77,8 @@ pub fn decode_of_all(bytes: &[u8]) -> Option<NodeMessage> {
         8 => NodeMessage::FreshnessQuery { requested_at },
         9 => {
             let count = u32::from_le_bytes(rest.take()?) as usize;
-            // Each level takes 18 bytes. Cap the allocation by the input length, in case the count is wrong.
+            // Each partition's log position takes 18 bytes. Cap the allocation by the input length, in case the count
+            // is wrong.
             let mut levels = Vec::with_capacity(count.min(rest.0.len() / 18));
             for _ in 0..count {
                 let partition = PartitionId(u16::from_le_bytes(rest.take()?));

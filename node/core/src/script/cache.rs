@@ -34,7 +34,7 @@ pub(crate) struct Script {
     pub text: Box<[u8]>,
     /// Whether the script has been seen to use undeclared keys.
     pub is_undeclared: AtomicBool,
-    /// Whether the script has ever been offered to the cache.
+    /// Whether an attempt has ever been made to add the script to the cache.
     is_kept: AtomicBool,
     /// Whether static analysis shows that the script neither repeats a statement nor waits for a slot.
     is_straight: bool,

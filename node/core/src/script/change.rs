@@ -54,7 +54,7 @@ pub struct Proposal {
 pub(super) struct PendingProposals {
     proposals: Mutex<Vec<Proposal>>,
     awaited: Mutex<Vec<Proposal>>,
-    /// Whether `awaited` is non-empty.
+    /// Whether any committed proposal is waiting to be applied on this node (`awaited` is non-empty).
     is_awaited: AtomicBool,
     open: AtomicUsize,
     wake: WakeCell,
@@ -247,7 +247,8 @@ impl Machine {
         Ok((name.clone(), Some(Change::SetLibrary { name, library: Arc::new(library), replaces })))
     }
 
-    /// Loads a submitted library on trial, and returns its name and the library with the functions that it registers.
+    /// Loads a submitted function library as a test, before it is proposed. Returns its name and the library with the
+    /// functions that it registers.
     fn library(&mut self, code: &[u8], is_known: impl Fn(&str) -> bool) -> Result<(String, Library), String> {
         if code.len() > LIBRARY_BYTES_MAX {
             return Err(format!("the library is longer than {LIBRARY_BYTES_MAX} bytes"));

@@ -77,7 +77,7 @@ pub(super) fn head_of(text: &str) -> std::result::Result<(String, &str), String>
     Ok((name, code))
 }
 
-/// Returns the rules that follow from a function's flags.
+/// Converts a function's flags, such as `no-writes` and `allow-oom`, to the restrictions that apply while it runs.
 fn rules_of(function: &Function) -> ScriptRules {
     let has = |flag| function.flags.contains(&flag);
     ScriptRules {

@@ -22,7 +22,8 @@ use std::time::Duration;
 pub(crate) enum Work {
     /// A request to run on a script thread: a script, a transaction that contains scripts, or a forwarded request.
     Request(EncodedRequest),
-    /// A reservation only. The holder of the [`Ticket`] runs the request itself.
+    /// Only a reservation of the slots, with nothing for a script thread to run. The holder of the [`Ticket`] runs its
+    /// request itself.
     Ticket,
 }
 
@@ -39,7 +40,8 @@ pub(crate) struct EncodedRequest {
     pub client: u64,
     /// A hash of the client's address, or 0 if unknown.
     pub host: u64,
-    /// See [`dcache_protocol::peer::DataHeader::writer`].
+    /// The ID by which a `NOLOOP` tracking client recognizes its own writes. See
+    /// [`dcache_protocol::peer::DataHeader::writer`].
     pub writer: u64,
     pub no_touch: bool,
     /// The permissions that the script's calls are checked against, or `None` if unrestricted.
@@ -57,7 +59,8 @@ impl EncodedRequest {
     }
 }
 
-/// A request or ticket that needs exclusive access to a set of slots.
+/// A unit of work that needs exclusive access to a set of hash slots: a request to run on a script thread, or a
+/// reservation (ticket) for a request that runs on a worker.
 pub struct Job {
     pub(crate) work: Work,
     /// The script to run, if the job is a single script. It may not be cached yet.
@@ -319,7 +322,7 @@ impl Job {
             AbortReason::Killed => 1,
             AbortReason::TimeLimit => 2,
         };
-        // The first reason wins.
+        // If the script is aborted more than once, keep the first reason.
         let _ = self.end.compare_exchange(0, number, Relaxed, Relaxed);
     }
 

@@ -235,7 +235,8 @@ impl ScriptHost {
         if self.node.keyspace.events.are_requests_watched() {
             self.node.show_script_request(running.state.database, args);
         }
-        // With a higher threshold, only the script as a whole is checked for the slow log.
+        // Time the script's individual commands only if the slow log threshold is low enough that every request is
+        // timed. Otherwise only the script as a whole is checked for the slow log.
         let begun = self.node.slow.bounds().are_exact().then(|| self.node.now());
         let result = match command.name {
             "publish" => {
@@ -487,7 +488,8 @@ const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 
 fn install(lua: &Lua, triggers: HookTriggers) {
     let hooked = lua.set_global_hook(triggers, |lua, debug| match lua.app_data_ref::<Rc<ScriptHost>>() {
-        // Never interrupt the prelude: it is short, and it must report how the script ended.
+        // Never interrupt the prelude (dcache's own Lua wrapper code): it is short, and it must report how the script
+        // ended.
         _ if debug.source().source.as_deref() == Some("=dcache") => Ok(VmState::Continue),
         Some(host) => {
             let host = Rc::clone(&host);
@@ -608,8 +610,8 @@ impl Machine {
         Ok(self.state.insert(state))
     }
 
-    /// Compiles a script unless it is already cached in this state, and returns its rules. The error is the message for
-    /// the client.
+    /// Compiles a script unless it is already cached in this state, and returns the restrictions that its shebang sets.
+    /// The error is the message for the client.
     pub(super) fn compile(&mut self, sum: &Sum, text: &[u8]) -> std::result::Result<ScriptRules, String> {
         let flushes = self.host.node.scripts.flushes.load(Relaxed);
         let state = self.state().map_err(|error| format!("ERR Error creating the Lua state: {error}"))?;

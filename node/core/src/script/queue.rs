@@ -293,7 +293,7 @@ impl ScriptQueue {
             let waits = |other: &Arc<Job>| !other.has_started() && other.missing.load(Ordering::Relaxed) > 0;
             let at = queue.iter().position(waits).unwrap_or(queue.len());
             match at {
-                // The displaced head must wait for this slot again.
+                // The job that was at the head of this queue is displaced, so it must wait for this slot again.
                 0 => queue.iter().take(1).for_each(|first| _ = first.missing.fetch_add(1, Ordering::Relaxed)),
                 // The job is already running, so keep `missing` above zero to stop it from becoming ready again at the
                 // head.

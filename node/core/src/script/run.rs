@@ -152,8 +152,8 @@ impl Machine {
             }
             came => {
                 let why = if let ScriptOutcome::Refused(why) = came { why } else { WireError::NotServing };
-                // Settle before releasing the slots: the job may be retried, and the client's later requests must wait
-                // for that.
+                // Set the job's result before releasing the slots: the job may be retried, and the client's later
+                // requests must wait for that.
                 job.reply.settle(JobState::Refused(why));
                 self.release(&node, &job);
             }

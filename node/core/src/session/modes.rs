@@ -72,7 +72,8 @@ impl Request<'_> {
             Executed::Replied { command, outcome } => {
                 request.on_reply(out.get(start..).unwrap_or_default());
                 if outcome == CommandOutcome::Failed {
-                    // The error replaces the reply, so the commit waits must cover it.
+                    // The error replaces the reply, so point the reply's commit waits at the error's bytes, which are
+                    // then held until the same log entries are committed.
                     commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (start, out.len()));
                 }
                 Executed::Traced { command, outcome, request }

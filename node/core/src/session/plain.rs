@@ -45,8 +45,8 @@ impl Command {
 }
 
 impl Session {
-    /// Runs the current request and those after it for as long as they are plain. Returns `false` if the request that
-    /// is then current must take the general path.
+    /// Runs the current request and those after it for as long as they qualify for the fast path. Returns `false` if
+    /// the request that is then current must take the general path.
     #[inline]
     pub(super) fn run_plain(
         &mut self,
@@ -141,7 +141,8 @@ impl Session {
                         commit_waits.truncate(held);
                         return false;
                     };
-                    // The error replaces the reply, so the commit waits must cover it.
+                    // The error replaces the reply, so point the reply's commit waits at the error's bytes, which are
+                    // then held until the same log entries are committed.
                     commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (reply_at, out.len()));
                     outcome
                 }

@@ -53,7 +53,7 @@ pub(super) enum Executed {
         command: &'static Command,
         outcome: CommandOutcome,
     },
-    /// Like `Replied`, for a request that has a trace span.
+    /// Like `Replied`, the request has run and has its reply, but it also has a trace span.
     Traced {
         command: &'static Command,
         outcome: CommandOutcome,
@@ -81,7 +81,8 @@ impl Request<'_> {
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Executed {
-        // A ticket can outlive the scripts that it was waiting for.
+        // Check for a ticket (a reservation in the script queue) too, because it can outlive the scripts that it was
+        // waiting for.
         if self.node.scripts.queue.has_held_slots() || state.ticket.is_some() {
             return self.execute_in_turn(state, out, commit_waits);
         }
@@ -108,7 +109,8 @@ impl Request<'_> {
             return executed;
         }
         if matches!(executed, Executed::Replied { outcome: CommandOutcome::Failed, .. }) {
-            // The error replaces the reply, so the commit waits must cover it.
+            // The error replaces the reply, so point the reply's commit waits at the error's bytes, which are then held
+            // until the same log entries are committed.
             commit_waits[held..].iter_mut().for_each(|wait| (wait.start, wait.end) = (start, out.len()));
         }
         if self.is_silent(state) && !matches!(executed, Executed::Forwarded(_)) {
@@ -401,8 +403,8 @@ impl Request<'_> {
         Executed::Refused
     }
 
-    /// Returns the location of the first key. It is recomputed if the client has selected another database since
-    /// parsing.
+    /// Returns the database, slot and hash of the request's first key. They are recomputed if the client has selected
+    /// another database since parsing.
     #[inline]
     pub(super) fn place(&self, command: &'static Command, state: &ClientState) -> Option<KeyPlace> {
         let place = self.ahead.place?;

@@ -235,7 +235,8 @@ pub(super) fn note_slow(node: &Node, client: &Client, slow: SlowSuspect, input: 
 }
 
 impl HeldSpan {
-    /// Converts the span into an owned record, because the input is gone by the time the replies are released.
+    /// Converts these timed requests into a record that owns its data, because the input buffer is gone by the time the
+    /// replies are released.
     pub(super) fn keep(
         self,
         worker: usize,

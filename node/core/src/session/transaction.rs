@@ -105,7 +105,8 @@ impl Request<'_> {
             transaction::shares_of(self.view, self.listener_kind, place, is_with_client, state.database, requests);
         let mut database = state.database;
         for (share, request) in shares.iter_mut().zip(requests) {
-            // Run it separately, so that its permission error appears at its position in the reply.
+            // If the user may no longer run this request, run it outside the atomic part, so that its permission error
+            // appears at its position in the reply.
             if is_queued_refused(state, (self.view, database), request) {
                 *share = RequestPlace::Apart;
             }

@@ -18,7 +18,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::{NodeId, slot_in};
 
-/// The location where a transaction's requests with keys run.
+/// The node that runs a transaction's requests with keys: this node, one other node, or several nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TransactionPlace {
     Local,
@@ -36,7 +36,8 @@ pub(crate) struct RemoteTarget {
     pub database: u16,
 }
 
-/// The location where one request of a transaction runs.
+/// How one queued request runs during `EXEC`: in the atomic part on the node that owns the keys, afterwards (in the
+/// client's session or on the other nodes), or both.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RequestPlace {
     /// The request runs in the atomic part, on the node that owns the keys.

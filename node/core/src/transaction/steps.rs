@@ -13,7 +13,8 @@ use parking_lot::Mutex;
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-/// A slot for a reply and its commit waits, which the session later embeds in a larger reply.
+/// A shared cell that receives a reply and the log entries that it waits for. The session later embeds that reply in a
+/// larger one.
 pub(crate) type PartialReply = Arc<Mutex<Option<(Vec<u8>, Vec<CommitWait>)>>>;
 
 /// The reply from the node that ran a cluster-wide request first, with its commit waits.

@@ -51,7 +51,7 @@ pub struct FileHead {
     /// The invalidation clock when the file was written. No entry in the file is newer.
     #[serde(rename = "era")]
     pub logical_time: u64,
-    /// The protocol level at the time of writing, which determines the effects that the file may contain.
+    /// The cluster's protocol level when the file was written. Determines which kinds of change record it may contain.
     pub level: u16,
     /// Checksum of the persistence rules that selected the file's keys.
     pub rules: u32,

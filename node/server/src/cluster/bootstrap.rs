@@ -76,7 +76,7 @@ impl Cluster {
         Ok(InitResult { outcome: InitOutcome::Formed, cluster_id: cluster_id.to_string(), plan })
     }
 
-    /// Identifies every node in `spec`, in order, and checks that each one can become a member.
+    /// Identifies all nodes concurrently and checks that each can join. Returns their identities in `spec` order.
     async fn identify_all(&self, spec: &ClusterSpec, drop_keys: bool) -> Result<Vec<PeerIdentity>, ApiError> {
         let calls = join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers, spec.failure_timeout))).await;
         let silent: Vec<String> = calls.iter().filter_map(|response| response.as_ref().err().cloned()).collect();
@@ -130,7 +130,9 @@ impl Cluster {
                 Ok(Response::Adopted) => {}
                 Ok(Response::Failed(error)) => return Err(error),
                 Ok(_) => {
-                    return Err(unavailable("a node sent an unexpected response when asked to join the cluster".into()));
+                    return Err(unavailable(
+                        "a node sent an unexpected response when asked to join the cluster".into(),
+                    ));
                 }
                 Err(error) => return Err(error.to_api()),
             }

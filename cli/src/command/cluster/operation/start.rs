@@ -32,7 +32,7 @@ impl<'a> Confirmation<'a> {
     }
 }
 
-/// Returns whether `new` has the same effect as `old` and no new warnings. Replica placement may differ.
+/// Returns whether plan `new` has the same effect as plan `old` and adds no warnings. Replica placement may differ.
 fn does_the_same(new: &Plan, old: &Plan) -> bool {
     let nodes = |plan: &Plan| plan.nodes.iter().cloned().collect::<BTreeSet<String>>();
     let is_known = |warning: &String| old.warnings.contains(warning);

@@ -172,7 +172,7 @@ fn object_stats_depend_on_eviction_policy() {
     assert!(frequency(client).expect("a number") > before);
     client.run("SET lfu:b 1");
     assert_eq!(client.request("OBJECT FREQ lfu:b"), ":5|", "same initial counter as Redis");
-    // `RESTORE` carries over the idle time or access frequency from the source server.
+    // `RESTORE` sets the key's idle time or access frequency from its `IDLETIME` or `FREQ` option.
     let dumped = client.send(b"DUMP a\r\n");
     let start = dumped.iter().position(|byte| *byte == b'\n').expect("a length") + 1;
     let dumped = &dumped[start..dumped.len() - 2];

@@ -16,7 +16,7 @@ const fn fcall(row: Command) -> Command {
     row
 }
 
-/// Builds the row for a subcommand whose change is committed to the metadata log.
+/// Builds the command table entry for a subcommand whose change is committed to the metadata log.
 const fn change(
     name: &'static str,
     arity: i16,
@@ -34,7 +34,7 @@ const fn change(
     }
 }
 
-/// Builds the row for a subcommand that runs on the receiving node and does not change any library.
+/// Builds the command table entry for a subcommand that runs on the receiving node and does not change any library.
 const fn read_only(
     name: &'static str,
     arity: i16,

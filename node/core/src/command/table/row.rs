@@ -45,7 +45,7 @@ pub(super) const fn key_behind(word: &'static str, from: u8, flags: &'static [&'
     KeySpec { find: Find::Word(word), first: from, last: 0, step: 1, flags, notes: None }
 }
 
-/// Builds the row for a single-key command, which runs on the key's owner.
+/// Builds the command table entry for a single-key command, which runs on the key's owner.
 #[allow(clippy::too_many_arguments)]
 pub(super) const fn row(
     name: &'static str,

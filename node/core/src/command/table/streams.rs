@@ -45,7 +45,7 @@ const fn about(since: &'static str, complexity: &'static str, summary: &'static 
     docs("stream", since, complexity, summary, args)
 }
 
-/// Builds the row for a subcommand whose key follows the subcommand name.
+/// Builds the command table entry for a subcommand whose key follows the subcommand name.
 const fn sub(name: &'static str, arity: i16, flags: Flags, how: &'static [KeySpec], docs: Docs, run: Run) -> Command {
     row(name, arity, flags, Categories::STREAM, how, docs, run)
 }

@@ -47,8 +47,8 @@ pub(crate) fn sum(mut sample: Vec<Arc<SampledRequest>>, by: UsageBy, uptime: Dur
     usage
 }
 
-/// Merges `runs`, which are in name order, into about `rows` rows. Each merged row is named after the key that fills
-/// it.
+/// Merges `runs` (the sampled requests of each key, in key name order) into about `rows` report rows. Frequent keys
+/// keep their own row. Rare neighbouring keys share a row, which is named after the last key added to it.
 fn join_neighbours(runs: &[SameSubject<'_>], rows: usize, usage: &mut SampledUsage) {
     let step = runs.iter().map(|run| requests(run)).sum::<u64>().div_ceil(rows as u64);
     let (frequent, rare): (Vec<SameSubject<'_>>, Vec<SameSubject<'_>>) =

@@ -21,7 +21,8 @@ pub const WINDOW: Duration = Duration::from_secs(60);
 /// Maximum number of sampled requests that a worker keeps.
 const KEPT_MAX: usize = A_SECOND as usize * WINDOW.as_secs() as usize * 2;
 
-/// The mean gap shrinks by at most this factor per second, because a single quiet second is weak evidence.
+/// Maximum factor by which the sampling probability can rise per second when load drops. Without this limit, one quiet
+/// second would cause heavy oversampling when traffic resumes.
 const STEP_MAX: u32 = 8;
 
 /// The outcome of a request, as inferred from its reply.

@@ -105,8 +105,8 @@ impl Node {
         self.post_all(notices);
     }
 
-    /// Reports a finished command's key changes while something is watching keys. Events are published after the last
-    /// command of a batch, or earlier if many have accumulated.
+    /// Reports a finished command's key changes to keyspace event subscribers and tracking clients. Events are
+    /// published after the last command of a batch, or earlier if many have accumulated.
     #[cold]
     pub(crate) fn after_command(&self, command: &'static Command, args: Args<'_>, is_last: bool) {
         if command.is_write() && !command.reports_own_changes() && self.keyspace.events.has(WatchReason::TRACKED) {

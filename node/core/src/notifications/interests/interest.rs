@@ -59,8 +59,8 @@ fn prefix_of(pattern: &[u8]) -> &[u8] {
 }
 
 impl Own {
-    /// Records that `name` has gained its first local subscriber (`on`) or lost its last one. Returns the addition to
-    /// announce, if the interest has grown.
+    /// Records that `name` has gained its first local subscriber (`on`) or lost its last one. If this widens the node's
+    /// interest, returns the update to announce to peers.
     pub(super) fn note(&mut self, kind: SubscriptionKind, name: &[u8], on: bool) -> Option<Addition> {
         let by = if on { 1 } else { -1 };
         if kind == SubscriptionKind::Pattern {

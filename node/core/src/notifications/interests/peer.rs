@@ -8,7 +8,8 @@ use dcache_protocol::Incarnation;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-/// Maximum number of additions kept while waiting for a whole interest that includes them.
+/// Maximum number of a peer's incremental interest updates that are kept while waiting for a full copy of its interest
+/// that includes them.
 const LATE_MAX: usize = 4096;
 
 /// Maximum size of the notifications queued for one peer.
@@ -25,7 +26,8 @@ pub(super) struct Peer {
     generation: u64,
     /// The peer's interest, or `None` if it has not been advertised yet.
     pub(super) interest: Option<Interest>,
-    /// Additions that are newer than the last whole interest, with their generations, oldest first.
+    /// The peer's incremental interest updates that are newer than the last full copy of its interest, with their
+    /// generations, oldest first.
     late: Vec<(u64, Addition)>,
     /// The peer's incarnation and the generation of this node's interest that it has acknowledged.
     pub(super) confirmed: Option<(Incarnation, u64)>,
