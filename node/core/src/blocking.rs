@@ -203,8 +203,8 @@ struct KeyQueues {
     databases: BTreeMap<u16, usize>,
     own: BTreeMap<u64, Arc<Waiter>>,
     requesters: BTreeMap<(NodeId, u64), Registration>,
-    /// For each node, the tokens of the local clients that have stopped waiting and that the node has not been told
-    /// about yet.
+    /// For each node, the tokens of the local clients that have stopped waiting and have not been reported to that node
+    /// yet.
     gone: BTreeMap<NodeId, Vec<u64>>,
     bytes: usize,
     /// Keys to check in the next background step.
