@@ -8,7 +8,7 @@
 //! the older release. A node whose level is below the cluster's is rejected with an explanation.
 
 /// The highest protocol level that this build supports.
-pub const LEVEL: u16 = 4;
+pub const LEVEL: u16 = 5;
 
 /// The first level at which values may be collections, which have their own replication format.
 pub const COLLECTIONS: u16 = 2;
