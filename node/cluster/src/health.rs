@@ -3,6 +3,7 @@
 //! The assessment is a pure function with stable check IDs, so the CLI, the dashboard and scripts all report the same
 //! findings. The purpose and severity of each check are defined in `dcache_protocol::checks`.
 
+mod configuration;
 pub mod doctor;
 
 use crate::metadata::Metadata;
@@ -111,6 +112,7 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
         findings.push(finding("VERS-01", None, format!("nodes run different versions: {versions}"), None));
     }
     findings.extend(snapshot.nodes.iter().filter_map(stopped));
+    findings.extend(configuration::findings(snapshot.nodes));
     findings.extend(snapshot.nodes.iter().filter_map(off));
     findings.extend(snapshot.nodes.iter().filter_map(refusing));
     findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));

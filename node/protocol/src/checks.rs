@@ -127,6 +127,29 @@ pub const CHECKS: &[Check] = &[
         runbook: "Finish the rolling upgrade. `dcache node list -o wide` shows the version of each node.",
     },
     Check {
+        id: "CONF-01",
+        level: Warning,
+        finds: "a node's configuration has a problem, such as a setting that has no effect",
+        why: "the node does not behave as its flags or `node.yaml` suggest",
+        runbook: "Correct the setting that the finding names, validate it with `dcache node start --check`, and \
+                  restart the node.",
+    },
+    Check {
+        id: "ADDR-01",
+        level: Warning,
+        finds: "nodes advertise the same cluster or peer address",
+        why: "redirects send cluster-aware clients to the wrong node",
+        runbook: "Restart each node with `--bind` set to its own address, or with `--announce`.",
+    },
+    Check {
+        id: "ADDR-02",
+        level: Info,
+        finds: "nodes advertise the same gateway or control API address",
+        why: "the CLI and Prometheus can reach only one of them at that address",
+        runbook: "Restart each node with `--bind` set to its own address. Ignore this if each node is meant to serve \
+                  only its own machine on that port.",
+    },
+    Check {
         id: "CLOCK-01",
         level: Warning,
         finds: "a node's clock is off by more than a second",

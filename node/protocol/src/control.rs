@@ -655,3 +655,18 @@ pub struct Invalidation {
     /// Whether the request was ignored because one with the same ID had already been applied.
     pub was_done: bool,
 }
+
+/// The response to `POST /v1/invalidate/change`. Kind `Invalidation`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ChangeInvalidation {
+    /// The names that the events invalidated.
+    #[serde(flatten)]
+    pub invalidated: Invalidation,
+    /// The number of events in the request.
+    pub events: u64,
+    /// The number of events that filled in no template, and so invalidated nothing.
+    pub unmatched_events: u64,
+    /// The number of names that were skipped because they were empty or too long.
+    pub skipped_names: u64,
+}

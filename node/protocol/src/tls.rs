@@ -69,6 +69,8 @@ pub struct Certificate {
     pub not_before: String,
     /// The end of the validity period, in the same format as `not_before`.
     pub not_after: String,
+    /// The start of the validity period, in Unix seconds.
+    pub starts_at: i64,
     /// The end of the validity period, in Unix seconds.
     pub expires_at: i64,
     /// The serial number in hex.

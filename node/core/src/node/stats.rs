@@ -72,6 +72,7 @@ impl Node {
             uptime_ms: clients::millis(self.uptime()),
             epoch: view.epoch(),
             insecure: false,
+            config_warnings: Vec::new(),
             log_stopped: None,
             memory_used_bytes: self.engine().used_bytes(),
             memory_limit_bytes: self.engine().limit_bytes(),

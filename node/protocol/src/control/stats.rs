@@ -20,6 +20,9 @@ pub struct NodeReport {
     pub uptime_ms: u64,
     /// Whether the node was started with `--insecure`.
     pub insecure: bool,
+    /// Problems with the node's flags, environment or configuration file, such as a setting that has no effect.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub config_warnings: Vec<String>,
     /// The latest metadata epoch that the node has applied.
     pub epoch: Epoch,
     /// The reason why the node's metadata log stopped, such as a full disk. The node keeps serving but does not vote.

@@ -152,6 +152,7 @@ fn describe(certificate: &CertificateDer<'_>) -> Result<Certificate, String> {
     Ok(Certificate {
         not_before: date(validity.not_before),
         not_after: date(validity.not_after),
+        starts_at: validity.not_before.timestamp(),
         expires_at: validity.not_after.timestamp(),
         serial: to_hex(parsed.raw_serial()).to_uppercase(),
     })
