@@ -112,6 +112,7 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
         findings.push(finding("VERS-01", None, format!("nodes run different versions: {versions}"), None));
     }
     findings.extend(snapshot.nodes.iter().filter_map(stopped));
+    findings.extend(snapshot.nodes.iter().filter_map(unreadable_files));
     findings.extend(configuration::findings(snapshot.nodes));
     findings.extend(snapshot.nodes.iter().filter_map(off));
     findings.extend(snapshot.nodes.iter().filter_map(refusing));
@@ -144,6 +145,14 @@ fn stopped(node: &NodeStatus) -> Option<Finding> {
     let why = node.report.as_ref()?.log_stopped.as_ref()?;
     let hint = "the node is still serving, and will vote again once its data directory is writable".into();
     Some(finding("META-03", Some(&node.name), format!("the metadata log of {} stopped: {why}", node.name), Some(hint)))
+}
+
+fn unreadable_files(node: &NodeStatus) -> Option<Finding> {
+    let (name, why) = (&node.name, node.report.as_ref()?.disk.as_ref()?.locked.as_ref()?);
+    let hint = format!(
+        "fix the cause, and restart the node if it stays unready; to give the files up: dcache node discard-files {name}"
+    );
+    Some(finding("DISK-03", Some(name), format!("{name} cannot read its persisted files: {why}"), Some(hint)))
 }
 
 fn lost(node: &NodeStatus) -> Finding {

@@ -41,6 +41,18 @@ pub enum Rule {
     /// After a gap in its lease, a node fetches the other nodes' invalidation records before its next lease takes
     /// effect.
     InvalidationsAreCaughtUp,
+    /// A flush is recorded on disk, so that older files on other nodes are not loaded.
+    FlushesAreRecorded,
+    /// A missing or damaged file does not prevent recovery from another node's file.
+    MissingFilesAreNotFlushes,
+    /// A lost partition waits for a file that cannot be read at the moment.
+    UnreadableFilesAreAwaited,
+    /// A lost partition restarts empty only after all its nodes have reported their files.
+    AllDisksAreAwaited,
+    /// A partition whose last in-sync node is replaced or removed is recovered from the other nodes' files.
+    FilesOutliveInSyncNodes,
+    /// A shutdown keeps the earlier shutdown records of partitions that the process did not hold.
+    ShutdownRecordsAreKept,
 }
 
 #[cfg(debug_assertions)]

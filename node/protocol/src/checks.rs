@@ -194,6 +194,14 @@ pub const CHECKS: &[Check] = &[
                   permissions and `--persist-key`.",
     },
     Check {
+        id: "DISK-03",
+        level: Critical,
+        finds: "a node cannot read its persisted files",
+        why: "it is not ready, and partitions that need those files are unavailable",
+        runbook: "Restore the key of `--persist-key`, the files' permissions or the disk; the files are kept. If \
+                  they are permanently unreadable, give them up with `dcache node discard-files NODE`.",
+    },
+    Check {
         id: "LOAD-01",
         level: Info,
         finds: "a node is primary for less than half of its share",

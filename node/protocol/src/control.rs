@@ -461,7 +461,7 @@ pub enum EventKind {
     /// Partitions that lost all their holders were recovered from a node's disk.
     #[serde(rename = "revived")]
     RecoveredFromDisk,
-    /// Partitions that lost all their holders were reset to empty, because no node had them on disk.
+    /// Partitions that lost all their holders were reset to empty, because no node had a usable file.
     BegunEmpty,
 }
 
@@ -495,7 +495,10 @@ impl ClusterEvent {
             EventKind::MaintenanceOn => "is in maintenance".into(),
             EventKind::NodeStopping => "is stopping and switching over its partitions".into(),
             EventKind::RecoveredFromDisk => format!("is loading {partitions} from disk, {detail}"),
-            EventKind::BegunEmpty => format!("{count} partitions were reset to empty: no node has them on disk"),
+            EventKind::BegunEmpty if detail.is_empty() => {
+                format!("{count} partitions were reset to empty: no node has them on disk")
+            }
+            EventKind::BegunEmpty => format!("{count} partitions were reset to empty: {detail}"),
             EventKind::MaintenanceOff => "is no longer in maintenance".into(),
         }
     }

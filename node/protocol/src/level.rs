@@ -76,6 +76,10 @@ pub const WRITERS: u16 = 3;
 /// The first level at which the failure timeout may differ from the default.
 pub const FAILURE_TIMEOUT: u16 = 4;
 
+/// The first level at which nodes record flushes on disk, so that a missing file no longer implies a flush, and at
+/// which a partition can be recovered from disk after its last in-sync node was replaced or removed.
+pub const RECORDED_FLUSHES: u16 = 5;
+
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;
 

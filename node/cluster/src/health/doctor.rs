@@ -124,16 +124,11 @@ fn bloated(report: &NodeReport) -> Option<Finding> {
 }
 
 fn unwritten(report: &NodeReport) -> Option<Finding> {
-    let disk = report.disk.as_ref()?;
-    let what = match (&disk.locked, disk.errors) {
-        (Some(why), _) => why.clone(),
-        (None, 0) => return None,
-        (None, errors) => format!("{errors} partition files could not be written or read"),
-    };
+    let errors = report.disk.as_ref().map(|disk| disk.errors).filter(|errors| *errors > 0)?;
     Some(finding(
         "DISK-02",
         Some(&report.name),
-        format!("{}: {what}", report.name),
+        format!("{}: {errors} partition files could not be written or read", report.name),
         "see the node's log for each error, and dcache help persistence",
     ))
 }
