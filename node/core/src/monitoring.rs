@@ -1,6 +1,7 @@
 //! Request monitoring for operators. Nothing in this module affects the replies that clients receive.
 //!
 //! - Counters: [`stats`], their recent [`history`], and `memcached`.
+//! - Failures: [`lost_keys`] and background [`jobs`].
 //! - Timing: `stages`, `held` and `slow`.
 //! - Individual requests: `tracer`, `spans` and `audited`.
 //! - Sampling: [`usage`].
@@ -10,6 +11,8 @@
 pub(crate) mod audited;
 pub(crate) mod held;
 pub mod history;
+pub mod jobs;
+pub mod lost_keys;
 pub(crate) mod memcached;
 pub(crate) mod slow;
 pub(crate) mod spans;

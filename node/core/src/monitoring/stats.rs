@@ -13,12 +13,14 @@
 //!
 //! Recent rates are in [`crate::monitoring::history`]. The engine keeps the key and memory stats.
 
+use crate::monitoring::jobs::Jobs;
+use crate::monitoring::lost_keys::LostKeyCounters;
 use crate::monitoring::stages::Stages;
 use dcache_protocol::error::error_kind;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
-use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 /// Maximum number of distinct error codes (`ERR`, `MOVED`, …) counted. Further codes are ignored, as in Redis's
@@ -64,6 +66,10 @@ pub enum CommandOutcome {
 pub struct Stats {
     workers: Box<[WorkerStats]>,
     commands: usize,
+    /// Keys lost since the node started.
+    pub lost_keys: Arc<LostKeyCounters>,
+    /// The outcome of background jobs.
+    pub jobs: Jobs,
 }
 
 /// One worker's counters. Aligned so that the hot counters of two workers never share a cache line.
@@ -159,7 +165,8 @@ pub struct WorkerTotals {
 impl Stats {
     /// Creates zeroed counters for `workers` workers and `commands` distinct commands.
     pub fn new(workers: usize, commands: usize) -> Stats {
-        Stats { workers: (0..workers.max(1)).map(|_| WorkerStats::new(commands)).collect(), commands }
+        let workers = (0..workers.max(1)).map(|_| WorkerStats::new(commands)).collect();
+        Stats { workers, commands, lost_keys: Arc::default(), jobs: Jobs::default() }
     }
 
     /// Returns one worker's counters. An out-of-range `worker` maps to the last worker.

@@ -3,6 +3,8 @@
 use super::Node;
 use super::policies::policy_choice;
 use crate::monitoring::history::CounterTotals;
+use crate::monitoring::jobs::Jobs;
+use crate::monitoring::lost_keys::LostKeyCounters;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats;
 use crate::monitoring::stats::Latencies;
@@ -11,6 +13,7 @@ use dcache_protocol::Slot;
 use dcache_protocol::control::{CommandSummary, NamespaceStats, NodeReport, Traffic};
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -30,6 +33,16 @@ pub struct PartitionStats {
 }
 
 impl Node {
+    /// Returns the counters of lost keys.
+    pub fn lost_keys(&self) -> &Arc<LostKeyCounters> {
+        &self.stats.lost_keys
+    }
+
+    /// Returns the record of background jobs.
+    pub fn jobs(&self) -> &Jobs {
+        &self.stats.jobs
+    }
+
     /// Records the process's system and user CPU time, for `INFO`.
     pub fn set_cpu_time(&self, system: Duration, user: Duration) {
         for (place, time) in self.cpu_us.iter().zip([system, user]) {
@@ -87,6 +100,9 @@ impl Node {
             commands: self.command_stats(),
             namespaces: self.namespace_stats(),
             replication: self.replication_stats(),
+            lost_keys: self.lost_keys().totals(),
+            last_loss_unix_ms: self.lost_keys().last_loss(),
+            jobs: self.jobs().statuses(),
             // The caller fills in the fields that depend on I/O.
             connections_cut: 0,
             links: Default::default(),

@@ -1,5 +1,11 @@
 //! Control API bodies for node and namespace statistics: counters since the node started, and recent rates.
 
+mod jobs;
+mod lost_keys;
+
+pub use jobs::*;
+pub use lost_keys::*;
+
 use super::*;
 
 /// One node's statistics, returned by `GET /v1/report` on that node. Kind `NodeReport`.
@@ -63,6 +69,13 @@ pub struct NodeReport {
     /// Persistence statistics, or `None` if the node is not configured to persist any keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub disk: Option<DiskStats>,
+    /// Keys lost since the node started.
+    pub lost_keys: LostKeys,
+    /// Time at which the node last reported lost keys in its log, in Unix milliseconds.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_loss_unix_ms: Option<u64>,
+    /// The status of the node's background jobs.
+    pub jobs: Vec<JobStatus>,
     /// Progress of this node's primary partitions that are being moved to other nodes.
     pub moves: Vec<MoveProgress>,
     /// Recent rates for the windows `now` (the last 5 s), `1m`, `1h` and `24h`. Except for `now`, a window longer than
