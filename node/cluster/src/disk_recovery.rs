@@ -7,18 +7,23 @@
 //!
 //! A file is *complete* if its process wrote it after it stopped serving and was in sync until then. Such a file
 //! contains every acknowledged write, so strong namespaces survive. Without a complete file, the leader waits for the
-//! nodes that were in sync and then picks the newest file. A flush deletes the files on all in-sync nodes, so if none
-//! of them has a file, the files on other nodes are ignored too. A flush goes undetected only if no in-sync node
-//! returns in time.
+//! nodes that were in sync and then picks the newest file of any node.
+//!
+//! A missing or damaged file says nothing about the other nodes' files. Only a recorded flush rules out the files that
+//! are older than it. A file that cannot be read at the moment is waited for without a time limit, and so is an absent
+//! node if no other node has a file. The operator ends such a wait by discarding the files or forgetting the node.
 //!
 //! This module is pure: the caller queries the nodes and proposes the command. The file format and loading are
 //! implemented elsewhere.
 
 use crate::failover::{Configuration, DiskRecovery, Member, Registry};
 use crate::metadata::{Command, Metadata};
+use crate::mutant::{Rule, is_broken};
 use crate::replication::Position;
+use dcache_protocol::level::RECORDED_FLUSHES;
 use dcache_protocol::{Incarnation, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -28,8 +33,8 @@ pub const RECOVERY_DELAY: Duration = Duration::from_secs(60);
 /// Maximum number of partitions in one command.
 const MAX_PER_COMMAND: usize = 4096;
 
-/// A description of one partition file on a node's disk.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+/// A description of a partition's file, or of its absence, on a node's disk.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct StoredPartition {
     /// The partition stored in the file.
@@ -49,6 +54,39 @@ pub struct StoredPartition {
     pub is_empty: bool,
     /// The age of the file, in milliseconds.
     pub age_ms: u64,
+    /// What the entry describes. Entries other than [`FileState::Intact`] are marked as empty and not final, so that
+    /// older releases ignore them.
+    #[serde(default)]
+    pub state: FileState,
+}
+
+/// The kind of a [`StoredPartition`] entry.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum FileState {
+    /// A file that can be loaded, or a partition that was empty at shutdown.
+    #[default]
+    Intact,
+    /// The partition was flushed or found empty at this position, and the node has seen no keys in it since.
+    Empty,
+    /// The partition was flushed or found empty at this position, and has received keys since.
+    Refilled,
+    /// A file that cannot be read at the moment, for example without its key. Its position is unknown.
+    Unreadable,
+    /// A file that is corrupt. Its position is unknown.
+    Damaged,
+}
+
+/// The reason why a recovery cannot use the files that it would normally use.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Shortfall {
+    /// The partition was flushed or empty after its newest file was written.
+    Flushed,
+    /// A file is corrupt.
+    Damaged,
+    /// No in-sync node has a file.
+    Missing,
 }
 
 /// The leader's decision on how to recover one lost partition.
@@ -62,6 +100,9 @@ pub struct RecoveryDecision {
     /// The process that loads the partition, and the age of its file in milliseconds. If `None`, the partition restarts
     /// empty.
     pub from: Option<(DiskRecovery, u64)>,
+    /// The reason to report in the event, if any. Set only from level [`RECORDED_FLUSHES`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shortfall: Option<Shortfall>,
 }
 
 /// The leader's record of when it first saw each partition as lost.
@@ -110,7 +151,7 @@ impl LostSince {
         files: &BTreeMap<Member, Vec<StoredPartition>>,
     ) -> Option<Command> {
         let registry = metadata.registry();
-        let mut found: BTreeMap<PartitionId, Vec<(Member, &StoredPartition)>> = BTreeMap::new();
+        let mut found: BTreeMap<PartitionId, Vec<Found<'_>>> = BTreeMap::new();
         for (member, stored) in files {
             for file in stored {
                 found.entry(file.partition).or_default().push((*member, file));
@@ -118,13 +159,15 @@ impl LostSince {
         }
         let lost: Vec<(PartitionId, &Configuration)> = lost(metadata).collect();
         self.since.retain(|number, _| lost.iter().any(|(lost, _)| lost == number));
+        let has_flush_records = metadata.level >= RECORDED_FLUSHES && metadata.persists();
         let mut recoveries = Vec::new();
         for (partition, config) in lost {
             let since = *self.since.entry(partition).or_insert(now);
             let is_over = now.saturating_sub(since) >= RECOVERY_DELAY;
             let found = found.get(&partition).map_or(&[][..], Vec::as_slice);
-            if let Some(from) = choose(config, &registry, found, files, is_over) {
-                recoveries.push(RecoveryDecision { partition, version: config.version, from });
+            let evidence = Evidence { config, registry: &registry, found, responses: files, is_over };
+            if let Some((from, shortfall)) = evidence.choose(has_flush_records) {
+                recoveries.push(RecoveryDecision { partition, version: config.version, from, shortfall });
             }
         }
         recoveries.truncate(MAX_PER_COMMAND);
@@ -132,56 +175,111 @@ impl LostSince {
     }
 }
 
-/// Chooses the file from which to recover a lost partition. Returns `Some(None)` to restart it empty, and `None` if it
-/// is too early to decide or recovery is already in progress.
-fn choose(
-    config: &Configuration,
-    registry: &Registry,
-    found: &[(Member, &StoredPartition)],
-    responses: &BTreeMap<Member, Vec<StoredPartition>>,
+/// An entry of a node's disk, and the process that reported it.
+type Found<'a> = (Member, &'a StoredPartition);
+
+/// The source of a recovery as in [`RecoveryDecision::from`], and the reason to report.
+type Choice = (Option<(DiskRecovery, u64)>, Option<Shortfall>);
+
+/// Everything that the leader knows about one lost partition.
+struct Evidence<'a> {
+    config: &'a Configuration,
+    registry: &'a Registry,
+    found: &'a [Found<'a>],
+    responses: &'a BTreeMap<Member, Vec<StoredPartition>>,
+    /// Whether the partition has been lost for [`RECOVERY_DELAY`].
     is_over: bool,
-) -> Option<Option<(DiskRecovery, u64)>> {
-    let is_complete = |(member, file): &&(Member, &StoredPartition)| {
-        file.is_final && config.in_sync.contains(&Member { node: member.node, incarnation: file.written_by })
-    };
-    let is_usable = |found: &&(Member, &StoredPartition)| {
-        let (member, file) = found;
-        let is_of_it = config.is_in_file_of(file.generation) && config.replicas.contains(&member.node);
-        // An empty marker counts only if it is complete, because the partition may have received writes later.
-        is_of_it && registry.is_alive(*member) && (!file.is_empty || is_complete(found))
-    };
-    if let Some(disk_recovery) = config.disk_recovery.filter(|disk_recovery| registry.is_alive(disk_recovery.member)) {
-        let is_reading = |(member, _): &(Member, &StoredPartition)| *member == disk_recovery.member;
-        // A node that fails to read its file stops listing it, and another source is chosen.
-        if !responses.contains_key(&disk_recovery.member) || found.iter().filter(is_usable).any(is_reading) {
+}
+
+impl Evidence<'_> {
+    /// Chooses how to recover the partition. Returns `None` if it is too early to decide or recovery is already in
+    /// progress.
+    fn choose(&self, has_flush_records: bool) -> Option<Choice> {
+        let usable: Vec<Found<'_>> = self.found.iter().copied().filter(|found| self.is_usable(*found)).collect();
+        if let Some(reader) = self.config.disk_recovery.filter(|reader| self.registry.is_alive(reader.member)) {
+            // A node that fails to read its file stops listing it as intact, and another source is chosen.
+            if !self.responses.contains_key(&reader.member) || usable.iter().any(|(from, _)| *from == reader.member) {
+                return None;
+            }
+        }
+        // In an eventual namespace, a replica may lack the last writes although it was in sync.
+        let complete = usable.iter().filter(|found| self.is_complete(**found));
+        if let Some((member, file)) = complete.min_by_key(|(_, file)| Reverse((file.term, file.seq, !file.is_empty))) {
+            return Some((Some((DiskRecovery { member: *member, is_complete: true }, file.age_ms)), None));
+        }
+        let returned = self.config.in_sync.iter().filter(|member| self.has_responded(member.node)).count();
+        let is_slow = |node: &NodeId| self.registry.alive(*node).is_some() && !self.has_responded(*node);
+        let is_early = returned < self.config.in_sync.len() || self.config.replicas.iter().any(is_slow);
+        let is_blocked = self.holders_of(FileState::Unreadable).any(|node| self.was_in_sync(node));
+        if is_early && !self.is_over || is_blocked && !is_broken(Rule::UnreadableFilesAreAwaited) {
             return None;
         }
+        // Until an in-sync node has restarted, these nodes may only be unreachable and still have all the data in memory.
+        if !self.config.replicas.iter().any(|node| self.has_responded(*node)) || returned == 0 && usable.is_empty() {
+            return None;
+        }
+        let has_own_file = usable.iter().any(|(member, _)| self.was_in_sync(member.node));
+        let is_record = |(_, entry): &Found<'_>| {
+            matches!(entry.state, FileState::Empty | FileState::Refilled) && self.config.is_in_file_of(entry.generation)
+        };
+        let newest = usable.iter().copied().chain(self.found.iter().copied().filter(is_record));
+        let newest = newest.max_by_key(|(member, entry)| {
+            // A replica may record a flush just before it receives the log entry, so in-sync nodes win a tie.
+            let position = (entry.generation, Position { term: entry.term, seq: entry.seq });
+            (position, self.was_in_sync(member.node), entry.state == FileState::Intact, u64::MAX - entry.age_ms)
+        });
+        let is_missing_flushed = !has_flush_records || is_broken(Rule::MissingFilesAreNotFlushes);
+        let newest = newest.filter(|_| !is_missing_flushed || returned == 0 || has_own_file);
+        let is_damaged = self.holders_of(FileState::Damaged).next().is_some();
+        let lacking = if is_damaged { Shortfall::Damaged } else { Shortfall::Missing };
+        if let Some((member, file)) = newest.filter(|(_, entry)| entry.state == FileState::Intact) {
+            let shortfall = (has_flush_records && returned > 0 && !has_own_file).then_some(lacking);
+            return Some((Some((DiskRecovery { member, is_complete: false }, file.age_ms)), shortfall));
+        }
+        if self.holders_of(FileState::Unreadable).next().is_some() && !is_broken(Rule::UnreadableFilesAreAwaited) {
+            return None;
+        }
+        let is_empty =
+            newest.is_some_and(|(from, entry)| entry.state == FileState::Empty && self.was_in_sync(from.node));
+        let has_all_disks = self.config.replicas.iter().all(|node| self.has_responded(*node));
+        let may_give_up = has_all_disks || is_empty && self.is_over || is_broken(Rule::AllDisksAreAwaited);
+        match has_flush_records {
+            true => may_give_up.then_some((None, Some(if is_empty { Shortfall::Flushed } else { lacking }))),
+            false => Some((None, None)),
+        }
     }
-    let usable: Vec<(Member, &StoredPartition)> = found.iter().filter(is_usable).copied().collect();
-    if let Some((member, file)) = usable.iter().find(is_complete) {
-        return Some(Some((DiskRecovery { member: *member, is_complete: true }, file.age_ms)));
+
+    fn is_complete(&self, (member, file): Found<'_>) -> bool {
+        file.is_final && self.config.in_sync.contains(&Member { node: member.node, incarnation: file.written_by })
     }
-    let was_in_sync = |node: &NodeId| config.in_sync.iter().any(|member| member.node == *node);
-    let there = |node: NodeId| registry.alive(node).is_some_and(|member| responses.contains_key(&member));
-    let returned = config.in_sync.iter().filter(|member| there(member.node)).count();
-    if returned < config.in_sync.len() && !is_over {
-        return None;
+
+    fn is_usable(&self, (member, file): Found<'_>) -> bool {
+        let is_of_it = self.config.is_in_file_of(file.generation) && self.config.replicas.contains(&member.node);
+        // An empty shutdown record counts only if it is complete, because the partition may have received writes later.
+        let is_loadable = file.state == FileState::Intact && (!file.is_empty || self.is_complete((member, file)));
+        is_of_it && is_loadable && self.registry.is_alive(member)
     }
-    // Until an in-sync node has restarted, these nodes may only be unreachable and still have all the data in memory.
-    if !config.replicas.iter().any(|node| there(*node)) || returned == 0 && usable.is_empty() {
-        return None;
+
+    fn was_in_sync(&self, node: NodeId) -> bool {
+        self.config.in_sync.iter().any(|member| member.node == node)
     }
-    let is_flushed = returned > 0 && !usable.iter().any(|(member, _)| was_in_sync(&member.node));
-    let position = |file: &StoredPartition| (file.generation, Position { term: file.term, seq: file.seq });
-    let newest = usable.iter().max_by_key(|(_, file)| (position(file), u64::MAX - file.age_ms));
-    let newest = newest.filter(|_| !is_flushed);
-    Some(newest.map(|(member, file)| (DiskRecovery { member: *member, is_complete: false }, file.age_ms)))
+
+    fn has_responded(&self, node: NodeId) -> bool {
+        self.registry.alive(node).is_some_and(|member| self.responses.contains_key(&member))
+    }
+
+    /// Returns the nodes of the replica set whose file is in `state`.
+    fn holders_of(&self, state: FileState) -> impl Iterator<Item = NodeId> {
+        let nodes = self.found.iter().filter(move |(_, file)| file.state == state).map(|(member, _)| member.node);
+        nodes.filter(|node| self.config.replicas.contains(node))
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::metadata::tests::{cluster, node};
+    use dcache_protocol::NodeRecord;
     use dcache_protocol::namespace::DEFAULT;
     use dcache_protocol::persist::Persist;
 
@@ -222,6 +320,7 @@ mod tests {
             is_final,
             is_empty: false,
             age_ms: 5,
+            state: FileState::Intact,
         };
         of.iter()
             .map(|(id, one)| (process(metadata, *id), one.map(|one| file(*id, one)).into_iter().collect()))
@@ -238,6 +337,89 @@ mod tests {
                 })
             }
             other => panic!("{other:?}"),
+        }
+    }
+
+    /// Returns the command for partition 0, given each node's entry as `(state, seq)`.
+    fn command(metadata: &Metadata, after: u64, of: &[(u64, Option<(FileState, u64)>)]) -> Option<Command> {
+        let periodic: Vec<_> = of.iter().map(|(id, entry)| (*id, entry.map(|(_, seq)| (false, seq)))).collect();
+        let (mut waiting, mut stored) = (LostSince::default(), files(metadata, &periodic));
+        for (entries, (_, entry)) in stored.values_mut().zip(of) {
+            if let Some((state, _)) = *entry {
+                (entries[0].state, entries[0].is_empty) = (state, state != FileState::Intact);
+            }
+        }
+        waiting.step(Duration::ZERO, metadata, &BTreeMap::new());
+        let Command::RecoverFromDisk { mut recoveries } =
+            waiting.step(Duration::from_secs(after), metadata, &stored)?
+        else {
+            return None;
+        };
+        recoveries.retain(|recovery| recovery.partition == PartitionId(0));
+        (!recoveries.is_empty()).then_some(Command::RecoverFromDisk { recoveries })
+    }
+
+    /// Returns the node that loads partition 0, `Some(None)` if it restarts empty, or `None` if it waits.
+    fn source(metadata: &Metadata, after: u64, of: &[(u64, Option<(FileState, u64)>)]) -> Option<Option<NodeId>> {
+        let Command::RecoverFromDisk { recoveries } = command(metadata, after, of)? else { return None };
+        Some(recoveries[0].from.map(|(source, _)| source.member.node))
+    }
+
+    #[test]
+    fn missing_or_damaged_files_do_not_hide_others() {
+        let (metadata, intact) = (killed(&[1, 2, 3]), Some((FileState::Intact, 5)));
+        for lost in [None, Some((FileState::Damaged, 0))] {
+            assert_eq!(source(&metadata, 1, &[(1, lost), (2, lost), (3, intact)]), Some(Some(NodeId(3))));
+        }
+    }
+
+    #[test]
+    fn unreadable_file_is_awaited_indefinitely() {
+        let metadata = killed(&[1, 2, 3]);
+        let (unreadable, intact) = (Some((FileState::Unreadable, 0)), Some((FileState::Intact, 5)));
+        assert_eq!(source(&metadata, 9999, &[(1, unreadable), (2, None), (3, intact)]), None);
+        assert_eq!(source(&metadata, 9999, &[(1, None), (2, None), (3, unreadable)]), None);
+        let behind = [(1, intact), (2, None), (3, unreadable)];
+        assert_eq!(source(&metadata, 1, &behind), Some(Some(NodeId(1))), "node 3 was not in sync");
+    }
+
+    #[test]
+    fn empty_restart_waits_for_every_disk() {
+        let (some, all) = (killed(&[1, 2]), killed(&[1, 2, 3]));
+        assert_eq!(source(&some, 9999, &[(1, None), (2, None)]), None, "node 3 may have a file");
+        assert_eq!(source(&some, 9999, &[(1, Some((FileState::Refilled, 5))), (2, None)]), None);
+        let empty = [(1, Some((FileState::Empty, 5))), (2, None)];
+        assert_eq!([59, 60].map(|after| source(&some, after, &empty)), [None, Some(None)]);
+        assert_eq!(source(&all, 1, &[(1, None), (2, None), (3, None)]), Some(None));
+    }
+
+    #[test]
+    fn events_name_the_cause_of_an_empty_restart() {
+        for (entry, expected) in [
+            (None, "no node has them on disk"),
+            (Some((FileState::Damaged, 0)), "their files are damaged"),
+            (Some((FileState::Empty, 5)), "flushed or empty"),
+        ] {
+            let mut metadata = killed(&[1, 2, 3]);
+            let command = command(&metadata, 1, &[(1, entry), (2, None), (3, None)]).expect("all nodes are back");
+            metadata.apply(&command, 0).expect("the partition is lost");
+            let message = metadata.events.after(0).last().expect("an event").message();
+            assert!(message.contains(expected), "{message}");
+        }
+    }
+
+    #[test]
+    fn files_outlive_the_last_in_sync_node() {
+        let replace = Command::Register { node: NodeRecord { id: NodeId(9), ..node(2, 7) } };
+        for removal in [replace, Command::RemoveNode { node: NodeId(2), loses: true }] {
+            let mut metadata = killed(&[1, 3]);
+            metadata.table[0].in_sync.retain(|member| member.node == NodeId(2));
+            let generation = metadata.table[0].generation;
+            metadata.apply(&removal, 0).expect("node 2 is down");
+            assert_eq!((metadata.table[0].primary, metadata.table[0].generation), (None, generation));
+            metadata.table[0].check().expect("sound");
+            let of = [(1, Some((FileState::Intact, 5))), (3, None)];
+            assert_eq!(source(&metadata, 60, &of), Some(Some(NodeId(1))));
         }
     }
 
@@ -285,7 +467,13 @@ mod tests {
 
     #[test]
     fn flushed_data_is_not_recovered() {
-        let metadata = killed(&[1, 2, 3]);
+        let mut metadata = killed(&[1, 2, 3]);
+        for (flushed_at, expected) in [(100, None), (99, None), (98, Some(NodeId(3)))] {
+            let of = [(1, Some((FileState::Empty, flushed_at))), (2, None), (3, Some((FileState::Intact, 99)))];
+            assert_eq!(source(&metadata, 1, &of), Some(expected), "flushed at {flushed_at}");
+        }
+        // Nodes of older releases do not record flushes, so a missing file counts as one.
+        metadata.level = RECORDED_FLUSHES - 1;
         assert_eq!(decided(&metadata, 1, &[(1, None), (2, None), (3, Some((true, 99)))]), Some(None));
         let last = killed(&[3]);
         assert_eq!(decided(&last, 59, &[(3, Some((true, 99)))]), None);

@@ -286,20 +286,29 @@ impl Configuration {
         }
     }
 
-    /// Removes the permanently lost node `gone` without a replacement. If it was the last holder, the partition
-    /// restarts empty on `heir`.
-    pub fn forget(&mut self, gone: NodeId, heir: Option<NodeId>, registry: &Registry) {
+    /// Removes the permanently lost node `gone` without a replacement. If it was the only node of the replica set,
+    /// `heir` takes its place. The caller chooses a new primary, if one is needed.
+    pub fn forget(&mut self, gone: NodeId, heir: Option<NodeId>) {
         self.moving.take_if(|moving| moving.from.contains(&gone) || moving.to.contains(&gone));
         self.replicas.retain(|node| *node != gone);
         self.in_sync.retain(|member| member.node != gone);
         if self.replicas.is_empty() {
             self.replicas.extend(heir);
         }
-        if self.primary.is_none_or(|primary| primary.node == gone) {
-            self.primary = None;
-            self.recover(registry);
-        }
+        self.primary.take_if(|primary| primary.node == gone);
         self.version += 1;
+    }
+
+    /// Keeps the partition lost after its last in-sync node was replaced or removed, so that it is recovered from the
+    /// files of its other nodes. Does nothing if an in-sync node remains.
+    ///
+    /// Every node is listed with the default incarnation, which no process has. The nodes are therefore waited for, but
+    /// none of them is promoted, and none of their files counts as complete.
+    pub fn await_files(&mut self) {
+        if self.in_sync.is_empty() {
+            let unknown = |node: &NodeId| Member { node: *node, incarnation: Incarnation::default() };
+            self.in_sync = self.replicas.iter().map(unknown).collect();
+        }
     }
 
     fn order(&mut self) {

@@ -629,7 +629,13 @@ impl Metadata {
         let mut share = None;
         if let Some(replaced) = replaced {
             share = self.nodes.remove(&replaced).map(|replaced| replaced.share);
-            self.table.iter_mut().for_each(|partition| partition.replace(replaced, node.id));
+            let keeps_files = self.keeps_files_of_removed();
+            for partition in self.table.iter_mut() {
+                partition.replace(replaced, node.id);
+                if keeps_files {
+                    partition.await_files();
+                }
+            }
             self.replace_in_operation(replaced, node.id);
         }
         let mut record = NodeRecord { state: NodeState::Up, share: share.unwrap_or(node.share), ..node.clone() };

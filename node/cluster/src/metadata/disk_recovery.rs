@@ -1,10 +1,12 @@
 //! Applies the leader's disk recovery decisions ([`crate::disk_recovery`]) to lost partitions.
 
 use super::{ChangeRefused, Metadata};
-use crate::disk_recovery::RecoveryDecision;
+use crate::disk_recovery::{RecoveryDecision, Shortfall};
 use crate::events::NewEvent;
 use crate::failover::{Configuration, Registry};
+use crate::mutant::{Rule, is_broken};
 use dcache_protocol::control::{EventKind, Severity};
+use dcache_protocol::level::RECORDED_FLUSHES;
 use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::{Consistency, NamespaceSpec, NodeId, Persist};
@@ -22,10 +24,16 @@ impl Metadata {
         self.namespaces.values().any(|spec| self.persist_of(spec) != Persist::Off)
     }
 
+    /// Returns whether a partition is recovered from the other nodes' files after its last in-sync node is replaced or
+    /// removed.
+    pub(super) fn keeps_files_of_removed(&self) -> bool {
+        self.level >= RECORDED_FLUSHES && self.persists() && !is_broken(Rule::FilesOutliveInSyncNodes)
+    }
+
     pub(super) fn recover_from_disk(&mut self, recoveries: &[RecoveryDecision]) -> Result<(), ChangeRefused> {
         let registry = self.registry();
         let mut changed = 0;
-        for RecoveryDecision { partition, version, from } in recoveries {
+        for RecoveryDecision { partition, version, from, .. } in recoveries {
             let Some(partition) = self.table.get_mut(partition.index()) else { continue };
             changed += usize::from(match from {
                 Some((disk_recovery, _)) => partition.begin_disk_recovery(*version, *disk_recovery, &registry).is_ok(),
@@ -36,39 +44,49 @@ impl Metadata {
     }
 }
 
-/// Returns the events for a recovery: one per loading node and file completeness, and one for all partitions that
-/// restart empty.
+/// Returns the events for a recovery: one per loading node and outcome, and one per reason for which partitions restart
+/// empty.
 pub(super) fn recovery_events(
     metadata: &Metadata,
     recoveries: &[RecoveryDecision],
     name: impl Fn(&NodeId) -> String,
 ) -> Vec<NewEvent> {
-    let mut by_node: BTreeMap<(NodeId, bool), (u64, u64)> = BTreeMap::new();
-    let mut empty = 0;
-    for recovery in recoveries {
-        let Some((disk_recovery, age_ms)) = recovery.from else {
-            empty += 1;
+    let mut loaded: BTreeMap<_, (u64, u64)> = BTreeMap::new();
+    let mut empty: BTreeMap<Option<Shortfall>, u64> = BTreeMap::new();
+    for RecoveryDecision { from, shortfall, .. } in recoveries {
+        let Some((source, age_ms)) = from else {
+            *empty.entry(*shortfall).or_default() += 1;
             continue;
         };
-        let (count, oldest_ms) = by_node.entry((disk_recovery.member.node, disk_recovery.is_complete)).or_default();
-        (*count, *oldest_ms) = (*count + 1, (*oldest_ms).max(age_ms));
+        let (count, oldest_ms) = loaded.entry((source.member.node, source.is_complete, *shortfall)).or_default();
+        (*count, *oldest_ms) = (*count + 1, (*oldest_ms).max(*age_ms));
     }
     let has_strong = metadata.namespaces.values().any(|spec| spec.consistency == Consistency::Strong);
-    let describe = |((node, is_complete), (count, oldest_ms)): ((NodeId, bool), (u64, u64))| {
+    let mut events = Vec::new();
+    for ((node, is_complete, shortfall), (count, oldest_ms)) in loaded {
         let (level, detail) = match is_complete {
             true => (Severity::Info, "with all acknowledged writes".to_string()),
             false => {
+                let why = match shortfall {
+                    Some(Shortfall::Damaged) => "; another node's files are damaged",
+                    Some(Shortfall::Missing) => "; another node's files are missing",
+                    Some(Shortfall::Flushed) | None => "",
+                };
                 let strong = if has_strong { "; strong namespaces start empty" } else { "" };
                 let age = format_duration_ms(oldest_ms);
-                (Severity::Warning, format!("with data up to {age} old{strong}"))
+                (Severity::Warning, format!("with data up to {age} old{why}{strong}"))
             }
         };
-        NewEvent { level, count, detail, ..NewEvent::of_node(EventKind::RecoveredFromDisk, &name(&node)) }
-    };
-    let mut events: Vec<NewEvent> = by_node.into_iter().map(describe).collect();
-    if empty > 0 {
-        let lost = NewEvent::of_node(EventKind::BegunEmpty, "");
-        events.push(NewEvent { level: Severity::Critical, node: None, count: empty, ..lost });
+        events.push(NewEvent { level, count, detail, ..NewEvent::of_node(EventKind::RecoveredFromDisk, &name(&node)) });
+    }
+    for (shortfall, count) in empty {
+        let (level, detail) = match shortfall {
+            Some(Shortfall::Flushed) => (Severity::Warning, "they were flushed or empty when last recorded on disk"),
+            Some(Shortfall::Damaged) => (Severity::Critical, "their files are damaged, and their keys are lost"),
+            Some(Shortfall::Missing) | None => (Severity::Critical, ""),
+        };
+        let event = NewEvent::of_node(EventKind::BegunEmpty, "");
+        events.push(NewEvent { level, node: None, count, detail: detail.into(), ..event });
     }
     events
 }

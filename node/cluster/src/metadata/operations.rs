@@ -412,10 +412,15 @@ impl Metadata {
             return Err(ChangeRefused::LastReplicas { name, partitions: last as u64 });
         }
         self.nodes.remove(&node);
-        let registry = self.registry();
+        let (registry, keeps_files) = (self.registry(), self.keeps_files_of_removed());
         for partition in held {
             let heir = self.nodes.values().find(|node| node.state == NodeState::Up && node.share == Share::Full);
-            self.table[partition].forget(node, heir.map(|node| node.id), &registry);
+            let partition = &mut self.table[partition];
+            partition.forget(node, heir.map(|node| node.id));
+            if keeps_files {
+                partition.await_files();
+            }
+            super::recover(partition, &registry, keeps_files);
         }
         Ok(())
     }
