@@ -10,23 +10,27 @@
 //!
 //! Files are written in the background, and client requests never wait for them. The metadata log shares the disk, so
 //! partition files are deleted when free space runs low. `file.rs` defines the file format and `dir.rs` manages the
-//! files. `replication/saving.rs` in `dcache-core` serializes a partition while it is taking writes.
+//! files, through the trait in `disk.rs`. `replication/saving.rs` in `dcache-core` serializes a partition while it is
+//! taking writes. A file that cannot be read is never treated as missing; see `unreadable.rs`.
 
 pub mod dir;
+pub mod disk;
+mod empty;
 mod file;
 mod invalidation_log;
 mod key;
+mod last;
 mod reading;
 mod rules;
 mod seal;
 pub mod snapshot;
+mod standalone;
+mod unreadable;
 mod writing;
 
 pub use key::KeySource;
-pub use reading::recover_standalone;
 
-use crate::sys::process;
-use dcache_cluster::disk_recovery::StoredPartition;
+use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::snapshot::in_progress;
@@ -34,17 +38,20 @@ use dcache_core::Node;
 use dcache_core::replication::persistence_hook::PersistenceHook;
 use dcache_protocol::control::DiskStats;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
-use dir::{Last, LastPartition, StoreDir};
+use dir::StoreDir;
+use disk::{Disk, LocalDisk};
+use empty::EmptyRecords;
 use invalidation_log::InvalidationLog;
+use last::{Last, LastPartition};
 use parking_lot::Mutex;
 use rules::DiskRules;
-use seal::SecretKey;
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
+use unreadable::Unlocked;
 use writing::WrittenFiles;
 
 /// Poll interval of the disk thread.
@@ -61,11 +68,20 @@ const THREADS_MAX: usize = 8;
 #[derive(Debug)]
 pub struct Store {
     core: Arc<Node>,
+    disk: Arc<dyn Disk>,
+    data_dir: PathBuf,
     dir: StoreDir,
+    empty: EmptyRecords,
     invalidations: InvalidationLog,
-    /// The reason why the files cannot be decrypted with the configured keys, if so. No files are then loaded or
-    /// written.
+    /// The reason why the data key, or a file that all partitions need, could not be read at startup. No partitions are
+    /// then loaded or written.
     locked: Option<String>,
+    /// Whether the cause of `locked` has been fixed since.
+    is_unlockable: AtomicBool,
+    /// The sources of the master keys, for retries while the store is locked.
+    keys: Vec<KeySource>,
+    /// Monotonic time of the next attempt to read what is unreadable.
+    retry_at: Mutex<Duration>,
     /// Checksum of the data key's name, or 0 without encryption at rest.
     key_sum: u32,
     /// Set at shutdown to stop background writes, because only the final write matters.
@@ -90,61 +106,104 @@ struct StoreHook(Weak<Store>);
 
 impl PersistenceHook for StoreHook {
     fn discard(&self, partition: Option<PartitionId>) {
-        let in_use = |store: &Arc<Store>| !store.dir.is_empty() || store.writing.is_locked();
-        match (self.0.upgrade().filter(in_use), partition) {
-            (Some(store), Some(partition)) => store.dir.discard(partition),
-            (Some(store), None) => store.dir.discard_all(),
-            (None, _) => {}
+        let Some(store) = self.0.upgrade() else { return };
+        if partition.is_none() {
+            let view = store.core.view();
+            if view.metadata.persists() {
+                store.record_flush(&view.metadata);
+            }
+        }
+        if !store.dir.is_empty() || store.writing.is_locked() {
+            partition.map_or_else(|| store.dir.discard_all(), |partition| store.dir.discard(partition));
         }
     }
 
     fn record_invalidation(&self, record: &[u8]) {
-        self.0.upgrade().into_iter().for_each(|store| store.invalidations.add(record));
+        match self.0.upgrade() {
+            // A locked store cannot append to the log, and a log that lacks a record must not be loaded.
+            Some(store) if store.locked.is_some() => store.invalidations.end(),
+            Some(store) => store.invalidations.add(record),
+            None => {}
+        }
     }
 }
 
 impl Store {
     /// Opens the store in `data_dir`. `owner` is the cluster ID, or the node ID of a standalone node; files with
-    /// another owner are deleted.
+    /// another owner are set aside.
     pub fn open(core: Arc<Node>, data_dir: &Path, owner: NodeId, keys: &[KeySource]) -> io::Result<Arc<Store>> {
-        let masters = keys.iter().map(KeySource::read).collect::<Result<Vec<SecretKey>, String>>();
-        let key = masters.and_then(|masters| seal::data_key(data_dir, &masters));
-        let locked = key.as_ref().err().cloned();
-        let key = key.unwrap_or_default();
-        let dir = StoreDir::open(data_dir, key.clone(), |head| head.cluster == owner && head.level <= LEVEL)?;
-        let invalidations = InvalidationLog::new(data_dir, key.clone());
-        let (is_ending, writing, snapshots, counts) = Default::default();
-        let key_sum = key.map_or(0, |key| crc32fast::hash(key.name().as_bytes()));
+        Store::open_on(Arc::new(LocalDisk), core, data_dir, owner, keys)
+    }
+
+    /// Opens the store like [`Store::open`], but on `disk`.
+    pub fn open_on(
+        disk: Arc<dyn Disk>,
+        core: Arc<Node>,
+        data_dir: &Path,
+        owner: NodeId,
+        keys: &[KeySource],
+    ) -> io::Result<Arc<Store>> {
+        let owners = [owner, core.config().id];
+        let dir = StoreDir::open(disk.clone(), data_dir, |head| owners.contains(&head.cluster) && head.level <= LEVEL)?;
+        // The node's files from before it joined a cluster are obsolete.
+        let obsolete = dir.files().into_values().filter(|known| known.head.cluster != owner);
+        obsolete.for_each(|known| dir.discard(known.head.partition));
+        let empty = EmptyRecords::new(disk.clone(), data_dir);
+        let unlocked = unreadable::unlock(&disk, data_dir, &dir, &empty, keys);
+        let locked = unlocked.as_ref().err().cloned();
+        let Unlocked { key, invalidations: records } = unlocked.unwrap_or_default();
+        let invalidations = InvalidationLog::new(disk.clone(), data_dir, key.clone());
         if let Some(why) = &locked {
-            tracing::error!("persistence is disabled, and no data is loaded from disk: {why}");
-            // Remove the invalidation log, because it would miss all further invalidations.
-            invalidations.end();
-            let store =
-                Arc::new(Store { core, dir, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
-            store.core.replication().keep(Box::new(StoreHook(Arc::downgrade(&store))));
-            return Ok(store);
-        }
-        let records = invalidations.read();
-        if records.is_some_and(|records| core.load_persisted_invalidations(records.iter().map(Vec::as_slice))) {
+            tracing::error!(
+                "cannot open the persisted data: {why}; the files are kept, and no keys are loaded or saved"
+            );
             core.set_invalidations_persisted(true);
-            invalidations.begin(|| core.encode_all_invalidations())?;
+        } else {
+            if records.is_some_and(|records| core.load_persisted_invalidations(records.iter().map(Vec::as_slice))) {
+                core.set_invalidations_persisted(true);
+                invalidations.begin(|| core.encode_all_invalidations())?;
+            }
+            let logged = dir.files().into_values().filter(|known| known.position.seq > 0);
+            core.await_files(logged.map(|known| (known.head.partition, known.head.generation)));
+            // Advance the clock so that new invalidations are newer than every entry in the files.
+            dir.files().values().for_each(|known| core.advance_invalidation_clock(known.head.logical_time));
         }
-        let logged = dir.files().into_values().filter(|known| known.position.seq > 0);
-        core.await_files(logged.map(|known| (known.head.partition, known.head.generation)));
-        // Advance the clock so that new invalidations are newer than every entry in the files.
-        dir.files().values().for_each(|known| core.advance_invalidation_clock(known.head.logical_time));
-        let store =
-            Arc::new(Store { core, dir, invalidations, locked, key_sum, is_ending, writing, snapshots, counts });
+        let store = Arc::new(Store {
+            core,
+            disk,
+            data_dir: data_dir.into(),
+            counts: DiskCounts { errors: AtomicU64::new(dir.damaged().len() as u64), ..DiskCounts::default() },
+            key_sum: key.as_ref().map_or(0, |key| crc32fast::hash(key.name().as_bytes())),
+            dir: dir.with_key(key),
+            empty,
+            invalidations,
+            locked,
+            is_unlockable: AtomicBool::new(false),
+            keys: keys.to_vec(),
+            retry_at: Mutex::default(),
+            is_ending: AtomicBool::new(false),
+            writing: Mutex::default(),
+            snapshots: Mutex::default(),
+        });
         store.core.replication().keep(Box::new(StoreHook(Arc::downgrade(&store))));
         Ok(store)
     }
 
-    /// Returns the partitions that can be recovered from this disk, in the form that is reported to other nodes.
+    /// Returns what this disk holds of each partition, in the form that is reported to the leader.
     pub fn stored(&self) -> Vec<StoredPartition> {
-        if self.locked.is_some() {
-            return Vec::new();
+        let (mut stored, unreadable) = (self.intact(), self.unreadable_partitions());
+        stored.retain(|file| !unreadable.contains(&file.partition));
+        for (partitions, state) in [(unreadable, FileState::Unreadable), (self.dir.damaged(), FileState::Damaged)] {
+            let entry = |partition| StoredPartition { partition, is_empty: true, state, ..StoredPartition::default() };
+            stored.extend(partitions.into_iter().map(entry));
         }
-        let (now_ms, last) = (process::unix_ms(), self.dir.last());
+        stored.extend(self.empty.stored());
+        stored
+    }
+
+    /// Returns the files that have a valid header and footer, and the partitions that were empty at shutdown.
+    fn intact(&self) -> Vec<StoredPartition> {
+        let (now_ms, last) = (self.unix_ms(), self.dir.last());
         let mut stored: BTreeMap<PartitionId, StoredPartition> = self
             .dir
             .files()
@@ -159,28 +218,78 @@ impl Store {
                     is_final: known.head.is_final,
                     is_empty: false,
                     age_ms: now_ms.saturating_sub(known.head.written_unix_ms),
+                    state: FileState::Intact,
                 };
                 (file.partition, file)
             })
             .collect();
-        if let Some(Last { written_by, written_unix_ms, partitions }) = last {
-            for LastPartition { partition, generation, term, seq, is_empty } in partitions {
-                let age_ms = now_ms.saturating_sub(written_unix_ms);
-                let message =
-                    StoredPartition { partition, generation, term, seq, written_by, is_final: true, is_empty, age_ms };
-                let is_as_then =
-                    |file: &StoredPartition| (file.generation, file.term, file.seq) == (generation, term, seq);
-                if stored.get(&partition).map_or(is_empty, |file| !is_empty && is_as_then(file)) {
-                    stored.insert(partition, message);
-                }
+        for (last, entry) in last.iter().flat_map(Last::entries) {
+            let LastPartition { partition, generation, term, seq, is_empty } = *entry;
+            let is_as_then = |file: &StoredPartition| (file.generation, file.term, file.seq) == (generation, term, seq);
+            if stored.get(&partition).map_or(is_empty, |file| !is_empty && is_as_then(file)) {
+                let (written_by, age_ms) = (last.written_by, now_ms.saturating_sub(last.written_unix_ms));
+                let (is_final, state) = (true, FileState::Intact);
+                let file =
+                    StoredPartition { partition, generation, term, seq, written_by, is_final, is_empty, age_ms, state };
+                stored.insert(partition, file);
             }
         }
         stored.into_values().collect()
     }
 
+    /// Runs one iteration of the disk thread, except for snapshots: loads, writes and removes the files that are due.
+    /// Returns a command to propose if partitions have been loaded and are ready to be served.
+    pub fn step(&self, metadata: &Metadata) -> Option<Command> {
+        self.retry_unreadable();
+        let mut command = None;
+        if self.is_registered(metadata) {
+            self.return_due(metadata);
+            self.read_due(metadata);
+            command = self.serve_recovered(metadata);
+            if self.locked.is_none() {
+                self.persist_invalidations(metadata.persists());
+                // Writing files would delay the recovered partitions.
+                if command.is_none() {
+                    self.write_due(metadata);
+                }
+            }
+        }
+        self.sweep();
+        command
+    }
+
+    /// Returns whether this process's registration is committed. Until then, the metadata may be stale and cannot
+    /// decide which files to keep.
+    fn is_registered(&self, metadata: &Metadata) -> bool {
+        let me = self.core.config().member();
+        metadata.nodes.get(&me.node).is_some_and(|node| node.incarnation == me.incarnation)
+    }
+
+    /// Returns the command that makes this process the primary of the partitions that it has loaded, if any.
+    fn serve_recovered(&self, metadata: &Metadata) -> Option<Command> {
+        let me = self.core.config().member();
+        let loaded = |(number, config): (u16, &Configuration)| {
+            let is_mine = config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == me);
+            let change = (PartitionId(number), config.version, Change::RecoverFromDisk);
+            (is_mine && self.core.has_recovered(PartitionId(number))).then_some(change)
+        };
+        let changes: Vec<_> = (0..).zip(metadata.table.iter()).filter_map(loaded).collect();
+        if changes.is_empty() {
+            return None;
+        }
+        let serving: Vec<PartitionId> = changes.iter().map(|(partition, ..)| *partition).collect();
+        if !metadata.is_formed()
+            && let Err(error) = self.record_unserved(metadata, &serving)
+        {
+            tracing::error!("cannot serve the loaded partitions, because the data directory is not writable: {error}");
+            return None;
+        }
+        Some(Command::Change { from: me, changes })
+    }
+
     /// Returns statistics on the partition files and on disk I/O.
     pub fn stats(&self) -> DiskStats {
-        let (files, now_ms) = (self.dir.files(), process::unix_ms());
+        let (files, now_ms) = (self.dir.files(), self.unix_ms());
         let oldest = files.values().map(|known| known.head.written_unix_ms).min();
         DiskStats {
             partitions: files.len() as u64,
@@ -190,7 +299,7 @@ impl Store {
             bytes_read: self.counts.bytes_read.load(Relaxed),
             bytes_written: self.counts.bytes_written.load(Relaxed),
             errors: self.counts.errors.load(Relaxed),
-            locked: self.locked.clone(),
+            locked: self.unreadable(),
         }
     }
 
@@ -205,6 +314,17 @@ impl Store {
         if let Err(error) = self.dir.sweep() {
             tracing::warn!("cannot remove discarded partition files: {error}");
         }
+        if let Err(error) = self.empty.sync() {
+            tracing::warn!("cannot sync the record of flushed partitions: {error}");
+        }
+    }
+
+    fn unix_ms(&self) -> u64 {
+        (self.core.config().clock.unix_ms)()
+    }
+
+    fn monotonic(&self) -> Duration {
+        (self.core.config().clock.monotonic)()
     }
 
     /// Keeps the invalidation log complete and synced if `persists` is set, and removes it otherwise.
@@ -225,16 +345,19 @@ impl Store {
         }
         self.invalidations.sync();
     }
-}
 
-/// Runs `run` on up to `count` threads in parallel, limited by the number of CPUs and `THREADS_MAX`.
-fn in_parallel(count: usize, run: impl Fn() + Sync) {
-    let cores = std::thread::available_parallelism().map_or(1, usize::from);
-    std::thread::scope(|scope| {
-        for _ in 0..count.min(cores).min(THREADS_MAX) {
-            scope.spawn(&run);
+    /// Runs `run` on up to `count` threads in parallel, limited by the number of CPUs and `THREADS_MAX`.
+    fn in_parallel(&self, count: usize, run: impl Fn() + Sync) {
+        if self.disk.is_simulated() {
+            return run();
         }
-    });
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        std::thread::scope(|scope| {
+            for _ in 0..count.min(cores).min(THREADS_MAX) {
+                scope.spawn(&run);
+            }
+        });
+    }
 }
 
 /// The cluster metadata, as the disk thread needs it.
@@ -252,36 +375,15 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
         let is_unused =
             store.core.is_idle() && !cluster.metadata().persists() && cluster.metadata().operation().is_none();
         std::thread::sleep(if is_unused { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
-        if store.locked.is_some() {
-            store.sweep();
-            continue;
-        }
         let metadata = cluster.metadata();
-        let me = store.core.config().member();
-        if metadata.nodes.get(&me.node).is_none_or(|node| node.incarnation != me.incarnation) {
-            // Until this process's registration is committed, the metadata may be stale and cannot decide which files
-            // to keep.
-            continue;
-        }
-        store.return_due(&metadata);
-        store.read_due(&metadata);
-        let read = |(number, config): (u16, &Configuration)| {
-            let is_mine = config.disk_recovery.is_some_and(|disk_recovery| disk_recovery.member == me);
-            let partition = PartitionId(number);
-            (is_mine && store.core.has_recovered(partition)).then_some((
-                partition,
-                config.version,
-                Change::RecoverFromDisk,
-            ))
-        };
-        let changes: Vec<_> = (0..).zip(metadata.table.iter()).filter_map(read).collect();
-        if !changes.is_empty()
-            && let Err(error) = cluster.propose(Command::Change { from: me, changes })
+        if let Some(command) = store.step(&metadata)
+            && let Err(error) = cluster.propose(command)
         {
             tracing::debug!("cannot start serving the partitions loaded from disk yet: {error}");
         }
-        store.persist_invalidations(metadata.persists());
-        store.write_due(&metadata);
+        if store.locked.is_some() || !store.is_registered(&metadata) {
+            continue;
+        }
         let is_wanted = || in_progress(&cluster.metadata()).is_some();
         if let Some((operation, steps)) = store.take_snapshot(&metadata, &is_wanted) {
             for step in steps {
@@ -292,6 +394,5 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
             }
         }
         store.end_snapshots(&metadata);
-        store.sweep();
     }
 }

@@ -10,12 +10,11 @@
 //! footer's term and sequence number. A file without a footer is invalid, because its writer was interrupted. The
 //! header and footer summarise the file without a full read; frame checksums are verified when it is loaded.
 
+use super::disk::{Disk, FileWriter, LocalDisk};
 use super::seal::{SealedFrames, SecretKey};
-use crate::sys::os;
 use dcache_cluster::replication::Position;
 use dcache_protocol::{Incarnation, NodeId, PartitionId};
 use serde::{Deserialize, Serialize};
-use std::fs::File;
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
 use std::path::Path;
 
@@ -77,7 +76,7 @@ pub struct WrittenTotals {
 
 /// A file that computes the size and checksum of the data written to it.
 struct Summed {
-    file: File,
+    file: FileWriter,
     sum: crc32fast::Hasher,
     bytes: u64,
 }
@@ -108,10 +107,15 @@ fn damaged(why: &str) -> io::Error {
 }
 
 impl PartitionWriter {
-    /// Creates the file and writes its header. If `head` has a salt, frames are encrypted with a key derived from the
-    /// data key `key`.
+    /// Creates a file on the machine's file system, and starts it like [`PartitionWriter::new`].
     pub fn create(path: &Path, head: &FileHead, key: Option<&SecretKey>) -> io::Result<PartitionWriter> {
-        let file = Summed { file: File::create(path)?, sum: crc32fast::Hasher::new(), bytes: 0 };
+        PartitionWriter::new(LocalDisk.create(path)?, head, key)
+    }
+
+    /// Writes the header to the empty `file`. If `head` has a salt, frames are encrypted with a key derived from the
+    /// data key `key`.
+    pub fn new(file: FileWriter, head: &FileHead, key: Option<&SecretKey>) -> io::Result<PartitionWriter> {
+        let file = Summed { file, sum: crc32fast::Hasher::new(), bytes: 0 };
         let mut file = BufWriter::with_capacity(1 << 18, file);
         file.write_all(FIRST)?;
         let bytes = serde_json::to_vec(head)?;
@@ -140,9 +144,9 @@ impl PartitionWriter {
             self.unsynced = 0;
             self.file.flush()?;
             let file = &self.file.get_ref().file;
-            file.sync_data()?;
+            file.sync()?;
             // The file will not be read soon, and its cached pages would count against the memory limit.
-            os::drop_cached_pages(file);
+            file.0.drop_cached_pages();
         }
         Ok(())
     }
@@ -167,7 +171,7 @@ impl PartitionWriter {
         self.file.write_all(&foot)?;
         self.file.flush()?;
         let Summed { file, sum, bytes } = self.file.get_ref();
-        file.sync_all()?;
+        file.sync()?;
         Ok(WrittenTotals { bytes: *bytes, crc32: sum.clone().finalize() })
     }
 }
@@ -229,8 +233,8 @@ fn read_head(file: &mut impl Read) -> io::Result<(FileHead, Vec<u8>)> {
 }
 
 /// Reads and validates a file's header and footer, without reading its frames.
-pub fn inspect(path: &Path) -> io::Result<FileSummary> {
-    let mut file = File::open(path)?;
+pub fn inspect(disk: &dyn Disk, path: &Path) -> io::Result<FileSummary> {
+    let mut file = disk.open(path)?;
     let (head, _) = read_head(&mut file)?;
     file.seek(SeekFrom::End(-(FOOT_BYTES as i64)))?;
     let mut foot = [0; FOOT_BYTES as usize];
@@ -244,10 +248,25 @@ pub fn inspect(path: &Path) -> io::Result<FileSummary> {
     Ok(FileSummary { head, position: Position { term: number(4), seq: number(12) }, bytes: number(20) })
 }
 
+/// Returns whether `error` means that a file's contents are wrong, as opposed to a failure to read them.
+pub fn is_corrupt(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::InvalidData | io::ErrorKind::UnexpectedEof)
+}
+
+/// Reads a file on the machine's file system, like [`read_from`].
+pub fn read(path: &Path, key: Option<&SecretKey>, show: impl FnMut(&FileHead, &[u8])) -> io::Result<()> {
+    read_from(&LocalDisk, path, key, show)
+}
+
 /// Calls `show` for each frame in order. After an error, the frames already delivered must not be used.
-pub fn read(path: &Path, key: Option<&SecretKey>, mut show: impl FnMut(&FileHead, &[u8])) -> io::Result<()> {
-    let known = inspect(path)?;
-    let mut file = BufReader::with_capacity(1 << 18, File::open(path)?);
+pub fn read_from(
+    disk: &dyn Disk,
+    path: &Path,
+    key: Option<&SecretKey>,
+    mut show: impl FnMut(&FileHead, &[u8]),
+) -> io::Result<()> {
+    let known = inspect(disk, path)?;
+    let mut file = BufReader::with_capacity(1 << 18, disk.open(path)?);
     let (head, head_bytes) = read_head(&mut file)?;
     let mut seals = frames(key, &head, &head_bytes)?;
     let (mut bytes, mut frame, mut is_ended) = (0, Vec::new(), seals.is_none());
@@ -302,7 +321,7 @@ mod tests {
             frames.iter().for_each(|frame| writer.add(frame).expect("written"));
             writer.add(b"").expect("nothing");
             writer.finish(position).expect("finished");
-            let known = inspect(&path).expect("whole");
+            let known = inspect(&LocalDisk, &path).expect("whole");
             assert_eq!((&known.head, known.position), (&head, position));
             let mut shown = Vec::new();
             read(&path, key.as_ref(), |_, frame| shown.push(frame.to_vec())).expect("whole");

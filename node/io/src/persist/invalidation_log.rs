@@ -11,11 +11,12 @@
 //! process loses nothing. When the file has grown, it is rewritten from the current invalidation records. A log with
 //! missing records is useless and is removed.
 
+use super::disk::{Disk, FileWriter, unless_missing};
 use super::seal::SecretKey;
 use parking_lot::Mutex;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 const FIRST: &[u8] = b"dcache-marks 1\n";
@@ -28,6 +29,7 @@ const READ_BYTES_MAX: u64 = 1 << 30;
 
 #[derive(Debug)]
 pub struct InvalidationLog {
+    disk: Arc<dyn Disk>,
     path: PathBuf,
     /// The data key that encrypts records, which may contain key prefixes.
     key: Option<SecretKey>,
@@ -37,24 +39,29 @@ pub struct InvalidationLog {
 
 #[derive(Debug)]
 struct InvalidationFile {
-    file: File,
+    file: FileWriter,
     bytes: u64,
     /// Size above which the log is rewritten.
     bytes_max: u64,
 }
 
 impl InvalidationLog {
-    pub fn new(data_dir: &Path, key: Option<SecretKey>) -> InvalidationLog {
+    pub fn new(disk: Arc<dyn Disk>, data_dir: &Path, key: Option<SecretKey>) -> InvalidationLog {
         let (open, is_unsynced) = Default::default();
-        InvalidationLog { path: data_dir.join("marks.log"), key, open, is_unsynced }
+        InvalidationLog { disk, path: data_dir.join("marks.log"), key, open, is_unsynced }
     }
 
-    /// Returns all records, or `None` if the file is missing, empty or corrupt.
+    /// Returns all records, or `None` if the file is missing, empty or corrupt. Fails if it cannot be read.
     ///
     /// A truncated last record is ignored: a crash interrupted its write, so it was never acknowledged.
-    pub fn read(&self) -> Option<Vec<Vec<u8>>> {
-        let length = fs::metadata(&self.path).ok()?.len();
-        let bytes = fs::read(&self.path).ok().filter(|_| length <= READ_BYTES_MAX)?;
+    pub fn read(&self) -> io::Result<Option<Vec<Vec<u8>>>> {
+        let Some(file) = unless_missing(self.disk.open(&self.path))? else { return Ok(None) };
+        let mut bytes = Vec::new();
+        let length = file.take(READ_BYTES_MAX + 1).read_to_end(&mut bytes)?;
+        Ok(self.parse(&bytes).filter(|_| length as u64 <= READ_BYTES_MAX))
+    }
+
+    fn parse(&self, bytes: &[u8]) -> Option<Vec<Vec<u8>>> {
         let mut rest = bytes.strip_prefix(FIRST)?;
         let mut records = Vec::new();
         while let Some((length, after)) = rest.split_first_chunk::<4>() {
@@ -82,11 +89,11 @@ impl InvalidationLog {
     pub fn begin(&self, all: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
         let mut open = self.open.lock();
         let fresh = self.path.with_extension("tmp");
-        let mut file = File::create(&fresh)?;
+        let mut file = self.disk.create(&fresh)?;
         file.write_all(FIRST)?;
         let bytes = self.write(&mut file, &all())?;
-        file.sync_all()?;
-        fs::rename(&fresh, &self.path)?;
+        file.sync()?;
+        self.disk.rename(&fresh, &self.path)?;
         *open = Some(InvalidationFile { file, bytes, bytes_max: bytes * 2 + BYTES_MAX });
         Ok(())
     }
@@ -110,7 +117,7 @@ impl InvalidationLog {
         }
     }
 
-    fn write(&self, file: &mut File, record: &[u8]) -> io::Result<u64> {
+    fn write(&self, file: &mut FileWriter, record: &[u8]) -> io::Result<u64> {
         let sealed = self.key.as_ref().map(|key| key.seal(record)).transpose()?;
         let record = sealed.as_deref().unwrap_or(record);
         let length = u32::try_from(record.len()).map_err(io::Error::other)?;
@@ -124,9 +131,9 @@ impl InvalidationLog {
 
     pub fn sync(&self) {
         if self.is_unsynced.swap(false, Relaxed) {
-            let file = self.open.lock().as_ref().and_then(|open| open.file.try_clone().ok());
+            let file = self.open.lock().as_ref().map(|open| open.file.clone());
             // A failed sync is tolerable, because other nodes have any invalidations that a power loss would drop.
-            let _ = file.map(|file| file.sync_data());
+            let _ = file.map(|file| file.sync());
         }
     }
 
@@ -137,7 +144,7 @@ impl InvalidationLog {
     }
 
     fn remove(&self) {
-        match fs::remove_file(&self.path) {
+        match self.disk.remove_file(&self.path) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => {
                 tracing::error!("cannot remove {}: {error}", self.path.display());
             }
@@ -149,26 +156,29 @@ impl InvalidationLog {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::persist::disk::LocalDisk;
+    use std::fs;
 
     #[test]
     fn read_skips_truncated_record_and_rejects_corruption() {
         let dir = tempfile::tempdir().expect("a folder");
-        let log = InvalidationLog::new(dir.path(), None);
-        assert!(log.read().is_none() && !log.is_open());
+        let log = InvalidationLog::new(Arc::new(LocalDisk), dir.path(), None);
+        let read = || log.read().expect("readable");
+        assert!(read().is_none() && !log.is_open());
         log.add(b"before it is open");
         log.begin(|| b"all".to_vec()).expect("written");
         log.add(b"first");
         log.add(b"second");
         log.sync();
-        assert_eq!(log.read().expect("whole"), [&b"all"[..], b"first", b"second"]);
+        assert_eq!(read().expect("whole"), [&b"all"[..], b"first", b"second"]);
         let path = dir.path().join("marks.log");
         let whole = fs::read(&path).expect("there");
         fs::write(&path, &whole[..whole.len() - 1]).expect("written");
-        assert_eq!(log.read().expect("whole"), [&b"all"[..], b"first"]);
+        assert_eq!(read().expect("whole"), [&b"all"[..], b"first"]);
         let mut flipped = whole.clone();
         flipped[FIRST.len() + 9] ^= 1;
         fs::write(&path, &flipped).expect("written");
-        assert!(log.read().is_none());
+        assert!(read().is_none());
         log.end();
         assert!(!path.exists() && !log.is_open());
     }

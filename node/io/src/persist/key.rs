@@ -5,7 +5,7 @@ use super::seal::{KEY_BYTES, SecretKey};
 use dcache_protocol::encoding::from_hex;
 use std::fs;
 use std::io::Read;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::str::FromStr;
@@ -21,7 +21,7 @@ const TEXT_BYTES_MAX: u64 = 4096;
 /// The location of a hex-encoded master key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeySource {
-    /// `file:PATH`: a file that only its owner can access.
+    /// `file:PATH`: a file that only its owner can access, except that a group of this process may read it.
     File(PathBuf),
     /// `env:NAME`: an environment variable.
     Environment(String),
@@ -48,12 +48,14 @@ impl KeySource {
         let (from, text) = match self {
             KeySource::File(path) => {
                 let failed = |error| format!("{}: {error}", path.display());
-                let mode = fs::metadata(path).map_err(failed)?.permissions().mode();
-                if mode & 0o077 != 0 {
+                let file = fs::File::open(path).map_err(failed)?;
+                let metadata = file.metadata().map_err(failed)?;
+                // Kubernetes mounts a Secret with mode 0440 and the pod's `fsGroup`.
+                let forbidden = if is_own_group(metadata.gid()) { 0o037 } else { 0o077 };
+                if metadata.mode() & forbidden != 0 {
                     return Err(format!("{} is accessible to other users; run chmod 600 {0}", path.display()));
                 }
                 let mut text = String::new();
-                let file = fs::File::open(path).map_err(failed)?;
                 file.take(TEXT_BYTES_MAX).read_to_string(&mut text).map_err(failed)?;
                 (path.display().to_string(), text)
             }
@@ -71,6 +73,12 @@ impl KeySource {
             )
         })
     }
+}
+
+/// Returns whether this process is a member of `group`.
+fn is_own_group(group: u32) -> bool {
+    let supplementary = rustix::process::getgroups().unwrap_or_default();
+    supplementary.into_iter().chain([rustix::process::getegid()]).any(|own| own.as_raw() == group)
 }
 
 /// Runs a shell command and returns its standard output.
@@ -104,6 +112,7 @@ fn command_output(line: &str) -> Result<String, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::os::unix::fs::PermissionsExt;
 
     #[test]
     fn key_sources_return_key_or_clear_error() {
@@ -115,6 +124,11 @@ mod tests {
         let file = format!("file:{}", path.display());
         fs::set_permissions(&path, fs::Permissions::from_mode(0o644)).expect("set");
         assert!(read(file.clone()).expect_err("readable by others").contains("chmod 600"));
+        std::os::unix::fs::chown(&path, None, Some(rustix::process::getegid().as_raw())).expect("an own group");
+        for (mode, is_accepted) in [(0o440, true), (0o460, false)] {
+            fs::set_permissions(&path, fs::Permissions::from_mode(mode)).expect("set");
+            assert_eq!(read(file.clone()).is_ok(), is_accepted, "{mode:o}");
+        }
         fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).expect("set");
         let key = SecretKey::of(&[15; KEY_BYTES]);
         assert_eq!((read(file).ok(), read(format!("command:echo {text}")).ok()), (key.clone(), key));

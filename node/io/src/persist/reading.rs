@@ -1,24 +1,31 @@
 //! Loads partition files after a restart, both for partitions without a primary and for this node's replicas.
 
+use super::Store;
 use super::file::FileSummary;
 use super::rules::DiskRules;
-use super::{Store, in_parallel};
-use dcache_cluster::disk_recovery::StoredPartition;
-use dcache_cluster::failover::{DiskRecovery, Member};
+use dcache_cluster::failover::DiskRecovery;
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::{Incarnation, NodeRecord, PartitionId};
+use dcache_protocol::PartitionId;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
 
 impl Store {
     /// Loads the partitions that this node must recover from disk, in parallel.
     pub(super) fn read_due(&self, metadata: &Metadata) {
-        let due: Vec<(PartitionId, DiskRecovery)> = self.core.pending_disk_recoveries();
+        let mut due: Vec<(PartitionId, DiskRecovery)> = self.core.pending_disk_recoveries();
+        if !due.is_empty() {
+            let unreadable = self.unreadable_partitions();
+            due.retain(|(partition, _)| !unreadable.contains(partition));
+        }
         if due.is_empty() {
             return;
         }
+        if !metadata.is_formed() {
+            let complete = self.complete_standalone(metadata);
+            due.iter_mut().for_each(|(partition, recovery)| recovery.is_complete = complete.contains(partition));
+        }
         let (begun, next) = (Instant::now(), AtomicUsize::new(0));
-        in_parallel(due.len(), || {
+        self.in_parallel(due.len(), || {
             while let Some((partition, disk_recovery)) = due.get(next.fetch_add(1, Relaxed)) {
                 self.core.begin_disk_recovery(*partition);
                 let read = self.dir.read(*partition, |head, frame| {
@@ -32,8 +39,10 @@ impl Store {
                         tracing::error!("cannot read partition {} from disk: {error}", partition.0);
                     }
                 }
-                // A standalone node has no replica to fall back on, so it keeps whatever it could read.
-                self.core.end_disk_recovery(*partition, read.is_ok() || !metadata.is_formed());
+                // A standalone node has no replica to fall back on, so it keeps whatever it could read of a corrupt
+                // file.
+                let is_all = read.is_ok() || !metadata.is_formed() && !self.dir.unreadable().contains_key(partition);
+                self.core.end_disk_recovery(*partition, is_all);
             }
         });
         tracing::info!(partitions = due.len(), "read from disk in {} ms", begun.elapsed().as_millis());
@@ -56,7 +65,7 @@ impl Store {
             rules.as_ref().is_some_and(is_by)
         };
         let (begun, next, returned) = (Instant::now(), AtomicUsize::new(0), AtomicUsize::new(0));
-        in_parallel(due.len(), || {
+        self.in_parallel(due.len(), || {
             while let Some(partition) = due.get(next.fetch_add(1, Relaxed)).filter(|_| self.core.may_return_more()) {
                 let known = files.get(partition).filter(|_| {
                     let mut is_of_use = true;
@@ -76,27 +85,6 @@ impl Store {
         self.counts.partitions_read.fetch_add(returned as u64, Relaxed);
         if returned > 0 {
             tracing::info!("read {returned} replicas from disk in {} ms", begun.elapsed().as_millis());
-        }
-    }
-}
-
-/// Marks the persisted partitions of a standalone node for recovery, so that they are loaded before they are served.
-/// `before` is the incarnation of the previous process.
-pub fn recover_standalone(
-    metadata: &mut Metadata,
-    me: &NodeRecord,
-    store: &[StoredPartition],
-    before: Option<Incarnation>,
-) {
-    if metadata.is_formed() || !metadata.persists() {
-        return;
-    }
-    let member = Member { node: me.id, incarnation: me.incarnation };
-    for file in store {
-        if let Some(config) = metadata.table.get_mut(file.partition.index()) {
-            let is_complete = file.is_final && before == Some(file.written_by);
-            config.in_sync = vec![Member { node: me.id, incarnation: file.written_by }];
-            (config.primary, config.disk_recovery) = (None, Some(DiskRecovery { member, is_complete }));
         }
     }
 }

@@ -9,6 +9,7 @@
 //! from another file is therefore detected. This is the STREAM construction (Hoang, Reyhanitabar, Rogaway, Vizár,
 //! "Online Authenticated-Encryption and its Nonce-Reuse Misuse-Resistance", 2015). `key.rs` obtains the master key.
 
+use super::disk::{Disk, LocalDisk};
 use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, RandomizedNonceKey, UnboundKey};
 use aws_lc_rs::error::Unspecified;
 use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
@@ -16,8 +17,8 @@ use dcache_protocol::encoding::{from_hex, to_hex};
 use rand::RngCore;
 use serde::{Deserialize, Serialize};
 use std::fmt;
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs;
+use std::io;
 use std::path::Path;
 
 pub const KEY_BYTES: usize = 32;
@@ -147,14 +148,19 @@ impl SealedFrames {
 /// Returns the data key of `data_dir`, generating one if necessary, or `None` if encryption at rest is not in use.
 ///
 /// `masters` holds the current master key followed by earlier ones. A data key that is encrypted with an earlier one is
-/// re-encrypted with the current one.
-pub fn data_key(data_dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretKey>, String> {
+/// re-encrypted with the current one. `is_encrypted` means that encrypted files exist, which a new key could not open.
+pub fn data_key(
+    disk: &dyn Disk,
+    data_dir: &Path,
+    masters: &[SecretKey],
+    is_encrypted: bool,
+) -> Result<Option<SecretKey>, String> {
     let path = data_dir.join(KEYS_FILE);
     let failed = |error: io::Error| format!("{}: {error}", path.display());
-    let before = match fs::read(&path) {
-        Ok(bytes) => Some(serde_json::from_slice::<KeysFile>(&bytes).map_err(|error| failed(error.into()))?),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => None,
-        Err(error) => return Err(failed(error)),
+    let before = match disk.read(&path).map_err(failed)? {
+        Some(bytes) => Some(serde_json::from_slice::<KeysFile>(&bytes).map_err(|error| failed(error.into()))?),
+        None if is_encrypted => return Err(format!("the files are encrypted, but {} is missing", path.display())),
+        None => None,
     };
     let Some(current) = masters.first() else {
         let sealed =
@@ -175,7 +181,7 @@ pub fn data_key(data_dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretK
         let data_key = to_hex(&current.seal(&key.0).map_err(failed)?);
         let file = KeysFile { format: FORMAT, name: current.name(), data_key };
         let text = serde_json::to_vec_pretty(&file).map_err(|error| failed(error.into()))?;
-        write_whole(&path, "tmp", &text).map_err(failed)?;
+        disk.replace(&path, "tmp", &text).map_err(failed)?;
     }
     Ok(Some(key))
 }
@@ -201,12 +207,7 @@ pub fn kept_key(dir: &Path, masters: &[SecretKey]) -> Result<Option<SecretKey>, 
 
 /// Replaces a file atomically and durably, through a temporary file with the given `extension`.
 pub fn write_whole(path: &Path, extension: &str, bytes: &[u8]) -> io::Result<()> {
-    let fresh = path.with_extension(extension);
-    let mut file = File::create(&fresh)?;
-    file.write_all(bytes)?;
-    file.sync_all()?;
-    fs::rename(fresh, path)?;
-    path.parent().map_or(Ok(()), |dir| File::open(dir)?.sync_all())
+    LocalDisk.replace(path, extension, bytes)
 }
 
 #[cfg(test)]
@@ -232,6 +233,7 @@ mod tests {
     #[test]
     fn master_key_rotation_preserves_data_key() {
         let dir = tempfile::tempdir().expect("a folder");
+        let data_key = |dir: &Path, masters: &[SecretKey]| data_key(&LocalDisk, dir, masters, false);
         let [old, new] = [(); 2].map(|()| SecretKey(random()));
         assert_eq!(data_key(dir.path(), &[]), Ok(None));
         let key = data_key(dir.path(), std::slice::from_ref(&old)).expect("made").expect("there");

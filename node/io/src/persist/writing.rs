@@ -3,18 +3,20 @@
 //! While the node is serving, changed partitions whose files are too old are written one at a time, at a limited rate.
 //! At shutdown, all changed partitions are written.
 
-use super::dir::{DraftFile, Last, LastPartition};
+use super::Store;
+use super::dir::DraftFile;
+use super::empty::EmptyRecord;
 use super::file::{FileHead, FileSummary, PartitionWriter};
+use super::last::{Last, LastPartition};
 use super::rules::DiskRules;
-use super::{Store, in_parallel};
-use crate::sys::process;
 use dcache_cluster::failover::Configuration;
 use dcache_cluster::metadata::Metadata;
+use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::Position;
 use dcache_core::replication::saving::{Savable, Saving, SavingStep};
 use dcache_protocol::PartitionId;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::{Duration, Instant};
@@ -41,6 +43,8 @@ pub struct WrittenFiles {
     not_before: Duration,
     /// Whether the last write failed. Only the first of consecutive failures is logged.
     is_failing: bool,
+    /// The partitions that had neither keys nor a file at the previous check.
+    empty: BTreeMap<PartitionId, EmptyRecord>,
 }
 
 impl Store {
@@ -54,7 +58,7 @@ impl Store {
             partitions: metadata.partitions,
             generation: metadata.table[partition.index()].generation,
             written_by: me.incarnation,
-            written_unix_ms: process::unix_ms(),
+            written_unix_ms: self.unix_ms(),
             is_final,
             logical_time: self.core.invalidation_clock(),
             level: metadata.level,
@@ -67,6 +71,8 @@ impl Store {
     fn drop_useless(&self, metadata: &Metadata, rules: Option<&DiskRules>) {
         let Some(rules) = rules else {
             if !self.dir.is_empty() {
+                // Flushes are not recorded while persistence is off, so rule out the files of absent nodes now.
+                self.record_flush(metadata);
                 self.dir.discard_all();
             }
             return;
@@ -86,12 +92,58 @@ impl Store {
                 self.dir.discard(head.partition);
             }
         }
+        // An unreadable file is obsolete once its partition is served, and this node is in sync or not needed.
+        let member = self.core.config().member();
+        let is_obsolete = |config: &Configuration| {
+            config.primary.is_some() && (config.in_sync.contains(&member) || !config.replicas.contains(&me))
+        };
+        for partition in self.dir.unreadable().into_keys() {
+            if metadata.table.get(partition.index()).is_some_and(is_obsolete) {
+                self.dir.discard(partition);
+            }
+        }
+    }
+
+    /// Records that the files of this node's partitions are invalid up to their current positions, on all nodes.
+    pub(super) fn record_flush(&self, metadata: &Metadata) {
+        if !metadata.is_formed() || is_broken(Rule::FlushesAreRecorded) {
+            return;
+        }
+        let record = |partition: PartitionId| {
+            let generation = metadata.table.get(partition.index())?.generation;
+            Some(EmptyRecord::new(partition, generation, self.core.last_position(partition)?))
+        };
+        self.empty.update(&(0..metadata.partitions).map(PartitionId).filter_map(record).collect::<Vec<_>>(), &[]);
+    }
+
+    /// Records the partitions that have neither keys nor a file, and marks earlier records as refilled.
+    ///
+    /// A partition must be empty at the same position in two consecutive calls, because the number of its keys and its
+    /// position are not read atomically.
+    fn record_empty(&self, metadata: &Metadata, rules: &DiskRules, all: &[Savable], written: &mut WrittenFiles) {
+        if !metadata.is_formed() || is_broken(Rule::FlushesAreRecorded) {
+            return;
+        }
+        let (files, before) = (self.dir.files(), std::mem::take(&mut written.empty));
+        let (mut records, mut refilled) = (Vec::new(), Vec::new());
+        for Savable { partition, position, items, .. } in all {
+            let Some(config) = metadata.table.get(partition.index()) else { continue };
+            if *items > 0 || files.contains_key(partition) {
+                refilled.push(*partition);
+            } else if !rules.has_unlogged {
+                // With an unreplicated namespace, the primary may have keys although a replica has none.
+                let record = EmptyRecord::new(*partition, config.generation, *position);
+                records.extend((before.get(partition) == Some(&record)).then_some(record));
+                written.empty.insert(*partition, record);
+            }
+        }
+        self.empty.update(&records, &refilled);
     }
 
     /// Writes the changed partitions whose files are too old, and those whose rules have changed.
     pub(super) fn write_due(&self, metadata: &Metadata) {
         let mut written = self.writing.lock();
-        let now = process::monotonic();
+        let now = self.monotonic();
         if now < written.not_before {
             return;
         }
@@ -99,9 +151,12 @@ impl Store {
         let rules = self.rules(metadata);
         self.drop_useless(metadata, rules.as_ref());
         self.dir.evict_oldest();
-        let Some((rules, every_ms)) = rules.as_ref().and_then(|rules| Some((rules, rules.every_ms?))) else { return };
-        let (files, stats, now_ms) = (self.dir.files(), self.core.partition_stats(), process::unix_ms());
-        for Savable { partition, position, items, bytes } in self.core.savable() {
+        let Some(rules) = &rules else { return };
+        let all = self.core.savable();
+        self.record_empty(metadata, rules, &all, &mut written);
+        let Some(every_ms) = rules.every_ms else { return };
+        let (files, stats, now_ms) = (self.dir.files(), self.core.partition_stats(), self.unix_ms());
+        for Savable { partition, position, items, bytes } in all {
             let ops = stats.ops.get(partition.index()).copied().unwrap_or(0);
             let is_due = files.get(&partition).map_or(items > 0, |known| {
                 let is_old = now_ms.saturating_sub(known.head.written_unix_ms) >= every_ms;
@@ -181,6 +236,7 @@ impl Store {
             self.counts.bytes_written.fetch_add(frame.len() as u64, Relaxed);
             match saved {
                 SavingStep::More if !should_continue() => return Ok(None),
+                SavingStep::More if self.disk.is_simulated() => {}
                 SavingStep::More => {
                     let due = (writer.bytes() * 1_000_000).checked_div(rate).unwrap_or(0);
                     std::thread::sleep(Duration::from_micros(due).saturating_sub(begun.elapsed()));
@@ -202,12 +258,13 @@ impl Store {
     /// within `timeout` keeps its previous file.
     pub fn write_last(&self, metadata: &Metadata, timeout: Duration) {
         self.is_ending.store(true, Relaxed);
-        let _written = self.writing.lock();
+        let mut written = self.writing.lock();
         let rules = self.rules(metadata).filter(|_| !timeout.is_zero() && self.locked.is_none());
         let Some(rules) = rules else { return };
         let (begun, all, next) = (Instant::now(), self.core.savable(), AtomicUsize::new(0));
+        self.record_empty(metadata, &rules, &all, &mut written);
         let (files, as_before, failed) = (self.dir.files(), Mutex::new(Vec::new()), AtomicUsize::new(0));
-        in_parallel(all.len(), || {
+        self.in_parallel(all.len(), || {
             while let Some(Savable { partition, position: done, items, bytes }) = all.get(next.fetch_add(1, Relaxed)) {
                 let (known, position) = (files.get(partition), self.core.last_position(*partition));
                 let generation = metadata.table[partition.index()].generation;
@@ -237,9 +294,12 @@ impl Store {
         let partitions = as_before.into_inner();
         let (written, failed) = (all.len() - partitions.len() - failed.load(Relaxed), failed.into_inner());
         let written_by = self.core.config().incarnation;
-        let last = Last { written_by, written_unix_ms: process::unix_ms(), partitions };
+        let held: BTreeSet<PartitionId> = all.iter().map(|held| held.partition).collect();
+        let before = self.dir.last().filter(|_| !is_broken(Rule::ShutdownRecordsAreKept));
+        let earlier = before.map(|last| last.into_earlier(|partition| held.contains(&partition))).unwrap_or_default();
+        let last = Last { written_by, written_unix_ms: self.unix_ms(), partitions, earlier };
         self.invalidations.sync();
-        if let Err(error) = self.dir.write_last(&last).and_then(|()| self.dir.sync()) {
+        if let Err(error) = self.dir.write_last(&last).and_then(|()| self.dir.sync()).and(self.empty.sync()) {
             tracing::error!("cannot sync the partition files, so a power loss could lose them: {error}");
         }
         let took_ms = begun.elapsed().as_millis();

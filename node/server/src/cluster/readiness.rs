@@ -92,6 +92,9 @@ impl Cluster {
         if metadata.is_formed() && !self.shared.core.has_lease(now) {
             return Some("no lease: the metadata leader has not responded yet, or considers this node down".into());
         }
+        if let Some(why) = self.shared.store.unreadable().filter(|_| metadata.persists()) {
+            return Some(format!("cannot read the persisted files: {why}"));
+        }
         match self.unserved() {
             Unserved { reading: 0, waiting: 0 } => {}
             Unserved { reading: 0, waiting } => {
@@ -110,12 +113,18 @@ impl Cluster {
         Unserved::of(&self.metadata(), self.shared.core.config().member())
     }
 
-    /// Logs when the node has started and when it becomes ready. Never returns.
+    /// Logs when the node has started and when it becomes ready. Restarts the node if it is waiting for files that it
+    /// can open only at startup, and they have become readable. Never returns.
     pub async fn log_readiness(&self, begun: Instant) -> Infallible {
         let name = self.me.read().name.clone();
         if let Some(why) = self.unready() {
             tracing::info!(node = name, "node started in {} ms, not ready yet: {why}", begun.elapsed().as_millis());
             while self.unready().is_some() {
+                let metadata = self.metadata();
+                if metadata.persists() && self.shared.store.should_restart(&metadata) {
+                    tracing::info!("the persisted files have become readable; restarting to load them");
+                    self.start_again(self.shared.core.config().incarnation);
+                }
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }

@@ -1,0 +1,166 @@
+//! The file system operations that persistence needs, as a trait, so that the simulator can run the real code on a disk
+//! that fails.
+
+use crate::sys::os;
+use std::fmt::Debug;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// A file system. The methods behave like their namesakes in [`std::fs`], including the kinds of their errors.
+pub trait Disk: Debug + Send + Sync {
+    /// Creates or truncates a file, and opens it for writing.
+    fn create(&self, path: &Path) -> io::Result<FileWriter>;
+
+    /// Opens a file for reading.
+    fn open(&self, path: &Path) -> io::Result<Box<dyn ReadableFile>>;
+
+    /// Returns the paths of a directory's entries.
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
+
+    /// Creates a directory and its parents, unless they exist.
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()>;
+
+    /// Renames a file or a directory atomically.
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
+
+    /// Deletes a file.
+    fn remove_file(&self, path: &Path) -> io::Result<()>;
+
+    /// Deletes a directory and its contents.
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()>;
+
+    /// Makes the creation, renaming and removal of a directory's entries durable.
+    fn sync_dir(&self, dir: &Path) -> io::Result<()>;
+
+    /// Returns the free and the total bytes of the file system that holds `dir`, if known.
+    fn space(&self, dir: &Path) -> Option<(u64, u64)>;
+
+    /// Returns whether the disk is simulated, in which case its users neither sleep nor start threads.
+    fn is_simulated(&self) -> bool {
+        false
+    }
+
+    /// Reads a whole file. Returns `None` only if the file does not exist.
+    fn read(&self, path: &Path) -> io::Result<Option<Vec<u8>>> {
+        let Some(mut file) = unless_missing(self.open(path))? else { return Ok(None) };
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        Ok(Some(bytes))
+    }
+
+    /// Replaces a file atomically and durably, through a temporary file with the given `extension`.
+    fn replace(&self, path: &Path, extension: &str, bytes: &[u8]) -> io::Result<()> {
+        let fresh = path.with_extension(extension);
+        let mut file = self.create(&fresh)?;
+        file.write_all(bytes)?;
+        file.sync()?;
+        self.rename(&fresh, path)?;
+        path.parent().map_or(Ok(()), |dir| self.sync_dir(dir))
+    }
+}
+
+/// A file that is open for reading.
+pub trait ReadableFile: Read + Seek {}
+
+impl<T: Read + Seek> ReadableFile for T {}
+
+/// A file that is open for appending. It stays open if it is renamed.
+pub trait WritableFile: Debug + Send + Sync {
+    /// Appends `bytes`. After an error, any prefix of them may have been written.
+    fn append(&self, bytes: &[u8]) -> io::Result<()>;
+
+    /// Makes the file's contents durable.
+    fn sync(&self) -> io::Result<()>;
+
+    /// Advises the system that the synced contents will not be read soon.
+    fn drop_cached_pages(&self) {}
+}
+
+/// A handle to a [`WritableFile`]. A clone can sync the file while the original is written to.
+#[derive(Clone, Debug)]
+pub struct FileWriter(pub Arc<dyn WritableFile>);
+
+impl FileWriter {
+    /// Makes the file's contents durable.
+    pub fn sync(&self) -> io::Result<()> {
+        self.0.sync()
+    }
+}
+
+impl Write for FileWriter {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.append(bytes).map(|()| bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// The machine's file system.
+#[derive(Clone, Copy, Debug)]
+pub struct LocalDisk;
+
+impl Disk for LocalDisk {
+    fn create(&self, path: &Path) -> io::Result<FileWriter> {
+        Ok(FileWriter(Arc::new(File::create(path)?)))
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Box<dyn ReadableFile>> {
+        Ok(Box::new(File::open(path)?))
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        fs::read_dir(dir)?.map(|entry| Ok(entry?.path())).collect()
+    }
+
+    fn create_dir_all(&self, dir: &Path) -> io::Result<()> {
+        fs::create_dir_all(dir)
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::rename(from, to)
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        fs::remove_file(path)
+    }
+
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        fs::remove_dir_all(dir)
+    }
+
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        File::open(dir)?.sync_all()
+    }
+
+    fn space(&self, dir: &Path) -> Option<(u64, u64)> {
+        let disk = rustix::fs::statvfs(dir).ok()?;
+        Some((disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize))
+    }
+}
+
+impl WritableFile for File {
+    fn append(&self, bytes: &[u8]) -> io::Result<()> {
+        let mut file = self;
+        file.write_all(bytes)
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        self.sync_all()
+    }
+
+    fn drop_cached_pages(&self) {
+        os::drop_cached_pages(self);
+    }
+}
+
+/// Turns the error `NotFound`, and no other, into `None`.
+pub(super) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        result => result.map(Some),
+    }
+}

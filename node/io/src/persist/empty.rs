@@ -1,0 +1,124 @@
+//! `empty.json`: the log position at which each partition was last flushed or found empty on this node.
+//!
+//! A partition without a file may be empty, or its file may have been lost. Only these records tell the two apart, and
+//! they keep the older files of other nodes from bringing flushed keys back. The file is outside `store/`, which a
+//! flush removes.
+
+use super::disk::{Disk, FileWriter};
+use dcache_cluster::disk_recovery::{FileState, StoredPartition};
+use dcache_cluster::replication::Position;
+use dcache_protocol::PartitionId;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::io::{self, Write};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The name of the file in the data directory.
+pub const EMPTY_FILE: &str = "empty.json";
+
+/// The state of a partition when it was flushed or found empty.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct EmptyRecord {
+    partition: PartitionId,
+    generation: u64,
+    term: u64,
+    seq: u64,
+    /// Whether the partition has received keys since.
+    is_refilled: bool,
+}
+
+impl EmptyRecord {
+    /// Creates the record of a partition that has no keys at `position`.
+    pub fn new(partition: PartitionId, generation: u64, position: Position) -> EmptyRecord {
+        EmptyRecord { partition, generation, term: position.term, seq: position.seq, is_refilled: false }
+    }
+}
+
+/// The records of all partitions.
+#[derive(Debug)]
+pub struct EmptyRecords {
+    disk: Arc<dyn Disk>,
+    path: PathBuf,
+    state: Mutex<EmptyState>,
+}
+
+#[derive(Debug, Default)]
+struct EmptyState {
+    records: BTreeMap<PartitionId, EmptyRecord>,
+    /// The file, if it was written but not synced yet.
+    unsynced: Option<FileWriter>,
+}
+
+impl EmptyRecords {
+    /// Creates an empty set of records. Call [`EmptyRecords::load`] to read the file.
+    pub fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> EmptyRecords {
+        EmptyRecords { disk, path: data_dir.join(EMPTY_FILE), state: Mutex::default() }
+    }
+
+    /// Reads the file. A corrupt file is logged and ignored. The error is a message for the operator.
+    pub fn load(&self) -> Result<(), String> {
+        let bytes = self.disk.read(&self.path).map_err(|error| format!("{}: {error}", self.path.display()))?;
+        match bytes.map(|bytes| serde_json::from_slice::<Vec<EmptyRecord>>(&bytes)) {
+            Some(Ok(records)) => {
+                let mut state = self.state.lock();
+                records.into_iter().for_each(|record| _ = state.records.entry(record.partition).or_insert(record));
+            }
+            Some(Err(error)) => tracing::error!("ignoring {}, which is corrupt: {error}", self.path.display()),
+            None => {}
+        }
+        Ok(())
+    }
+
+    /// Adds `records`, marks the partitions in `refilled` as having keys, and writes the file if anything changed.
+    ///
+    /// A flush calls this before its reply, so the file is not synced here. See [`EmptyRecords::sync`].
+    pub fn update(&self, records: &[EmptyRecord], refilled: &[PartitionId]) {
+        let mut state = self.state.lock();
+        let mut has_changed = false;
+        for record in records {
+            has_changed |= state.records.insert(record.partition, *record) != Some(*record);
+        }
+        for partition in refilled {
+            if let Some(record) = state.records.get_mut(partition) {
+                has_changed |= !std::mem::replace(&mut record.is_refilled, true);
+            }
+        }
+        if has_changed {
+            match self.write(&state.records) {
+                Ok(file) => state.unsynced = Some(file),
+                Err(error) => tracing::error!(
+                    "cannot write {}: {error}; flushed keys may reappear from other nodes' files after a crash",
+                    self.path.display()
+                ),
+            }
+        }
+    }
+
+    fn write(&self, records: &BTreeMap<PartitionId, EmptyRecord>) -> io::Result<FileWriter> {
+        let fresh = self.path.with_extension("tmp");
+        let mut file = self.disk.create(&fresh)?;
+        file.write_all(&serde_json::to_vec(&records.values().collect::<Vec<_>>())?)?;
+        self.disk.rename(&fresh, &self.path)?;
+        Ok(file)
+    }
+
+    /// Makes the last update durable.
+    pub fn sync(&self) -> io::Result<()> {
+        let Some(file) = self.state.lock().unsynced.take() else { return Ok(()) };
+        file.sync()?;
+        self.path.parent().map_or(Ok(()), |dir| self.disk.sync_dir(dir))
+    }
+
+    /// Returns the records in the form that is reported to the leader.
+    pub fn stored(&self) -> Vec<StoredPartition> {
+        let stored = |record: &EmptyRecord| {
+            let EmptyRecord { partition, generation, term, seq, is_refilled } = *record;
+            let state = if is_refilled { FileState::Refilled } else { FileState::Empty };
+            StoredPartition { partition, generation, term, seq, is_empty: true, state, ..StoredPartition::default() }
+        };
+        self.state.lock().records.values().map(stored).collect()
+    }
+}
