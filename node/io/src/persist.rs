@@ -29,6 +29,7 @@ mod unreadable;
 mod writing;
 
 pub use key::KeySource;
+pub use standalone::recover_standalone;
 
 use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::failover::{Change, Configuration};

@@ -6,10 +6,10 @@
 
 use super::Store;
 use super::disk::unless_missing;
-use dcache_cluster::disk_recovery::FileState;
+use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::failover::{DiskRecovery, Member};
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::{Incarnation, PartitionId};
+use dcache_protocol::{Incarnation, NodeRecord, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -23,6 +23,25 @@ struct UnservedFile {
     written_by: Incarnation,
     /// The partitions that the writer has not served, each with the process that served it last.
     partitions: Vec<(PartitionId, Incarnation)>,
+}
+
+/// Marks the persisted partitions for recovery like [`Store::recover_standalone`], but ignores `unserved.json`.
+pub fn recover_standalone(
+    metadata: &mut Metadata,
+    me: &NodeRecord,
+    stored: &[StoredPartition],
+    before: Option<Incarnation>,
+) {
+    if metadata.is_formed() || !metadata.persists() {
+        return;
+    }
+    let member = Member { node: me.id, incarnation: me.incarnation };
+    for file in stored.iter().filter(|file| matches!(file.state, FileState::Intact | FileState::Unreadable)) {
+        if let Some(config) = metadata.table.get_mut(file.partition.index()) {
+            config.in_sync = vec![Member { node: me.id, incarnation: before.unwrap_or_default() }];
+            (config.primary, config.disk_recovery) = (None, Some(DiskRecovery { member, is_complete: false }));
+        }
+    }
 }
 
 impl Store {

@@ -15,6 +15,7 @@ use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::Position;
 use dcache_core::replication::saving::{Savable, Saving, SavingStep};
 use dcache_protocol::PartitionId;
+use dcache_protocol::control::Job;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -151,11 +152,15 @@ impl Store {
         let rules = self.rules(metadata);
         self.drop_useless(metadata, rules.as_ref());
         self.dir.evict_oldest();
+        if rules.as_ref().is_none_or(|rules| rules.every_ms.is_none()) {
+            self.core.jobs().remove(Job::Persist);
+        }
         let Some(rules) = &rules else { return };
         let all = self.core.savable();
         self.record_empty(metadata, rules, &all, &mut written);
         let Some(every_ms) = rules.every_ms else { return };
         let (files, stats, now_ms) = (self.dir.files(), self.core.partition_stats(), self.unix_ms());
+        let mut is_complete = true;
         for Savable { partition, position, items, bytes } in all {
             let ops = stats.ops.get(partition.index()).copied().unwrap_or(0);
             let is_due = files.get(&partition).map_or(items > 0, |known| {
@@ -173,16 +178,23 @@ impl Store {
                     written.is_failing = false;
                 }
                 // The partition was flushed or moved during the write, or it changes faster than the disk can write.
-                Ok(false) => written.not_before = now + DELAY_AFTER_DISCARD.min(Duration::from_millis(every_ms)),
+                Ok(false) => {
+                    is_complete = false;
+                    written.not_before = now + DELAY_AFTER_DISCARD.min(Duration::from_millis(every_ms));
+                }
                 Err(error) => {
                     self.counts.errors.fetch_add(1, Relaxed);
                     if !std::mem::replace(&mut written.is_failing, true) {
                         tracing::error!("cannot write partitions to disk: {error}; keeping the previous files");
                     }
+                    self.core.jobs().record(Job::Persist, self.unix_ms(), Err(error.to_string()));
                     written.not_before = now + AGAIN_AFTER;
                     return;
                 }
             }
+        }
+        if is_complete {
+            self.core.jobs().record(Job::Persist, self.unix_ms(), Ok(()));
         }
     }
 
