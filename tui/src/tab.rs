@@ -28,6 +28,7 @@ use crate::widget::slot_map::Grid;
 use crate::widget::wrap::wrap;
 use dcache_protocol::control::{Health, NodeStatus, Severity};
 use dcache_protocol::size::{format_count, format_duration_ms};
+use dcache_protocol::text::is_unsafe_to_display;
 use dcache_protocol::time::rfc3339_seconds;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect, Size};
@@ -46,6 +47,17 @@ const WIDE_TABS: u16 = 90;
 const SHORT_TABS: u16 = 70;
 
 pub fn draw(app: &App, frame: &mut Frame<'_>) {
+    draw_widgets(app, frame);
+    // Key and client names come from applications, and could otherwise reverse the text that follows them.
+    for cell in &mut frame.buffer_mut().content {
+        if cell.symbol().contains(is_unsafe_to_display) {
+            let visible = cell.symbol().replace(is_unsafe_to_display, "");
+            cell.set_symbol(if visible.is_empty() { " " } else { &visible });
+        }
+    }
+}
+
+fn draw_widgets(app: &App, frame: &mut Frame<'_>) {
     let area = frame.area();
     if area.width < 20 || area.height < 5 {
         let (word, meaning) = health(app);

@@ -16,6 +16,7 @@ use crate::exit::Exit;
 use crate::flags::{Colour, Format, Global};
 use comfy_table::{CellAlignment, TableStyle};
 use dcache_protocol::control::{Envelope, List};
+use dcache_protocol::text::is_unsafe_to_display;
 use serde::Serialize;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
@@ -424,13 +425,14 @@ fn render(text: &str, in_colour: bool) -> String {
     rendered
 }
 
-/// Makes untrusted text safe to display on one line, by escaping control characters and removing color markers.
+/// Makes untrusted text safe to display on one line, by escaping control and bidirectional formatting characters and
+/// removing color markers.
 pub fn clean(text: &str) -> String {
     let is_mark = |c: char| c == END_MARK || MARKS.iter().any(|(mark, ..)| *mark == c);
     let mut cleaned = String::with_capacity(text.len());
     for c in text.chars() {
         match c {
-            c if c.is_control() => cleaned.extend(c.escape_default()),
+            c if is_unsafe_to_display(c) => cleaned.extend(c.escape_default()),
             c if is_mark(c) => {}
             c => cleaned.push(c),
         }
@@ -551,6 +553,7 @@ mod tests {
     #[test]
     fn control_characters_in_user_data_are_escaped() {
         assert_eq!(clean("a\x1b[31m\nb\u{2061}"), "a\\u{1b}[31m\\nb");
+        assert_eq!(clean("a\u{202e}b"), "a\\u{202e}b");
         assert_eq!(show_bytes(&[b'k', 0xff, 7]), "k\u{fffd}\\u{7}");
     }
 

@@ -9,9 +9,11 @@
 pub mod audit;
 mod directive;
 pub mod filter;
+mod one_line;
 pub mod options;
 pub mod recent;
 
+use one_line::OneLine;
 use options::LogFormat;
 use parking_lot::Mutex;
 use std::io::IsTerminal;
@@ -39,11 +41,15 @@ pub fn start(format: LogFormat) {
     let (lines, writer) =
         NonBlockingBuilder::default().thread_name("log").buffered_lines_limit(LINES_MAX).finish(std::io::stderr());
     let output = tracing_subscriber::fmt::layer()
-        .with_writer(lines)
         .with_ansi(colour)
         // Otherwise a failed write is reported on stderr, which panics if stderr is also failing.
         .log_internal_errors(false);
-    let output = if json { output.json().flatten_event(true).boxed() } else { output.with_target(false).boxed() };
+    let output = if json {
+        output.with_writer(lines).json().flatten_event(true).boxed()
+    } else {
+        let lines = OneLine { inner: lines, allowed: if colour { &['\x1b'] } else { &[] } };
+        output.with_writer(move || lines.clone()).with_target(false).boxed()
+    };
     let (filter, handle) = reload::Layer::new(filter::default());
     let installed = tracing_subscriber::registry().with(output).with(filter).with(recent::Recent).try_init();
     // Installation fails if the process already runs another node, as in tests.

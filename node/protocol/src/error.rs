@@ -146,8 +146,26 @@ impl fmt::Display for WireError {
 impl std::error::Error for WireError {}
 
 /// Returns the first word of an error reply, truncated to 32 bytes.
+///
+/// A script can reply with any text, and the result becomes a metric label. A word with characters other than ASCII
+/// letters, digits, `_` and `-` is therefore reported as `ERR`.
 pub fn error_kind(text: &[u8]) -> Cow<'_, str> {
     let text = text.strip_prefix(b"-").unwrap_or(text);
     let code = text.split(|b| matches!(b, b' ' | b'\r' | b'\n')).next().unwrap_or_default();
-    String::from_utf8_lossy(&code[..code.len().min(32)])
+    let code = &code[..code.len().min(32)];
+    let is_code = !code.is_empty() && code.iter().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'_' | b'-'));
+    String::from_utf8_lossy(if is_code { code } else { b"ERR" })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn arbitrary_text_is_not_an_error_kind() {
+        assert_eq!(error_kind(b"-MY_CODE details\r\n"), "MY_CODE");
+        for reply in ["-ada@example.org is unknown", "-\x1b[31m", "-\u{202e}RRE", "-\r\n"] {
+            assert_eq!(error_kind(reply.as_bytes()), "ERR", "{reply:?}");
+        }
+    }
 }

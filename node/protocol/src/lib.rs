@@ -35,6 +35,7 @@ pub mod slot;
 pub mod snapshot;
 pub mod sort;
 pub mod tag_rule;
+pub mod text;
 pub mod time;
 pub mod tls;
 pub mod token;

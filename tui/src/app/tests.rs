@@ -542,3 +542,11 @@ proptest! {
         frame(&app, width, height);
     }
 }
+
+#[test]
+fn direction_overrides_do_not_reach_the_terminal() {
+    let mut app = app_with_a_lost_node();
+    app.status.as_mut().expect("a status").name = "ab\u{202e}cd".into();
+    let seen = frame(&app, 120, 40);
+    assert!(seen.contains("abcd") && !seen.contains('\u{202e}'), "{seen}");
+}

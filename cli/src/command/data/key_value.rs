@@ -120,13 +120,12 @@ fn print_value(app: &App, key: &[u8], value: &[u8], is_raw: bool) -> Result<()> 
     if !app.out.is_terminal || is_raw {
         return app.out.data(value);
     }
-    let is_text =
-        std::str::from_utf8(value).is_ok_and(|text| text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\t')));
-    if !is_text {
+    let is_text = |text: &&str| text.chars().all(|c| !c.is_control() || matches!(c, '\n' | '\t'));
+    let Some(text) = std::str::from_utf8(value).ok().filter(is_text) else {
         let size = format_size(value.len() as u64);
         return Err(CliError::usage(format!("value is binary ({size}); use `> file`, `--raw` or `-o json`")));
-    }
-    app.out.data(&[value, b"\n"].concat())
+    };
+    app.out.data(format!("{}\n", dcache_protocol::text::escape_unsafe(text, &['\n', '\t'])).as_bytes())
 }
 
 pub async fn mget(app: &App, args: &Mget) -> Result<Exit> {
