@@ -30,18 +30,32 @@ pub fn from_file(path: &Path) -> Result<String> {
     line_of(file).map_err(failed)
 }
 
-/// Reads a token from a file. Fails if the file is accessible to anyone but its owner.
+/// Reads a token from a file. Fails if the file is accessible to other users.
 pub fn token_from_file(path: &Path) -> Result<String> {
     let failed = |why: String| CliError::usage(format!("cannot read a token from {}", path.display())).why(why);
     let file = File::open(path).map_err(|error| failed(error.to_string()))?;
     let metadata = file.metadata().map_err(|error| failed(error.to_string()))?;
     // Check only regular files. Other users cannot read a pipe that the shell created.
-    if metadata.is_file() && metadata.mode() & 0o077 != 0 {
+    if metadata.is_file() && !is_private(metadata.mode(), metadata.gid()) {
         let path = path.display();
         return Err(CliError::usage(format!("the token file {path} is accessible to other users"))
             .hint(format!("chmod 600 {path}")));
     }
     token_in(line_of(file)).map_err(|why| failed(why).hint("create a token: dcache token create NAME --out FILE"))
+}
+
+/// Returns `true` if only its owner can access a file, or if in addition a group of this process can read it.
+/// Kubernetes mounts secrets that way for a pod with an `fsGroup`.
+fn is_private(mode: u32, group: u32) -> bool {
+    let is_member = || {
+        let groups = rustix::process::getgroups().unwrap_or_default();
+        groups.into_iter().chain([rustix::process::getegid()]).any(|own| own.as_raw() == group)
+    };
+    match mode & 0o077 {
+        0 => true,
+        0o040 => is_member(),
+        _ => false,
+    }
 }
 
 /// Tokens cached by command, so that each `token-command` runs only once even if several nodes are contacted.
@@ -205,5 +219,12 @@ mod tests {
         for wrong in [&b""[..], b"\n", b"a\nb\n", &[b'x'; 5000], b"\xff"] {
             assert!(line_of(wrong).is_err());
         }
+    }
+
+    #[test]
+    fn own_group_may_read_a_token_file() {
+        let own = rustix::process::getegid().as_raw();
+        assert!(is_private(0o440, own) && is_private(0o600, 4_000_000));
+        assert!(!is_private(0o440, 4_000_000) && !is_private(0o660, own) && !is_private(0o444, own));
     }
 }
