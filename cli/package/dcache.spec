@@ -4,6 +4,7 @@ Version:        %{version_given}
 Release:        1
 Summary:        Distributed cache that speaks the Redis protocol
 License:        Apache-2.0
+Requires:       ca-certificates
 Requires(pre):  shadow-utils
 
 # Files are stripped already, and there is nothing to compile.
