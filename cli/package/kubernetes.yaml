@@ -8,6 +8,8 @@
 #
 #   sed -i 's/#~//' kubernetes.yaml    enables authentication, with the password in the Secret below
 #   sed -i 's/#+//' kubernetes.yaml    enables TLS for clients, with the certificate in the Secret `dcache-tls`
+#
+# The Secret sets the password only when the cluster is first started. In a running cluster, also run dcache user passwd default.
 ---
 # Service for clients and operators. Selects only ready nodes.
 apiVersion: v1

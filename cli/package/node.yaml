@@ -64,7 +64,8 @@ memory: 40%
 # Accept remote clients without a password and remote nodes without encryption. Use only on a trusted network.
 #insecure: false
 
-# File with the initial password of the user `default`, on one line. Applied at the first start.
+# File with the initial password of the user `default`, on one line. Applied at the first start; later, the node warns if
+# it is not the password in effect.
 #password-file: /etc/dcache/password
 
 # --- Storage and logs
@@ -102,6 +103,7 @@ log-format: text
   #names: [cache.internal]
 
   # CA certificates for verifying clients (mTLS), and whether clients must present a certificate: off, optional or required.
+  # With required, every port requires TLS unless its mode is set below.
   #ca: /etc/dcache/clients-ca.crt
   #client-certificates: off
 

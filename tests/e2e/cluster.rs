@@ -4,6 +4,8 @@ mod address_change;
 mod bootstrap;
 mod failure_timeout;
 mod joined_under_load;
+mod joining;
+mod node_flags;
 mod replication;
 mod restarts;
 mod routing;

@@ -142,7 +142,7 @@ fn begin_and_go(admin: &Admin, node: &Node, kind: OperationKind, name: &str) -> 
         let body = serde_json::to_string(&request).unwrap();
         let mut stream = TcpStream::connect(&node.control).unwrap();
         let head = format!(
-            "POST /v1/operations HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+            "POST /v1/operations HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
             body.len()
         );
         stream.write_all((head + &body).as_bytes()).unwrap();

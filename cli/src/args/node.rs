@@ -1,6 +1,5 @@
 //! Arguments of `dcache node`, which starts a node or inspects the nodes of a cluster.
 
-use clap::builder::FalseyValueParser;
 use clap::{Args, Subcommand, ValueEnum, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use dcache_app::candidates;
@@ -171,7 +170,7 @@ pub struct NodeStart {
 
     /// Allow remote clients without a login, and unencrypted peer and control API connections; use only on a trusted
     /// network
-    #[arg(long, env = "DCACHE_INSECURE", value_parser = FalseyValueParser::new())]
+    #[arg(long, env = "DCACHE_INSECURE", value_parser = switch)]
     pub insecure: bool,
 
     /// File containing the initial password of the `default` user on one line; applies only at the first start
@@ -179,10 +178,10 @@ pub struct NodeStart {
     pub password_file: Option<PathBuf>,
 
     /// Enable the DEBUG command for test suites; it lets one client block all others
-    #[arg(long, env = "DCACHE_DEBUG_COMMANDS", value_parser = FalseyValueParser::new())]
+    #[arg(long, env = "DCACHE_DEBUG_COMMANDS", value_parser = switch)]
     pub debug_commands: bool,
 
-    /// Validate the configuration without starting the node
+    /// Validate the configuration and read the files and keys that it names, without starting the node
     #[arg(long)]
     pub check: bool,
 
@@ -221,4 +220,14 @@ pub struct NodeShow {
     /// Name of the node
     #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: String,
+}
+
+/// Parses the environment variable of a flag that takes no value. An unknown word is an error, so that a misspelt
+/// `false` does not enable the flag.
+fn switch(text: &str) -> Result<bool, String> {
+    match text.to_ascii_lowercase().as_str() {
+        "true" | "t" | "yes" | "y" | "on" | "1" => Ok(true),
+        "false" | "f" | "no" | "n" | "off" | "0" | "" => Ok(false),
+        _ => Err("expected true or false".into()),
+    }
 }

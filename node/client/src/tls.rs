@@ -57,7 +57,10 @@ impl Tls {
                     PrivateKeyDer::from_pem_file(key).map_err(|error| failed(Some(key))(error.to_string()))?;
                 let fits = builder.with_client_auth_cert(chain, private);
                 fits.map_err(|error| {
-                    failed(Some(cert))(format!("the certificate cannot be used with key {}: {error}", key.display()))
+                    failed(Some(cert))(match explain(&error) {
+                        Some(why) => format!("the certificate {why}"),
+                        None => format!("the certificate cannot be used with key {}: {error}", key.display()),
+                    })
                 })?
             }
         };
@@ -91,6 +94,19 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, String> {
         Ok(found) => Ok(found),
         Err(error) => Err(error.to_string()),
     }
+}
+
+/// Describes the certificate errors that rustls reports only by their internal names, as a phrase that follows "the
+/// certificate".
+fn explain(error: &rustls::Error) -> Option<&'static str> {
+    let text = format!("{error:?}");
+    if text.contains("UnsupportedCertVersion") {
+        return Some("is not X.509 version 3; issue it again with an extension, such as subjectAltName");
+    }
+    text.contains("CaUsedAsEndEntity").then_some(
+        "is a CA certificate, which cannot identify a server; issue one with basicConstraints=CA:FALSE, which may be \
+         self-signed",
+    )
 }
 
 /// The reason that a TLS handshake failed.
@@ -142,6 +158,9 @@ impl Distrust {
     }
 
     fn of(error: &rustls::Error) -> Distrust {
+        if let Some(why) = explain(error) {
+            return Distrust::Other(format!("the server's certificate {why}"));
+        }
         match error {
             rustls::Error::InvalidCertificate(error) => match error {
                 CertificateError::UnknownIssuer => Distrust::UnknownAuthority,

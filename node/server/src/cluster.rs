@@ -6,6 +6,7 @@
 //! `cluster/query/status.rs` for collecting stats from all nodes.
 
 pub mod bootstrap;
+pub mod catch_up;
 pub mod certificates;
 pub mod control_loop;
 pub mod degraded;
@@ -23,6 +24,7 @@ pub mod recover;
 pub mod rpc;
 pub mod switchover;
 pub mod systemd;
+pub mod warnings;
 
 use crate::config::data_dir::{Identity, KnownMembership};
 use dcache_cluster::control::ControlInput;
@@ -41,7 +43,7 @@ use rpc::{Call, CallError, PartitionColumns, PeerIdentity, Peers, Response};
 use std::collections::BTreeMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, oneshot, watch};
 
@@ -79,6 +81,9 @@ pub struct Cluster {
     pub(crate) shutdown_reason: watch::Sender<Option<ShutdownReason>>,
     pub(crate) speeds: Mutex<Option<crate::cluster::operations::Speed>>,
     pub(crate) first_sync: FirstSync,
+    /// Set once the metadata has listed this process, as opposed to an earlier process of the same node.
+    pub(crate) was_registered: AtomicBool,
+    pub(crate) warnings: Mutex<warnings::ConfigWarnings>,
 }
 
 /// A reason, other than a signal, for the process to exit.
@@ -132,6 +137,8 @@ impl Cluster {
             shutdown_reason: watch::channel(None).0,
             speeds: Mutex::default(),
             first_sync: FirstSync::default(),
+            was_registered: AtomicBool::new(false),
+            warnings: Mutex::default(),
         })
     }
 
@@ -183,6 +190,11 @@ impl Cluster {
         if metadata.is_formed() && !has_me(&metadata) && has_me(&self.metadata()) {
             self.note_removed();
         }
+        let incarnation = self.shared.core.config().incarnation;
+        if metadata.nodes.get(&self.shared.id).is_some_and(|me| me.incarnation == incarnation) {
+            self.was_registered.store(true, Ordering::Relaxed);
+        }
+        self.config_warnings(&metadata);
         let others = metadata.nodes.values().filter(|node| node.id != self.shared.id);
         self.shared.book.follow(others.map(|node| (node.id, &node.addresses)));
         self.acting.send_replace(metadata);
@@ -282,7 +294,11 @@ impl Cluster {
         }
         let leadership = ControlInput::Leadership { leader };
         // A reopened log starts from an older state than the one in effect, so ignore older epochs.
-        let has_changed = metadata.is_formed() && metadata.epoch >= self.metadata().epoch;
+        let acting = self.metadata();
+        // A new member replays the log from its start. Acting on a state from before it joined would restore old users
+        // and an old CA, and make it reject a leader that joined after that state.
+        let is_before_join = !acting.is_formed() && !metadata.nodes.contains_key(&self.shared.id);
+        let has_changed = metadata.is_formed() && metadata.epoch >= acting.epoch && !is_before_join;
         let committed = has_changed.then(|| ControlInput::Committed(metadata.clone()));
         for input in committed.into_iter().chain([leadership]) {
             // The send fails only if the process is exiting.

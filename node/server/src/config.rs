@@ -4,11 +4,14 @@
 //! Validation happens once, before any port is bound, and errors say how to fix the problem. See `config/data_dir.rs`
 //! for the node's identity and data directory, and `startup.rs` for binding the listeners.
 
+mod advertise;
+mod check;
 pub mod data_dir;
 mod otlp;
 mod tls;
 pub mod yaml;
 
+pub use check::{CheckReport, check};
 pub use otlp::OtlpEndpoint;
 pub use tls::TlsOptions;
 
@@ -16,10 +19,10 @@ use data_dir::Identity;
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::TlsSettings;
 use dcache_node_io::net::tls::links::are_required;
-use dcache_node_io::net::tls::token::JoinSecret;
 use dcache_node_io::persist::KeySource;
 use dcache_node_io::sys::paths::expand_dir;
 use dcache_node_io::sys::{os, xdg};
+use dcache_node_io::telemetry::filter;
 use dcache_node_io::telemetry::options::{AuditTo, LogFormat};
 use dcache_protocol::address::{parse_address, parse_host};
 use dcache_protocol::namespace::is_name;
@@ -68,11 +71,11 @@ pub struct StartOptions {
     /// Path of the data directory.
     pub data_dir: Option<PathBuf>,
     /// Trust the network: accept remote clients without a password and remote peers without TLS.
-    pub insecure: bool,
+    pub insecure: Option<bool>,
     /// File that contains the initial password of the `default` user.
     pub password_file: Option<PathBuf>,
     /// Enable the `DEBUG` command.
-    pub debug_commands: bool,
+    pub debug_commands: Option<bool>,
     /// Name of the log format.
     pub log_format: Option<String>,
     /// Audit log destination.
@@ -85,14 +88,7 @@ pub struct StartOptions {
     pub persist_key: Vec<String>,
     /// TLS options for the client-facing listeners.
     pub tls: TlsOptions,
-}
-
-/// Result of `node start --check`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckReport {
-    /// The config file that was checked, if any.
-    pub file: Option<PathBuf>,
-    /// Problems that would not prevent the node from starting.
+    /// Warnings about flags and environment variables that do not apply to a node.
     pub warnings: Vec<String>,
 }
 
@@ -103,8 +99,8 @@ pub struct Config {
     pub name: String,
     /// Availability zone or other failure domain. Empty if not set.
     pub zone: String,
-    /// Relative weight of the node in partition placement, from 1 to 10000.
-    pub weight: u32,
+    /// Relative weight of the node in partition placement, from 1 to 10000, if one was given.
+    pub weight: Option<u32>,
     /// Memory limit in bytes.
     pub memory_bytes: u64,
     /// Whether no memory limit was given, so that `memory_bytes` defaults to a quarter of the machine's memory.
@@ -123,6 +119,8 @@ pub struct Config {
     pub memcached: Option<SocketAddr>,
     /// Host to advertise instead of the listen addresses. An IPv6 address is in brackets.
     pub announce: Option<String>,
+    /// The host names by which the operator may address the control API port.
+    pub host_names: Vec<String>,
     /// Peer addresses of the cluster to join. An existing member uses them to find its cluster again.
     pub join: Vec<String>,
     /// File that contains the join token. It is read only if the node is not in a cluster yet.
@@ -147,7 +145,7 @@ pub struct Config {
     pub persist_keys: Vec<KeySource>,
     /// TLS settings of the client-facing listeners, or `None` if TLS is disabled on all of them.
     pub tls: Option<TlsSettings>,
-    /// Problems to report at startup that do not prevent the node from running.
+    /// Problems that do not prevent the node from running. See `cluster/warnings.rs` for how they are reported.
     pub warnings: Vec<String>,
 }
 
@@ -209,7 +207,7 @@ impl Config {
             None => NodeFile::default(),
         };
         check_header(&file, options.file.as_deref())?;
-        let mut warnings = Vec::new();
+        let mut warnings = [options.warnings.clone(), filter::startup_warnings()].concat();
         let name = options.name.clone().or(file.name).unwrap_or_else(default_name);
         if !is_name(&name) {
             return Err(ConfigError::usage(format!("invalid node name {name:?}"))
@@ -221,19 +219,19 @@ impl Config {
             return Err(ConfigError::usage(format!("invalid zone {zone:?}"))
                 .why("a zone must have 1 to 64 letters, digits, '-', '_' or '.'"));
         }
-        let weight = options.weight.or(file.weight).unwrap_or(dcache_protocol::NodeRecord::WEIGHT_DEFAULT);
-        if !(1..=10_000).contains(&weight) {
+        let weight = options.weight.or(file.weight);
+        if let Some(weight) = weight.filter(|weight| !(1..=10_000).contains(weight)) {
             return Err(ConfigError::usage(format!("invalid weight {weight}: must be from 1 to 10000")));
         }
         let (memory_bytes, memory_is_default) =
             memory(options.memory.as_deref().or(file.memory.as_deref()), &mut warnings)?;
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        let workers = options.workers.or(file.workers).unwrap_or(cores);
+        let workers = options.workers.or(file.workers).unwrap_or(cores.min(WORKERS_MAX));
         if !(1..=WORKERS_MAX).contains(&workers) {
             return Err(ConfigError::usage(format!("invalid worker count {workers}: must be from 1 to {WORKERS_MAX}"))
                 .hint("omit the option to use one worker per CPU core"));
         }
-        let insecure = options.insecure || file.insecure;
+        let insecure = options.insecure.unwrap_or(file.insecure);
         let bind = options.bind.as_deref().or(file.bind.as_deref()).map(bind_address).transpose()?;
         let resolve = |flag: &str, given: Option<&String>, port: u16, is_guarded: bool| {
             let default = SocketAddr::new(bind.unwrap_or(Ipv4Addr::LOCALHOST.into()), port).to_string();
@@ -279,6 +277,14 @@ impl Config {
                 .why("other nodes and clients connect to the address that a node advertises")
                 .hint("specify a host that they can reach: dcache node start --announce cache-a1.internal"));
         }
+        let mut listeners = vec![("gateway", gateway), ("listen", cluster), ("control", control), ("peers", peers)];
+        warnings.extend(announce.as_ref().and_then(|host| advertise::unreachable(host, &listeners)));
+        // The memcached port is not advertised.
+        listeners.extend(memcached.map(|address| ("memcached", address)));
+        advertise::check_distinct(&listeners)?;
+        let given = [options.bind.clone().or(file.bind), options.control.clone().or(file.control)];
+        let host_names = given.into_iter().chain([announce.clone(), os::host_name()]).flatten();
+        let host_names = host_names.map(|name| name.split(':').next().unwrap_or_default().trim().to_owned()).collect();
         let password =
             options.password_file.clone().or(file.password_file).map(|path| password_in(&path)).transpose()?;
         let log = LogFormat::parse(options.log_format.as_deref().or(file.log_format.as_deref()))?;
@@ -295,7 +301,7 @@ impl Config {
         };
         let persist_key = if options.persist_key.is_empty() { &file.persist_key } else { &options.persist_key };
         let persist_keys = persist_key.iter().map(|text| key_source(text)).collect::<Result<_, _>>()?;
-        let tls = tls::resolve(&options.tls, file.tls)?;
+        let tls = tls::resolve(&options.tls, file.tls, memcached.is_some(), &mut warnings)?;
         Ok(Config {
             name,
             zone,
@@ -309,12 +315,13 @@ impl Config {
             peers,
             memcached,
             announce,
+            host_names,
             join,
             token_file,
             data_dir,
             insecure,
             password,
-            debug_commands: options.debug_commands || file.debug_commands,
+            debug_commands: options.debug_commands.unwrap_or(file.debug_commands),
             log,
             audit,
             otlp,
@@ -324,20 +331,6 @@ impl Config {
             warnings,
         })
     }
-}
-
-/// Validates the configuration like [`Config::load`], also loads the TLS certificate, and returns any warnings.
-pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
-    let mut config = Config::load(options)?;
-    // A node that is already in a cluster does not read its join token.
-    if let Some(path) = config.token_file.take()
-        && !matches!(Identity::peek(&config.data_dir), Ok(Some(state)) if state.cluster.is_some())
-    {
-        JoinSecret::from_file(path)?;
-    }
-    let tls = config.tls.map(dcache_node_io::net::tls::ListenerTls::open).transpose()?;
-    config.warnings.extend(tls.and_then(|tls| tls.warning()));
-    Ok(CheckReport { file: options.file.clone(), warnings: config.warnings })
 }
 
 fn check_header(file: &NodeFile, path: Option<&Path>) -> Result<(), ConfigError> {
@@ -361,8 +354,8 @@ fn memory(text: Option<&str>, warnings: &mut Vec<String>) -> Result<(u64, bool),
     };
     let bytes = match text.trim().strip_suffix('%') {
         Some(percent) => {
-            let percent: f64 =
-                percent.trim().parse().map_err(|_| ConfigError::usage(format!("invalid memory limit {text:?}")))?;
+            let percent = percent.trim().parse().ok().filter(|percent: &f64| percent.is_finite());
+            let percent = percent.ok_or_else(|| ConfigError::usage(format!("invalid memory limit {text:?}")))?;
             let machine = machine.ok_or_else(|| {
                 ConfigError::usage(format!("cannot use memory limit {text:?}: this machine's memory size is unknown"))
                     .hint("specify a size instead: --memory 2GiB")
@@ -520,7 +513,8 @@ mod tests {
 
     #[test]
     fn bind_is_the_default_host_of_every_listener() {
-        let bind = |host: &str| StartOptions { bind: Some(host.into()), insecure: true, ..StartOptions::default() };
+        let bind =
+            |host: &str| StartOptions { bind: Some(host.into()), insecure: Some(true), ..StartOptions::default() };
         let addresses =
             |config: Config| [config.gateway, config.cluster, config.control, config.peers].map(|a| a.to_string());
         let some = |text: &str| Some(text.to_owned());
@@ -534,20 +528,17 @@ mod tests {
         assert!(Config::load(&overridden).expect("valid").warnings[0].contains("has no effect"));
         assert!(Config::load(&bind("0.0.0.0")).expect_err("not advertisable").hints[0].contains("--announce"));
         assert!(Config::load(&bind("192.0.2.1:6379")).expect_err("a port").hints[0].contains("without a port"));
-        let unencrypted = StartOptions { join: vec!["192.0.2.2".into()], insecure: false, ..bind("192.0.2.1") };
+        let unencrypted = StartOptions { join: vec!["192.0.2.2".into()], insecure: None, ..bind("192.0.2.1") };
         assert!(Config::load(&unencrypted).is_err());
     }
 
     #[test]
-    fn check_reads_the_join_token() {
-        let dir = tempfile::tempdir().expect("a directory");
-        let options = StartOptions {
-            join: vec!["127.0.0.1".into()],
-            token_file: Some(dir.path().join("missing.token")),
-            data_dir: Some(dir.path().join("data")),
-            ..StartOptions::default()
-        };
-        assert!(check(&options).expect_err("no such file").message.contains("missing.token"));
+    fn environment_can_turn_off_options_of_the_file() {
+        let file = tempfile::NamedTempFile::new().expect("a file");
+        std::fs::write(file.path(), "insecure: true\ndebug-commands: true\n").expect("written");
+        let options = StartOptions { file: Some(file.path().into()), insecure: Some(false), ..StartOptions::default() };
+        let config = Config::load(&options).expect("valid");
+        assert!(!config.insecure && config.debug_commands);
     }
 
     #[test]
@@ -564,9 +555,9 @@ mod tests {
         let open = StartOptions { join: vec!["192.0.2.2:7402".into()], ..open };
         let error = Config::load(&open).expect_err("not loopback");
         assert!(error.hints.iter().any(|h| h.contains("--insecure")), "{error:?}");
-        assert!(Config::load(&StartOptions { insecure: true, ..open }).is_ok());
+        assert!(Config::load(&StartOptions { insecure: Some(true), ..open }).is_ok());
 
-        let unspecified = StartOptions { listen: Some("0.0.0.0:7400".into()), insecure: true, ..options.clone() };
+        let unspecified = StartOptions { listen: Some("0.0.0.0:7400".into()), insecure: Some(true), ..options.clone() };
         assert!(Config::load(&unspecified).expect_err("needs announce").hints[0].contains("--announce"));
         assert!(Config::load(&StartOptions { memory: Some("lots".into()), ..options.clone() }).is_err());
         let error = Config::load(&StartOptions { name: Some("a b".into()), ..options.clone() }).expect_err("a space");
@@ -602,7 +593,7 @@ mod tests {
     #[test]
     fn listen_address_may_omit_host() {
         let gateway = |text: &str| {
-            let options = StartOptions { gateway: Some(text.into()), insecure: true, ..StartOptions::default() };
+            let options = StartOptions { gateway: Some(text.into()), insecure: Some(true), ..StartOptions::default() };
             Config::load(&options).map(|config| config.gateway.to_string())
         };
         for text in ["7000", ":7000", "127.0.0.1:7000"] {

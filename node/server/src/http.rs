@@ -4,11 +4,14 @@
 //! responses. The API runs on its own thread, so that a slow scrape cannot delay heartbeats or clients.
 
 mod access;
+mod body;
+mod change_events;
 mod error;
 mod invalidate;
 mod links;
 mod logs;
 pub mod metrics;
+mod origin;
 pub mod otlp;
 mod routes;
 mod serve;
@@ -43,9 +46,6 @@ use error::{Failure, Json};
 use futures_util::future::join_all;
 use serde::Deserialize;
 use std::sync::Arc;
-
-/// Maximum size of a request body. Large enough for a plan that moves 16384 partitions with three holders each.
-const BODY_BYTES_MAX: usize = 4 << 20;
 
 type ApiResult<T> = Result<axum::Json<Envelope<T>>, Failure>;
 type ClusterState = State<Arc<Cluster>>;
@@ -102,12 +102,12 @@ fn router(cluster: Arc<Cluster>) -> Router {
     router
         .fallback(error::no_such_path)
         .method_not_allowed_fallback(error::no_such_method)
-        .layer(axum::extract::DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .layer(axum::extract::DefaultBodyLimit::max(body::BYTES_MAX))
         .with_state(cluster)
 }
 
-/// Serves the control API until the node stops.
-pub async fn serve(listeners: Vec<std::net::TcpListener>, cluster: Arc<Cluster>) {
+/// Serves the control API until the node stops. `host_names` are the node's own names.
+pub async fn serve(listeners: Vec<std::net::TcpListener>, cluster: Arc<Cluster>, host_names: Arc<[String]>) {
     let mut stop = cluster.shared.stop.clone();
     let stopped = async move {
         // This cannot fail, because the sender lives as long as the process.
@@ -116,7 +116,7 @@ pub async fn serve(listeners: Vec<std::net::TcpListener>, cluster: Arc<Cluster>)
     let served = async {
         let listeners = listeners.into_iter().map(tokio::net::TcpListener::from_std);
         let listeners = listeners.collect::<std::io::Result<Vec<_>>>()?;
-        let serve = |listener| serve::serve(listener, router(cluster.clone()), cluster.clone());
+        let serve = |listener| serve::serve(listener, router(cluster.clone()), cluster.clone(), host_names.clone());
         join_all(listeners.into_iter().map(serve)).await;
         std::io::Result::Ok(())
     };
@@ -212,7 +212,7 @@ async fn operation_list(State(cluster): ClusterState) -> ApiResult<List<Operatio
 async fn operation_start(
     State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,
-    Json(request): Json<StartRequest>,
+    Json(request): Json<StartRequest, { body::LIST_VALUES_MAX }>,
 ) -> ApiResult<OperationStatus> {
     if !request.force.is_empty() && operator.role < Role::Admin {
         let message = format!("overriding a safety check requires the admin role, but your role is {}", operator.role);

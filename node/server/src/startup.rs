@@ -18,6 +18,7 @@
 
 mod banner;
 
+use crate::cluster::warnings::ConfigWarnings;
 use crate::cluster::{Cluster, ShutdownReason};
 use crate::cluster::{certificates, control_loop, enroll, heartbeat, listener, operations, proposer, rpc};
 use crate::config::data_dir::Identity;
@@ -53,6 +54,7 @@ use dcache_protocol::peer::LinkKind;
 use dcache_protocol::{Addresses, LEVEL, NodeId, NodeRecord, VERSION};
 use std::net::TcpListener;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 use tokio::sync::{mpsc, watch};
@@ -73,6 +75,14 @@ pub fn run(options: StartOptions) -> Result<ExitAction, StartError> {
     process::keep_files_private();
     telemetry::start(config.log);
     let bound = Listeners::bind(&config)?;
+    if !config.join.is_empty()
+        && let Some(retired) = Identity::retire(&config.data_dir)?
+    {
+        tracing::warn!(
+            "this node was removed from its cluster, so it joins as a new node; its old files are in {}",
+            retired.display()
+        );
+    }
     let newcomer = newcomer(&config)?;
     let mut identity = Identity::open(&config.data_dir, newcomer.as_ref().map(|(node, _)| *node))?;
     identity.begin_with(config.password.as_deref())?;
@@ -152,7 +162,7 @@ fn serve(
 ) -> anyhow::Result<ExitAction> {
     let me = NodeRecord {
         zone: config.zone.clone(),
-        weight: config.weight,
+        weight: config.weight.unwrap_or(NodeRecord::WEIGHT_DEFAULT),
         addresses: bound.addresses(config.announce.as_deref()).context("cannot read the listen addresses")?,
         memory_bytes: config.memory_bytes,
         ..NodeRecord::new(identity.state.id, identity.incarnation, &config.name)
@@ -228,8 +238,10 @@ fn serve(
     let (beats, heartbeat_messages) = mpsc::unbounded_channel();
     let handles = [&control_runtime, &heartbeat_runtime].map(|runtime| runtime.handle().clone());
     let cluster = Cluster::new(shared.clone(), identity, me.clone(), metadata, inputs, beats, handles);
+    *cluster.warnings.lock() = ConfigWarnings::of(&config);
     let memcached = bound.memcached.as_ref().and_then(|listener| listener.local_addr().ok());
-    banner(&config, &me, &cluster, memcached);
+    let listening = bound.addresses(None).context("cannot read the listen addresses")?;
+    banner(&config, &me, &cluster, &listening, memcached);
 
     let Listeners { gateway, cluster: cluster_listener, control: control_listener, peers, memcached } = bound;
     if config.debug_commands {
@@ -237,11 +249,14 @@ fn serve(
     }
     start_control(control_runtime, &cluster, pool.clone(), peers, control_inputs, config.join.clone())?;
     start_heartbeat(heartbeat_runtime, &cluster, heartbeat_messages)?;
-    let http = start_http(&cluster, control_listener)?;
+    let http = start_http(&cluster, control_listener, config.host_names.as_slice().into())?;
     let bound = [(gateway, ListenerKind::Gateway), (cluster_listener, ListenerKind::Cluster)];
     let bound = bound.into_iter().chain(memcached.map(|listener| (listener, ListenerKind::Memcached))).collect();
     let acceptor = start_acceptor(&cluster, bound, pool)?;
-    let export = otlp::OtlpExporter::start(config.otlp, &cluster).context("cannot start the OpenTelemetry exporter")?;
+    let export = config.otlp.and_then(|endpoint| {
+        // The node can serve without its exporter.
+        otlp::OtlpExporter::start(endpoint, &cluster).map_err(|why| cluster.add_config_warning(why)).ok()
+    });
     start_memory(&shared)?;
     start_disk(&cluster)?;
     let main_runtime = runtime().context("cannot create the signal runtime")?;
@@ -266,7 +281,12 @@ fn serve(
                  start a newer build; a cluster cannot be downgraded once every node has run a newer release"
         );
     }
-    if shutdown_reason == Some(ShutdownReason::Restart) {
+    // A node that is started with `--join` after its removal is meant to join again, which takes a new identity.
+    let rejoins = shutdown_reason == Some(ShutdownReason::Removed)
+        && !config.join.is_empty()
+        && !cluster.was_registered.load(Ordering::Relaxed)
+        && Identity::is_removed(&config.data_dir);
+    if rejoins || shutdown_reason == Some(ShutdownReason::Restart) {
         tracing::info!(node = me.name, "stopped, restarting");
         return Ok(ExitAction::Restart);
     }
@@ -299,10 +319,14 @@ fn start_heartbeat(
     threads::spawn("heartbeat", run).map(drop)
 }
 
-fn start_http(cluster: &Arc<Cluster>, listener: TcpListener) -> anyhow::Result<JoinHandle<()>> {
+fn start_http(
+    cluster: &Arc<Cluster>,
+    listener: TcpListener,
+    host_names: Arc<[String]>,
+) -> anyhow::Result<JoinHandle<()>> {
     let runtime = timers::Runtime::new().context("cannot create the HTTP runtime")?;
     let (cluster, listeners) = (cluster.clone(), sockets::with_beside(listener));
-    Ok(threads::spawn_beside("http", move || runtime.block_on(http::serve(listeners, cluster)))?)
+    Ok(threads::spawn_beside("http", move || runtime.block_on(http::serve(listeners, cluster, host_names)))?)
 }
 
 /// Starts the thread that accepts clients and passes them to the workers.
@@ -377,6 +401,7 @@ async fn control_thread(
         let cluster = cluster.clone();
         threads::spawn_task("the cluster discovery task", async move { cluster.find_cluster(join).await });
     }
+    threads::spawn_task("the membership poller", cluster.clone().catch_up());
     threads::spawn_task("the operation driver", operations::drive(cluster.clone()));
     threads::spawn_task("the failback task", cluster.clone().run_failback());
     threads::spawn_task("the certificate renewal task", cluster.clone().tend_certificate());

@@ -22,7 +22,8 @@ fn there(clients: &mut [RespClient], keys: &[String]) -> Vec<String> {
 fn post(node: &Node, path: &str, body: &str) -> serde_json::Value {
     let mut stream = TcpStream::connect(&node.control).unwrap();
     let length = body.len();
-    let head = format!("POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: application/json\r\n");
+    let head =
+        format!("POST {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Type: application/json\r\n");
     write!(stream, "{head}Content-Length: {length}\r\n\r\n{body}").unwrap();
     let mut response = String::new();
     stream.read_to_string(&mut response).unwrap();

@@ -7,9 +7,14 @@ use std::net::TcpStream;
 
 /// Sends one request and returns the response's status and body.
 fn http(node: &Node, method: &str, path: &str, body: &str) -> (u16, String) {
+    http_with(node, method, path, "Host: localhost", body)
+}
+
+/// Like [`http`], with `headers` in place of the `Host` header.
+fn http_with(node: &Node, method: &str, path: &str, headers: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(&node.control).unwrap();
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
+        "{method} {path} HTTP/1.1\r\n{headers}\r\nConnection: close\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
     stream.write_all(head.as_bytes()).unwrap();
@@ -103,4 +108,54 @@ fn idle_connections_do_not_lock_out_clients() {
         .collect();
     assert_eq!(http(&node, "GET", "/healthz", "").0, 200);
     drop(idle);
+}
+
+#[test]
+fn web_pages_cannot_use_the_control_api() {
+    let home = Home::new();
+    let (local, insecure) = (Node::start(&home, "n1", &[]), Node::start(&home, "n2", &["--insecure"]));
+    for (headers, expected) in [
+        ("Host: 127.0.0.1:7401", [200, 200]),
+        ("Host: 127.0.0.1:7401\r\nOrigin: https://page.example", [403, 403]),
+        ("Host: page.example\r\nOrigin: http://page.example", [403, 403]),
+        ("Host: balancer.example", [403, 200]),
+    ] {
+        let statuses = [&local, &insecure].map(|node| http_with(node, "POST", "/v1/reload", headers, "").0);
+        assert_eq!(statuses, expected, "{headers}");
+    }
+    assert_eq!(http_with(&local, "GET", "/healthz", "Host: balancer.example", "").0, 200);
+}
+
+#[test]
+fn change_events_skip_bad_columns_and_accept_a_token() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let token = node.ok(&home, &["token", "create", "events"]).text().trim().to_owned();
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["ACL", "SETUSER", "default", ">a password"]), "+OK\r\n");
+    let path = "/v1/invalidate/change?tag=%7Bafter.id%7D";
+    let events = r#"[{"after":{"id":""}},{"after":"{\"id\":7}"},{"after":null}]"#;
+    assert_eq!(http(&node, "POST", path, events).0, 401);
+    assert_eq!(http(&node, "GET", &format!("/v1/users?token={token}"), "").0, 401);
+    let (_, body) = http(&node, "POST", &format!("{path}&token={token}"), events);
+    let body: serde_json::Value = serde_json::from_str(&body).unwrap();
+    assert_eq!(["events", "tags", "skippedNames", "unmatchedEvents"].map(|count| &body[count]), [3, 1, 1, 1], "{body}");
+}
+
+#[test]
+fn large_bodies_take_proportional_memory() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &["--memory", "64MiB"]);
+    let peak_kib = || {
+        let status = std::fs::read_to_string(format!("/proc/{}/status", node.process.id())).unwrap();
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        line.trim_end_matches("kB").trim().parse::<u64>().unwrap()
+    };
+    let before = peak_kib();
+    let event = format!(r#"{{"after":{{"id":1,"rows":[{}0]}}}}"#, r#"{"a":1},"#.repeat(400_000));
+    assert_eq!(http(&node, "POST", "/v1/invalidate/change?tag=%7Bafter.id%7D", &event).0, 200);
+    let names = format!(r#"{{"keys":[{}"a"]}}"#, r#""a","#.repeat(1_000_000));
+    assert_eq!(http(&node, "POST", "/v1/invalidate", &names).0, 400);
+    let growth_mib = (peak_kib() - before) / 1024;
+    assert!(growth_mib < 40, "{growth_mib} MiB");
 }

@@ -23,6 +23,8 @@ const PARENT: &str = "b7ad6b7169203331";
 #[derive(Clone, Default)]
 struct Collector {
     is_there: Arc<AtomicBool>,
+    /// The status and headers of the responses, if not `200 OK`.
+    response: Arc<Mutex<Option<&'static str>>>,
     metrics: Arc<Mutex<Vec<ExportMetricsServiceRequest>>>,
     traces: Arc<Mutex<Vec<ExportTraceServiceRequest>>>,
 }
@@ -63,7 +65,8 @@ impl Collector {
                 _ => panic!("{head}"),
             }
             let mut stream = stream;
-            stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n").unwrap();
+            let response = self.response.lock().unwrap().unwrap_or("200 OK");
+            stream.write_all(format!("HTTP/1.1 {response}\r\ncontent-length: 0\r\n\r\n").as_bytes()).unwrap();
         }
     }
 
@@ -231,4 +234,33 @@ fn invalid_endpoint_is_rejected_before_startup() {
     assert!(refused.stderr.contains("http://127.0.0.1:4318"), "{refused:?}");
     let file = home.file("node.yaml", "otlp-endpoint: http://127.0.0.1:4318\n");
     home.ok(&["node", "start", "--check", "-f", &file.to_string_lossy()]);
+}
+
+#[test]
+fn exporter_follows_retry_after_and_resource_variables() {
+    let home = Home::new();
+    let (collector, url) = Collector::start(true);
+    *collector.response.lock().unwrap() = Some("429 Too Many Requests\r\nretry-after: 600");
+    let mut command = home.dcache();
+    command.env("OTEL_SERVICE_NAME", "sessions").env("OTEL_RESOURCE_ATTRIBUTES", "service.name=other,team=a%20b");
+    let mut node = Node::start_at(&home, "n1", command, [home.host(); 4], &["--otlp-endpoint", &url]);
+    traced(&mut RespClient::connect(&node.gateway), &["PING"]);
+    wait_until("the span export is throttled", || node.log().contains("cannot export spans").then_some(()));
+    // Even the final export at shutdown must wait.
+    send("TERM", node.process.id());
+    assert_eq!(node.process.wait(), 0);
+    let traces = collector.traces.lock().unwrap();
+    assert_eq!((traces.len(), collector.metrics.lock().unwrap().len()), (1, 1));
+    let resource = texts(&traces[0].resource_spans[0].resource.as_ref().unwrap().attributes);
+    assert_eq!((&*resource["service.name"], &*resource["team"]), ("sessions", "a b"));
+}
+
+#[test]
+fn missing_ca_certificates_do_not_stop_the_node() {
+    let home = Home::new();
+    let mut command = home.dcache();
+    command.env("SSL_CERT_FILE", home.file("empty.pem", ""));
+    let url = format!("https://{}", home.free_address());
+    let node = Node::start_at(&home, "n1", command, [home.host(); 4], &["--otlp-endpoint", &url]);
+    assert!(node.ok(&home, &["cluster", "status"]).text().contains("--otlp-endpoint is ignored"));
 }

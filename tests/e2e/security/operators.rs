@@ -17,7 +17,7 @@ fn http(node: &Node, method: &str, path: &str, authorization: &str) -> (u16, Str
 fn http_with(node: &Node, method: &str, path: &str, authorization: &str, body: &str) -> (u16, String) {
     let mut stream = TcpStream::connect(&node.control).unwrap();
     let login = if authorization.is_empty() { String::new() } else { format!("Authorization: {authorization}\r\n") };
-    let head = format!("{method} {path} HTTP/1.1\r\nHost: node\r\nConnection: close\r\n{login}");
+    let head = format!("{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{login}");
     let length = body.len();
     write!(stream, "{head}Content-Type: application/json\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
     let text = read_all(stream);

@@ -145,7 +145,10 @@ fn client_certificates_must_come_from_the_configured_ca() {
     let home = Home::new();
     let clients = Authority::new(&home, "clients-ca");
     let ca = clients.file.display().to_string();
-    let (authority, _, node) = start(&home, &["--tls-ca", &ca, "--tls-client-certificates", "required"]);
+    let (authority, _, node) =
+        start(&home, &["--tls-ca", &ca, "--tls-client-certificates", "required", "--tls-control", "optional"]);
+    assert!(send_plain(&node.gateway, "PING\r\nQUIT\r\n").contains("requires TLS"));
+    assert!(node.ok(&home, &["cluster", "status"]).text().contains("--tls-control is optional"));
     let pair = |authority: &Authority, name| {
         authority.sign(&home, name, &["client"], About { common_name: name, ..About::default() })
     };
@@ -223,6 +226,9 @@ fn certificates_reload_under_load_unless_invalid() {
         authority.sign(&home, "node", &["localhost"], About { is_expired: true, ..About::default() });
         assert!(node.ok(&home, &["node", "reload"]).text().contains("read again"));
         wait_for_log("the new certificate has expired");
+        authority.sign(&home, "node", &["localhost"], About { is_not_yet_valid: true, ..About::default() });
+        reload();
+        wait_for_log("the new certificate is not valid until");
         std::fs::remove_file(&pair.cert).unwrap();
         reload();
         wait_for_log("cannot use");

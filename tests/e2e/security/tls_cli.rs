@@ -1,5 +1,6 @@
 //! The CLI against nodes that require TLS: its commands, and its errors when one side does not trust the other.
 
+use dcache_harness::resp::RespClient;
 use dcache_harness::tls::{About, Authority, Pair};
 use dcache_harness::{Home, Node, Outcome, run};
 
@@ -81,4 +82,13 @@ fn cli_presents_a_client_certificate() {
         let outcome = trusting(&home, &node, &authority, &[verb, &identity].concat());
         assert_eq!(outcome.code, 0, "{outcome:?}");
     }
+
+    // Once a login is required, the certificate authenticates its user on the control API port too.
+    let as_ana = |verb: &[&str]| trusting(&home, &node, &authority, &[&identity, verb].concat());
+    assert_eq!(as_ana(&["user", "set", "ana", "--role", "view", "on", "~*", "+@all"]).code, 0);
+    let mut client =
+        RespClient::connect_tls(&node.gateway, &authority.client(Some(&Pair { cert: cert.clone(), key: key.clone() })));
+    assert_eq!(client.request(&["ACL", "SETUSER", "default", "resetpass", ">a password"]), "+OK\r\n");
+    assert_eq!(as_ana(&["get", "a"]).text(), "1");
+    assert_eq!(as_ana(&["namespace", "set", "x", "--prefix", "x:"]).code, 6);
 }

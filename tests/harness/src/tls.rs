@@ -32,6 +32,8 @@ pub struct About<'a> {
     pub common_name: &'a str,
     /// Whether the certificate has already expired.
     pub is_expired: bool,
+    /// Whether the certificate's validity period starts in the future.
+    pub is_not_yet_valid: bool,
 }
 
 impl Authority {
@@ -52,6 +54,9 @@ impl Authority {
         params.distinguished_name.push(DnType::CommonName, about.common_name);
         if about.is_expired {
             params.not_after = rcgen::date_time_ymd(2020, 1, 1);
+        }
+        if about.is_not_yet_valid {
+            params.not_before = rcgen::date_time_ymd(4000, 1, 1);
         }
         let key = KeyPair::generate().unwrap();
         let cert = params.signed_by(&key, &self.issuer).unwrap();

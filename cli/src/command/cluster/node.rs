@@ -2,6 +2,7 @@
 
 use crate::args::node::NodeStart;
 use crate::command::observe::key_usage;
+use clap::Args;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::format_us;
@@ -35,9 +36,9 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
         join: args.join,
         token_file: args.token_file,
         data_dir: args.data_dir,
-        insecure: args.insecure,
+        insecure: switch(args.insecure, "DCACHE_INSECURE"),
         password_file: args.password_file,
-        debug_commands: args.debug_commands,
+        debug_commands: switch(args.debug_commands, "DCACHE_DEBUG_COMMANDS"),
         log_format: args.log_format,
         audit: args.audit,
         otlp_endpoint: args.otlp_endpoint,
@@ -55,6 +56,7 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
             control: args.tls.tls_control,
             memcached: args.tls.tls_memcached,
         },
+        warnings: ignored_options(app),
     };
     if is_check {
         return check(app, &options);
@@ -72,6 +74,36 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
             Err(CliError::failed(format!("cannot restart {}", program.display())).why(error))
         }
     }
+}
+
+/// Returns the value of a flag that takes no value, or `None` if neither the flag nor its `variable` is set.
+fn switch(is_on: bool, variable: &str) -> Option<bool> {
+    (is_on || std::env::var_os(variable).is_some_and(|value| !value.is_empty())).then_some(is_on)
+}
+
+/// Returns a warning for each flag or variable that looks like a security setting of the node, but is not one.
+fn ignored_options(app: &App) -> Vec<String> {
+    let trust = &app.global.trust;
+    let client_flags = [
+        (&trust.client_cert, "--cert", "--tls-cert"),
+        (&trust.client_key, "--cert-key", "--tls-key"),
+        (&trust.cacert, "--cacert", "--tls-ca"),
+    ];
+    let given = client_flags.into_iter().filter(|(value, ..)| value.is_some());
+    let flags = given.map(|(_, flag, meant)| format!("{flag} has no effect on a node; use {meant}"));
+    let command = NodeStart::augment_args(clap::Command::new("start"));
+    let is_known = |name: &str| command.get_arguments().any(|arg| arg.get_env().is_some_and(|known| known == name));
+    // Other names that start with `DCACHE_` may belong to scripts, or to a Kubernetes Service called `dcache`.
+    let is_suspect = |name: &str| {
+        ["DCACHE_TLS", "DCACHE_PASSWORD", "DCACHE_PERSIST"].iter().any(|prefix| name.starts_with(prefix))
+            && !name.contains("_PORT")
+            && !name.contains("_SERVICE_")
+    };
+    let names = std::env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+    let variables = names
+        .filter(|name| is_suspect(name) && !is_known(name))
+        .map(|name| format!("unknown environment variable {name} is ignored; see dcache help environment"));
+    flags.chain(variables).collect()
 }
 
 pub fn check_config(app: &App, file: PathBuf) -> Result<Exit> {

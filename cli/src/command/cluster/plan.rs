@@ -11,6 +11,7 @@ use dcache_protocol::control::{API_VERSION, Envelope};
 use dcache_protocol::operation::{OperationKind, Pace, Plan, PlannedMove, PlannedShare};
 use dcache_protocol::size::{format_duration_ms, format_size};
 use std::collections::{BTreeMap, BTreeSet};
+use std::io::Read;
 use std::path::Path;
 
 pub const COLUMNS: &[Column] = &[
@@ -247,11 +248,12 @@ pub fn save(app: &App, plan: &Plan, path: &Path) -> Result<()> {
 pub fn load(path: &Path) -> Result<Plan> {
     let shown = path.display();
     let unreadable = |why: String| CliError::usage(format!("cannot read {shown}")).why(why);
-    let length = std::fs::metadata(path).map_err(|error| unreadable(error.to_string()))?.len();
-    if length > PLAN_FILE_BYTES_MAX {
-        return Err(unreadable(format!("the file is {length} bytes, but a plan can be at most {PLAN_FILE_BYTES_MAX}")));
+    // Limit the read itself, because pipes and devices report no size.
+    let mut text = String::new();
+    let read = std::fs::File::open(path).and_then(|file| file.take(PLAN_FILE_BYTES_MAX + 1).read_to_string(&mut text));
+    if read.map_err(|error| unreadable(error.to_string()))? as u64 > PLAN_FILE_BYTES_MAX {
+        return Err(unreadable(format!("a plan can be at most {PLAN_FILE_BYTES_MAX} bytes")));
     }
-    let text = std::fs::read_to_string(path).map_err(|error| unreadable(error.to_string()))?;
     parse(&text).map_err(|why| {
         CliError::usage(format!("{shown} is not a valid plan"))
             .why(why)

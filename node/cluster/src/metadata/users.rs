@@ -77,6 +77,12 @@ impl Account {
         token.is_some_and(|token| !token.is_over(now_unix_ms) && is_hash_of(&token.hash, text))
     }
 
+    /// Returns whether a client certificate with this user's name logs the client in. The user must be enabled, have no
+    /// passwords, and not be `nopass`.
+    pub fn logs_in_by_certificate(&self) -> bool {
+        self.rules.is_on && !self.rules.is_open && self.rules.passwords.is_empty()
+    }
+
     /// Returns the user's role in the control API.
     ///
     /// `default` is an admin until it is assigned another role or its rules are restricted, so that setting the first

@@ -22,8 +22,7 @@ impl Client {
     /// certificate's common name, have no passwords, and not be `nopass`.
     pub(crate) fn certified_user(&self, users: &UserPermissions) -> Option<Arc<Permissions>> {
         let user = users.find(self.certified_name()?)?;
-        let rules = &user.account.rules;
-        (rules.is_on && !rules.is_open && rules.passwords.is_empty()).then(|| Arc::clone(user))
+        user.account.logs_in_by_certificate().then(|| Arc::clone(user))
     }
 
     /// Returns the common name in the client's certificate.

@@ -8,7 +8,7 @@
 
 use crate::data::worker::{ArrivalPermit, admit};
 use crate::net::stream::Incoming;
-use crate::net::tls::ListenerTls;
+use crate::net::tls::{ListenerTls, explain_handshake_error};
 use crate::state::{ConnectionCounts, Shared};
 use crate::sys::sockets::Refusals;
 use dcache_core::ListenerKind;
@@ -122,7 +122,8 @@ impl ClientAcceptor {
 
     fn note_failure(&self, counts: &ConnectionCounts, client: &str, error: &io::Error) {
         counts.failed.fetch_add(1, Relaxed);
-        self.failures.lock().note(&io::Error::other(format!("TLS handshake with {client}: {error}")));
+        let why = explain_handshake_error(error);
+        self.failures.lock().note(&io::Error::other(format!("TLS handshake with {client}: {why}")));
     }
 }
 

@@ -22,12 +22,11 @@ pub mod links;
 pub mod token;
 pub mod trust;
 
-pub use files::common_name;
-#[cfg(test)]
-pub use files::is_good_for;
+pub use files::{common_name, explain_handshake_error, is_good_for};
 
 use crate::error::ConfigError;
 use dcache_core::ListenerKind;
+use dcache_protocol::control::Job;
 use dcache_protocol::tls::{ListenerModes, TlsMode};
 use std::path::PathBuf;
 
@@ -37,6 +36,7 @@ use files::TlsFileContents;
 use parking_lot::{Mutex, RwLock};
 use rustls::ServerConfig;
 use rustls::crypto::aws_lc_rs::Ticketer;
+use rustls::pki_types::CertificateDer;
 use rustls::server::ProducesTickets;
 use std::sync::Arc;
 use std::time::Duration;
@@ -63,6 +63,8 @@ pub struct ListenerTls {
 struct Serving {
     config: Arc<ServerConfig>,
     certificate: Certificate,
+    /// The encoded form of `certificate`.
+    leaf: CertificateDer<'static>,
     /// Issuer of session tickets. It is kept across certificate reloads, so that clients can still resume their
     /// sessions.
     tickets: Arc<dyn ProducesTickets>,
@@ -75,6 +77,12 @@ struct LastFiles {
     digest: u64,
     /// The reason why the files were rejected, if they were.
     refused: Option<ConfigError>,
+}
+
+impl LastFiles {
+    fn is_in_use(&self, files: &TlsFileContents) -> bool {
+        self.refused.is_none() && self.digest == files.digest()
+    }
 }
 
 /// The outcome of checking the certificate files.
@@ -104,16 +112,25 @@ impl ListenerTls {
         self.serving.read().certificate.clone()
     }
 
-    /// Returns a warning if the current certificate has expired or expires soon.
-    pub fn warning(&self) -> Option<String> {
-        let certificate = self.certificate();
-        let left = certificate.expires_at - process::unix_seconds();
+    /// Returns `true` if the current certificate is valid for `host`.
+    pub fn covers(&self, host: &str) -> bool {
+        is_good_for(&self.serving.read().leaf, host)
+    }
+
+    /// Returns a warning if the current certificate is outside its validity period.
+    pub fn validity_warning(&self) -> Option<String> {
+        let (path, why) = (self.settings.cert.display(), invalidity(&self.certificate())?);
+        Some(format!("the certificate {path} {why}: clients that verify it will reject this node"))
+    }
+
+    /// Returns a warning if the current certificate expires soon. It does not affect the node's health, because it is
+    /// always true of short-lived certificates.
+    pub fn expiry_warning(&self) -> Option<String> {
+        let left = self.certificate().expires_at - process::unix_seconds();
         let path = self.settings.cert.display();
-        match left {
-            ..0 => Some(format!("the certificate {path} has expired: clients that verify it will reject this node")),
-            0..RUNS_OUT_SOON_S => Some(format!("the certificate {path} expires in {} days", left / (24 * 3600))),
-            _ => None,
-        }
+        (0..RUNS_OUT_SOON_S)
+            .contains(&left)
+            .then(|| format!("the certificate {path} expires in {} days", left / (24 * 3600)))
     }
 
     /// Requests an immediate check of the certificate files by the [`watch`] task.
@@ -125,16 +142,14 @@ impl ListenerTls {
     /// again only if `is_requested` is set.
     fn reload_if_changed(&self, is_requested: bool) -> FileCheck {
         let (digest, serving) = match TlsFileContents::read(&self.settings) {
-            Ok(files) if self.seen.lock().digest == files.digest() => {
-                let refused = self.seen.lock().refused.clone();
-                return refused.filter(|_| is_requested).map_or(FileCheck::Unchanged, FileCheck::Refused);
-            }
+            // Rejected files are loaded again even if they are unchanged, because a certificate can become valid.
+            Ok(files) if self.seen.lock().is_in_use(&files) => return FileCheck::Unchanged,
             Ok(files) => (files.digest(), Serving::new(&files, &self.settings, Some(&self.serving.read()))),
             Err(error) => (0, Err(error)),
         };
-        let serving = serving.and_then(|serving| match serving.certificate.expires_at < process::unix_seconds() {
-            true => Err(ConfigError::usage("the new certificate has expired")),
-            false => Ok(serving),
+        let serving = serving.and_then(|serving| match invalidity(&serving.certificate) {
+            Some(why) => Err(ConfigError::usage(format!("the new certificate {why}"))),
+            None => Ok(serving),
         });
         let refused = serving.as_ref().err().cloned();
         let before = std::mem::replace(&mut *self.seen.lock(), LastFiles { digest, refused: refused.clone() });
@@ -162,16 +177,25 @@ impl Serving {
                 ConfigError::failed("TLS setup failed: no random numbers are available").why(error.to_string())
             })?,
         };
-        let (config, certificate) = files.configure(settings, tickets.clone())?;
-        Ok(Serving { config: Arc::new(config), certificate, tickets, ca_digest })
+        let (config, certificate, leaf) = files.configure(settings, tickets.clone())?;
+        Ok(Serving { config: Arc::new(config), certificate, leaf, tickets, ca_digest })
     }
+}
+
+/// Returns the reason that `certificate` is not valid now, as a phrase that follows its name.
+fn invalidity(certificate: &Certificate) -> Option<String> {
+    let now = process::unix_seconds();
+    if now < certificate.starts_at {
+        return Some(format!("is not valid until {}", certificate.not_before));
+    }
+    (certificate.expires_at < now).then(|| "has expired".into())
 }
 
 /// Reloads the certificate files when they change, and logs expiry warnings. Runs until the node stops.
 pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
     let mut timer = tokio::time::interval_at((std::time::Instant::now() + POLL_INTERVAL).into(), POLL_INTERVAL);
     timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
-    let mut warned = tls.warning();
+    let mut warned = tls.expiry_warning().or_else(|| tls.validity_warning());
     loop {
         let is_requested = tokio::select! {
             () = tls.hangup.notified() => true,
@@ -190,7 +214,9 @@ pub async fn watch(tls: Arc<ListenerTls>, core: Arc<dcache_core::Node>) {
             FileCheck::Unchanged if is_requested => tracing::info!("the certificate files are unchanged"),
             FileCheck::Unchanged => {}
         }
-        let warning = tls.warning();
+        let refused = tls.seen.lock().refused.clone();
+        core.jobs().record(Job::TlsReload, process::unix_ms(), refused.map_or(Ok(()), |error| Err(error.message)));
+        let warning = tls.expiry_warning().or_else(|| tls.validity_warning());
         if let Some(text) = warning.as_ref().filter(|_| warning != warned) {
             tracing::warn!("{text}");
         }

@@ -1,7 +1,9 @@
 //! Expands and validates paths that an operator typed.
 
 use crate::error::ConfigError;
-use std::path::PathBuf;
+use rustix::fs::Access;
+use std::io;
+use std::path::{Path, PathBuf};
 
 /// Validates a path and expands a leading `~` to the home directory, for paths that did not pass through a shell.
 pub fn expand_dir(path: PathBuf) -> Result<PathBuf, ConfigError> {
@@ -22,4 +24,14 @@ pub fn expand_dir(path: PathBuf) -> Result<PathBuf, ConfigError> {
         None if rest.is_empty() => dirs::home_dir().ok_or_else(|| wrong("the home directory is unknown")),
         None => Err(wrong("only ~ is expanded, not ~USER")),
     }
+}
+
+/// Fails unless this process may create files in `dir` or, if `dir` does not exist, may create it. Writes nothing.
+pub fn check_writable(dir: &Path) -> io::Result<()> {
+    let dir = std::path::absolute(dir)?;
+    let existing = dir.ancestors().find(|ancestor| ancestor.exists()).unwrap_or(&dir);
+    if !existing.is_dir() {
+        return Err(io::ErrorKind::NotADirectory.into());
+    }
+    Ok(rustix::fs::access(existing, Access::WRITE_OK | Access::EXEC_OK)?)
 }

@@ -45,6 +45,11 @@ pub fn installed(reload: SetFilter) {
     *LOG.lock() = Some(FilterState { reload, at_start, changed: None });
 }
 
+/// Returns a warning for each part of `DCACHE_LOG` that is ignored.
+pub fn startup_warnings() -> Vec<String> {
+    startup_filter(std::env::var("DCACHE_LOG")).1
+}
+
 /// Returns the usable directives of `DCACHE_LOG`, and a warning for each part that is ignored.
 fn startup_filter(variable: Result<String, VarError>) -> (String, Vec<String>) {
     let text = match variable {

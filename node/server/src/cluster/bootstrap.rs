@@ -18,6 +18,7 @@ use dcache_node_io::sys::process::random_u64;
 use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, InitRequest, InitResult, InitShare};
 use dcache_protocol::level::FAILURE_TIMEOUT;
 use dcache_protocol::namespace::{REPLICAS_MAX, is_name};
+use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::{Addresses, FailureTimeout, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};
 use futures_util::future::join_all;
 use std::collections::{BTreeMap, BTreeSet};
@@ -248,7 +249,10 @@ impl Cluster {
                     Err(error) => Err(format!("cannot resolve {address}: {error}")),
                 };
                 match calls {
-                    Ok(()) if self.is_member() && self.lead().leader.is_some() => return,
+                    Ok(()) if self.is_member() && self.lead().leader.is_some() => {
+                        self.warnings.lock().foreign_join_address = None;
+                        return;
+                    }
                     Ok(()) => {}
                     Err(error) if error != last_error => {
                         tracing::info!(door = address, "cannot join the cluster yet: {error}");
@@ -286,6 +290,10 @@ impl Cluster {
         if let Some(mine) = mine {
             // This node is already a member, so it only needs the current addresses of the other nodes.
             if identity.cluster_id != Some(mine.cluster_id) {
+                if identity.formed {
+                    self.warnings.lock().foreign_join_address.get_or_insert_with(|| address.into());
+                    self.config_warnings(&self.metadata());
+                }
                 return Err(format!("{address} belongs to a different cluster"));
             }
             for (id, addresses) in identity.known.iter().filter(|(id, _)| **id != self.shared.id) {
@@ -313,7 +321,9 @@ impl Cluster {
                     let addresses = identity.known.get(&leader).ok_or("the leader's address is unknown")?;
                     target = addresses.peers.clone();
                 }
-                Ok(Response::Failed(error)) => return Err(error.message),
+                Ok(Response::Failed(error)) => {
+                    return Err([vec![error.message], error.hints].concat().join("; "));
+                }
                 Ok(_) => return Err("the cluster has no leader".into()),
                 Err(error) => return Err(error.to_string()),
             }
@@ -330,6 +340,12 @@ impl Cluster {
         };
         if lead.leader != Some(self.shared.id) {
             return Response::NotLeader { leader: lead.leader };
+        }
+        // A node that is down may have lost its addresses, and a namesake is being replaced.
+        let mut others = metadata.nodes.values().filter(|other| other.state == NodeState::Up && other.id != node.id);
+        if let Some(error) = others.find_map(|other| address_conflict(other, &node).filter(|_| other.name != node.name))
+        {
+            return Response::Failed(error);
         }
         self.shared.book.learn(node.id, &node.addresses);
         // The node gets no partitions until an `Add` operation assigns them.
@@ -427,6 +443,16 @@ fn differences(before: &ClusterSpec, after: &ClusterSpec) -> Vec<String> {
     if before.partitions != after.partitions {
         found.push(format!("partitions: {} -> {}", before.partitions, after.partitions));
     }
+    if before.replicas != after.replicas {
+        found.push(format!("replicas: {} -> {}", before.replicas, after.replicas));
+    }
+    if before.rebuild_after_ms != after.rebuild_after_ms {
+        let [old, new] = [before, after].map(|spec| format_duration_ms(spec.rebuild_after_ms));
+        found.push(format!("rebuild-after: {old} -> {new}"));
+    }
+    if before.auto_rebalance != after.auto_rebalance {
+        found.push(format!("auto-rebalance: {} -> {}", before.auto_rebalance, after.auto_rebalance));
+    }
     if before.failure_timeout != after.failure_timeout {
         found.push(format!("failure-timeout: {} -> {}", before.failure_timeout, after.failure_timeout));
     }
@@ -452,7 +478,7 @@ fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys
     let mut ids = BTreeMap::new();
     let mut names = BTreeMap::new();
     let begun: BTreeSet<NodeId> = nodes.iter().filter_map(|node| node.cluster_id).collect();
-    for (node, wanted) in nodes.iter().zip(&spec.nodes) {
+    for (index, (node, wanted)) in nodes.iter().zip(&spec.nodes).enumerate() {
         let name = &node.node.name;
         if let Some(other) = ids.insert(node.node.id, &wanted.peers) {
             return Err(invalid(format!("{other} and {} are the same node, {name}", wanted.peers)));
@@ -463,8 +489,11 @@ fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys
                 wanted.peers
             )));
         }
-        if wanted.name.as_ref().is_some_and(|expected| expected != name) {
-            return Err(conflict(format!("{} is named {name}, not {:?}", wanted.peers, wanted.name)));
+        if let Some(expected) = wanted.name.as_ref().filter(|expected| *expected != name) {
+            return Err(conflict(format!("{} is named {name}, not {expected}", wanted.peers)));
+        }
+        if let Some(error) = nodes[..index].iter().find_map(|other| address_conflict(&other.node, &node.node)) {
+            return Err(error);
         }
         if !spec.failure_timeout.is_default() && node.node.level < FAILURE_TIMEOUT {
             return Err(conflict(format!(
@@ -484,6 +513,20 @@ fn check_nodes(spec: &ClusterSpec, nodes: &[PeerIdentity], me: NodeId, drop_keys
         }
     }
     Ok(())
+}
+
+/// Returns an error if two nodes advertise the same cluster or peer address. Other ports may be meant for each node's
+/// own machine, so `doctor` only reports them.
+fn address_conflict(one: &NodeRecord, other: &NodeRecord) -> Option<ApiError> {
+    let (a, b) = (&one.addresses, &other.addresses);
+    let ports = [("cluster", &a.cluster, &b.cluster), ("peer", &a.peers, &b.peers)];
+    let (port, address, _) = ports.into_iter().find(|(_, a, b)| a == b)?;
+    Some(ApiError {
+        code: ErrorCode::Conflict,
+        message: format!("{} and {} both advertise the {port} address {address}", one.name, other.name),
+        why: Some("clients and nodes could reach only one of them at that address".into()),
+        hints: vec!["start each node with its own address: dcache node start --bind HOST".into()],
+    })
 }
 
 fn records(spec: &ClusterSpec, nodes: &[PeerIdentity]) -> Vec<NodeRecord> {
@@ -564,6 +607,9 @@ mod tests {
     fn differences_lists_changed_fields() {
         let found = differences(&spec(&["a:1"]), &ClusterSpec { partitions: 32, ..spec(&["a:1", "b:1"]) });
         assert_eq!(found, ["partitions: 16 -> 32", "nodes: a:1 -> a:1, b:1"]);
+        let after = ClusterSpec { replicas: 2, rebuild_after_ms: 60_000, auto_rebalance: true, ..spec(&["a:1"]) };
+        let found = differences(&spec(&["a:1"]), &after);
+        assert_eq!(found, ["replicas: 1 -> 2", "rebuild-after: 5m -> 1m", "auto-rebalance: false -> true"]);
     }
 
     #[test]

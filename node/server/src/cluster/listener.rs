@@ -4,6 +4,7 @@
 //! | Connection | Peer TLS off or optional | Peer TLS required |
 //! |---|---|---|
 //! | TLS, with a member's certificate | accepted | accepted |
+//! | TLS, with a removed node's certificate | closed, with an explanation | closed, with an explanation |
 //! | TLS, without a certificate | must enroll with a token | must enroll with a token |
 //! | unencrypted | accepted | closed, with an explanation |
 //!
@@ -14,8 +15,8 @@
 //! identify themselves immediately, so idle connections cannot lock them out.
 
 use crate::cluster::Cluster;
-use crate::cluster::enroll;
 use crate::cluster::rpc::{CALLS_MAX, CONTROL_FRAME_BYTES_MAX, Call, Response, read_frame, write_frame};
+use crate::cluster::{catch_up, enroll};
 use dcache_node_io::data::tls_acceptor::is_encrypted;
 use dcache_node_io::data::worker::{Arrival, WorkerPool};
 use dcache_node_io::net::stream::{Incoming, Stream};
@@ -159,8 +160,13 @@ async fn greet(mut stream: TcpStream, cluster: &Cluster, handshakes: &Handle) ->
                 return Ok(Greeted::Enters(Box::new(encrypted)));
             }
             let there = peer_of(encrypted.get_ref().1);
+            // Read the epoch first, so that the refusal never claims a later epoch than the one it is based on.
+            let epoch = cluster.shared.core.view().metadata.epoch;
             if !there.is_some_and(|there| cluster.shared.is_of_cluster(there)) {
                 links.note_refused();
+                let why = catch_up::not_a_member(epoch);
+                // The connection is closed whether or not the peer receives the reason.
+                let _ = tokio::time::timeout(timeout, refuse(&mut encrypted, &why)).await;
                 return Err(io::Error::other(format!(
                     "the peer's certificate identifies {there:?}, which is not a member"
                 )));
@@ -223,7 +229,7 @@ async fn serve(
 
 /// Responds to the peer's first request with `why`. Data and replication links get no explanation: they send no such
 /// request, and they come from members, which already know the TLS mode.
-async fn refuse(stream: &mut TcpStream, why: &str) -> io::Result<()> {
+async fn refuse(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), why: &str) -> io::Result<()> {
     let mut hello = [0; Hello::BYTES];
     stream.read_exact(&mut hello).await?;
     if let Hello { kind: LinkKind::Control | LinkKind::Heartbeat, .. } =

@@ -79,6 +79,10 @@ pub struct KnownMembership {
 
 const FORMAT: u32 = 1;
 
+/// The entries of the data directory that belong to one node id. `node.json` is last, so that an interrupted
+/// [`Identity::retire`] is completed at the next start.
+const NODE_FILES: [&str; 6] = ["raft", "store", "tls", "marks.log", "keys.json", "node.json"];
+
 impl Identity {
     /// Reads `node.json` without locking the directory, which a running node may be using. Returns `None` if the file
     /// does not exist.
@@ -89,6 +93,33 @@ impl Identity {
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(None),
             Err(error) => Err(ConfigError::failed(format!("cannot read {}", path.display())).why(error.to_string())),
         }
+    }
+
+    /// Returns `true` if `dir` belongs to a node that was removed from its cluster.
+    pub fn is_removed(dir: &Path) -> bool {
+        removed_id(dir).is_some()
+    }
+
+    /// Moves the files of a removed node into a subdirectory, so that a new node can use `dir`. Returns that
+    /// subdirectory, or `None` if `dir` does not belong to a removed node.
+    pub fn retire(dir: &Path) -> Result<Option<PathBuf>, ConfigError> {
+        let Some(id) = removed_id(dir) else { return Ok(None) };
+        let _lock = lock(dir)?;
+        let retired = dir.join(format!("removed-{id}"));
+        let move_files = || {
+            fs::create_dir_all(&retired)?;
+            for name in NODE_FILES.into_iter().filter(|name| dir.join(name).exists()) {
+                fs::rename(dir.join(name), retired.join(name))?;
+                File::open(dir)?.sync_all()?;
+            }
+            std::io::Result::Ok(())
+        };
+        move_files().map_err(|error| {
+            ConfigError::failed(format!("cannot move the files of a removed node to {}", retired.display()))
+                .why(error.to_string())
+                .hint("empty the data directory, or choose another: --data-dir DIR")
+        })?;
+        Ok(Some(retired))
     }
 
     /// Opens the data directory and locks it until the `Identity` is dropped. On the first start, creates the directory
@@ -131,7 +162,7 @@ impl Identity {
     }
 
     /// Sets the password of the `default` user from its hash, on the first start only. Later starts leave the users
-    /// unchanged.
+    /// unchanged, and `cluster/warnings.rs` reports a password that is not in effect.
     pub fn begin_with(&mut self, password: Option<&str>) -> Result<(), ConfigError> {
         let is_first = self.state.users.is_none() && self.state.standalone.is_none() && self.state.cluster.is_none();
         let Some(hash) = password.filter(|_| is_first) else { return Ok(()) };
@@ -198,6 +229,11 @@ fn keep_private(dir: &Path) -> std::io::Result<()> {
         .try_for_each(|path| fs::set_permissions(path, Permissions::from_mode(0o600)))
 }
 
+fn removed_id(dir: &Path) -> Option<NodeId> {
+    let state: IdentityFile = serde_json::from_slice(&fs::read(dir.join("node.json")).ok()?).ok()?;
+    state.is_removed.then_some(state.id)
+}
+
 fn read_state(path: &Path, bytes: &[u8]) -> Result<IdentityFile, ConfigError> {
     let damaged = |why: String| {
         ConfigError::failed(format!("cannot use {}", path.display()))
@@ -215,7 +251,8 @@ fn read_state(path: &Path, bytes: &[u8]) -> Result<IdentityFile, ConfigError> {
             path.display()
         ))
         .why("a removed node cannot rejoin with its old id")
-        .hint("to join as a new node, move the data directory away and run: dcache node start --join HOST:PORT"));
+        .hint("to join as a new node: dcache node start --join HOST:PORT")
+        .hint("to run as a single node, move the data directory away"));
     }
     if state.level > LEVEL {
         return Err(ConfigError::failed(format!(

@@ -1,11 +1,24 @@
-//! OTLP export settings: the URL of an OpenTelemetry collector, and the headers that it requires.
+//! OTLP export settings: the URL of an OpenTelemetry collector, the headers that it requires, and the resource
+//! attributes that identify this node.
 
 use dcache_node_io::error::ConfigError;
 use reqwest::Url;
 use reqwest::header::{HeaderMap, HeaderName, HeaderValue};
+use reqwest::redirect::Policy;
+use rustls::RootCertStore;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
 /// The standard OpenTelemetry variable for collector headers. There is no flag, because headers may contain secrets.
 const HEADERS: &str = "OTEL_EXPORTER_OTLP_HEADERS";
+
+/// The standard OpenTelemetry variables for resource attributes. The service name takes precedence.
+const ATTRIBUTES: &str = "OTEL_RESOURCE_ATTRIBUTES";
+const SERVICE_NAME: &str = "OTEL_SERVICE_NAME";
+
+/// Timeout for a request to the collector.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Default port for OTLP over gRPC.
 const GRPC_PORT: u16 = 4317;
@@ -21,11 +34,13 @@ pub struct OtlpEndpoint {
     pub traces: Url,
     /// Headers sent with every request.
     pub headers: HeaderMap,
+    /// Resource attributes that are added to the node's own, or replace them.
+    pub attributes: BTreeMap<String, String>,
 }
 
 impl OtlpEndpoint {
-    /// Parses the collector's base URL and reads the headers from the environment. Adds a warning if the URL uses the
-    /// gRPC port.
+    /// Parses the collector's base URL and reads the headers and attributes from the environment. Adds a warning if the
+    /// URL uses the gRPC port or the attributes are invalid.
     pub fn resolve(text: &str, warnings: &mut Vec<String>) -> Result<OtlpEndpoint, ConfigError> {
         let invalid =
             |why: String| ConfigError::usage(format!("invalid OTLP endpoint {text:?}")).why(why).hint(EXAMPLE);
@@ -61,12 +76,55 @@ impl OtlpEndpoint {
             url
         };
         let headers = std::env::var(HEADERS).unwrap_or_default();
+        let mut attributes = read_attributes(&std::env::var(ATTRIBUTES).unwrap_or_default()).unwrap_or_else(|| {
+            warnings.push(format!("{ATTRIBUTES} is ignored: expected name=value pairs with percent-encoded values"));
+            BTreeMap::new()
+        });
+        let service = std::env::var(SERVICE_NAME).ok().filter(|name| !name.is_empty());
+        attributes.extend(service.map(|name| ("service.name".into(), name)));
         Ok(OtlpEndpoint {
+            attributes,
             metrics: below("/v1/metrics"),
             traces: below("/v1/traces"),
             headers: read_headers(&headers).map_err(|why| ConfigError::usage(format!("invalid {HEADERS}: {why}")))?,
         })
     }
+
+    /// Creates the HTTP client for this endpoint. The error is a warning for the operator.
+    pub fn client(&self) -> Result<reqwest::Client, String> {
+        let build = || {
+            let mut builder = reqwest::Client::builder()
+                .no_proxy()
+                .redirect(Policy::none())
+                .timeout(RESPONSE_TIMEOUT)
+                .default_headers(self.headers.clone())
+                .user_agent(concat!("dcache/", env!("CARGO_PKG_VERSION")));
+            if self.traces.scheme() == "http" {
+                // Use an empty root store to avoid loading the system's CA certificates, which plain HTTP does not need.
+                let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
+                let tls =
+                    rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
+                let tls = tls.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
+                builder = builder.tls_backend_preconfigured(tls);
+            }
+            anyhow::Ok(builder.build()?)
+        };
+        build().map_err(|error| {
+            format!(
+                "--otlp-endpoint is ignored: {}. For https, install the package ca-certificates or set SSL_CERT_FILE",
+                error.root_cause()
+            )
+        })
+    }
+}
+
+/// Parses resource attributes, which have the same syntax as headers.
+fn read_attributes(text: &str) -> Option<BTreeMap<String, String>> {
+    let attribute = |pair: &str| {
+        let (name, value) = pair.split_once('=').filter(|(name, _)| !name.is_empty())?;
+        Some((name.trim().to_owned(), String::from_utf8(decoded(value.trim())?).ok()?))
+    };
+    text.split(',').map(str::trim).filter(|pair| !pair.is_empty()).map(attribute).collect()
 }
 
 /// Parses `name=value,name=value`, where the values are percent-encoded.

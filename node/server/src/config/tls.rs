@@ -44,7 +44,13 @@ pub struct TlsOptions {
 }
 
 /// Merges and validates the TLS options, with flags overriding the file. Returns `None` if TLS is not configured.
-pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSettings>, ConfigError> {
+/// Adds a warning for each option that is not enforced.
+pub fn resolve(
+    flags: &TlsOptions,
+    file: TlsOptions,
+    has_memcached: bool,
+    warnings: &mut Vec<String>,
+) -> Result<Option<TlsSettings>, ConfigError> {
     let mode = |name: &str, flag: &Option<String>, in_file: &Option<String>| match flag.as_ref().or(in_file.as_ref()) {
         None => Ok(None),
         Some(text) => TlsMode::parse(text).map(Some).ok_or_else(|| {
@@ -62,11 +68,15 @@ pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSetting
         mode("client-certificates", &flags.client_certificates, &file.client_certificates)?.unwrap_or_default();
     let (cert, key) = (path(&flags.cert, file.cert)?, path(&flags.key, file.key)?);
     let ca = path(&flags.ca, file.ca)?;
+    let names = if flags.names.is_empty() { file.names } else { flags.names.clone() };
     let (cert, key) = match (cert, key) {
         (Some(cert), Some(key)) => (cert, key),
         (None, None) => {
             let wanted = [gateway, cluster, control, memcached, Some(client_certificates)];
             if wanted.into_iter().flatten().all(|mode| mode == TlsMode::Off) {
+                if ca.is_some() || !names.is_empty() {
+                    warnings.push("TLS is off: --tls-ca and --tls-names have no effect without --tls-cert".into());
+                }
                 return Ok(None);
             }
             return Err(ConfigError::usage("TLS is enabled but no certificate is set")
@@ -84,7 +94,9 @@ pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSetting
             .why("a client certificate is accepted only if a trusted CA signed it")
             .hint("specify the CA certificate: --tls-ca clients-ca.crt"));
     }
-    let names = if flags.names.is_empty() { file.names } else { flags.names.clone() };
+    if ca.is_some() && client_certificates == TlsMode::Off {
+        warnings.push("--tls-ca has no effect, because --tls-client-certificates is off".into());
+    }
     if names.len() > NAMES_MAX {
         return Err(ConfigError::usage(format!(
             "--tls-names has {} names, but at most {NAMES_MAX} are allowed",
@@ -92,16 +104,34 @@ pub fn resolve(flags: &TlsOptions, file: TlsOptions) -> Result<Option<TlsSetting
         )));
     }
     let names = names.iter().map(|name| host(name)).collect::<Result<_, _>>()?;
-    // The default is `optional`: a node with a certificate offers TLS, but rejects unencrypted clients only if
-    // configured to.
-    let or_usual = |mode: Option<TlsMode>| mode.unwrap_or(TlsMode::Optional);
+    // A node with a certificate offers TLS, but by default it rejects unencrypted clients only if they would bypass the
+    // check of client certificates.
+    let usual = if client_certificates == TlsMode::Required { TlsMode::Required } else { TlsMode::Optional };
+    let or_usual = |mode: Option<TlsMode>| mode.unwrap_or(usual);
     let listeners = ListenerModes {
         gateway: or_usual(gateway),
         cluster: or_usual(cluster),
         control: or_usual(control),
         memcached: or_usual(memcached),
     };
+    warnings.extend(unenforced(listeners, client_certificates, has_memcached));
     Ok(Some(TlsSettings { cert, key, ca, names, client_certificates, listeners }))
+}
+
+/// Returns a warning if the modes of the enabled listeners defeat the other TLS settings.
+fn unenforced(listeners: ListenerModes, client_certificates: TlsMode, has_memcached: bool) -> Option<String> {
+    let mut ports = vec![("gateway", listeners.gateway), ("listen", listeners.cluster), ("control", listeners.control)];
+    ports.extend(has_memcached.then_some(("memcached", listeners.memcached)));
+    let is_all_off = ports.iter().all(|(_, mode)| *mode == TlsMode::Off);
+    ports.retain(|(_, mode)| *mode != TlsMode::Required);
+    if client_certificates == TlsMode::Required && !ports.is_empty() {
+        let open: Vec<String> = ports.iter().map(|(port, mode)| format!("--tls-{port} is {mode}")).collect();
+        return Some(format!(
+            "--tls-client-certificates is required, but unencrypted clients are served without a certificate: {}",
+            open.join(", ")
+        ));
+    }
+    is_all_off.then(|| "--tls-cert has no effect, because TLS is off on every port".into())
 }
 
 fn host(name: &str) -> Result<String, ConfigError> {
@@ -114,7 +144,7 @@ mod tests {
     use crate::config::yaml::parse_yaml;
 
     fn resolve(flags: &TlsOptions, yaml: &str) -> Result<Option<TlsSettings>, ConfigError> {
-        super::resolve(flags, parse_yaml(yaml, "node.yaml")?)
+        super::resolve(flags, parse_yaml(yaml, "node.yaml")?, true, &mut Vec::new())
     }
 
     #[test]
@@ -151,5 +181,32 @@ mod tests {
         for wrong in ["{cert: a.crt}", "{key: a.key}", "{cert: a, key: b, names: ['x y']}", "{certs: a}"] {
             assert!(resolve(&TlsOptions::default(), wrong).is_err_and(|error| error.usage), "{wrong}");
         }
+    }
+
+    #[test]
+    fn required_client_certificates_imply_required_tls() {
+        let file = "{cert: a, key: b, ca: c, client-certificates: required}";
+        let settings = resolve(&TlsOptions::default(), file).expect("valid").expect("TLS is enabled");
+        let ListenerModes { gateway, cluster, control, memcached } = settings.listeners;
+        assert_eq!([gateway, cluster, control, memcached], [TlsMode::Required; 4]);
+    }
+
+    #[test]
+    fn unenforced_options_cause_a_warning() {
+        let warnings = |yaml: &str| {
+            let mut warnings = Vec::new();
+            let file = parse_yaml(yaml, "node.yaml").expect(yaml);
+            super::resolve(&TlsOptions::default(), file, false, &mut warnings).expect(yaml);
+            warnings.concat()
+        };
+        for (yaml, expected) in [
+            ("{cert: a, key: b, ca: c, client-certificates: required, control: optional}", "--tls-control is optional"),
+            ("{cert: a, key: b, ca: c}", "--tls-ca has no effect"),
+            ("{cert: a, key: b, mode: off}", "--tls-cert has no effect"),
+            ("{ca: c}", "TLS is off"),
+        ] {
+            assert!(warnings(yaml).contains(expected), "{yaml}: {}", warnings(yaml));
+        }
+        assert_eq!(warnings("{cert: a, key: b, ca: c, client-certificates: required, memcached: off}"), "");
     }
 }

@@ -8,10 +8,15 @@ use serde::Deserializer;
 use serde::de::{DeserializeOwned, SeqAccess, Visitor};
 use serde_yaml::Error;
 use std::fmt;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
 
 /// Maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// Maximum length of an IPv6 address in brackets. It bounds the search for the closing bracket.
+const BRACKETED_IPV6_BYTES_MAX: usize = 47;
 
 /// Invisible and lookalike characters, each with its name and the replacement that the author probably intended.
 const DECEIVING: [(char, &str, &str); 10] = [
@@ -32,13 +37,12 @@ const DECEIVING: [(char, &str, &str); 10] = [
 pub fn load_yaml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
     let unreadable = |why: String| ConfigError::usage(format!("cannot read {}", path.display())).why(why);
     let access = |error: std::io::Error| unreadable(error.to_string()).hint("check the path and its permissions");
-    let length = std::fs::metadata(path).map_err(access)?.len();
-    if length > FILE_BYTES_MAX {
-        return Err(unreadable(format!(
-            "the file is {length} bytes, but a configuration file is limited to {FILE_BYTES_MAX}"
-        )));
+    // Limit the read itself, because pipes and devices report no size.
+    let mut bytes = Vec::new();
+    File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)).map_err(access)?;
+    if bytes.len() as u64 > FILE_BYTES_MAX {
+        return Err(unreadable(format!("a configuration file is limited to {FILE_BYTES_MAX} bytes")));
     }
-    let bytes = std::fs::read(path).map_err(access)?;
     let text = decode(&bytes).map_err(|why| unreadable(why).hint("save it as UTF-8"))?;
     parse_yaml(&text, &path.display().to_string())
 }
@@ -127,7 +131,7 @@ fn plain(text: &str) -> String {
 
 /// Returns the length in bytes of the `[IPv6]:port` address at the start of `text`, if there is one.
 fn address_length(text: &str) -> Option<usize> {
-    let close = text.find(']')?;
+    let close = text.bytes().take(BRACKETED_IPV6_BYTES_MAX).position(|byte| byte == b']')?;
     text[1..close].parse::<std::net::Ipv6Addr>().ok()?;
     let port = text[close + 1..].strip_prefix(':')?;
     let digits = port.bytes().take_while(u8::is_ascii_digit).count();
@@ -358,5 +362,12 @@ mod tests {
         assert!(refusal("name:\u{a0}a\nweight: 1\n").message.contains("line 1 has a no-break space"));
         assert!(refusal("name: a\n\tweight: 1\n").message.contains("line 2 has a tab"));
         assert_eq!(read("name: \"a\u{a0}b\"  # a\u{a0}comment\n").expect("allowed inside quotes").name, "a\u{a0}b");
+    }
+
+    #[test]
+    fn endless_and_deeply_nested_input_is_rejected() {
+        let endless = load_yaml::<Sample>(Path::new("/dev/zero")).expect_err("too large");
+        assert!(endless.why.is_some_and(|why| why.contains("limited to")));
+        assert!(read(&"[".repeat(1_000_000)).is_err());
     }
 }

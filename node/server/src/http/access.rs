@@ -2,14 +2,16 @@
 //!
 //! - While no password is set, local callers have full access without logging in. Remote callers must log in, unless
 //!   the node runs with `--insecure`.
-//! - Once the `default` user has a password, every caller must log in, with a password or a token, as a user whose role
-//!   allows the route.
+//! - Once the `default` user has a password, every caller must log in, with a password, a token or a client
+//!   certificate, as a user whose role allows the route.
+//! - Requests from the pages of other web sites are rejected; see `origin.rs`.
 
 use super::error::Failure;
 use super::routes::HttpRoute;
+use super::{change_events, origin};
 use crate::cluster::Cluster;
-use axum::extract::Request;
-use axum::http::{HeaderMap, header};
+use axum::extract::{Query, Request};
+use axum::http::{HeaderMap, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use dcache_core::access::permissions::Permissions;
@@ -37,10 +39,14 @@ pub struct Caller {
     pub cluster: Arc<Cluster>,
     pub remote: SocketAddr,
     pub is_encrypted: bool,
+    /// The common name in the client's certificate, which a trusted CA has signed.
+    pub certified_name: Option<Arc<str>>,
     /// The user who last logged in on this connection.
     pub known: Arc<Mutex<Option<String>>>,
     /// Whether the client is on another machine.
     pub is_remote: bool,
+    /// The node's own host names.
+    pub host_names: Arc<[String]>,
 }
 
 /// The identity and role with which a request runs. Handlers receive it as an extension.
@@ -70,7 +76,14 @@ enum Credentials {
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum NoLogin {
     NotTried,
-    Wrong { user: Option<String>, why: String },
+    /// A page of this origin sent the request. No credentials can make up for that, because browsers add them.
+    ForeignOrigin(String),
+    /// The caller would need no login if it had not addressed the node by this name.
+    ForeignHost(String),
+    Wrong {
+        user: Option<String>,
+        why: String,
+    },
 }
 
 /// The audit log target of a request whose path does not name one. Handlers receive it as an extension and fill it in.
@@ -97,7 +110,7 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
         reason: Some(reason),
         ..caller.event(event)
     };
-    let (refusal, event) = match caller.identify(request.headers(), route.path == FORMS_A_CLUSTER) {
+    let (refusal, event) = match caller.identify(route, request.headers(), request.uri()) {
         Ok(operator) if operator.role >= needs => {
             caller.note_login(&operator);
             let (subject, who) = (AccessSubject::default(), operator.clone());
@@ -127,6 +140,8 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
                     AuditEvent { user: user.clone(), ..refused("login.failed", "invalid credentials".into()) }
                 }
                 NoLogin::NotTried => refused("refused", "not logged in".into()),
+                NoLogin::ForeignOrigin(_) => refused("refused", "foreign Origin header".into()),
+                NoLogin::ForeignHost(_) => refused("refused", "foreign Host header".into()),
             };
             (caller.unknown(needs, why), event)
         }
@@ -178,20 +193,44 @@ impl Caller {
         }
     }
 
-    fn identify(&self, headers: &HeaderMap, is_forming: bool) -> Result<Operator, NoLogin> {
+    fn identify(&self, route: HttpRoute, headers: &HeaderMap, uri: &Uri) -> Result<Operator, NoLogin> {
+        if let Some(origin) = origin::foreign_origin(headers) {
+            return Err(NoLogin::ForeignOrigin(origin));
+        }
         let shared = &self.cluster.shared;
         let view = shared.core.view();
         let users = view.users();
         let is_served_anyway = users.have_no_password() && (!self.is_remote || shared.is_insecure);
         // Until the node has loaded its cluster's users, allow only read access. The exception is `cluster init` on a
         // node that is not in a cluster yet.
-        let is_known = users.are_known() || (is_forming && !self.cluster.is_member());
+        let is_known = users.are_known() || (route.path == FORMS_A_CLUSTER && !self.cluster.is_member());
         let role = if is_known { Role::Admin } else { Role::View };
-        match self.log_in(shown(headers)) {
-            Ok(operator) if is_served_anyway => Ok(Operator { role: role.max(operator.role), ..operator }),
-            Err(_) if is_served_anyway => Ok(Operator { user: None, role, is_by_token: false }),
-            known => known,
+        let credentials = match shown(headers) {
+            Credentials::Nothing if route.path == change_events::PATH => token_in_query(uri),
+            credentials => credentials,
+        };
+        let login = self.log_in(credentials);
+        if !is_served_anyway {
+            return login;
         }
+        match (login, self.foreign_host(headers)) {
+            (Ok(operator), None) => Ok(Operator { role: role.max(operator.role), ..operator }),
+            (Err(_), None) => Ok(Operator { user: None, role, is_by_token: false }),
+            (login, Some(host)) => login.map_err(|_| NoLogin::ForeignHost(host)),
+        }
+    }
+
+    /// Returns the request's host name if it rules out serving the caller without a login.
+    fn foreign_host(&self, headers: &HeaderMap) -> Option<String> {
+        let shared = &self.cluster.shared;
+        // With `--insecure`, programs may use any name, such as that of a load balancer. Only browsers send `Origin`.
+        if shared.is_insecure && !headers.contains_key(header::ORIGIN) {
+            return None;
+        }
+        origin::foreign_host(headers, |name| {
+            self.host_names.iter().any(|own| own.trim_end_matches('.').eq_ignore_ascii_case(name))
+                || shared.tls.as_ref().is_some_and(|tls| tls.covers(name))
+        })
     }
 
     fn log_in(&self, shown: Credentials) -> Result<Operator, NoLogin> {
@@ -203,7 +242,11 @@ impl Caller {
             is_by_token,
         };
         match shown {
-            Credentials::Nothing => Err(NoLogin::NotTried),
+            Credentials::Nothing => {
+                let user = self.certified_name.as_ref().and_then(|name| view.users().find(name));
+                let user = user.filter(|user| user.account.logs_in_by_certificate());
+                user.map(|user| known(user, false)).ok_or(NoLogin::NotTried)
+            }
             Credentials::Unclear => Err(NoLogin::Wrong {
                 user: None,
                 why: "the Authorization header must use the Basic or Bearer scheme".into(),
@@ -253,7 +296,22 @@ impl Caller {
             Role::None => "this action requires a login".to_owned(),
             _ => format!("this action requires a login with the {needs} role"),
         };
+        let forbidden = |message: String, why: &str, hints: Vec<String>| ApiError {
+            code: ErrorCode::Forbidden,
+            message,
+            why: Some(why.into()),
+            hints,
+        };
         let (message, why) = match why {
+            NoLogin::ForeignOrigin(origin) => {
+                let message = format!("requests from the origin {origin:?} are not allowed");
+                return forbidden(message, "a web page must not operate the cluster", Vec::new());
+            }
+            NoLogin::ForeignHost(host) => {
+                let message = format!("requests for the host {host:?} require a login");
+                let hint = "use an IP address, localhost or the --announce host, or set a password and log in";
+                return forbidden(message, "a web page could point that name at this machine", vec![hint.into()]);
+            }
             _ if !users.are_known() => {
                 return crate::cluster::unavailable(protected_mode::NOT_KNOWN.into());
             }
@@ -277,6 +335,13 @@ impl Caller {
         }
         ApiError { code: ErrorCode::Unauthenticated, message, why, hints }
     }
+}
+
+/// Returns the `token` parameter of the query string, for senders that cannot set a header.
+fn token_in_query(uri: &Uri) -> Credentials {
+    let query = Query::<Vec<(String, String)>>::try_from_uri(uri).map(|query| query.0).unwrap_or_default();
+    let token = query.into_iter().find(|(name, _)| name == change_events::TOKEN_PARAMETER);
+    token.map_or(Credentials::Nothing, |(_, token)| Credentials::Token(token.into_bytes()))
 }
 
 fn shown(headers: &HeaderMap) -> Credentials {

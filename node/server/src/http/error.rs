@@ -1,6 +1,6 @@
 //! Maps API errors to HTTP status codes and response bodies.
 
-use axum::body::Bytes;
+use super::body;
 use axum::extract::rejection::JsonRejection;
 use axum::extract::{FromRequest, Request};
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
@@ -61,28 +61,22 @@ impl IntoResponse for Failure {
     }
 }
 
-/// The byte-order mark that some editors and shells write at the start of a UTF-8 file.
-const UTF8_BOM: &[u8] = b"\xEF\xBB\xBF";
-const UTF16_BOMS: [&[u8]; 2] = [b"\xFF\xFE", b"\xFE\xFF"];
+/// A wrapper around axum's JSON extractor that returns dcache's error body, accepts a UTF-8 byte-order mark, and rejects
+/// a body with more than `VALUES_MAX` values.
+pub struct Json<T, const VALUES_MAX: usize = { body::VALUES_MAX }>(pub T);
 
-/// A wrapper around axum's JSON extractor that returns dcache's error body and accepts a UTF-8 byte-order mark.
-pub struct Json<T>(pub T);
-
-impl<S: Send + Sync, T> FromRequest<S> for Json<T>
+impl<S: Send + Sync, T, const VALUES_MAX: usize> FromRequest<S> for Json<T, VALUES_MAX>
 where
     axum::Json<T>: FromRequest<S, Rejection = JsonRejection>,
 {
     type Rejection = Failure;
 
-    async fn from_request(request: Request, state: &S) -> Result<Json<T>, Failure> {
+    async fn from_request(request: Request, state: &S) -> Result<Self, Failure> {
         let (head, body) = request.into_parts();
-        let whole = Bytes::from_request(Request::from_parts(head.clone(), body), state).await;
-        let mut body = whole.map_err(|rejection| Failure::invalid(rejection.body_text()))?;
-        if UTF16_BOMS.iter().any(|mark| body.starts_with(mark)) {
-            return Err(Failure::invalid("the request body is UTF-16, but must be UTF-8".into()));
-        }
-        if body.starts_with(UTF8_BOM) {
-            body = body.slice(UTF8_BOM.len()..);
+        let body = body::receive(Request::from_parts(head.clone(), body)).await?;
+        if body::count_values(&body) > VALUES_MAX {
+            return Err(Failure::invalid(format!("the request body has more than {VALUES_MAX} JSON values"))
+                .hint("split it into several requests".into()));
         }
         match axum::Json::from_request(Request::from_parts(head, body.into()), state).await {
             Ok(axum::Json(body)) => Ok(Json(body)),

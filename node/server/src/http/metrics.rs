@@ -55,6 +55,7 @@ pub async fn all(cluster: &Arc<Cluster>) -> Metrics {
     namespace_metrics(&mut metrics, &report, &cluster.shared.core.misses());
     replication_metrics(&mut metrics, &report.replication);
     span_metrics(&mut metrics, cluster);
+    change_event_metrics(&mut metrics);
     process_metrics(&mut metrics);
     if cluster.lead().leader == Some(cluster.shared.id) {
         whole::cluster_metrics(&mut metrics, &cluster.status().await);
@@ -172,6 +173,16 @@ fn listener_metrics(metrics: &mut Metrics, cluster: &Cluster) {
         "Expiry time of this node's certificate, in seconds since the Unix epoch.",
         u64::try_from(tls.certificate().expires_at).unwrap_or_default(),
     );
+}
+
+fn change_event_metrics(metrics: &mut Metrics) {
+    use super::change_events::{MATCHED_EVENTS, SKIPPED_NAMES, UNMATCHED_EVENTS};
+    let help = "Database change events received, by whether they had the fields of any template.";
+    let metric = metrics.begin("dcache_change_events_total", Counter, help);
+    metric.add(&[("result", "matched")], MATCHED_EVENTS.load(Relaxed));
+    metric.add(&[("result", "unmatched")], UNMATCHED_EVENTS.load(Relaxed));
+    let help = "Tags, prefixes and keys of change events that were empty or too long to invalidate.";
+    metrics.begin("dcache_change_event_names_skipped_total", Counter, help).add(&[], SKIPPED_NAMES.load(Relaxed));
 }
 
 /// Adds the span counters if OTLP export is enabled.

@@ -3,7 +3,7 @@
 //! This is the only way to add a route to the control API, so no route can be left unauthenticated or unaudited by
 //! accident.
 
-use super::access;
+use super::{access, body};
 use crate::cluster::Cluster;
 use axum::Router;
 use axum::extract::Request;
@@ -91,7 +91,9 @@ impl Routes {
         let route = HttpRoute { method, path, needs: Some(needs), event };
         self.list.push(route);
         let guard = from_fn(move |request: Request, next: Next| access::guard(route, needs, request, next));
-        Routes { router: self.router.route(path, handler.route_layer(guard)), ..self }
+        // The guard runs first, so that an unauthorized caller cannot use up the budget for bodies.
+        let handler = handler.route_layer(from_fn(body::admit)).route_layer(guard);
+        Routes { router: self.router.route(path, handler), ..self }
     }
 
     pub fn merge(mut self, other: Routes) -> Routes {

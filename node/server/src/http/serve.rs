@@ -11,6 +11,7 @@ use super::error;
 use crate::cluster::Cluster;
 use axum::Router;
 use dcache_node_io::data::tls_acceptor::{HANDSHAKE_TIMEOUT, is_encrypted};
+use dcache_node_io::net::tls::{common_name, explain_handshake_error};
 use dcache_node_io::state::protected_mode;
 use dcache_node_io::sys::sockets;
 use dcache_protocol::tls::TlsMode;
@@ -38,7 +39,7 @@ const CONNECTIONS_MAX: usize = 100;
 const ACCEPT_AGAIN_AFTER: Duration = Duration::from_millis(50);
 
 /// Serves connections until the future is dropped.
-pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>) {
+pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>, host_names: Arc<[String]>) {
     let mut open: BTreeMap<u64, OpenConnections> = BTreeMap::new();
     let uses = Arc::new(AtomicU64::new(0));
     let mut refusals = sockets::Refusals::of("the control API port");
@@ -61,7 +62,15 @@ pub async fn serve(listener: TcpListener, router: Router, cluster: Arc<Cluster>)
         }
         let used = Arc::new(AtomicU64::new(uses.fetch_add(1, Relaxed)));
         let is_remote = stream.local_addr().is_ok_and(|local| protected_mode::is_remote(remote, local));
-        let caller = Caller { cluster: cluster.clone(), remote, is_encrypted: false, known: Arc::default(), is_remote };
+        let caller = Caller {
+            cluster: cluster.clone(),
+            remote,
+            is_encrypted: false,
+            certified_name: None,
+            known: Arc::default(),
+            is_remote,
+            host_names: host_names.clone(),
+        };
         let uses = ConnectionUse { used: used.clone(), uses: uses.clone() };
         let task = tokio::spawn(carry(stream, router.clone(), caller, uses));
         open.insert(number, OpenConnections { used, task });
@@ -99,12 +108,14 @@ async fn carry(stream: TcpStream, router: Router, caller: Caller, uses: Connecti
         (Ok(Some(true)), _) => match tokio::time::timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
             Ok(Ok(stream)) => {
                 counts.accept(true);
-                let caller = Caller { is_encrypted: true, ..caller };
+                let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+                let certified_name = certificate.and_then(common_name).map(Arc::from);
+                let caller = Caller { is_encrypted: true, certified_name, ..caller };
                 converse(stream, router, caller, uses).await;
             }
             Ok(Err(error)) => {
                 counts.failed.fetch_add(1, Relaxed);
-                tracing::debug!("TLS handshake failed on the control API port: {error}");
+                tracing::debug!("TLS handshake failed on the control API port: {}", explain_handshake_error(&error));
             }
             Err(_) => drop(counts.failed.fetch_add(1, Relaxed)),
         },

@@ -7,11 +7,17 @@ use dcache_protocol::control::API_VERSION;
 use dcache_protocol::size::format_size;
 use dcache_protocol::tls::TlsMode;
 use dcache_protocol::user::DEFAULT_USER;
-use dcache_protocol::{NodeRecord, VERSION};
+use dcache_protocol::{Addresses, NodeRecord, VERSION};
 use std::net::SocketAddr;
 
 /// Logs the startup banner. Like all log output, it goes to stderr.
-pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, memcached: Option<SocketAddr>) {
+pub fn banner(
+    config: &Config,
+    me: &NodeRecord,
+    cluster: &Cluster,
+    listening: &Addresses,
+    memcached: Option<SocketAddr>,
+) {
     let identity = cluster.identify();
     let role = match identity.cluster_id {
         Some(_) => format!("cluster {:?}", identity.cluster_name),
@@ -21,15 +27,19 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, memcached: Op
     let share = if config.memory_is_default { " (25 % of this machine)" } else { "" };
     let takes_tls_only = config.tls.as_ref().is_some_and(|tls| tls.listeners.control == TlsMode::Required);
     let scheme = if takes_tls_only { "https" } else { "http" };
+    let describe = |advertised: &str, listening: &str| match advertised == listening {
+        true => advertised.to_owned(),
+        false => format!("{advertised} (advertised; listening on {listening})"),
+    };
     let banner = format!(
         "dcache {VERSION}  {role}  {:?}  memory {}{share}  {} workers\n  gateway   {}   any Redis client\n  cluster   {}   cluster-aware Redis clients\n  control   {scheme}://{}   {API_VERSION}\n  peers     {}\n  data      {}",
         me.name,
         format_size(config.memory_bytes),
         config.workers,
-        me.addresses.gateway,
-        me.addresses.cluster,
-        me.addresses.control,
-        me.addresses.peers,
+        describe(&me.addresses.gateway, &listening.gateway),
+        describe(&me.addresses.cluster, &listening.cluster),
+        describe(&me.addresses.control, &listening.control),
+        describe(&me.addresses.peers, &listening.peers),
         config.data_dir.display(),
     );
     let memcached = memcached.map(|address| format!("\n  memcached {address}   memcached text protocol clients"));
@@ -39,8 +49,8 @@ pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, memcached: Op
     for line in banner.lines() {
         tracing::info!("{line}");
     }
-    let tls = cluster.shared.tls.as_ref().and_then(|tls| tls.warning());
-    for warning in config.warnings.iter().chain(&tls) {
+    cluster.config_warnings(&cluster.metadata());
+    if let Some(warning) = cluster.shared.tls.as_ref().and_then(|tls| tls.expiry_warning()) {
         tracing::warn!("{warning}");
     }
     let open: Vec<&SocketAddr> = [&config.gateway, &config.cluster, &config.control, &config.peers]

@@ -20,12 +20,16 @@ use std::sync::Arc;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 use x509_parser::time::ASN1Time;
+use x509_parser::x509::X509Version;
 
 /// Maximum size of a certificate or key file. A bundle of all public CAs is about a fifth of this.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
 /// Size of the session cache, for clients that resume without a ticket, as TLS 1.2 clients may.
 const SESSIONS_MAX: usize = 1024;
+
+/// The explanation for a version 1 certificate, which OpenSSL issues if it is given no extensions.
+const NOT_VERSION_3: &str = "is not X.509 version 3; issue it again with an extension, such as subjectAltName";
 
 /// The unparsed contents of the certificate, key and CA files.
 pub struct TlsFileContents {
@@ -57,17 +61,18 @@ impl TlsFileContents {
         hasher.finish()
     }
 
-    /// Builds the server configuration and describes its certificate. The caller must check whether the certificate has
-    /// expired.
+    /// Builds the server configuration and returns it with a description and the encoding of its certificate. The caller
+    /// must check the certificate's validity period.
     pub fn configure(
         &self,
         settings: &TlsSettings,
         tickets: Arc<dyn ProducesTickets>,
-    ) -> Result<(ServerConfig, Certificate), ConfigError> {
+    ) -> Result<(ServerConfig, Certificate, CertificateDer<'static>), ConfigError> {
         let (cert, key) = (settings.cert.display(), settings.key.display());
         let chain = certificates(&settings.cert, &self.cert)?;
         let certificate = describe(&chain[0]).map_err(|why| unusable(&settings.cert, why))?;
         check_names(settings, &chain[0])?;
+        let leaf = chain[0].clone();
         let private = PrivateKeyDer::from_pem_slice(&self.key).map_err(|error| {
             let why = match error {
                 pem::Error::NoItemsFound => "the file contains no unencrypted PEM private key".into(),
@@ -100,7 +105,7 @@ impl TlsFileContents {
         })?;
         config.ticketer = tickets;
         config.session_storage = rustls::server::ServerSessionMemoryCache::new(SESSIONS_MAX);
-        Ok((config, certificate))
+        Ok((config, certificate, leaf))
     }
 }
 
@@ -143,6 +148,9 @@ fn authorities(path: &Path, bytes: &[u8]) -> Result<RootCertStore, ConfigError> 
 
 fn describe(certificate: &CertificateDer<'_>) -> Result<Certificate, String> {
     let (_, parsed) = X509Certificate::from_der(certificate).map_err(|error| error.to_string())?;
+    if parsed.version() != X509Version::V3 {
+        return Err(format!("the certificate {NOT_VERSION_3}"));
+    }
     let date = |time: ASN1Time| {
         let time = time.to_datetime();
         let (month, day, year) = (time.month().to_string(), time.day(), time.year());
@@ -175,6 +183,17 @@ pub fn is_good_for(certificate: &CertificateDer<'_>, host: &str) -> bool {
     let Ok(parsed) = ParsedCertificate::try_from(certificate) else { return false };
     let name = ServerName::try_from(host.trim_matches(['[', ']']).to_string());
     name.is_ok_and(|name| verify_server_name(&parsed, &name).is_ok())
+}
+
+/// Describes a failed handshake with a client. rustls reports some certificate errors only by their internal names.
+pub fn explain_handshake_error(error: &std::io::Error) -> String {
+    match error.to_string() {
+        text if text.contains("UnsupportedCertVersion") => format!("the client's certificate {NOT_VERSION_3}"),
+        text if text.contains("CaUsedAsEndEntity") => {
+            "the client's certificate is a CA certificate; issue one with basicConstraints=CA:FALSE".into()
+        }
+        text => text,
+    }
 }
 
 /// Returns the common name (CN) of a client certificate.

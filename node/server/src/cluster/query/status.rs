@@ -39,6 +39,7 @@ impl Cluster {
         report.connections_cut = self.shared.cut.all();
         report.host = self.shared.host.stats();
         report.insecure = self.shared.is_insecure;
+        report.config_warnings = self.config_warnings(&self.metadata());
         report.log_stopped = self.log().and_then(|log| log.leadership().borrow().stopped.clone());
         report
     }

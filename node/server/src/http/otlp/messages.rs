@@ -14,6 +14,7 @@ use crate::http::metrics::{Metric as NodeMetric, MetricKind, MetricValue, Metric
 use dcache_core::{Stages, TraceParent};
 use dcache_node_io::sys::process;
 use dcache_protocol::VERSION;
+use std::collections::BTreeMap;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 /// Span flags. `SAMPLED` marks the trace as recorded, `IS_REMOTE` marks the parent span as belonging to another
@@ -49,29 +50,31 @@ fn text(key: &str, value: impl Into<String>) -> KeyValue {
 }
 
 /// Returns the resource that identifies this node. The instance id is the node name, which is unique in the cluster.
-fn resource(cluster: &Cluster) -> Resource {
+/// `configured` attributes take precedence.
+pub fn resource(cluster: &Cluster, configured: &BTreeMap<String, String>) -> Resource {
     let identity = cluster.identify();
-    let mut attributes = vec![
-        text("service.name", "dcache"),
-        text("service.instance.id", identity.node.name),
-        text("service.version", VERSION),
-    ];
+    let mut attributes = BTreeMap::from([
+        ("service.name", "dcache"),
+        ("service.instance.id", identity.node.name.as_str()),
+        ("service.version", VERSION),
+    ]);
     if identity.cluster_id.is_some() {
-        attributes.push(text("service.namespace", identity.cluster_name));
+        attributes.insert("service.namespace", &identity.cluster_name);
     }
-    Resource { attributes }
+    attributes.extend(configured.iter().map(|(key, value)| (key.as_str(), value.as_str())));
+    Resource { attributes: attributes.into_iter().map(|(key, value)| text(key, value)).collect() }
 }
 
 fn scope() -> InstrumentationScope {
     InstrumentationScope { name: "dcache".into(), version: VERSION.into() }
 }
 
-pub fn metrics(cluster: &Cluster, metrics: &Metrics) -> ExportMetricsServiceRequest {
+pub fn metrics(resource: Resource, metrics: &Metrics) -> ExportMetricsServiceRequest {
     let now = nanoseconds(SystemTime::now());
     let reported = metrics.0.iter().filter(|metric| !metric.points.is_empty());
     let scope_metrics =
         ScopeMetrics { scope: Some(scope()), metrics: reported.map(|sample| metric(sample, now)).collect() };
-    let all = ResourceMetrics { resource: Some(resource(cluster)), scope_metrics: vec![scope_metrics] };
+    let all = ResourceMetrics { resource: Some(resource), scope_metrics: vec![scope_metrics] };
     ExportMetricsServiceRequest { resource_metrics: vec![all] }
 }
 
@@ -144,10 +147,10 @@ fn histogram(point: &Point, since: u64, now: u64) -> Option<HistogramDataPoint> 
     })
 }
 
-pub fn spans(cluster: &Cluster, requests: &[QueuedSpan]) -> ExportTraceServiceRequest {
+pub fn spans(resource: Resource, requests: &[QueuedSpan]) -> ExportTraceServiceRequest {
     let spans = requests.iter().map(span).collect();
     let scope_spans = ScopeSpans { scope: Some(scope()), spans };
-    let all = ResourceSpans { resource: Some(resource(cluster)), scope_spans: vec![scope_spans] };
+    let all = ResourceSpans { resource: Some(resource), scope_spans: vec![scope_spans] };
     ExportTraceServiceRequest { resource_spans: vec![all] }
 }
 

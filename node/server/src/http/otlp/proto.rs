@@ -240,6 +240,8 @@ pub struct ExportTraceServiceResponse {
 pub struct ExportTracePartialSuccess {
     #[prost(int64, tag = "1")]
     pub rejected_spans: i64,
+    #[prost(string, tag = "2")]
+    pub error_message: String,
 }
 
 #[cfg(test)]
@@ -247,7 +249,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn partial_success_decodes_despite_unknown_fields() {
+    fn partial_success_decodes() {
         // `partial_success { rejected_spans: 3, error_message: "no" }`
         let response = ExportTraceServiceResponse::decode(&b"\x0a\x06\x08\x03\x12\x02no"[..]).expect("valid");
         assert_eq!(response.partial_success.map(|partial| partial.rejected_spans), Some(3));

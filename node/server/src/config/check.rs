@@ -1,0 +1,75 @@
+//! `node start --check`: validates the configuration and opens every file that a start would read, without changing
+//! anything. It is safe to run while the node is running.
+
+use super::data_dir::Identity;
+use super::{Config, StartOptions};
+use dcache_node_io::error::ConfigError;
+use dcache_node_io::net::tls::ListenerTls;
+use dcache_node_io::net::tls::links::LinkTls;
+use dcache_node_io::net::tls::token::JoinSecret;
+use dcache_node_io::sys::paths::check_writable;
+use std::path::PathBuf;
+
+/// Result of `node start --check`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CheckReport {
+    /// The config file that was checked, if any.
+    pub file: Option<PathBuf>,
+    /// Problems that would not prevent the node from starting.
+    pub warnings: Vec<String>,
+}
+
+/// Validates the configuration like [`Config::load`], reads the files and keys that it names, and returns any warnings.
+pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
+    let config = Config::load(options)?;
+    let mut warnings = config.warnings.clone();
+    if let Some(tls) = config.tls.clone().map(ListenerTls::open).transpose()? {
+        warnings.extend(tls.validity_warning().or_else(|| tls.expiry_warning()));
+    }
+    warnings.extend(config.otlp.as_ref().and_then(|endpoint| endpoint.client().err()));
+    for source in &config.persist_keys {
+        source.read().map_err(|why| {
+            ConfigError::usage("cannot read the key given for --persist-key")
+                .why(why)
+                .hint("run the check as the node's user, with the node's environment")
+        })?;
+    }
+    let dir = &config.data_dir;
+    let starts_as_new_node = !config.join.is_empty() && Identity::is_removed(dir);
+    let state = if starts_as_new_node { None } else { Identity::peek(dir)? };
+    check_writable(dir).map_err(|error| {
+        ConfigError::failed(format!("cannot write to data directory {}", dir.display()))
+            .why(error.to_string())
+            .hint("run the check as the node's user, or choose another directory: --data-dir DIR")
+    })?;
+    if let Some(state) = &state {
+        LinkTls::open(dir, state.id)?;
+    }
+    // A node that is already in a cluster does not read its join token.
+    if let Some(path) = config.token_file.filter(|_| state.is_none_or(|state| state.cluster.is_none())) {
+        JoinSecret::from_file(path)?;
+    }
+    Ok(CheckReport { file: options.file.clone(), warnings })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn check_reads_every_file_and_key() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| dir.path().join(name);
+        let valid = StartOptions { data_dir: Some(path("data")), ..StartOptions::default() };
+        let failure = |options: StartOptions| format!("{:?}", check(&options).expect_err("invalid"));
+        assert!(check(&valid).is_ok() && !path("data").exists());
+
+        let (join, token_file) = (vec!["127.0.0.1".into()], Some(path("missing.token")));
+        assert!(failure(StartOptions { join, token_file, ..valid.clone() }).contains("missing.token"));
+        let persist_key = vec![format!("file:{}", path("missing.key").display())];
+        assert!(failure(StartOptions { persist_key, ..valid.clone() }).contains("missing.key"));
+        std::fs::create_dir(path("data")).expect("created");
+        std::fs::write(path("data/node.json"), "{").expect("written");
+        assert!(failure(valid).contains("node.json"));
+    }
+}
