@@ -1,7 +1,7 @@
-//! The simulator of whole nodes: the real engine, sessions, replication, heartbeats, control machine and openraft under
-//! seeded faults. `../replication` explores the interleavings of a single partition more densely.
+//! The simulator of whole nodes: the real engine, sessions, replication, heartbeats, control machine, persistence and
+//! openraft under seeded faults. `../replication` explores the interleavings of a single partition more densely.
 //!
-//! `cargo test --workspace` runs one seed. The sweeps: `cargo sweeps`.
+//! `cargo test --workspace` runs a few seeds. The sweeps: `cargo sweeps`.
 
 #![allow(clippy::print_stderr)]
 #![cfg_attr(not(feature = "sweeps"), allow(dead_code, reason = "the sweeps use the other settings and counters"))]
@@ -9,18 +9,33 @@
 mod client;
 mod disk;
 mod invalidation_faults;
+mod ledger;
 mod net;
 mod operator;
+mod persistence;
 mod process;
+mod restarts;
 mod staleness;
 #[cfg(feature = "sweeps")]
 mod sweeps;
 mod tags;
+mod volume;
 mod world;
+
+/// The kinds of invalidation that the restart scenario uses by default.
+const INVALIDATIONS: restarts::Invalidations = restarts::Invalidations { tags: false, prefixes: false, keys: false };
 
 #[test]
 fn one_seed_is_linearizable() {
     let outcome = world::run(1, world::Setting::default());
     assert_eq!(outcome.violation, None);
     assert!(outcome.operations > 100 && outcome.faults > 0, "too little happened");
+}
+
+#[test]
+fn restarts_neither_lose_nor_revive_keys() {
+    for seed in 1..=4 {
+        let outcome = world::run(seed, world::Setting { restarts: Some(INVALIDATIONS), ..world::Setting::default() });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+    }
 }

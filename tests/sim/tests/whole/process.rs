@@ -8,7 +8,9 @@
 
 use crate::disk::SimDisk;
 use crate::net::{self, MS, NodeClock, now};
-use crate::world::World;
+use crate::persistence::{decide_recoveries, run_disk};
+use crate::volume::{DATA_DIR, Mount};
+use crate::world::{CLUSTER_ID, World};
 use dcache_cluster::control::{ControlInput, ControlMachine, ControlOutput};
 use dcache_cluster::failover::Member;
 use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm};
@@ -18,6 +20,7 @@ use dcache_cluster::repair::{Repair, Task};
 use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::session::PAUSE;
 use dcache_core::{Clock, Config, Fanout, FanoutOutcome, ForwardError, Node, Served, Session, Step, SubRequest};
+use dcache_node_io::persist::Store;
 use dcache_node_raft::{LogOptions, MetadataLog, ProposeError, Transport, TransportError};
 use dcache_protocol::peer::DataStatus;
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
@@ -37,7 +40,12 @@ pub struct Process {
     pub core: Arc<Node>,
     pub log: MetadataLog,
     clock: Rc<Cell<NodeClock>>,
+    /// The persistent store, in the scenario that has one.
+    pub store: Option<Arc<Store>>,
     pub is_alive: Cell<bool>,
+    death: Notify,
+    /// Set during a graceful shutdown, once the process no longer renews its lease.
+    pub is_leaving: Cell<bool>,
     beats: RefCell<Heartbeats>,
     control: RefCell<ControlMachine>,
     /// Responders for other nodes' heartbeats that are awaiting a response, by request id.
@@ -105,6 +113,11 @@ impl Process {
         };
         let core = Arc::new(Node::new(config, metadata.clone()));
         core.set_failure_timeout(world.setting.failure_timeout);
+        let store = world.setting.restarts.map(|_| {
+            let opened =
+                Store::open_on(Mount::attach(&world.volume(index)), core.clone(), DATA_DIR.as_ref(), CLUSTER_ID, &[]);
+            opened.expect("a disk accepts writes when a process starts")
+        });
         let (rpcs, mut outgoing) = mpsc::unbounded_channel::<Rpc>();
         let options = LogOptions {
             id: record.id,
@@ -120,7 +133,10 @@ impl Process {
             core,
             log,
             clock,
+            store,
             is_alive: Cell::new(true),
+            death: Notify::new(),
+            is_leaving: Cell::new(false),
             beats: RefCell::new(Heartbeats::new(record.clone(), metadata.clone())),
             control: RefCell::new(ControlMachine::new(metadata)),
             pending: RefCell::default(),
@@ -143,13 +159,19 @@ impl Process {
                 sleep(MS * 10).await;
                 world.net.awake(process.index).await;
                 process.with(|core| core.maintain(0, 1));
-                process.beat(Input::Tick { is_fit: true });
+                if !process.is_leaving.get() {
+                    process.beat(Input::Tick { is_fit: true });
+                }
                 process.flush();
                 process.propose_changes();
             }
         });
         process.task(repair_loop);
         process.task(operate);
+        if process.store.is_some() {
+            process.task(run_disk);
+            process.task(decide_recoveries);
+        }
         for other in world.nodes().filter(|other| *other != index) {
             process.task(move |process, world| run_replication_link(process, world, other));
         }
@@ -186,9 +208,15 @@ impl Process {
         });
     }
 
+    /// Ends the process and cancels its tasks.
+    pub fn kill(&self) {
+        self.is_alive.set(false);
+        self.death.notify_waiters();
+    }
+
     async fn died(&self) {
-        while self.is_alive.get() {
-            sleep(MS).await;
+        if self.is_alive.get() {
+            self.death.notified().await;
         }
     }
 
@@ -197,7 +225,7 @@ impl Process {
         run(&self.core)
     }
 
-    fn member(&self) -> Member {
+    pub fn member(&self) -> Member {
         Member { node: self.record.id, incarnation: self.record.incarnation }
     }
 

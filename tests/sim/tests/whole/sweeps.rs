@@ -1,8 +1,11 @@
 //! The long tests of whole nodes: sweeps over many seeds, and mutants that the checks must catch.
 //!
 //! A sweep runs `DCACHE_SIM_SEEDS` seeds (default 40), starting at `DCACHE_SIM_FIRST` (default 1). To replay one seed
-//! with a trace, set `DCACHE_SIM_SEEDS=1 DCACHE_SIM_FIRST=… DCACHE_SIM_TRACE=1`.
+//! with a trace, set `DCACHE_SIM_SEEDS=1 DCACHE_SIM_FIRST=… DCACHE_SIM_TRACE=1`. `DCACHE_SIM_INVALIDATE` selects the
+//! invalidations of the restart scenario, such as `tags,prefixes,keys` or `none`.
 
+use crate::INVALIDATIONS;
+use crate::restarts::Invalidations;
 use crate::world::{self, Outcome, Setting};
 
 fn number(name: &str, otherwise: u64) -> u64 {
@@ -112,6 +115,27 @@ fn invalidations_hold_despite_targeted_faults() {
 }
 
 #[test]
+fn restarts_keep_exactly_the_right_keys() {
+    let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40));
+    let invalidations = std::env::var("DCACHE_SIM_INVALIDATE").map_or(INVALIDATIONS, |kinds| Invalidations {
+        tags: kinds.contains("tags"),
+        prefixes: kinds.contains("prefixes"),
+        keys: kinds.contains("keys"),
+    });
+    let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
+    let setting = Setting { restarts: Some(invalidations), is_traced, ..Setting::default() };
+    let violations = move |from: u64| -> Vec<String> {
+        let violation = |seed| world::run(seed, setting).violation.map(|what| format!("seed {seed}: {what}"));
+        (from..first + seeds).step_by(2).filter_map(violation).collect()
+    };
+    let wrong = std::thread::scope(|scope| {
+        let other = scope.spawn(move || violations(first + 1));
+        [violations(first), other.join().expect("no check panics")].concat()
+    });
+    assert!(wrong.is_empty(), "{} of {seeds} seeds:\n{}", wrong.len(), wrong.join("\n"));
+}
+
+#[test]
 fn same_seed_produces_the_same_trace() {
     if cfg!(not(tokio_unstable)) {
         panic!("RUSTFLAGS overrides the flags in .cargo/config.toml; add `--cfg tokio_unstable` to it");
@@ -173,6 +197,24 @@ mod mutants {
             let seen = caught(Some(rule), Setting { targets_invalidation: true, ..Setting::default() });
             eprintln!("{rule:?}: {seen:?}");
             assert!(seen.is_some_and(|(_, what)| what.contains("after its invalidation")), "not caught: {rule:?}");
+        }
+    }
+
+    #[test]
+    fn restarts_catch_recovery_mutants() {
+        for rule in [
+            Rule::FlushesAreRecorded,
+            Rule::MissingFilesAreNotFlushes,
+            Rule::UnreadableFilesAreAwaited,
+            Rule::AllDisksAreAwaited,
+            Rule::FilesOutliveInSyncNodes,
+            Rule::ShutdownRecordsAreKept,
+        ] {
+            break_rule(Some(rule));
+            let seen = caught(Some(rule), Setting { restarts: Some(Invalidations::default()), ..Setting::default() });
+            eprintln!("{rule:?}: {seen:?}");
+            let symptom = if rule == Rule::FlushesAreRecorded { "came back" } else { "lost its value" };
+            assert!(seen.is_some_and(|(_, what)| what.contains(symptom)), "not caught: {rule:?}");
         }
     }
 

@@ -7,8 +7,10 @@ use crate::invalidation_faults;
 use crate::net::{self, MS, Net, NodeClock, now};
 use crate::operator;
 use crate::process::Process;
+use crate::restarts::{self, Invalidations};
 use crate::staleness::Staleness;
 use crate::tags::{self, Invalidated};
+use crate::volume::Volume;
 use dcache_cluster::metadata::Command;
 use dcache_cluster::placement::{Candidate, place, place_replicas};
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode};
@@ -29,6 +31,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
+pub const CLUSTER_ID: NodeId = NodeId(99);
 const NODES: usize = 4;
 const VOTERS: usize = 3;
 const PARTITIONS: u16 = 8;
@@ -61,6 +64,8 @@ pub struct Setting {
     pub only_unseats: bool,
     /// Whether to run only the client and faults of `invalidation_faults.rs`.
     pub targets_invalidation: bool,
+    /// If set, runs only the scenario of `restarts.rs`, with these kinds of invalidation.
+    pub restarts: Option<Invalidations>,
 }
 
 /// The result of a run.
@@ -95,6 +100,7 @@ pub struct World {
     random: RefCell<Random>,
     processes: Vec<RefCell<Option<Rc<Process>>>>,
     platters: Vec<RefCell<Arc<Mutex<Platter>>>>,
+    volumes: Vec<RefCell<Arc<Mutex<Volume>>>>,
     /// The number of times that each node has lost its disk. It gets a new id each time.
     wipes: Vec<Cell<u64>>,
     clocks: Vec<Rc<Cell<NodeClock>>>,
@@ -109,7 +115,7 @@ pub struct World {
     pub was_calm: Cell<bool>,
     hasher: RefCell<DefaultHasher>,
     pub setting: Setting,
-    seed: u64,
+    pub seed: u64,
     outcome: RefCell<Outcome>,
 }
 
@@ -127,7 +133,7 @@ pub fn run(seed: u64, setting: Setting) -> Outcome {
         world.live().await;
         let world_outcome = world.finish();
         for process in world.nodes().filter_map(|node| world.process(node)) {
-            process.is_alive.set(false);
+            process.kill();
         }
         world_outcome
     })
@@ -147,6 +153,7 @@ impl World {
             random: RefCell::new(random),
             processes: (0..NODES).map(|_| RefCell::default()).collect(),
             platters: (0..NODES).map(|_| RefCell::default()).collect(),
+            volumes: (0..NODES).map(|_| RefCell::default()).collect(),
             wipes: (0..NODES).map(|_| Cell::default()).collect(),
             values: Cell::new(0),
             incarnations: Cell::new(0),
@@ -181,6 +188,14 @@ impl World {
 
     pub fn process(&self, index: usize) -> Option<Rc<Process>> {
         self.processes[index].borrow().clone()
+    }
+
+    pub fn volume(&self, index: usize) -> Arc<Mutex<Volume>> {
+        self.volumes[index].borrow().clone()
+    }
+
+    pub fn count_fault(&self) {
+        self.outcome.borrow_mut().faults += 1;
     }
 
     pub fn random(&self, range: Range<u64>) -> u64 {
@@ -260,7 +275,7 @@ impl World {
         }
     }
 
-    async fn start(self: &Rc<Self>, index: usize) {
+    pub async fn start(self: &Rc<Self>, index: usize) {
         // The torn write is shorter than a record header, so it cannot be mistaken for a record.
         let torn = vec![7; self.random(0..12) as usize];
         let torn = if self.incarnations.get() < NODES as u64 { &[][..] } else { &torn };
@@ -276,7 +291,7 @@ impl World {
     pub fn crash(&self, index: usize) {
         if let Some(process) = self.processes[index].borrow_mut().take() {
             self.note(&format!("node {index} crashes"));
-            process.is_alive.set(false);
+            process.kill();
             tokio::task::spawn_local(async move {
                 // Once a new process has attached the disk, this process's remaining writes are rejected.
                 process.log.shutdown().await;
@@ -285,10 +300,11 @@ impl World {
     }
 
     /// Crashes a node and erases its disk. It restarts with the same name and a new id.
-    fn wipe(&self, index: usize) {
+    pub fn wipe(&self, index: usize) {
         self.crash(index);
         self.note(&format!("node {index} loses its disk"));
         *self.platters[index].borrow_mut() = Arc::default();
+        *self.volumes[index].borrow_mut() = Arc::default();
         self.wipes[index].set(self.wipes[index].get() + 1);
     }
 
@@ -344,18 +360,23 @@ impl World {
             fills_ms: Some(60_000),
             ..NamespaceSpec::default_namespace()
         };
-        let namespaces = vec![strong, any, uncopied, filled];
+        let persisted =
+            NamespaceSpec { persist: Some(restarts::policy(self.seed)), ..NamespaceSpec::default_namespace() };
+        let (namespaces, rebuild_after_ms) = match self.setting.restarts {
+            Some(_) => (vec![strong, persisted], 300_000),
+            None => (vec![strong, any, uncopied, filled], 3000),
+        };
         let spec = ClusterSpec {
             name: "sim".into(),
             partitions: PARTITIONS,
             replicas: 1,
-            rebuild_after_ms: 3000,
+            rebuild_after_ms,
             failure_timeout: self.setting.failure_timeout,
             auto_rebalance: false,
             nodes: nodes.iter().map(at).collect(),
             namespaces: namespaces.clone(),
         };
-        let form = Command::Form { cluster_id: NodeId(99), spec, nodes, table, namespaces, users: Default::default() };
+        let form = Command::Form { cluster_id: CLUSTER_ID, spec, nodes, table, namespaces, users: Default::default() };
         assert!(processes[0].propose(self, form).await, "a new log commits its first proposal");
         let is_formed = |process: &Rc<Process>| process.core.view().metadata.is_formed();
         // The fourth node receives the metadata only after it is added as a learner.
@@ -389,6 +410,9 @@ impl World {
     async fn live(self: &Rc<Self>) {
         self.form().await;
         self.note("formed");
+        if let Some(invalidations) = self.setting.restarts {
+            return restarts::run(self, invalidations).await;
+        }
         let tasks = self.start_clients_and_faults();
         sleep((CALM_FROM + MS * 500).saturating_sub(now())).await;
         self.heal().await;
@@ -500,7 +524,7 @@ async fn faults(world: Rc<World>) {
     while now() < CALM_FROM && !world.setting.is_calm {
         let calm = world.random(100..2500);
         sleep(MS * calm as u32).await;
-        world.outcome.borrow_mut().faults += 1;
+        world.count_fault();
         let node = world.random(0..NODES as u64) as usize;
         let lasts = MS * world.random(50..4500) as u32;
         let kind = world.random(0..13);
@@ -542,7 +566,7 @@ async fn faults(world: Rc<World>) {
 
 /// Returns whether a disk can be erased safely. Losing more than one voter's disk at a time loses the log, so all nodes
 /// must agree on the voters, and all voters must exist.
-fn may_wipe(world: &Rc<World>) -> bool {
+pub fn may_wipe(world: &Rc<World>) -> bool {
     let voters_of = |process: Rc<Process>| process.log.leadership().borrow().voters.clone();
     let known: Vec<_> = world.nodes().filter_map(|node| world.process(node)).map(voters_of).collect();
     let is_whole = |voters: &BTreeSet<NodeId>| voters.iter().all(|voter| world.index_of(*voter).is_some());

@@ -1,0 +1,107 @@
+//! The expected contents of the cluster in the restart scenario, checked in both directions: no flushed or invalidated
+//! value is read, and no value vanishes without a permitted cause.
+//!
+//! The only permitted causes are these, and both need an outage of all nodes:
+//!
+//! | namespace | may lose | if |
+//! |---|---|---|
+//! | eventual | the changes since its files were last written | a node crashed |
+//! | strong | any key, but never reverts to an older value | a node crashed, or lost its files |
+
+use std::collections::{BTreeMap, BTreeSet};
+
+/// A key's value, or `None` if it does not exist. Every write has a different value.
+pub type Value = Option<u64>;
+
+#[derive(Debug, Default)]
+struct Key {
+    current: Value,
+    /// The earlier values that a file may still hold.
+    earlier: BTreeSet<Value>,
+    /// The values other than `current` that the next read may return.
+    permitted: BTreeSet<Value>,
+}
+
+#[derive(Debug, Default)]
+pub struct Ledger {
+    keys: BTreeMap<String, Key>,
+    /// The values that must never be read again, each with the command that removed it.
+    revoked: BTreeMap<u64, String>,
+    /// The key and the tag of every value that was written.
+    written: BTreeMap<u64, (String, Option<String>)>,
+}
+
+impl Ledger {
+    /// Records an acknowledged write, or a deletion if `value` is `None`.
+    pub fn write(&mut self, name: &str, value: Value, tag: Option<&str>) {
+        let key = self.keys.entry(name.into()).or_default();
+        key.earlier.insert(std::mem::replace(&mut key.current, value));
+        self.written.extend(value.map(|value| (value, (name.into(), tag.map(String::from)))));
+    }
+
+    /// Records that `command` removed all values for whose key and tag `covers` returns `true`.
+    pub fn revoke(&mut self, command: &str, covers: impl Fn(&str, Option<&str>) -> bool) {
+        for (value, (name, _)) in self.written.iter().filter(|(_, (name, tag))| covers(name, tag.as_deref())) {
+            self.revoked.entry(*value).or_insert_with(|| command.into());
+            let key = self.keys.get_mut(name).expect("the key was written");
+            key.current.take_if(|current| current == value);
+            if key.earlier.remove(&Some(*value)) {
+                key.earlier.insert(None);
+            }
+        }
+    }
+
+    /// Records that every node has written its files since the last change.
+    pub fn save(&mut self) {
+        self.keys.values_mut().for_each(|key| key.earlier.clear());
+    }
+
+    /// Permits the losses of an outage after which no file is known to be complete. `has_files` is `false` if the
+    /// nodes need not have written any files.
+    pub fn permit_incomplete_recovery(&mut self, has_files: bool) {
+        for (name, key) in &mut self.keys {
+            let is_strong = name.starts_with("s:");
+            key.permitted.extend((is_strong || !has_files).then_some(None));
+            key.permitted.extend(key.earlier.iter().filter(|_| !is_strong));
+        }
+    }
+
+    /// Returns the command that removed `value`, if any.
+    pub fn revoked_by(&self, value: u64) -> Option<&str> {
+        self.revoked.get(&value).map(String::as_str)
+    }
+
+    /// Checks the result of a read. If it is permitted, it becomes the key's current value.
+    pub fn check(&mut self, name: &str, seen: Value) -> Result<(), String> {
+        if let Some(command) = seen.and_then(|value| self.revoked_by(value)) {
+            return Err(format!("{name} came back with {seen:?} after {command}"));
+        }
+        let key = self.keys.entry(name.into()).or_default();
+        if seen != key.current && !key.permitted.contains(&seen) {
+            return Err(format!("{name} lost its value {:?} without a permitted cause: read {seen:?}", key.current));
+        }
+        key.earlier.insert(std::mem::replace(&mut key.current, seen));
+        key.permitted.clear();
+        Ok(())
+    }
+}
+
+#[test]
+fn ledger_rejects_lost_and_revoked_values() {
+    let crashed = || {
+        let mut ledger = Ledger::default();
+        ["e:1", "s:1"].into_iter().zip([1, 2]).for_each(|(key, value)| ledger.write(key, Some(value), Some("t")));
+        ledger.save();
+        ["e:1", "s:1"].into_iter().zip([3, 4]).for_each(|(key, value)| ledger.write(key, Some(value), None));
+        ledger.permit_incomplete_recovery(true);
+        ledger
+    };
+    for (key, seen, is_right) in
+        [("e:1", Some(1), true), ("e:1", None, false), ("s:1", Some(2), false), ("s:1", None, true)]
+    {
+        assert_eq!(crashed().check(key, seen).is_ok(), is_right, "{key} {seen:?}");
+    }
+    let mut ledger = crashed();
+    ledger.revoke("INVALIDATE TAG t", |_, tag| tag == Some("t"));
+    assert!(ledger.check("e:1", Some(1)).is_err() && ledger.check("e:1", Some(3)).is_ok());
+}

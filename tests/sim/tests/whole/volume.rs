@@ -1,0 +1,178 @@
+//! A simulated file system for partition files and the invalidation log.
+//!
+//! It distinguishes what is written from what is synced, so that a power loss can undo renames and tear files. It can
+//! also stop working after a number of operations, fail reads, lose or damage files, and revert to an earlier state.
+
+use dcache_node_io::persist::disk::{Disk, FileWriter, ReadableFile, WritableFile};
+use dcache_sim::random::Random;
+use parking_lot::{Mutex, MutexGuard};
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, Cursor, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+/// The path of every node's data directory.
+pub const DATA_DIR: &str = "/data";
+
+/// The contents of all files, by path.
+pub type Contents = BTreeMap<PathBuf, Vec<u8>>;
+
+#[derive(Debug, Default)]
+struct Inode {
+    bytes: Vec<u8>,
+    /// The number of bytes that survive a power loss.
+    synced: usize,
+}
+
+/// The files of one node, which outlive its processes. A directory exists while it contains a file.
+#[derive(Debug, Default)]
+pub struct Volume {
+    files: BTreeMap<PathBuf, Arc<Mutex<Inode>>>,
+    /// The value of `files` when a directory was last synced.
+    durable: BTreeMap<PathBuf, Arc<Mutex<Inode>>>,
+    /// The number of the only process that may make changes.
+    life: u64,
+    /// The number of changes that still succeed. The next process starts without this limit.
+    pub changes_left: Option<u64>,
+    /// Files whose paths end with this text cannot be opened for reading.
+    pub unreadable: Option<&'static str>,
+}
+
+impl Volume {
+    /// Undoes some or all changes that were not synced.
+    pub fn lose_power(&mut self, random: &mut Random) {
+        if random.chance(500) {
+            self.files = self.durable.clone();
+        }
+        for inode in self.files.values() {
+            let mut inode = inode.lock();
+            let length = random.within(inode.synced as u64..inode.bytes.len() as u64 + 1);
+            inode.bytes.truncate(length as usize);
+        }
+    }
+
+    pub fn contents(&self) -> Contents {
+        self.files.iter().map(|(path, inode)| (path.clone(), inode.lock().bytes.clone())).collect()
+    }
+
+    /// Replaces all files, durably.
+    pub fn restore(&mut self, contents: Contents) {
+        let inode = |bytes: Vec<u8>| Arc::new(Mutex::new(Inode { synced: bytes.len(), bytes }));
+        self.files = contents.into_iter().map(|(path, bytes)| (path, inode(bytes))).collect();
+        self.durable = self.files.clone();
+    }
+
+    fn below(&self, path: &Path) -> io::Result<Vec<PathBuf>> {
+        let found: Vec<PathBuf> = self.files.keys().filter(|file| file.starts_with(path)).cloned().collect();
+        if found.is_empty() && path != Path::new(DATA_DIR) { Err(ErrorKind::NotFound.into()) } else { Ok(found) }
+    }
+}
+
+/// One process's handle to a [`Volume`].
+#[derive(Clone, Debug)]
+pub struct Mount {
+    volume: Arc<Mutex<Volume>>,
+    life: u64,
+}
+
+impl Mount {
+    /// Attaches a new process, after which the previous one can make no more changes.
+    pub fn attach(volume: &Arc<Mutex<Volume>>) -> Arc<Mount> {
+        let mut state = volume.lock();
+        (state.life, state.changes_left) = (state.life + 1, None);
+        Arc::new(Mount { volume: volume.clone(), life: state.life })
+    }
+
+    fn change(&self) -> io::Result<MutexGuard<'_, Volume>> {
+        let mut volume = self.volume.lock();
+        if volume.life != self.life || volume.changes_left == Some(0) {
+            return Err(io::Error::other("the disk has stopped"));
+        }
+        volume.changes_left = volume.changes_left.map(|left| left - 1);
+        Ok(volume)
+    }
+}
+
+impl Disk for Mount {
+    fn create(&self, path: &Path) -> io::Result<FileWriter> {
+        let inode = Arc::<Mutex<Inode>>::default();
+        self.change()?.files.insert(path.into(), inode.clone());
+        Ok(FileWriter(Arc::new(OpenFile { mount: self.clone(), inode })))
+    }
+
+    fn open(&self, path: &Path) -> io::Result<Box<dyn ReadableFile>> {
+        let volume = self.volume.lock();
+        let bytes = volume.files.get(path).ok_or(ErrorKind::NotFound)?.lock().bytes.clone();
+        match volume.unreadable.is_some_and(|end| path.to_string_lossy().ends_with(end)) {
+            true => Err(ErrorKind::PermissionDenied.into()),
+            false => Ok(Box::new(Cursor::new(bytes))),
+        }
+    }
+
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        let entry = |path: PathBuf| Some(dir.join(path.strip_prefix(dir).ok()?.iter().next()?));
+        let entries: BTreeSet<PathBuf> = self.volume.lock().below(dir)?.into_iter().filter_map(entry).collect();
+        Ok(entries.into_iter().collect())
+    }
+
+    fn create_dir_all(&self, _: &Path) -> io::Result<()> {
+        Ok(())
+    }
+
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        let mut volume = self.change()?;
+        for path in volume.below(from)? {
+            let inode = volume.files.remove(&path).expect("it was just listed");
+            let target = to.iter().chain(path.strip_prefix(from).expect("it is below")).collect();
+            volume.files.insert(target, inode);
+        }
+        Ok(())
+    }
+
+    fn remove_file(&self, path: &Path) -> io::Result<()> {
+        self.change()?.files.remove(path).map(drop).ok_or(ErrorKind::NotFound.into())
+    }
+
+    fn remove_dir_all(&self, dir: &Path) -> io::Result<()> {
+        let mut volume = self.change()?;
+        volume.below(dir)?;
+        volume.files.retain(|path, _| !path.starts_with(dir));
+        Ok(())
+    }
+
+    fn sync_dir(&self, _: &Path) -> io::Result<()> {
+        let mut volume = self.change()?;
+        volume.durable = volume.files.clone();
+        Ok(())
+    }
+
+    fn space(&self, _: &Path) -> Option<(u64, u64)> {
+        None
+    }
+
+    fn is_simulated(&self) -> bool {
+        true
+    }
+}
+
+#[derive(Debug)]
+struct OpenFile {
+    mount: Mount,
+    inode: Arc<Mutex<Inode>>,
+}
+
+impl WritableFile for OpenFile {
+    fn append(&self, bytes: &[u8]) -> io::Result<()> {
+        // The last write before the disk stops is torn.
+        let is_torn = self.mount.change()?.changes_left == Some(0);
+        self.inode.lock().bytes.extend_from_slice(&bytes[..if is_torn { bytes.len() / 2 } else { bytes.len() }]);
+        if is_torn { Err(io::Error::other("the disk has stopped")) } else { Ok(()) }
+    }
+
+    fn sync(&self) -> io::Result<()> {
+        drop(self.mount.change()?);
+        let mut inode = self.inode.lock();
+        inode.synced = inode.bytes.len();
+        Ok(())
+    }
+}
