@@ -276,7 +276,7 @@ impl<'a> Op<'a> {
                 // Reject NaN, which cannot be ordered.
                 Op::Score { member, score: if score.is_nan() { return None } else { score } }
             }
-            5 => Op::At { number: take_word(rest)? as i64, item: take_item(rest)? },
+            5 => Op::At { number: take_item_number(rest)?, item: take_item(rest)? },
             6 => Op::From { number: take_word(rest)? as i64 },
             7 => Op::Until { number: take_word(rest)? as i64 },
             8 => {
@@ -318,6 +318,12 @@ fn put_id(id: &StreamId, out: &mut Vec<u8>) {
 
 fn take_id(rest: &mut &[u8]) -> Option<StreamId> {
     Some(StreamId::new(take_word(rest)?, take_word(rest)?))
+}
+
+/// Decodes the number of a list item. A list moves by one number per push, so it never gets near the limits of `i64`.
+/// Numbers near them are rejected, because arithmetic on them could overflow.
+fn take_item_number(rest: &mut &[u8]) -> Option<i64> {
+    Some(take_word(rest)? as i64).filter(|number| number.unsigned_abs() < 1 << 62)
 }
 
 fn take_byte(rest: &mut &[u8]) -> Option<u8> {

@@ -213,7 +213,7 @@ pub fn elements(block: &[u8]) -> impl Iterator<Item = Range<usize>> + Clone + '_
     })
 }
 
-/// Returns whether untrusted bytes are a well-formed packed block. Checks the order of elements only for integer sets.
+/// Returns whether untrusted bytes are a well-formed packed block. Integer sets and sorted sets must be in order.
 pub fn is_block(bytes: &[u8]) -> bool {
     checked(bytes).is_some()
 }
@@ -226,6 +226,7 @@ fn checked(bytes: &[u8]) -> Option<()> {
         return (is_whole && numbers().zip(numbers().skip(1)).all(|(one, next)| one < next)).then_some(());
     }
     let mut rest = bytes.get(HEAD..)?;
+    let mut last: Option<(f64, &[u8])> = None;
     for _ in 0..count(bytes) {
         match bytes[0] {
             HASH => _ = (take_item(&mut rest)?, take_item(&mut rest)?),
@@ -236,12 +237,12 @@ fn checked(bytes: &[u8]) -> Option<()> {
             LIST | SET => _ = take_item(&mut rest)?,
             SORTED_SET => {
                 let width = if matches!(rest.first()?, 1 | 2 | 4 | 8) { score_bytes(rest, 0) } else { return None };
-                let score = rest.get(..width)?;
-                if score_at(score, 0).0.is_nan() {
+                let score = score_at(rest.get(..width)?, 0).0;
+                rest = &rest[width..];
+                let element = (score, take_item(&mut rest)?);
+                if score.is_nan() || last.replace(element).is_some_and(|last| last >= element) {
                     return None;
                 }
-                rest = &rest[width..];
-                take_item(&mut rest)?;
             }
             _ => return None,
         }
@@ -398,6 +399,21 @@ mod tests {
             prop_assert!(rest.is_empty());
             prop_assert_eq!(take_item(&mut &bytes[..bytes.len() - 1]).is_some(), items.len() > 1);
         }
+    }
+
+    #[test]
+    fn unordered_sorted_set_is_rejected() {
+        let is_valid = |elements: [(f64, &str); 2]| {
+            let mut block = vec![SORTED_SET, 2, 0];
+            for (score, member) in elements {
+                put_score(score, &mut block);
+                put_item(member.as_bytes(), &mut block);
+            }
+            is_block(&block)
+        };
+        assert!(is_valid([(1.0, "b"), (2.0, "a")]) && is_valid([(1.0, "a"), (1.0, "b")]));
+        assert!(!is_valid([(2.0, "a"), (1.0, "b")]) && !is_valid([(1.0, "b"), (1.0, "a")]));
+        assert!(!is_valid([(1.0, "a"), (1.0, "a")]));
     }
 
     #[test]

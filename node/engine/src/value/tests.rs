@@ -335,3 +335,12 @@ fn large_collection_is_freed_incrementally() {
     }
     assert!(steps > 40 && freed <= all && freed > all * 9 / 10, "{steps} steps, {freed} of {all}");
 }
+
+#[test]
+fn extreme_list_item_numbers_are_rejected() {
+    for (number, is_valid) in [(-5, true), (1 << 40, true), (i64::MAX, false), (i64::MIN, false)] {
+        let mut bytes = Vec::new();
+        Op::At { number, item: b"a" }.encode(&mut bytes);
+        assert_eq!(Op::take(&mut &bytes[..]).is_some(), is_valid, "{number}");
+    }
+}
