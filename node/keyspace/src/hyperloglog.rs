@@ -212,11 +212,14 @@ fn union<'a>(context: &Context<'_>, keys: impl Iterator<Item = &'a [u8]>) -> Res
     let mut kept = SlotLock::new();
     for key in keys {
         let Some(value) = context.value(kept.of(context, key), key) else { continue };
-        let registers = registers_of(value)?;
+        merge(&mut all, &*registers_of(value)?);
         is_dense |= !is_sparse(value);
-        all.iter_mut().zip(registers.iter()).for_each(|(one, other)| *one = (*one).max(*other));
     }
     Ok((all, is_dense))
+}
+
+fn merge(into: &mut [u8; REGISTERS], from: &[u8; REGISTERS]) {
+    into.iter_mut().zip(from).for_each(|(one, other)| *one = (*one).max(*other));
 }
 
 /// Implements `PFCOUNT key [key ...]`.
@@ -229,10 +232,15 @@ pub fn pfcount(context: &mut Context<'_>) -> Result<(), WireError> {
 /// Implements `PFMERGE destkey [sourcekey ...]`.
 pub fn pfmerge(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
-    let (registers, is_dense) = union(context, context.args.iter().skip(1))?;
+    let (mut registers, mut is_dense) = union(context, context.args.iter().skip(2))?;
     let namespace = context.namespace_of(key);
+    // Read the destination under the same lock as the write, so that a concurrent `PFADD` is not lost.
+    let mut guard = context.reserve_and_lock(key, namespace, DENSE_BYTES)?;
+    if let Some(value) = context.value(&mut guard, key) {
+        merge(&mut registers, &*registers_of(value)?);
+        is_dense |= !is_sparse(value);
+    }
     let text = write(&registers, !is_dense);
-    let mut guard = context.reserve_and_lock(key, namespace, text.len())?;
     let expires_at_ms = match guard.peek(context.database, key, context.now_ms) {
         Some(entry) => entry.expires_at_ms(),
         None => context.expiry_of_write(namespace, None),
