@@ -392,6 +392,14 @@ impl<'a> Item<'a> {
         Ok(())
     }
 
+    /// Deletes the stale value of a missing item if the requested expiry has already passed.
+    fn expire_stale(&self, guard: &mut Guard<'_>, expires_at_ms: Option<u64>) -> MemcachedResult {
+        if expires_at_ms.is_some_and(|at| at <= self.context.now_ms) {
+            self.context.remove_stale(guard, self.key)?;
+        }
+        Ok(())
+    }
+
     /// Returns the metadata for a newly written value: the default if `flags` is 0, and otherwise `flags` with a random
     /// CAS ID.
     fn fresh(&self, flags: u32, value: &[u8]) -> ItemMeta {
@@ -411,7 +419,7 @@ impl<'a> Item<'a> {
         let found = self.find(&mut guard, true)?;
         self.count(if found.is_some() { hit } else { miss });
         self.detail(DetailOp::Get { is_hit: found.is_some() });
-        let Some(FoundItem { value, note, .. }) = found else { return Ok(()) };
+        let Some(FoundItem { value, note, .. }) = found else { return self.expire_stale(&mut guard, expiry.flatten()) };
         if let Some(expires_at_ms) = expiry {
             self.set_expiry(&mut guard, expires_at_ms)?;
         }
@@ -523,6 +531,8 @@ impl<'a> Item<'a> {
         let is_there = self.is_there(&mut guard);
         if is_there {
             self.set_expiry(&mut guard, expires_at_ms)?;
+        } else {
+            self.expire_stale(&mut guard, expires_at_ms)?;
         }
         drop(guard);
         self.count(if is_there { MemcachedCounter::TouchHits } else { MemcachedCounter::TouchMisses });
@@ -746,7 +756,11 @@ impl<'a> Item<'a> {
             Some(_) => "HD",
         };
         if code == "NF" {
-            self.context.note_deletion(&mut guard, self.key, false);
+            // Also removes a stale value, which reads could otherwise still return.
+            match options.invalidates {
+                true => self.context.note_deletion(&mut guard, self.key, false),
+                false => _ = self.remove(&mut guard)?,
+            }
         }
         if let Some(found) = found.filter(|_| code == "HD") {
             let value = if options.empties { &[][..] } else { &found.value };

@@ -90,6 +90,16 @@ impl<'a> Visit<'a> {
     pub(crate) fn is_over(&self, now_ms: u64) -> bool {
         self.is_invalid || self.expires_at_ms.is_some_and(|at| at <= now_ms)
     }
+
+    /// Returns whether key listings include the entry: it is live, or within its stale-while-revalidate window. A
+    /// client that deletes the keys in a listing must not miss a value that reads can still return.
+    fn is_listed(&self, stripe: &Stripe, now_ms: u64) -> bool {
+        if !self.is_over(now_ms) {
+            return true;
+        }
+        let grace_ms = stripe.leases.refresh_of(self.namespace).grace_ms;
+        grace_ms > 0 && !self.is_dead && self.expires_at_ms.is_none_or(|at| now_ms < at.saturating_add(grace_ms))
+    }
 }
 
 /// Returns a slot's table words for one hash order, sorted by table tag and starting at `tag`. Also returns the number
@@ -168,7 +178,7 @@ impl Engine {
     /// Performs one step of a scan over all databases. Returns the next cursor, or 0 when done. An invalid cursor is
     /// harmless.
     ///
-    /// Visits up to `count` live entries, plus any whose hash bits collide with the last one's. A step visits none only
+    /// Visits up to `count` live or stale entries, plus any whose hash bits collide with the last one's. A step visits none only
     /// if it has examined 16 × `count` expired entries or reached the end. `visit` runs under a lock and must not call
     /// the engine.
     pub fn scan(&self, cursor: u64, count: usize, now_ms: u64, visit: &mut dyn FnMut(Visit<'_>)) -> u64 {
@@ -197,7 +207,7 @@ impl Engine {
                             continue;
                         }
                         budget = budget.saturating_sub(1);
-                        if !seen.is_over(now_ms) {
+                        if seen.is_listed(&stripe, now_ms) {
                             visits = visits.saturating_sub(1);
                             visit(seen);
                         }
@@ -327,14 +337,14 @@ impl Engine {
         None
     }
 
-    /// Returns up to `max` live keys of one slot and database, in no particular order. Takes time proportional to the
+    /// Returns up to `max` live or stale keys of one slot and database, in no particular order. Takes time proportional to the
     /// slot's size in all databases.
     pub fn keys_in_slot(&self, slot: u16, database: u16, max: usize, now_ms: u64) -> Vec<Vec<u8>> {
         let stripe = self.stripes[self.stripe_of(slot)].lock();
         let mut keys = Vec::new();
         stripe.each(slot, |word| {
             let seen = Visit::of(&stripe, slot, word);
-            if keys.len() < max && seen.database == database && !seen.is_over(now_ms) {
+            if keys.len() < max && seen.database == database && seen.is_listed(&stripe, now_ms) {
                 keys.push(seen.key.to_vec());
             }
         });
@@ -355,7 +365,7 @@ impl Engine {
         keys
     }
 
-    /// Returns a random live key of a database, or `None` if there is none. `seed` should be random.
+    /// Returns a random live or stale key of a database, or `None` if there is none. `seed` should be random.
     ///
     /// The choice is uniform over the database's live entries. Reads the counts of one stripe's slots, and the entries
     /// of one slot.

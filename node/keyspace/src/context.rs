@@ -322,6 +322,16 @@ impl<'a> Context<'a> {
         Ok(())
     }
 
+    /// Deletes the stale value of a `key` that does not otherwise exist, if it has one.
+    ///
+    /// A command that would have deleted the key must call this, because reads can still return a stale value.
+    pub fn remove_stale(&self, guard: &mut Guard<'_>, key: &[u8]) -> Result<(), WireError> {
+        if guard.peek_held(self.database, key, self.now_ms).is_some() {
+            self.remove(guard, key)?;
+        }
+        Ok(())
+    }
+
     /// Deletes `key`. Returns whether it existed.
     pub fn remove(&self, guard: &mut Guard<'_>, key: &[u8]) -> Result<bool, WireError> {
         self.note_deletion(guard, key, false);

@@ -107,6 +107,8 @@ fn expire_at(context: &mut Context<'_>, unit_ms: i64, base_ms: i64, command: &'s
     if is_set {
         context.expire(&mut guard, key, Some(at_ms))?;
         context.notify(EventClass::GENERIC, context.event_of_expiry(Some(at_ms), "expire"), key);
+    } else if now.is_none() && at_ms <= context.now_ms {
+        context.remove_stale(&mut guard, key)?;
     }
     context.reply.integer(i64::from(is_set));
     Ok(())
@@ -367,9 +369,12 @@ pub fn renamenx(context: &mut Context<'_>) -> Result<(), WireError> {
 fn rename_to(context: &Context<'_>, replaces: bool) -> Result<bool, WireError> {
     let (source, target) = (context.arg(1), context.arg(2));
     let is_there = |guard: &mut Guard<'_>, key: &[u8]| guard.peek(context.database, key, context.now_ms).is_some();
-    if !is_there(&mut context.lock(source), source) {
+    let mut guard = context.lock(source);
+    if !is_there(&mut guard, source) {
+        context.remove_stale(&mut guard, source)?;
         return Err(WireError::NoSuchKey);
     }
+    drop(guard);
     if source == target {
         return Ok(replaces);
     }
@@ -546,6 +551,9 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
     let visited = context.lock(key).peek(context.database, key, context.now_ms).map(|e| bytes_of(e.value()));
     let bytes = visited.unwrap_or(0);
     let mut guard = context.reserve_and_lock(key, namespace, bytes)?;
+    if guard.peek(context.database, key, context.now_ms).is_none() {
+        context.remove_stale(&mut guard, key)?;
+    }
     let is_free = guard.peek(database, key, context.now_ms).is_none();
     let found = guard.peek(context.database, key, context.now_ms).filter(|_| is_free);
     // Only small values are cloned. A large collection is moved with its allocation.

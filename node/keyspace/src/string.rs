@@ -277,6 +277,7 @@ pub fn getdel(context: &mut Context<'_>) -> Result<(), WireError> {
     match context.read(&mut guard, key, namespace) {
         Some(entry) => context.reply.bulk(string(entry.value())?),
         None => {
+            context.remove_stale(&mut guard, key)?;
             context.reply.null();
             return Ok(());
         }
@@ -293,6 +294,9 @@ pub fn getex(context: &mut Context<'_>) -> Result<(), WireError> {
     let namespace = context.namespace_of(key);
     let mut guard = context.lock(key);
     let Some(entry) = context.read(&mut guard, key, namespace) else {
+        if matches!(options.expiry.at_ms(context, "getex"), Ok(Some(at_ms)) if at_ms <= context.now_ms) {
+            context.remove_stale(&mut guard, key)?;
+        }
         context.reply.null();
         return Ok(());
     };
@@ -320,6 +324,10 @@ pub fn delifeq(context: &mut Context<'_>) -> Result<(), WireError> {
     if is_equal {
         context.remove(&mut guard, key)?;
         context.notify(EventClass::GENERIC, "del", key);
+    } else if guard.peek_held(context.database, key, context.now_ms).and_then(|stale| stale.value().as_string())
+        == Some(wanted)
+    {
+        context.remove(&mut guard, key)?;
     }
     context.reply.integer(i64::from(is_equal));
     Ok(())

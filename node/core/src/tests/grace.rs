@@ -51,7 +51,7 @@ fn one_client_misses_while_others_read_stale_value() {
 }
 
 #[test]
-fn stale_key_is_absent_except_for_value_reads() {
+fn stale_key_is_absent_except_for_reads_and_listings() {
     let cluster = cluster(1);
     play(
         &mut cluster.client(0, ListenerKind::Gateway),
@@ -71,15 +71,12 @@ fn stale_key_is_absent_except_for_value_reads() {
          EXISTS p:a => :0
          TTL p:a => :-2
          TYPE p:a => +none
-         KEYS * => *0
-         SCAN 0 COUNT 1000 => *2 $1 0 *0
-         RANDOMKEY => $-1
+         KEYS p:a => *1 $3 p:a
+         SCAN 0 MATCH p:a COUNT 1000 => *2 $1 0 *1 $3 p:a
          TOUCH p:a => :0
          EXPIRE p:a 100 => :0
          SET p:a 8 XX => $-1
-         RENAME p:a p:z => -ERR no such key
          GETEX p:a PERSIST => $-1
-         GETDEL p:a => $-1
          DUMP p:a => $-1
          GET p:a => $1 7
          SET p:a 8 NX => +OK
@@ -94,6 +91,37 @@ fn stale_key_is_absent_except_for_value_reads() {
          GET p:g => $-1
          GET p:g => $-1",
     );
+}
+
+#[test]
+fn commands_that_delete_also_remove_stale_values() {
+    let cluster = cluster(1);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut memcached = cluster.client(0, ListenerKind::Memcached);
+    let string = "SET p:k old";
+    for (write, request) in [
+        (string, "GETDEL p:k"),
+        (string, "EXPIRE p:k 0"),
+        (string, "PEXPIREAT p:k 1"),
+        (string, "GETEX p:k PXAT 1"),
+        (string, "DELIFEQ p:k old"),
+        (string, "RENAME p:k p:other"),
+        (string, "MOVE p:k 1"),
+        (string, "md p:k|"),
+        (string, "touch p:k -1|"),
+        (string, "gat -1 p:k|"),
+        ("HSET p:k f old", "HDEL p:k f"),
+        ("HSET p:k f old", "HEXPIRE p:k 0 FIELDS 1 f"),
+        ("RPUSH p:k old", "LPOP p:k"),
+        ("RPUSH p:k old", "LTRIM p:k 1 0"),
+        ("SADD p:k old", "SPOP p:k"),
+        ("ZADD p:k 1 old", "ZREMRANGEBYRANK p:k 0 -1"),
+    ] {
+        client.run(write);
+        play(&mut client, "PEXPIRE p:k 1000 => :1\n ~ 1000\n KEYS * => *1 $3 p:k");
+        let reply = if request.ends_with('|') { memcached.memcached(request) } else { client.request(request) };
+        assert_eq!(client.request("KEYS *"), "*0|", "{request}: {reply}");
+    }
 }
 
 #[test]

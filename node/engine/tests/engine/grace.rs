@@ -113,7 +113,7 @@ fn only_refresher_misses_in_each_cycle() {
 }
 
 #[test]
-fn only_reads_see_stale_value() {
+fn only_reads_and_listings_see_stale_value() {
     let engine = new(REFRESH);
     set(&engine, b"k", b"old", 1_000, 0);
     assert_eq!((get(&engine, b"k", 1_000), get(&engine, b"k", 1_000)), (None, Some(b"old".to_vec())));
@@ -122,8 +122,8 @@ fn only_reads_see_stale_value() {
     assert!(!engine.lock(0).touch(0, b"k", 1_000));
     let mut seen = 0;
     engine.scan(0, 100, 1_000, &mut |_| seen += 1);
-    assert_eq!(seen, 0);
-    assert!(engine.keys_in_slot(0, 0, 100, 1_000).is_empty());
+    assert_eq!(seen, 1, "a readable value is listed");
+    assert_eq!(engine.keys_in_slot(0, 0, 100, 1_000), [b"k"]);
     assert_eq!(get(&engine, b"k", 1_001), Some(b"old".to_vec()), "the other lookups changed nothing");
     // A write, even of another type, starts from scratch.
     let reserve = charge(1, 100);
