@@ -34,6 +34,9 @@ pub const RULES_BYTES_MAX: usize = 64 << 10;
 
 const NAMESPACES: &str = "namespace=";
 
+/// Valkey's rule that permits all databases. Valkey 9.1 writes it for every user.
+const ALL_DATABASES: &str = "alldbs";
+
 /// An ACL user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
@@ -121,6 +124,9 @@ pub enum RuleError {
     /// A password hash is malformed.
     #[error("The password hash must be exactly 64 characters and contain only lowercase hexadecimal characters")]
     PasswordHash,
+    /// The rule restricts a user to certain databases, which is a Valkey extension.
+    #[error("Database rules are not supported. Create a namespace for the database, and use 'namespace=NAME'")]
+    Databases,
 }
 
 /// A callback that validates a command rule. Its arguments are whether the rule is an allow rule, and the command's
@@ -231,6 +237,9 @@ impl Selector {
             _ if is("resetkeys") => (self.has_all_keys, self.keys) = (false, Vec::new()),
             _ if is("allchannels") || rule == "&*" => (self.has_all_channels, self.channels) = (true, Vec::new()),
             _ if is("resetchannels") => (self.has_all_channels, self.channels) = (false, Vec::new()),
+            _ if is("resetdbs") || rule.get(..3).is_some_and(|start| start.eq_ignore_ascii_case("db=")) => {
+                return Err(RuleError::Databases);
+            }
             _ if is("allnamespaces") => self.namespaces = Vec::new(),
             _ if is("allcommands") || is("+@all") => (self.allows_others, self.commands) = (true, Vec::new()),
             _ if is("nocommands") || is("-@all") => (self.allows_others, self.commands) = (false, Vec::new()),
@@ -377,11 +386,11 @@ impl User {
         flags.into_iter().flatten()
     }
 
-    /// Returns `true` if the root selector permits all keys, channels and commands. A `namespace=` restriction is not
-    /// considered.
+    /// Returns `true` if the root selector permits all keys in all namespaces, all channels and all commands.
     pub fn allows_everything(&self) -> bool {
         self.selectors.first().is_some_and(|own| {
-            own.has_all_keys && own.has_all_channels && own.allows_others && own.commands.iter().all(|rule| rule.allows)
+            let has_all_commands = own.allows_others && own.commands.iter().all(|rule| rule.allows);
+            own.has_all_keys && own.namespaces.is_empty() && own.has_all_channels && has_all_commands
         })
     }
 
@@ -423,6 +432,9 @@ impl TryFrom<String> for User {
 }
 
 /// Groups arguments into rules, joining those between an opening and a closing parenthesis into one selector rule.
+///
+/// Valkey's `alldbs` is dropped, because every user may use all databases. It therefore never reaches the metadata log,
+/// where nodes of earlier releases would reject it.
 pub fn joined_rules(words: &[impl AsRef<str>]) -> Result<Vec<Cow<'_, str>>, String> {
     let mut rules: Vec<Cow<'_, str>> = Vec::new();
     let mut open: Option<(&str, String)> = None;
@@ -441,8 +453,19 @@ pub fn joined_rules(words: &[impl AsRef<str>]) -> Result<Vec<Cow<'_, str>>, Stri
     }
     match open {
         Some((start, _)) => Err(format!("Unmatched parenthesis in acl selector starting at '{start}'.")),
-        None => Ok(rules),
+        None => Ok(rules.into_iter().filter_map(without_all_databases).collect()),
     }
+}
+
+/// Removes `alldbs` from a selector rule. Returns `None` if `rule` is `alldbs` itself.
+fn without_all_databases(rule: Cow<'_, str>) -> Option<Cow<'_, str>> {
+    let is_kept = |word: &&str| !word.eq_ignore_ascii_case(ALL_DATABASES);
+    let selector = rule.strip_prefix('(').and_then(|rest| rest.strip_suffix(')'));
+    if let Some(selector) = selector {
+        let words: Vec<&str> = selector.split(' ').filter(is_kept).collect();
+        return Some(format!("({})", words.join(" ")).into());
+    }
+    (!rule.eq_ignore_ascii_case(ALL_DATABASES)).then_some(rule)
 }
 
 /// Checks that `name` is a valid user name.
@@ -567,6 +590,8 @@ mod tests {
             (&["namespace="], "modifier 'namespace=': Syntax error"),
             (&["namespace=a,,b"], "Syntax error"),
             (&["namespace=a b"], "Syntax error"),
+            (&["db=0,1"], "Database rules are not supported"),
+            (&["resetdbs"], "Database rules are not supported"),
             (&[" () "], "Syntax error"),
             (&["(&* &fail)"], "modifier '(&* &fail)': Adding a pattern after the"),
         ] {
@@ -593,6 +618,18 @@ mod tests {
         );
         let open = joined_rules(&["(+PING", "(+SELECT"]).expect_err("open");
         assert_eq!(open, "Unmatched parenthesis in acl selector starting at '(+PING'.");
+    }
+
+    #[test]
+    fn valkey_alldbs_rule_is_dropped() {
+        let words = ["on", "alldbs", "+get", "(~a", "ALLDBS", "+set)", "(alldbs)"];
+        assert_eq!(joined_rules(&words).expect("closed"), ["on", "+get", "(~a +set)", "()"]);
+    }
+
+    #[test]
+    fn namespace_restriction_does_not_allow_everything() {
+        assert!(user("~* &* +@all").allows_everything());
+        assert!(!user("~* &* +@all namespace=carts").allows_everything());
     }
 
     #[test]

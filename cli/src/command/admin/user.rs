@@ -3,8 +3,12 @@
 //! Rules use the syntax of Redis's `ACL SETUSER`, so Redis ACL files can be imported unchanged. New passwords are
 //! hashed before they are sent to the cluster.
 
+mod acl_file;
+mod import;
+mod risks;
+
 use super::token;
-use crate::args::user::{UserImport, UserPasswd, UserSet, UserVerb as Verb};
+use crate::args::user::{UserPasswd, UserSet, UserVerb as Verb};
 use dcache_app::auth::profile::write_private;
 use dcache_app::auth::secret;
 use dcache_app::confirm::Danger;
@@ -17,17 +21,14 @@ use dcache_client::{Control, Login};
 use dcache_protocol::control::{UserChange, UserRefusal, UserStatus};
 use dcache_protocol::encoding::to_hex;
 use dcache_protocol::time::rfc3339;
-use dcache_protocol::user::{DEFAULT_USER, User, any_command, hash_password, hash_rule, joined_rules};
+use dcache_protocol::user::{DEFAULT_USER, User, any_command, hash_password, joined_rules};
 use std::collections::BTreeMap;
-use std::io::Read;
+use std::io::{IsTerminal, Read};
 use std::path::Path;
 use std::time::Duration;
 
 /// Recommended minimum password length, in characters. Shorter passwords are accepted with a warning.
 const LENGTH_GOOD: usize = 12;
-
-/// Maximum size of an imported file. It allows for as many rules as a cluster accepts, plus comments.
-const FILE_BYTES_MAX: u64 = 4 << 20;
 
 /// Lifetime of the login that `user passwd` saves for its caller. Matches the default of `dcache login`.
 const LOGIN_LIFETIME: Duration = Duration::from_secs(12 * 3600);
@@ -77,7 +78,7 @@ pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
             can(app, &control, &args.name, &args.command).await
         }
         Verb::Log(args) => log(app, &control, args.of.as_deref()).await,
-        Verb::Import(args) => import(app, &control, &args).await,
+        Verb::Import(args) => import::run(app, &control, &args).await,
         Verb::Export(args) => export(app, &control, args.file.as_deref()).await,
     }
 }
@@ -135,6 +136,10 @@ async fn find(control: &Control, name: &str) -> Result<UserStatus> {
     }
 }
 
+fn warn(app: &App, text: &str) {
+    app.out.status(&format!("{} {text}", paint(Style::Yellow, "warning:")));
+}
+
 fn of_one(name: &str, rules: Vec<String>) -> UserChange {
     UserChange { users: BTreeMap::from([(name.to_owned(), rules)]), ..UserChange::default() }
 }
@@ -167,12 +172,19 @@ async fn set(app: &App, control: &Control, args: &UserSet) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let with_role = role.map(|role| format!("role {role}, ")).unwrap_or_default();
+    let disables_login = name == DEFAULT_USER && risks::disables_login(&known, &after);
+    if disables_login {
+        warn(app, risks::LOGIN_DISABLED);
+    }
+    risks::flush_warning(name, &after).iter().for_each(|warning| warn(app, warning));
     if args.dry_run {
         app.out.status(&format!("would {verb} {name}: {with_role}{}", after.shown()));
         return Ok(Exit::Ok);
     }
     let target = app.target()?;
-    if target.protected {
+    // Scripts get only the warning, so that they keep working without `--yes`.
+    let can_prompt = !app.global.no_input && std::io::stdin().is_terminal();
+    if target.protected || disables_login && can_prompt {
         app.confirm(&format!("{verb} user {name}: {with_role}{}?", after.shown()), Danger::Moderate, &target)?;
     }
     let roles = role.map(|role| (name.clone(), role)).into_iter().collect();
@@ -215,11 +227,8 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
         None => secret::prompt_new_password(&app.out, &clean(name), app.global.no_input)?,
     };
     if password.chars().count() < LENGTH_GOOD {
-        app.out.status(&format!(
-            "{} a password shorter than {LENGTH_GOOD} characters is easy to guess; use --generate FILE for \
-                 a strong one",
-            paint(Style::Yellow, "warning:")
-        ));
+        let advice = "use --generate FILE for a strong one";
+        warn(app, &format!("a password shorter than {LENGTH_GOOD} characters is easy to guess; {advice}"));
     }
     let reset = (!args.add).then(|| "resetpass".to_owned());
     let rules = reset.into_iter().chain([format!("#{}", hash_password(password.as_bytes()))]).collect();
@@ -239,8 +248,7 @@ async fn passwd(app: &App, control: &Control, args: &UserPasswd) -> Result<Exit>
     } else if is_own && target.logins.is_saved() {
         let login = Login::Password { user: name.clone(), password };
         if let Err(error) = token::save_login(app, &target, login, LOGIN_LIFETIME).await {
-            let warning = paint(Style::Yellow, "warning:");
-            app.out.status(&format!("{warning} the password is set, but logging in failed: {}", clean(&error.message)));
+            warn(app, &format!("the password is set, but logging in failed: {}", clean(&error.message)));
             app.out.next("dcache login");
         }
     }
@@ -311,64 +319,6 @@ async fn log(app: &App, control: &Control, of: Option<&str>) -> Result<Exit> {
     Ok(Exit::Partial)
 }
 
-async fn import(app: &App, control: &Control, args: &UserImport) -> Result<Exit> {
-    let shown = args.file.display().to_string();
-    let failed = |error: std::io::Error| CliError::usage(format!("cannot read {shown}")).why(error);
-    let mut text = String::new();
-    let source: Box<dyn Read> = match shown.as_str() {
-        "-" => Box::new(std::io::stdin().lock()),
-        _ => Box::new(std::fs::File::open(&args.file).map_err(failed)?),
-    };
-    source.take(FILE_BYTES_MAX + 1).read_to_string(&mut text).map_err(failed)?;
-    if text.len() as u64 > FILE_BYTES_MAX {
-        return Err(CliError::usage(format!("{shown} is larger than {FILE_BYTES_MAX} bytes")));
-    }
-    let change = users_in(&text).map_err(|(line, why)| CliError::usage(format!("{shown}, line {line}: {why}")))?;
-    if change.users.is_empty() {
-        return Err(CliError::usage(format!("no users found in {shown}"))
-            .why("each line of an ACL file starts with `user`")
-            .hint("to export the users of a running Redis server: redis-cli ACL LIST > users.acl"));
-    }
-    let names: Vec<String> = change.users.keys().map(|name| clean(name)).collect();
-    if args.dry_run {
-        app.out.status(&format!("would import {}", names.join(", ")));
-        return Ok(Exit::Ok);
-    }
-    let target = app.target()?;
-    if target.protected || change.users.contains_key(DEFAULT_USER) {
-        let question = format!("Import {}? Any existing rules of these users will be replaced.", names.join(", "));
-        app.confirm(&question, Danger::Moderate, &target)?;
-    }
-    let users = control.change_users(&change).await?;
-    app.out.status(&format!("{} {} imported: {}", paint(Style::Green, "✔"), users.len(), names.join(", ")));
-    if app.out.is_machine() {
-        app.out.list("UserList", &users)?;
-    }
-    Ok(Exit::Ok)
-}
-
-/// Parses an ACL file into a change that replaces all rules of each listed user. Plaintext passwords are hashed. An
-/// error includes the line number.
-fn users_in(text: &str) -> std::result::Result<UserChange, (usize, String)> {
-    let mut change = UserChange::default();
-    for (line, number) in text.trim_start_matches('\u{feff}').lines().zip(1..) {
-        let mut args = line.split_ascii_whitespace();
-        if !args.next().is_some_and(|arg| arg.eq_ignore_ascii_case("user")) {
-            continue;
-        }
-        let name = args.next().ok_or_else(|| (number, "missing user name".to_owned()))?;
-        let rules: std::result::Result<Vec<String>, _> = args.map(|arg| hash_rule(arg.as_bytes())).collect();
-        let rules = rules.map_err(|why| (number, why.to_string()))?;
-        let all: Vec<String> = std::iter::once("reset".to_owned()).chain(rules).collect();
-        let joined = joined_rules(&all).map_err(|why| (number, why))?;
-        User::default().apply_all(&joined, &any_command).map_err(|why| (number, why))?;
-        if change.users.insert(name.to_owned(), all).is_some() {
-            return Err((number, format!("user {name} is defined more than once")));
-        }
-    }
-    Ok(change)
-}
-
 async fn export(app: &App, control: &Control, file: Option<&Path>) -> Result<Exit> {
     let lines = control.export_users().await?;
     let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
@@ -386,23 +336,4 @@ async fn export(app: &App, control: &Control, file: Option<&Path>) -> Result<Exi
         }
     }
     Ok(Exit::Ok)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn redis_acl_file_is_imported_unchanged() {
-        let text = "# users\nuser default on nopass ~* &* +@all\n\nuser ana on >secret ~a:* (+get ~b)\nmaxmemory 1gb\n";
-        let change = users_in(text).expect("a file");
-        assert_eq!(change.users.keys().collect::<Vec<_>>(), ["ana", "default"]);
-        assert_eq!(change.users["ana"][..2], ["reset", "on"]);
-        assert!(!format!("{change:?}").contains("secret"), "{change:?}");
-        assert_eq!(users_in("user a on\nuser b foo\n").expect_err("wrong").0, 2);
-        assert_eq!(users_in("user a on\nuser a off\n").expect_err("twice").0, 2);
-        assert_eq!(users_in("user").expect_err("no name").0, 1);
-        let saved = format!("\u{feff}{}", text.replace('\n', "\r\n").replace("user ana", "USER ana"));
-        assert_eq!(users_in(&saved).expect("a file with a BOM and CRLF line endings").users, change.users);
-    }
 }
