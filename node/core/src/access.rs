@@ -1,14 +1,16 @@
 //! Authentication and access control.
 //!
-//! [`Access`] holds a client's identity, [`permissions`] defines what each user may do, and `acl_log` records denials.
-//! Requests are checked in `session/access.rs`.
+//! [`Access`] holds a client's identity, [`permissions`] defines what each user may do, `acl_log` records denials,
+//! and `failed_logins` slows down password guessing. Requests are checked in `session/access.rs`.
 
 pub(crate) mod acl_log;
+pub(crate) mod failed_logins;
 pub mod permissions;
 
 use crate::command::Command;
 use permissions::{Denied, Permissions, UserPermissions};
 use std::sync::{Arc, LazyLock};
+use std::time::Duration;
 
 static WHILE_UNKNOWN: LazyLock<Arc<Permissions>> = LazyLock::new(|| Arc::new(Permissions::while_unknown()));
 
@@ -25,8 +27,16 @@ pub(crate) struct Access {
     /// The permissions that limit database-wide requests, such as `DBSIZE`, to the user's namespaces. `None` if those
     /// requests cover all namespaces. Also set for requests forwarded by a peer.
     pub database_limits: Option<Arc<Permissions>>,
-    /// Set after a wrong password, to delay the reply briefly.
-    pub was_wrong: bool,
+    /// Set if the reply to the current request must be delayed to slow down password guessing.
+    pub login_delay: Option<LoginDelay>,
+}
+
+/// The delay that the logins in one request have incurred.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LoginDelay {
+    pub duration: Duration,
+    /// Whether a password in the request was wrong.
+    pub has_failed: bool,
 }
 
 /// The check to perform before a request runs.

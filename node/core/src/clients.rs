@@ -58,6 +58,8 @@ pub struct Client {
     is_ending: AtomicBool,
     /// The client's user, or `None` if the client must authenticate.
     pub(crate) user: Mutex<Option<Arc<Permissions>>>,
+    /// The ID of the API token that the client logged in with, if any.
+    pub(crate) token: Mutex<Option<Box<str>>>,
     pub(crate) active_ms: AtomicU64,
     pub(crate) database: AtomicU16,
     pub(crate) resp: AtomicU8,
@@ -283,6 +285,7 @@ impl Clients {
             killed: AtomicBool::new(false),
             is_ending: AtomicBool::new(false),
             user: Mutex::default(),
+            token: Mutex::default(),
             active_ms: AtomicU64::new(millis(now)),
             database: AtomicU16::new(0),
             resp: AtomicU8::new(2),

@@ -320,7 +320,7 @@ pub enum Find {
     Range,
     /// An argument gives the number of keys, and the keys follow it.
     Count,
-    /// The key follows this keyword. The search for the keyword starts at [`KeySpec::first`].
+    /// The key is the operand of this option. The options start at [`KeySpec::first`].
     Word(&'static str),
     /// The keys are the first half of the arguments after the `STREAMS` option.
     Streams,
@@ -619,6 +619,26 @@ fn streams(args: Args<'_>) -> Range<usize> {
     }
 }
 
+/// The options of `SORT` and `GEORADIUS` that take operands, and the number of operands of each.
+const OPERANDS: [(&str, usize); 6] =
+    [("by", 1), ("count", 1), ("get", 1), ("limit", 2), ("store", 1), ("storedist", 1)];
+
+/// Returns the index of the operand of the option `keyword`, given that the options start at index `at`.
+///
+/// Operands are skipped, because a key or a pattern can look like a keyword. If the option is repeated, the last one
+/// wins, as it does in the handlers.
+fn operand_of(keyword: &str, args: Args<'_>, mut at: usize) -> Range<usize> {
+    let mut found = 0..0;
+    while let Some(option) = args.get(at) {
+        let is = |name: &str| option.eq_ignore_ascii_case(name.as_bytes());
+        if is(keyword) && at + 1 < args.len() {
+            found = at + 1..at + 2;
+        }
+        at += 1 + OPERANDS.iter().find(|(name, _)| is(name)).map_or(0, |(_, count)| *count);
+    }
+    found
+}
+
 impl KeySpec {
     /// Returns `false` if the request's key count argument is invalid or exceeds the number of arguments that follow
     /// it.
@@ -657,15 +677,7 @@ impl KeySpec {
                 let count = usize::try_from(count).unwrap_or(0).min(args.len().saturating_sub(first + 1));
                 first + 1..first + 1 + count
             }
-            Find::Word(argument) => {
-                let is_it =
-                    |index: &usize| args.get(*index).is_some_and(|arg| arg.eq_ignore_ascii_case(argument.as_bytes()));
-                // The last occurrence of the keyword wins, as it does in the handler.
-                match (first..args.len().saturating_sub(1)).rev().find(is_it) {
-                    Some(index) => index + 1..index + 2,
-                    None => 0..0,
-                }
-            }
+            Find::Word(keyword) => operand_of(keyword, args, first),
             Find::Streams => streams(args),
             Find::Parts => string::parts_of_set(args),
             Find::Range => 0..0,
@@ -723,6 +735,20 @@ mod tests {
                  GET|x a => -ERR unknown command 'GET|x', with args beginning with: 'a'
                  object|freq a => -ERR unknown command 'object|freq', with args beginning with: 'a'"
             ),
+        );
+    }
+
+    #[test]
+    fn operands_are_not_mistaken_for_keywords() {
+        let cluster = Cluster::new(1);
+        play(
+            &mut cluster.client(0, ListenerKind::Gateway),
+            "COMMAND GETKEYS SORT l STORE store ALPHA => *2 $1 l $5 store
+             COMMAND GETKEYS SORT l STORE d BY store ALPHA => *2 $1 l $1 d
+             COMMAND GETKEYS SORT l GET store ALPHA => *1 $1 l
+             COMMAND GETKEYS SORT l STORE a LIMIT 0 1 STORE b => *2 $1 l $1 b
+             COMMAND GETKEYS GEORADIUS g 0 0 1 m STORE store ASC => *2 $1 g $5 store
+             COMMAND GETKEYS GEORADIUSBYMEMBER g store 1 m STOREDIST store ASC => *2 $1 g $5 store",
         );
     }
 

@@ -30,6 +30,7 @@ mod fetched;
 mod flush;
 pub(crate) mod in_order;
 mod invalidate;
+mod lines;
 mod merge;
 pub(crate) mod replica_wait;
 mod retry;
@@ -41,17 +42,19 @@ mod split;
 pub(crate) mod tests;
 mod timed;
 pub(crate) mod watched;
+mod written;
 
 use crate::transaction::steps::PartialReply;
 pub(crate) use everywhere::{everywhere, flush};
 pub(crate) use fetched::fetched;
+pub use lines::{LINE_SHIFT, RefusedLines, SCRIPTS, request_id};
 pub use serve::Served;
 pub(crate) use serve::{run_served, serve};
 pub(crate) use split::split;
 
 use crate::blocking::Blocked;
 use crate::clients::Client;
-use crate::clients::order::{InProgress, OrderedTarget, RequestOrder};
+use crate::clients::order::InProgress;
 use crate::clients::traced::TracedRequest;
 use crate::command::{self, Command, Merge};
 use crate::monitoring::audited::AuditedRequest;
@@ -80,14 +83,6 @@ use std::time::Duration;
 /// Delay before a retry if this node has no newer view of slot ownership.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 
-/// The line (ordering channel on a peer connection) reserved for requests sent by scripts. Clients share the lower line
-/// numbers, so with more clients than lines, one client can be delayed by another's script.
-pub const SCRIPTS: u64 = (1 << 24) - 1;
-
-/// Bit position of the line number in a request ID on a peer connection. The lower bits hold a sequence number. The
-/// peer echoes the ID in its reply.
-pub const LINE_SHIFT: u32 = 40;
-
 /// A request in progress on other nodes.
 #[derive(Debug)]
 pub struct Fanout {
@@ -109,6 +104,9 @@ pub struct Fanout {
     /// A guard that records this request as outstanding, so that the client's later requests are ordered after it until
     /// it finishes.
     underway: Option<InProgress>,
+    /// Whether this is a first attempt that was sent behind an unanswered request on the same line. It may then be
+    /// refused only to keep the order, so its retry is not delayed and does not depend on the retry window.
+    is_follower: bool,
     /// The cell that receives the reply instead of the client, if the reply is part of a larger one.
     kept: Option<PartialReply>,
     /// Time spent on the remote node, if that node reported it.
@@ -240,6 +238,7 @@ impl Fanout {
             plan,
             origin,
             underway: None,
+            is_follower: false,
             kept: None,
             served: ServedTimes::default(),
             audited: None,
@@ -267,30 +266,6 @@ impl Fanout {
         self
     }
 
-    /// Registers this fan-out in `order`, so that the client's later requests can check for conflicts with it.
-    pub(crate) fn followed(self, order: &Option<Arc<RequestOrder>>) -> Fanout {
-        let is_read = self.origin.command.is_read();
-        let place = match (&self.plan, self.sub_requests.first()) {
-            // Pub/sub delivery is asynchronous, so later requests need not be ordered after it.
-            (FanoutPlan::Broadcast(_), _) => return self,
-            (FanoutPlan::Invalidate(_), _) => OrderedTarget::AllNodes,
-            (FanoutPlan::Script(running), _) => match running.job.slots[..] {
-                [slot] => OrderedTarget::Slot(slot),
-                _ => OrderedTarget::Several,
-            },
-            (FanoutPlan::Whole, Some(sub_request)) if self.sub_requests.len() == 1 => {
-                OrderedTarget::Node(sub_request.to)
-            }
-            _ => OrderedTarget::Several,
-        };
-        Fanout { underway: order.as_ref().map(|order| order.begin(place, is_read)), ..self }
-    }
-
-    /// Returns the line (the ordering channel on a peer connection) that this client's requests use.
-    pub fn client(&self) -> u64 {
-        self.origin.client % SCRIPTS
-    }
-
     /// Stores the reply in `kept` for the session instead of sending it to the client. Also makes this fan-out a
     /// barrier, so the client's later requests wait until it finishes.
     pub(crate) fn keeping(self, kept: &PartialReply) -> Fanout {
@@ -314,13 +289,21 @@ impl Fanout {
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
     ) -> FanoutOutcome {
+        if node.replication().allows_replica_reads() && !self.origin.command.is_read() {
+            self.note_writes(node);
+        }
+        let is_follower = self.is_follower;
         let (underway, kept, mut reply) = (self.underway.take(), self.kept.take(), Vec::new());
         let (audited, mut traced, start) = (self.audited.take(), self.traced.take(), out.len());
         let outcome = self.conclude(node, replies, if kept.is_some() { &mut reply } else { out }, &mut traced);
         let outcome = match outcome {
             FanoutOutcome::Again(again) => {
                 underway.iter().for_each(InProgress::leave_line);
-                return FanoutOutcome::Again(Fanout { underway, kept, audited, traced, ..again });
+                let is_remote = |sub_request: &SubRequest| sub_request.to != node.config().id;
+                let is_ready =
+                    is_follower && !again.sub_requests.is_empty() && again.sub_requests.iter().all(is_remote);
+                let delay = if is_ready { Duration::ZERO } else { again.delay };
+                return FanoutOutcome::Again(Fanout { delay, underway, kept, audited, traced, ..again });
             }
             FanoutOutcome::Wait(blocked) => {
                 traced.into_iter().for_each(|traced| blocked.trace(*traced));
@@ -454,7 +437,7 @@ impl Fanout {
         };
         *commit_waits = held;
         let view = node.view();
-        let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin };
+        let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin, is_follower: false };
         let reply = replies.into_iter().next();
         trying.settle(node, origin, reply, |error| completed.explain(0, error), out, commit_waits)
     }
@@ -468,8 +451,8 @@ impl Fanout {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let view = node.view();
-        let Fanout { sub_requests, plan, origin, commit_waits: held, .. } = self;
-        let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin };
+        let Fanout { sub_requests, plan, origin, commit_waits: held, is_follower, .. } = self;
+        let completed = CompletedFanout { node, view: &view, sub_requests: &sub_requests, origin, is_follower };
         *commit_waits = held;
         match plan {
             FanoutPlan::Whole => completed.settle_whole(replies, out, commit_waits),

@@ -18,6 +18,7 @@ mod users;
 pub use stats::PartitionStats;
 
 use crate::access::acl_log::AclLog;
+use crate::access::failed_logins::FailedLogins;
 use crate::clients::{self, Clients};
 use crate::command::Command;
 use crate::invalidation::InvalidationState;
@@ -113,6 +114,7 @@ pub struct Node {
     pub(crate) tracer: Tracer,
     pub(crate) spans: SpanListener,
     pub(crate) acl_log: AclLog,
+    pub(crate) failed_logins: FailedLogins,
     pub(crate) audit: AuditListener,
     /// Clients that are idle for longer than this are disconnected. 0 disables the timeout.
     pub(crate) idle_seconds_max: AtomicU64,
@@ -215,6 +217,7 @@ impl Node {
             tracer: Tracer::default(),
             spans: SpanListener::default(),
             acl_log: AclLog::default(),
+            failed_logins: FailedLogins::default(),
             audit: AuditListener::default(),
             idle_seconds_max: AtomicU64::new(0),
             has_debug: AtomicBool::new(false),
@@ -364,6 +367,7 @@ impl Node {
         self.upkeep.find_strays(self);
         self.note_peak(self.engine().used_bytes());
         self.end_idle_clients();
+        self.end_clients_of_expired_tokens();
         self.tracer.end_forgotten(self.now());
         self.keyspace.changes.on_idle(&self.keyspace);
     }

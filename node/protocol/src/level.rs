@@ -73,6 +73,9 @@ pub const COMPARES: u16 = 3;
 /// The first level at which a forwarded request can identify the writing client, for `NOLOOP`.
 pub const WRITERS: u16 = 3;
 
+/// The first level at which a request ID says whether the request follows an unanswered one from the same client.
+pub const ORDERED_RETRIES: u16 = 5;
+
 /// The first level at which the failure timeout may differ from the default.
 pub const FAILURE_TIMEOUT: u16 = 4;
 

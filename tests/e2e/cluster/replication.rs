@@ -347,16 +347,19 @@ fn confirmed_reads_are_current_and_wait_for_replicas() {
     });
 }
 
+/// Returns the number of reads that `node` has served from its replicas.
+fn replica_reads(home: &Home, node: &Node) -> u64 {
+    let metrics = node.ok(home, &["stats", "--prometheus", "--node", &node.name]).text().to_string();
+    let line = metrics.lines().find(|line| line.starts_with("dcache_copy_reads_total")).map(str::to_string);
+    line.unwrap_or_else(|| panic!("{metrics}")).split_whitespace().last().unwrap().parse().unwrap()
+}
+
 #[test]
 fn replicas_serve_reads_only_within_max_staleness() {
     let home = Home::for_failover();
     let nodes = cluster(&home);
     nodes[0].ok(&home, &["namespace", "set", "any", "--prefix", "a:", "--reads", "any", "--max-staleness", "500ms"]);
-    let replica_reads = |node: &Node| -> u64 {
-        let metrics = node.ok(&home, &["stats", "--prometheus", "--node", &node.name]).text().to_string();
-        let line = metrics.lines().find(|line| line.starts_with("dcache_copy_reads_total")).map(str::to_string);
-        line.unwrap_or_else(|| panic!("{metrics}")).split_whitespace().last().unwrap().parse().unwrap()
-    };
+    let replica_reads = |node: &Node| replica_reads(&home, node);
     let before = status(&home, &nodes[0]);
     // These keys have n2 as their primary. Some of them have their replica on n1.
     let keys: Vec<String> = (0..20).map(|n| key_of(&before, "n2", &format!("a:{n}:"))).collect();
@@ -436,4 +439,48 @@ fn wait_counts_replicas_with_the_clients_writes() {
 /// Returns the cluster status without requiring exit code 0, for use while some nodes do not respond.
 fn status_of(node: &Node, home: &Home) -> serde_json::Value {
     node.run(home, &["cluster", "status", "-o", "json"]).json()
+}
+
+#[test]
+fn clients_read_their_own_writes_from_replicas() {
+    let home = Home::new();
+    let nodes = cluster(&home);
+    nodes[0].ok(&home, &["namespace", "set", "any", "--prefix", "a:", "--reads", "any", "--max-staleness", "5s"]);
+    let placement = status(&home, &nodes[0]);
+    // These keys have n2 as their primary. Some of them have their replica on n1.
+    let keys: Vec<String> = (0..20).map(|n| key_of(&placement, "n2", &format!("a:{n}:"))).collect();
+    let [mut writer, mut pooled] = [(); 2].map(|()| RespClient::connect(&nodes[0].gateway));
+    let wait_for_replica_read = |client: &mut RespClient| {
+        let before = replica_reads(&home, &nodes[0]);
+        wait_until("a replica serves reads", || {
+            keys.iter().for_each(|key| drop(client.request(&["GET", key])));
+            (replica_reads(&home, &nodes[0]) > before).then_some(())
+        });
+    };
+    wait_for_replica_read(&mut writer);
+    for value in 10..20 {
+        let (value, is_pooled) = (value.to_string(), value % 2 == 0);
+        for key in &keys {
+            assert_eq!(writer.request(&["SET", key, &value]), "+OK\r\n");
+            let reader = if is_pooled { &mut pooled } else { &mut writer };
+            assert_eq!(reader.request(&["GET", key]), format!("$2\r\n{value}\r\n"));
+        }
+    }
+    wait_for_replica_read(&mut writer);
+}
+
+#[test]
+fn pipelined_read_waits_for_a_retried_write() {
+    let home = Home::new();
+    let nodes = cluster(&home);
+    let key = key_of(&status(&home, &nodes[0]), "n2", "e:");
+    // Only n1 caches the script, so the key's primary first rejects `EVALSHA`, and n1 retries it with the source.
+    let script = "if KEYS[1] then redis.call('SET', KEYS[1], 'new') end return redis.sha1hex(ARGV[1] or '')";
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    let reply = client.request(&["EVAL", script, "0", script]);
+    let digest = reply.lines().nth(1).unwrap();
+    let pipeline = [&["EVALSHA", digest, "1", key.as_str()][..], &["GET", key.as_str()][..]];
+    client.send(&pipeline.map(dcache_harness::resp::request).concat());
+    assert!(client.reply().starts_with(b"$40\r\n"));
+    assert_eq!(client.reply(), b"$3\r\nnew\r\n");
 }

@@ -281,6 +281,48 @@ fn user_commands_set_show_test_export_and_import() {
     ok(&[&["get", "orders:1"], &login[..]].concat());
 }
 
+#[test]
+fn import_reports_changes_to_authentication() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let needs_login = || RespClient::connect(&node.gateway).request(&["PING"]).starts_with("-NOAUTH");
+    let config = home.file("redis.conf", "port 6379\nrequirepass \"a long secret\"\nuser app on ~app:* alldbs +@all\n");
+    let imported = node.ok(&home, &["user", "import", config.to_str().unwrap(), "--yes"]);
+    for text in ["skipped 1 line", "turns authentication on", "app can delete all keys with FLUSHALL"] {
+        assert!(imported.stderr.contains(text), "{imported:?}");
+    }
+    wait_until("the password is required", || needs_login().then_some(()));
+    let (password, open) =
+        (home.file("password", "a long secret\n"), home.file("open.acl", "user default on nopass\n"));
+    let unconfirmed = run(as_default(&home, &node, &password).args(["user", "import", open.to_str().unwrap()]));
+    assert!(
+        unconfirmed.code == 2 && unconfirmed.stderr.contains("Authentication will be turned off"),
+        "{unconfirmed:?}"
+    );
+    let changed = run(as_default(&home, &node, &password).args(["user", "set", "default", "nopass"]));
+    assert!(changed.code == 0 && changed.stderr.contains("turns authentication off"), "{changed:?}");
+}
+
+#[test]
+fn view_role_sees_no_key_names() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    node.ok(&home, &["user", "set", "viewer", "--role", "view", "on", "+get"]);
+    passwd(&home, &node, "viewer", "long enough for all\n");
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["SET", "sess:ada@example.org", "v"]), "+OK\r\n");
+    client.request(&["AUTH", "viewer", "long enough for all"]);
+    assert!(client.request(&["GET", "sess:ada@example.org"]).starts_with("-NOPERM"));
+    passwd(&home, &node, "default", "another long one");
+    let password = home.file("password", "long enough for all\n");
+    for command in [["keys", "groups"], ["user", "log"]] {
+        assert!(node.ok(&home, &command).text().contains("sess:ada"), "an admin sees the name");
+        let login = ["--user", "viewer", "--password-file", password.to_str().unwrap()];
+        let shown = node.ok(&home, &[&command[..], &login[..]].concat());
+        assert!(shown.text().contains("sess:*") && !shown.text().contains("ada"), "{shown:?}");
+    }
+}
+
 /// Returns every file under `dir` with its contents.
 fn files(dir: &Path) -> Vec<(std::path::PathBuf, Vec<u8>)> {
     let entries = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());

@@ -7,7 +7,8 @@
 //! ```
 //!
 //! A database-wide request passes the namespace check, but then reports on or flushes only the namespaces that its user
-//! may access ([`Permissions::namespaces_for`]).
+//! may access ([`Permissions::namespaces_for`]). Commands whose output cannot be filtered, such as `SYNC` and `MONITOR`,
+//! are denied instead.
 //!
 //! [`UserPermissions`] is part of the view and is rebuilt only when the users change. A request is checked once, on the
 //! node that the client is connected to (`session/access.rs`). Scripts check each command that they call.
@@ -220,6 +221,14 @@ impl Permissions {
         (!has_all).then(|| names.collect())
     }
 
+    /// Returns `true` if the user may learn the key names of `namespace`. As in Redis, key patterns do not hide names.
+    pub(crate) fn sees_namespace(&self, namespace: &str) -> bool {
+        self.account.rules.selectors.iter().any(|rules| match rules.namespaces.is_empty() {
+            true => rules.has_all_keys || !rules.keys.is_empty(),
+            false => rules.namespaces.iter().any(|name| name == namespace),
+        })
+    }
+
     /// Returns the name of the `SORT` option (`BY` or `GET`) that must be denied, if any. These options read keys by
     /// pattern, so they require read access to all keys.
     pub fn refused_sort_option(
@@ -345,6 +354,9 @@ impl Allowed {
     }
 
     fn check_namespaces(&self, command: &'static Command, args: Args<'_>, scope: Scope<'_>) -> Result<(), Denied> {
+        if command.internal_flags.has(InternalFlags::REVEALS_ALL_KEYS) {
+            return Err(Denied::Command);
+        }
         let namespaces = scope.namespaces;
         let other = other_database(command, args);
         let is_denied = |place: &usize| {

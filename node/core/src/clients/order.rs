@@ -1,10 +1,11 @@
 //! Tracks a client's outstanding requests and where they run. `session/order.rs` decides which requests may overtake
 //! others.
 
-use dcache_protocol::NodeId;
+use dcache_protocol::{Epoch, NodeId};
 use parking_lot::Mutex;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
+use std::time::Duration;
 
 /// A destination that runs requests in the order in which they were sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -12,6 +13,8 @@ pub(crate) enum OrderedTarget {
     Node(NodeId),
     /// The queue for one slot on this node.
     Slot(u16),
+    /// The owner of each key in this epoch. Used for memcached requests, which are ordered only per key.
+    KeyOwners(Epoch),
     /// All nodes. Used for invalidations, which take effect in the order in which they were issued.
     AllNodes,
     /// No single ordered destination: the requests run on several nodes, or on this node outside a slot queue.
@@ -33,6 +36,8 @@ struct OpenRequests {
     writes: usize,
     /// The destination shared by all outstanding requests.
     place: Option<OrderedTarget>,
+    /// Monotonic time at which the client's last script that could write completed.
+    script_ended: Duration,
 }
 
 /// A guard for an outstanding request. Dropping it marks the request as complete.
@@ -40,6 +45,8 @@ struct OpenRequests {
 pub(crate) struct InProgress {
     order: Arc<RequestOrder>,
     is_read: bool,
+    /// The destination of the requests that were outstanding when this one began, if there were any.
+    pub behind: Option<OrderedTarget>,
 }
 
 impl InProgress {
@@ -47,6 +54,11 @@ impl InProgress {
     /// must wait for it to complete.
     pub fn leave_line(&self) {
         self.order.requests.lock().place = Some(OrderedTarget::Several);
+    }
+
+    /// Records that the request ran a script, which may have written any key until `now`.
+    pub fn note_script(&self, now: Duration) {
+        self.order.requests.lock().script_ended = now;
     }
 }
 
@@ -70,12 +82,20 @@ impl RequestOrder {
 
     pub fn begin(self: &Arc<RequestOrder>, place: OrderedTarget, is_read: bool) -> InProgress {
         let mut requests = self.requests.lock();
+        let behind = requests.place;
         requests.open += 1;
         requests.writes += usize::from(!is_read);
         requests.place = Some(requests.place.filter(|known| *known != place).map_or(place, |_| OrderedTarget::Several));
         self.open.store(requests.open, Relaxed);
         drop(requests);
-        InProgress { order: Arc::clone(self), is_read }
+        InProgress { order: Arc::clone(self), is_read, behind }
+    }
+
+    /// Returns the time after which a replica must have caught up to have the writes of the client's scripts. Returns
+    /// `None` while a write is outstanding, because no replica is then known to have all of the client's writes.
+    pub fn written_until(&self) -> Option<Duration> {
+        let requests = self.requests.lock();
+        (requests.writes == 0).then_some(requests.script_ended)
     }
 
     /// Returns `true` if a request can be sent to the destination `place` now without violating the client's request

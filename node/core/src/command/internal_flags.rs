@@ -50,6 +50,8 @@ impl InternalFlags {
     pub const TAGS_OF_PARTS: InternalFlags = InternalFlags(1 << 17);
     /// The command operates on a key's tags, which nodes on the previous release do not support.
     pub const OF_TAGS: InternalFlags = InternalFlags(1 << 18);
+    /// The command reveals keys of all namespaces, so it is denied to users that are restricted to some of them.
+    pub const REVEALS_ALL_KEYS: InternalFlags = InternalFlags(1 << 19);
 
     /// Returns the union of the two sets.
     pub const fn or(self, other: InternalFlags) -> InternalFlags {

@@ -3,6 +3,7 @@
 
 use super::{Fanout, FanoutPlan, ForwardError, Origin};
 use crate::handlers::info::joined;
+use crate::replication::commit_wait::CommitWait;
 use crate::sub_request::{Broadcast, ReplyPolicy};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Limits;
@@ -19,10 +20,10 @@ pub(super) struct BroadcastReply {
 }
 
 impl Fanout {
-    /// Creates a fan-out that only delays `reply` by `delay`.
-    pub(crate) fn late(origin: Origin, reply: Vec<u8>, delay: Duration) -> Fanout {
+    /// Creates a fan-out that only delays `reply`, which depends on `commit_waits`, by `delay`.
+    pub(crate) fn late(origin: Origin, reply: Vec<u8>, commit_waits: Vec<CommitWait>, delay: Duration) -> Fanout {
         let plan = FanoutPlan::Broadcast(BroadcastReply { reply, policy: ReplyPolicy::Awaited });
-        Fanout { barrier: true, delay, ..Fanout::new(origin, plan) }
+        Fanout { barrier: true, delay, commit_waits, ..Fanout::new(origin, plan) }
     }
 
     pub(crate) fn notify(origin: Origin, broadcast: Broadcast, reply: Vec<u8>) -> Fanout {

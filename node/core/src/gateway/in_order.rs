@@ -113,8 +113,7 @@ impl CompletedFanout<'_> {
             commit_waits: held,
             ..Fanout::new(self.retried(), FanoutPlan::Whole)
         };
-        let may_wait =
-            self.node.now().saturating_sub(self.origin.started) < self.node.failure_timeout().gateway_retry();
+        let may_wait = self.has_time() || self.is_follower;
         let mut replies: Vec<_> = replies.into_iter().map(Some).collect();
         let mut responses = Vec::new();
         let mut failure = None;

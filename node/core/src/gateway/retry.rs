@@ -31,6 +31,8 @@ pub(super) struct CompletedFanout<'a> {
     pub(super) view: &'a View,
     pub(super) sub_requests: &'a [SubRequest],
     pub(super) origin: Origin,
+    /// See [`Fanout::is_follower`].
+    pub(super) is_follower: bool,
 }
 
 impl CompletedFanout<'_> {
@@ -185,7 +187,7 @@ impl CompletedFanout<'_> {
         else {
             return false;
         };
-        if !self.has_time() {
+        if !(self.has_time() || self.is_follower && error == ForwardError::NotOwner) {
             return false;
         }
         match error {

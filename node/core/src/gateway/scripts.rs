@@ -205,6 +205,12 @@ pub(super) fn is_unknown(reply: &[u8]) -> bool {
     reply.strip_prefix(b"-").is_some_and(|reply| reply.starts_with(NOSCRIPT.as_bytes()))
 }
 
+/// Returns whether `reply` reports an unknown script or function. The gateway may then retry the request.
+#[inline]
+pub(super) fn is_missing_code(reply: &[u8]) -> bool {
+    reply.strip_prefix(b"-").is_some_and(|error| error.starts_with(NOT_FOUND.as_bytes()) || is_unknown(reply))
+}
+
 /// Handles [`PeerCommand::Script`]: replies with the source of the cached script that has the given digest, or with a
 /// null.
 pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {

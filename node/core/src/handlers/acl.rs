@@ -5,7 +5,7 @@
 //! [`super::docs`], because it describes the command table.
 
 use super::Context;
-use crate::access::acl_log::{AclLogEntry, DenialContext, DenialReason};
+use crate::access::acl_log::AclLogEntry;
 use crate::access::permissions::{Denied, Permissions, Scope, check_command};
 use crate::command::resolve;
 use crate::node::Node;
@@ -318,24 +318,10 @@ fn write_log_entry(reply: &mut Reply<'_>, entry: &AclLogEntry, now_ms: u64) {
 
 /// Authenticates the client as `name`. Called by `AUTH` and `HELLO`.
 pub(super) fn log_in(context: &mut Context<'_>, name: &[u8], password: &[u8]) -> Result<(), WireError> {
-    match named(context.view, name).filter(|user| user.account.accepts(password, context.node.unix_ms())).cloned() {
-        Some(user) => {
-            context.client.log_in(&user);
-            Ok(())
-        }
-        None => {
-            let client = context.client.client.clone();
-            let name = String::from_utf8_lossy(name);
-            context.node.note_refused_user(
-                DenialReason::Auth,
-                DenialContext::TopLevel,
-                &name,
-                context.arg(0),
-                client.as_deref(),
-            );
-            context.client.access.was_wrong = true;
-            Err(other("WRONGPASS invalid username-password pair or user is disabled."))
-        }
+    let command = context.arg(0);
+    match context.client.authenticate(context.node, context.view, command, name, password) {
+        true => Ok(()),
+        false => Err(other("WRONGPASS invalid username-password pair or user is disabled.")),
     }
 }
 

@@ -3,14 +3,16 @@
 //!
 //! The information that other clients can see about a client is in `clients.rs`.
 
-use crate::access::Access;
+use crate::access::acl_log::{DenialContext, DenialReason};
 use crate::access::permissions::Permissions;
+use crate::access::{Access, LoginDelay};
 use crate::clients::Client;
 use crate::clients::order::RequestOrder;
 use crate::clients::traced::TraceParent;
 use crate::command::{Command, InternalFlags};
 use crate::handlers::invalidate::Invalidates;
 use crate::handlers::sync::FileRequest;
+use crate::node::Node;
 use crate::notifications::tracking::Mode;
 use crate::replication::written::WrittenPartitions;
 use crate::script::job::Ticket;
@@ -22,6 +24,8 @@ use crate::view::View;
 use dcache_keyspace::WaitsFor;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::reply::Version;
+use dcache_protocol::token;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -201,10 +205,47 @@ impl ClientState {
         }
     }
 
-    /// Switches the client to `user`.
+    /// Logs the client in as `name` if `password` is one of that user's passwords or tokens, and returns whether it is.
+    /// `command` names the request in the ACL log. The caller must delay the reply by [`Access::login_delay`].
+    pub(crate) fn authenticate(
+        &mut self,
+        node: &Node,
+        view: &View,
+        command: &[u8],
+        name: &[u8],
+        password: &[u8],
+    ) -> bool {
+        let now_ms = node.unix_ms();
+        // The logins in a transaction share one reply and one delay, so the transaction gets only one guess.
+        let has_failed = self.access.login_delay.is_some_and(|delay| delay.has_failed);
+        let user = std::str::from_utf8(name).ok().and_then(|name| view.users.find(name));
+        let user = user.filter(|user| !has_failed && user.account.accepts(password, now_ms));
+        let token = user.filter(|user| user.account.accepts_token(password, now_ms)).and(token::id_in(password));
+        // A token is too long to guess, and a `nopass` user has no secret to protect.
+        if token.is_none() && !user.is_some_and(|user| user.account.rules.is_open) {
+            let remote = self.client.as_ref().and_then(|client| client.remote.parse::<SocketAddr>().ok());
+            let duration = node.login_delay(remote.map(|remote| remote.ip()), name, user.is_some());
+            let duration = self.access.login_delay.map_or(duration, |earlier| earlier.duration.max(duration));
+            self.access.login_delay =
+                (!duration.is_zero()).then_some(LoginDelay { duration, has_failed: user.is_none() });
+        }
+        match user {
+            Some(user) => {
+                self.access.log_in(user);
+                self.show_user(token);
+            }
+            None => {
+                let (name, client) = (String::from_utf8_lossy(name), self.client.as_deref());
+                node.note_refused_user(DenialReason::Auth, DenialContext::TopLevel, &name, command, client);
+            }
+        }
+        user.is_some()
+    }
+
+    /// Switches the client to `user`, whose identity has already been verified.
     pub(crate) fn log_in(&mut self, user: &Arc<Permissions>) {
         self.access.log_in(user);
-        self.show_user();
+        self.show_user(None);
     }
 
     /// Restores the identity that the client had when it connected: the default one, or the user named by its
@@ -214,12 +255,15 @@ impl ClientState {
         if let Some(user) = self.client.as_ref().and_then(|client| client.certified_user(&view.users)) {
             self.access.log_in(&user);
         }
-        self.show_user();
+        self.show_user(None);
     }
 
-    fn show_user(&self) {
+    /// Publishes the client's user, and the ID of the token that it logged in with, in the client registry.
+    fn show_user(&self, token: Option<&str>) {
         if let Some(client) = &self.client {
-            *client.user.lock() = self.access.user().cloned();
+            let mut user = client.user.lock();
+            *user = self.access.user().cloned();
+            *client.token.lock() = token.map(Into::into);
         }
     }
 }

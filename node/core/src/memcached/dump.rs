@@ -4,6 +4,7 @@
 //! steps, and other clients are served in between.
 
 use super::{ItemMeta, NOTES_DATABASE};
+use crate::access::permissions::Permissions;
 use crate::node::Node;
 use crate::view::View;
 use dcache_protocol::Slot;
@@ -50,8 +51,9 @@ impl Dump {
         Dump { cursor: 0, kind: DumpKind::Cached { items, bytes: CACHED_BYTES_MAX } }
     }
 
-    /// Appends the next batch of lines. Returns `false` once the listing is complete.
-    pub fn step(&mut self, node: &Node, view: &View, out: &mut Vec<u8>) -> bool {
+    /// Appends the next batch of lines. Returns `false` once the listing is complete. `restricted` is the client's
+    /// user, if that user is restricted to some namespaces.
+    pub fn step(&mut self, node: &Node, view: &View, restricted: Option<&Permissions>, out: &mut Vec<u8>) -> bool {
         let now_ms = node.unix_ms();
         let mut found = Vec::new();
         self.cursor = node.engine().scan(self.cursor, STEP, now_ms, &mut |entry| {
@@ -61,6 +63,9 @@ impl Dump {
                 found.push(DumpedEntry { key, slot: entry.slot, value_bytes, expires_at_ms: entry.expires_at_ms });
             }
         });
+        if let Some(user) = restricted {
+            found.retain(|entry| user.sees_namespace(&view.namespace(view.namespace_of(0, &entry.key)).name));
+        }
         let is_whole = found.iter().all(|entry| self.show(node, entry, now_ms, out));
         let is_continuation = is_whole && self.cursor != 0;
         if !is_continuation {
@@ -91,10 +96,10 @@ impl Dump {
 
 fn show_meta(node: &Node, entry: &DumpedEntry, now_ms: u64, out: &mut Vec<u8>) {
     let mut guard = node.engine().lock(entry.slot);
-    let Some(there) = guard.peek(0, &entry.key, now_ms) else { return };
+    let Some(there) = guard.peek_held(0, &entry.key, now_ms) else { return };
     let (idle_ms, is_used, bytes) = (there.idle_ms(now_ms), there.frequency() > 0, there.charged_bytes());
     let Some(value) = there.value().as_string().map(<[u8]>::to_vec) else { return };
-    let note = guard.peek(NOTES_DATABASE, &entry.key, now_ms);
+    let note = guard.peek_held(NOTES_DATABASE, &entry.key, now_ms);
     let note = note.and_then(|note| ItemMeta::decode(note.value().as_string()?, &value));
     drop(guard);
     let note = note.unwrap_or_else(|| ItemMeta::plain(&value));

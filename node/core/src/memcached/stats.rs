@@ -106,6 +106,8 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
         ("touch_misses", MemcachedCounter::TouchMisses),
         ("store_too_large", MemcachedCounter::TooLarge),
         ("store_no_memory", MemcachedCounter::NoMemory),
+        ("auth_cmds", MemcachedCounter::AuthCommands),
+        ("auth_errors", MemcachedCounter::AuthErrors),
     ] {
         lines.add(name, count(what));
     }
@@ -118,11 +120,9 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     lines.add("total_items", count(MemcachedCounter::ItemsStored));
     lines.add("evictions", since(|t| t.evictions));
     lines.add("reclaimed", since(|t| t.expirations));
-    // These counters are always 0. Logins are not counted here, the listener is never disabled, flushed entries are
-    // removed immediately, and there are no slabs to move.
+    // These counters are always 0. The listener is never disabled, flushed entries are removed immediately, and there
+    // are no slabs to move.
     for name in [
-        "auth_cmds",
-        "auth_errors",
         "get_flushed",
         "listen_disabled_num",
         "time_in_listen_disabled_us",
@@ -160,7 +160,7 @@ pub(crate) fn settings(node: &Node, view: &View, listener: &str) -> String {
     lines.add("cas_enabled", "yes");
     lines.add("binding_protocol", "ascii");
     lines.add("auth_enabled_sasl", "no");
-    lines.add("auth_enabled_ascii", "no");
+    lines.add("auth_enabled_ascii", yes(!view.users.have_no_password()));
     lines.add("item_size_max", VALUE_BYTES_MAX);
     lines.add("maxconns_fast", "yes");
     lines.add("slab_reassign", "no");

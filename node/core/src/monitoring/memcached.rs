@@ -38,6 +38,8 @@ pub(crate) enum MemcachedCounter {
     CasBadValues,
     TouchHits,
     TouchMisses,
+    AuthCommands,
+    AuthErrors,
     TooLarge,
     NoMemory,
 }

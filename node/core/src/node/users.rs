@@ -1,4 +1,4 @@
-//! Records access denials, and disconnects clients when a change to their user revokes their access.
+//! Records access denials and failed logins, and disconnects clients whose access is revoked or has expired.
 
 use super::Node;
 use crate::access::acl_log::{DenialContext, DenialReason};
@@ -9,13 +9,21 @@ use crate::command::{Command, name_of};
 use crate::monitoring::audited::Audited;
 use crate::view::View;
 use dcache_protocol::resp::parse::Args;
+use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Duration;
 
 impl Node {
     /// Registers `listener` to receive every audit event. The listener must not block. Only the first registration
     /// takes effect.
     pub fn on_audited(&self, listener: impl Fn(&Audited<'_>) + Send + Sync + 'static) {
         self.audit.set(listener);
+    }
+
+    /// Records a login with a password, and returns the time for which the reply must be delayed to slow down guessing.
+    /// The delay applies even if the password was accepted.
+    pub fn login_delay(&self, address: Option<IpAddr>, user: &[u8], is_accepted: bool) -> Duration {
+        self.failed_logins.delay(address, user, is_accepted, self.now())
     }
 
     /// Records a denied request in the ACL log and the audit log.
@@ -61,31 +69,63 @@ impl Node {
         self.acl_log.note(reason, within, user, object, client.trim_end().into(), self.wall_ms());
     }
 
-    /// Applies changed users to the connected clients. A client whose user was deleted, or that is subscribed to a
-    /// channel it may no longer access, is disconnected after its pending replies. A client blocked on a key that it
-    /// may no longer access gets an error.
+    /// Applies changed users to the connected clients. A client whose user or token was deleted, or that is subscribed
+    /// to a channel it may no longer access, is disconnected after its pending replies. A client blocked on a key that
+    /// it may no longer access gets an error.
     pub(crate) fn follow_users(&self, before: &View, next: &View) {
         if Arc::ptr_eq(&before.users, &next.users) || !next.users.are_known() {
             return;
         }
         // Wait for running batches to finish. They were authorized under the old rules and may add subscriptions.
         (0..self.config().workers).for_each(|worker| drop(self.view_of_worker(worker)));
+        let now_ms = self.unix_ms();
         for client in self.clients().list() {
-            let Some(known) = client.user.lock().clone() else { continue };
+            // Hold the lock, so that a concurrent login cannot pair this user with another user's token.
+            let mut user = client.user.lock();
+            let Some(known) = user.clone() else { continue };
             // If the client connected before this node knew the cluster's users, its account must be unchanged.
             let is_same = |now: &&Arc<Permissions>| before.users.are_known() || now.account == known.account;
             let now = next.users.numbered(known.account.number).filter(is_same);
-            match now.filter(|now| allows_subscriptions(now, &client)) {
-                Some(now) => *client.user.lock() = Some(Arc::clone(now)),
-                None => {
-                    // Remove the client from the registry now, even though it may still have a reply to read.
-                    self.clients().unregister(client.id);
-                    client.end();
-                }
+            let now = now.filter(|now| !has_lost_token(now, &client, now_ms));
+            if let Some(now) = now {
+                *user = Some(Arc::clone(now));
+            }
+            drop(user);
+            if !now.is_some_and(|now| allows_subscriptions(now, &client)) {
+                self.disconnect(&client);
             }
         }
         self.blocking.follow_users(self);
     }
+
+    /// Disconnects the clients that logged in with a token that has since expired.
+    pub(super) fn end_clients_of_expired_tokens(&self) {
+        let (view, now_ms) = (self.view(), self.unix_ms());
+        if !view.users.iter().flat_map(|user| &user.account.tokens).any(|token| token.is_over(now_ms)) {
+            return;
+        }
+        for client in self.clients().list() {
+            // Hold the lock, so that a concurrent login cannot pair this user with another user's token.
+            let user = client.user.lock();
+            let is_expired = user.as_ref().is_some_and(|user| has_lost_token(user, &client, now_ms));
+            drop(user);
+            if is_expired {
+                self.disconnect(&client);
+            }
+        }
+    }
+
+    /// Removes the client from the registry now, and closes its connection after its pending replies.
+    fn disconnect(&self, client: &Client) {
+        self.clients().unregister(client.id);
+        client.end();
+    }
+}
+
+/// Returns `true` if the client logged in with a token that `user` no longer has or that has expired.
+fn has_lost_token(user: &Permissions, client: &Client, now_ms: u64) -> bool {
+    let is_valid = |id: &str| user.account.tokens.iter().any(|token| token.id == id && !token.is_over(now_ms));
+    client.token.lock().as_deref().is_some_and(|id| !is_valid(id))
 }
 
 fn allows_subscriptions(permissions: &Permissions, client: &Client) -> bool {

@@ -8,8 +8,11 @@
 //!
 //! See <https://redis.io/docs/latest/develop/reference/client-side-caching/>.
 
+use crate::access::permissions::Permissions;
 use crate::clients::Client;
 use crate::clients::push::Push;
+use dcache_keyspace::namespaces::Namespaces;
+use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::reply::{Reply, Version};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -134,12 +137,17 @@ impl Tracking {
 
     /// Returns the invalidations for changed keys. Each key is paired with the client id or writer id that changed it,
     /// or 0 if unknown. As in Redis, a broadcast client gets one message for all keys that match one of its prefixes.
-    pub fn changed(&mut self, keys: &[(&[u8], u64)], find: FindClient<'_>) -> Notices {
+    pub fn changed(&mut self, keys: &[(&[u8], u64)], namespaces: &Namespaces, find: FindClient<'_>) -> Notices {
         let mut notices: Notices = keys.iter().flat_map(|(key, by)| self.forget(key, *by, find)).collect();
         for tracker in self.clients.values().filter(|tracker| tracker.broadcasts) {
             let received = keys.iter().filter(|(_, by)| !tracker.passes_over(*by)).map(|(key, _)| *key);
+            let restricted = tracker.client.user.lock().clone().filter(|user| user.have_namespaces);
             let mut notify = |prefix: &[u8]| {
-                let stale: Vec<&[u8]> = received.clone().filter(|key| key.starts_with(prefix)).collect();
+                let mut stale: Vec<&[u8]> = received.clone().filter(|key| key.starts_with(prefix)).collect();
+                if restricted.as_ref().is_some_and(|user| !retain_visible(&mut stale, user, namespaces)) {
+                    notices.extend(tracker.notify(Invalidated::Everything, find));
+                    return;
+                }
                 if !stale.is_empty() {
                     notices.extend(tracker.notify(Invalidated::Keys(&stale), find));
                 }
@@ -185,6 +193,21 @@ impl Tracking {
             .chain(broadcasts.filter_map(|tracker| tracker.notify(Invalidated::Everything, find)))
             .collect()
     }
+}
+
+/// Removes the keys that are outside the namespaces of `user`.
+///
+/// A change does not name its database. Returns `false` if a key is visible in some databases but not in others: its
+/// name must not be revealed, yet the client may have cached it, so the caller must invalidate everything.
+fn retain_visible(keys: &mut Vec<&[u8]>, user: &Permissions, namespaces: &Namespaces) -> bool {
+    let mut is_certain = true;
+    keys.retain(|key| {
+        let is_visible = |database| user.sees_namespace(&namespaces.spec(namespaces.of(database, key)).name);
+        let in_first = is_visible(0);
+        is_certain &= (1..DATABASES).all(|database| is_visible(database) == in_first);
+        in_first
+    });
+    is_certain
 }
 
 /// Looks up a connected client by id.

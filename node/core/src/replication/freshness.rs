@@ -10,15 +10,19 @@
 //! are polled only while clients are reading from replicas on this node. A replica's staleness becomes unknown when it
 //! is cleared, loses an entry, or gets a new primary.
 //!
+//! A replica also has every write that the primary had acknowledged by t1. This node records, for each slot, when it
+//! last saw a forwarded write acknowledged, so that its clients read their own writes.
+//!
 //! `session` decides how much staleness a read tolerates, and `Node::replication_stats` reports replica lag in entries.
 
 use super::{BACKUP, Partition};
 use crate::node::Node;
 use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_protocol::{NodeId, PartitionId};
+use dcache_protocol::{NodeId, PartitionId, SLOTS, Slot};
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
 
@@ -37,6 +41,9 @@ pub(super) struct ReplicaFreshness {
     wanted_at: AtomicU64,
     /// For each node, the time of the last query and whether it has been answered.
     last_queries: Mutex<BTreeMap<NodeId, (Duration, bool)>>,
+    /// For each slot, the time at which the last write that this node forwarded completed, encoded by [`micros`].
+    /// Allocated on first use.
+    written_at: OnceLock<Box<[AtomicU64]>>,
 }
 
 /// The last position of a partition's log on its primary.
@@ -73,6 +80,25 @@ impl Node {
         }
         let fresh_at = partition.fresh_at.load(Relaxed);
         fresh_at != 0 && fresh_at >= micros(now.saturating_sub(max_lag))
+    }
+
+    /// Records that a write to `slots`, which this node forwarded to their primary, has just completed.
+    pub(crate) fn note_forwarded_write(&self, slots: &[u16]) {
+        let table =
+            self.replication.freshness.written_at.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
+        let now = micros(self.now());
+        for slot in slots {
+            table[usize::from(*slot)].fetch_max(now, Relaxed);
+        }
+    }
+
+    /// Returns `true` if the local replica of `partition` has the writes to `slot` that this node forwarded, and all
+    /// writes that completed by `until`.
+    pub(crate) fn has_forwarded_writes(&self, partition: PartitionId, slot: Slot, until: Duration) -> bool {
+        let table = self.replication.freshness.written_at.get();
+        let written_at = table.map_or(0, |table| table[usize::from(slot.number())].load(Relaxed)).max(micros(until));
+        let fresh_at = self.replication.of(partition).map_or(0, |partition| partition.fresh_at.load(Relaxed));
+        fresh_at > written_at || is_broken(Rule::ReplicaReadsAreFresh)
     }
 
     /// Sends the freshness queries that are due. Returns `true` while polling is active.

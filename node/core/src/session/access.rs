@@ -12,18 +12,16 @@ use crate::access::acl_log::DenialContext;
 use crate::access::permissions::{Denied, Scope};
 use crate::access::{AccessChecks, denied_text, sort_text};
 use crate::command::{Command, Flags, InternalFlags};
+use crate::gateway::Fanout;
 use crate::handlers::ClientState;
 use crate::monitoring::audited::AuditedRequest;
 use crate::monitoring::stats::CommandOutcome;
+use crate::replication::commit_wait::CommitWait;
 use crate::transaction;
 use crate::view::View;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use std::sync::atomic::Ordering::Relaxed;
-use std::time::Duration;
-
-/// Delay before replying to a wrong password, to slow down guessing.
-pub(super) const WRONG_PASSWORD_TAKES: Duration = Duration::from_millis(100);
 
 const NO_LOGIN: &str = "NOAUTH Authentication required.";
 
@@ -67,6 +65,22 @@ impl Request<'_> {
             // The request did not run, or will run later.
             _ => {}
         }
+    }
+
+    /// Holds back the reply to a request that contained a login, if [`crate::access::failed_logins`] requires it. The
+    /// reply starts at offset `start` of `out`, and its commit waits at index `held`.
+    #[cold]
+    pub(super) fn delay_login(
+        &self,
+        executed: Executed,
+        state: &mut ClientState,
+        (out, start): (&mut Vec<u8>, usize),
+        (commit_waits, held): (&mut Vec<CommitWait>, usize),
+    ) -> Executed {
+        let Executed::Replied { command, .. } = executed else { return executed };
+        let Some(delay) = state.access.login_delay.take() else { return executed };
+        let origin = self.origin(command, state);
+        Executed::Forwarded(Fanout::late(origin, out.split_off(start), commit_waits.split_off(held), delay.duration))
     }
 
     /// Returns whether the client lacks permission for this request, without logging or replying.

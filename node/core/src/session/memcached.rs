@@ -11,10 +11,9 @@ mod login;
 mod read;
 mod shown;
 
-use super::access::WRONG_PASSWORD_TAKES;
 use super::{Advance, OUTPUT_BYTES_MAX, Session, Step};
-use crate::access::AccessChecks;
 use crate::clients::millis;
+use crate::clients::order::OrderedTarget;
 use crate::command::Command;
 use crate::gateway::{Fanout, Origin};
 use crate::memcached::dump::Dump;
@@ -113,6 +112,9 @@ impl Session {
                     break Step::Close;
                 }
             };
+            if self.state.has_open_requests() && self.is_memcached_out_of_order(&view, &request) {
+                break Step::BlockedByScript;
+            }
             let (begun, start) = (node.now(), out.len());
             match self.run_memcached(node, &view, &request, begun, out) {
                 RequestOutcome::NotServing(why) => {
@@ -133,7 +135,7 @@ impl Session {
                     consumed += length;
                     self.reading.skipped = request.excess;
                     self.paused_since = None;
-                    break Step::Forward(fanout);
+                    break Step::Forward(fanout.followed(&self.state.order));
                 }
             }
             consumed += length;
@@ -146,11 +148,21 @@ impl Session {
         Advance { consumed, step, commit_waits: Vec::new(), held: Vec::new() }
     }
 
+    /// Returns whether the request must wait for the client's earlier requests to complete.
+    ///
+    /// Only requests for the same key are ordered. They go to the same node and run there in order, unless one of them
+    /// is being retried or the key has moved. A flush is ordered against all requests.
+    fn is_memcached_out_of_order(&self, view: &View, request: &MemcachedRequest<'_>) -> bool {
+        let is_flush = request.args.first().is_some_and(|verb| *verb == b"flush_all");
+        let target = if is_flush { OrderedTarget::Several } else { OrderedTarget::KeyOwners(view.epoch()) };
+        self.state.order.as_ref().is_some_and(|order| !order.admits(target, false))
+    }
+
     /// Continues the key dump. Returns `true` if it yielded to other clients before finishing.
     fn resume_dump(&mut self, node: &Node, view: &View, out: &mut Vec<u8>) -> bool {
         let begun = node.now();
         let Some(dump) = &mut self.reading.dump else { return false };
-        while dump.step(node, view, out) {
+        while dump.step(node, view, self.state.access.database_limits.as_deref(), out) {
             if out.len() >= OUTPUT_BYTES_MAX || node.now().saturating_sub(begun) >= DUMP_STEP {
                 return true;
             }
@@ -167,15 +179,8 @@ impl Session {
         begun: Duration,
         out: &mut Vec<u8>,
     ) -> RequestOutcome {
-        if !matches!(self.state.access.limits, AccessChecks::None)
-            && let Some(reply) = self.refuse_memcached(node, view, request)
-        {
-            if reply == login::WRONG_PASSWORD {
-                let origin = self.origin(row_of(b"get", std::iter::empty()), view, begun, false);
-                return RequestOutcome::Forward(Fanout::late(origin, reply.into_bytes(), WRONG_PASSWORD_TAKES));
-            }
-            out.extend_from_slice(reply.as_bytes());
-            return RequestOutcome::Done;
+        if let Some(outcome) = self.require_login(node, view, request, begun, out) {
+            return outcome;
         }
         let args = &request.args;
         let is_silent = is_silent(args);
@@ -192,6 +197,7 @@ impl Session {
         }
         let (keys, before): (&[&[u8]], &[&[u8]]) = match (verb, rest) {
             // An oversized value deletes the old one, as does a value that fails for lack of memory.
+            (b"ms", [_, flags @ ..]) if request.excess > 0 && flags.contains(&&b"b"[..]) => (&rest[..1], &[b"q", b"b"]),
             (b"set" | b"ms", [_, ..]) if request.excess > 0 => (&rest[..1], &[b"q"]),
             (b"get" | b"gets", keys @ [_, ..]) => (keys, &[]),
             (b"gat" | b"gats", [expiry, keys @ ..]) if !keys.is_empty() => (keys, std::slice::from_ref(expiry)),
@@ -228,6 +234,11 @@ impl Session {
         let as_sent = [b"K", keys[0]].concat();
         let one = [decoded.as_deref().unwrap_or(keys[0])];
         let keys: &[&[u8]] = if is_base64 { &one } else { keys };
+        let is_read = row_of(verb, before.iter().copied()).is_read();
+        if let Some(denial) = self.deny_keys(node, view, verb, is_read, keys) {
+            out.extend_from_slice(denial.as_bytes());
+            return RequestOutcome::Done;
+        }
         let (verb, tail): (&[u8], _) = match verb {
             b"get" | b"gets" | b"gat" | b"gats" => (verb, "END\r\n"),
             _ if request.excess > 0 => (b"md", TOO_LARGE),
@@ -286,7 +297,7 @@ impl Session {
             worker: self.worker,
             database: 0,
             version: Version::Resp2,
-            client: 0,
+            client: self.client.id,
             user: 0,
             host: self.state.forwarded_host(view),
             writer: 0,

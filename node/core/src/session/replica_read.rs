@@ -1,9 +1,13 @@
 //! Serves reads in eventual namespaces from the local replica.
+//!
+//! Clients read their own writes: after a write through this node, its slot is read at the primary until the local
+//! replica is known to have that write. This holds for all connections to this node, so it covers connection pools.
 
 use super::request::Request;
 use crate::command::{self, Command};
 use crate::handlers::ClientState;
 use dcache_protocol::{PartitionId, slot_in};
+use std::time::Duration;
 
 impl Request<'_> {
     /// Returns the partition whose local replica may serve this request, subject to a freshness check. The request must
@@ -22,8 +26,8 @@ impl Request<'_> {
         (self.view.is_replicated(partition) && command::keys_of(command, self.args).all(may_be)).then_some(partition)
     }
 
-    /// Serves the read from the local replica. Returns `false`, and writes nothing, if the replica is too stale or the
-    /// read fails.
+    /// Serves the read from the local replica. Returns `false`, and writes nothing, if the replica is too stale, may
+    /// lack one of the client's writes, or the read fails.
     pub(super) fn read_from_replica(
         &self,
         command: &'static Command,
@@ -34,9 +38,18 @@ impl Request<'_> {
         let bound = |key: &[u8]| self.view.namespace(self.view.namespace_of(state.database, key)).max_staleness();
         let max_lag = command::keys_of(command, self.args).map(bound).min().unwrap_or_default();
         let is_fresh = || self.node.is_fresh(partition, max_lag, self.started);
+        let written_until = state.order.as_ref().map_or(Some(Duration::ZERO), |order| order.written_until());
+        let has_writes = |until| {
+            command::keys_of(command, self.args)
+                .all(|key| self.node.has_forwarded_writes(partition, slot_in(state.database, key), until))
+        };
+        // Check freshness first, because that keeps the polling active.
+        if !is_fresh() || !written_until.is_some_and(has_writes) {
+            return false;
+        }
         let start = out.len();
         // Check freshness again afterwards, because the replica may have been cleared during the read.
-        if is_fresh() && self.invocation(command, state).run_unguarded(state, out).is_ok() && is_fresh() {
+        if self.invocation(command, state).run_unguarded(state, out).is_ok() && is_fresh() {
             self.stats.replica_reads.add(1);
             return true;
         }

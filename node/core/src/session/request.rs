@@ -2,7 +2,6 @@
 //!
 //! Special client modes are in `modes.rs`, transactions in `transaction.rs`, and blocking commands in `blocking.rs`.
 
-use super::access::WRONG_PASSWORD_TAKES;
 use super::blocking;
 use crate::access::AccessChecks;
 use crate::blocking::Blocked;
@@ -181,6 +180,7 @@ impl Request<'_> {
         if blocking::may_wait(command) {
             return self.run_or_wait(command, route, state, out, commit_waits);
         }
+        let (start, held) = (out.len(), commit_waits.len());
         let result = match route {
             _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Stats)
                 && !command.needs_consensus(self.args, self.view.metadata.level) =>
@@ -217,14 +217,18 @@ impl Request<'_> {
             Route::InTurn => self.pop_in_turn(command, state, out, commit_waits),
         };
         self.node.after_write(self.view, self.worker, command, self.args);
-        match result {
+        let executed = match result {
             Ok(None) => Executed::Replied { command, outcome: CommandOutcome::Replied },
             Ok(Some(fanout)) => {
                 self.stats.forwarded.add(fanout.sub_requests.len() as u64);
                 Executed::Forwarded(fanout)
             }
             Err(error) => self.reply_error(command, error, state, out),
+        };
+        if state.access.login_delay.is_some() {
+            return self.delay_login(executed, state, (out, start), (commit_waits, held));
         }
+        executed
     }
 
     /// Handles an error from running the command: writes it as the reply, unless the request must be retried.
@@ -239,12 +243,7 @@ impl Request<'_> {
         if matches!(error, WireError::NotServing | WireError::NoLease) {
             return Executed::NotServing(error);
         }
-        let start = out.len();
         self.fail(&error, state, out);
-        if std::mem::take(&mut state.access.was_wrong) {
-            let reply = out.split_off(start);
-            return Executed::Forwarded(Fanout::late(self.origin(command, state), reply, WRONG_PASSWORD_TAKES));
-        }
         Executed::Replied { command, outcome: CommandOutcome::Failed }
     }
 

@@ -24,7 +24,7 @@ use crate::net::stream::Stream;
 use crate::state::BufferAccount;
 use crate::sys::waker::TaskNotify;
 use dcache_core::clients::Wake;
-use dcache_core::gateway::LINE_SHIFT;
+use dcache_core::gateway::request_id;
 use dcache_core::{Fanout, ForwardError, SubRequest};
 use dcache_protocol::NodeId;
 use dcache_protocol::peer::{
@@ -104,6 +104,9 @@ impl OpenFanout {
     /// A fan-out is complete immediately if it has no sub-requests, all of them failed, or its script ran on this
     /// worker. No later reply would wake the client in those cases.
     fn sent(&mut self, fanout: Fanout) {
+        if self.replies.iter().flatten().any(Result::is_err) {
+            fanout.hold_back_later_requests();
+        }
         self.fanout = Some(fanout);
         if self.is_complete() {
             self.notify.notify();
@@ -118,6 +121,9 @@ impl OpenFanout {
         if let Some(place) = self.replies.get_mut(index)
             && place.is_none()
         {
+            if reply.is_err() {
+                self.fanout.iter().for_each(Fanout::hold_back_later_requests);
+            }
             *place = Some(reply);
             self.missing -= 1;
             if self.missing == 0 {
@@ -185,7 +191,7 @@ impl Links {
             is_barrier: false,
             notify: notify.clone(),
         }));
-        self.link(sub_request.to, worker).send(sub_request, 0, &open, line);
+        self.link(sub_request.to, worker).send(sub_request, 0, &open, line, false);
         poll_fn(|context| {
             notify.attach(context);
             match open.borrow_mut().replies[0].take() {
@@ -204,7 +210,13 @@ impl Links {
             match sub_request.to == worker.shared.id {
                 // `NotOwner` causes the request to be routed again, because this node may now be the primary.
                 true => open.borrow_mut().set_reply(index, Err(ForwardError::NotOwner)),
-                false => self.link(sub_request.to, worker).send(sub_request, index, open, fanout.client()),
+                false => self.link(sub_request.to, worker).send(
+                    sub_request,
+                    index,
+                    open,
+                    fanout.client(),
+                    fanout.follows(index),
+                ),
             }
         }
     }
@@ -259,8 +271,9 @@ impl Link {
         self.failed_at.get().is_some_and(|at| at.elapsed() >= RETRY_AFTER)
     }
 
-    /// Queues a sub-request. The peer runs requests with the same `line` in send order; line 0 is unordered.
-    fn send(&self, sub_request: &SubRequest, index: usize, fanout: &Rc<RefCell<OpenFanout>>, line: u64) {
+    /// Queues a sub-request. The peer runs requests with the same `line` in send order; line 0 is unordered. If
+    /// `follows` is set, the peer refuses the request if it has refused the previous one on that line.
+    fn send(&self, sub_request: &SubRequest, index: usize, fanout: &Rc<RefCell<OpenFanout>>, line: u64, follows: bool) {
         if self.failed_at.get().is_some() {
             fanout.borrow_mut().set_reply(index, Err(ForwardError::Unreachable));
             return;
@@ -273,7 +286,7 @@ impl Link {
             fanout.borrow_mut().set_reply(index, Err(ForwardError::Overloaded));
             return;
         }
-        let id = self.next_id.get() & ((1 << LINE_SHIFT) - 1) | line << LINE_SHIFT;
+        let id = request_id(line, follows, self.next_id.get());
         self.next_id.set(self.next_id.get() + 1);
         let before = unsent.len();
         sub_request.header(id).encode_frame(&sub_request.request, &mut unsent);

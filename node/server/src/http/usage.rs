@@ -1,12 +1,13 @@
 //! Usage routes: `/v1/keys`, `/v1/clients`, `/v1/misses`, `/v1/errors`, `/v1/advice`, `/v1/slowlog` and `/v1/trace`.
 //!
 //! Key names may contain personal data, so routes that return them require the `Operate` role. Key groups, clients and
-//! stats require only `View`.
+//! stats require only `View`, which gets groups of redacted names.
 
+use super::access::Operator;
 use super::error::Failure;
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, wrap};
-use axum::extract::{Query, State};
+use axum::extract::{Extension, Query, State};
 use dcache_core::monitoring::usage::Question;
 use dcache_protocol::Role;
 use dcache_protocol::advice::Advice;
@@ -61,25 +62,37 @@ impl UsageQuery {
     }
 }
 
-async fn respond(app: ClusterState, query: UsageQuery, by: UsageBy) -> ApiResult<Usage> {
+async fn respond(app: ClusterState, caller: &Operator, query: UsageQuery, by: UsageBy) -> ApiResult<Usage> {
     query.check(&app)?;
     let question = Question { by, rows: query.limit()?, namespace: query.namespace };
-    wrap("Usage", app.usage(question).await)
+    wrap("Usage", app.usage_for(question, caller.role >= Role::Operate).await)
 }
 
-async fn hot(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<Usage> {
-    respond(app, query, UsageBy::Keys).await
+async fn hot(
+    app: ClusterState,
+    Extension(caller): Extension<Operator>,
+    Query(query): Query<UsageQuery>,
+) -> ApiResult<Usage> {
+    respond(app, &caller, query, UsageBy::Keys).await
 }
 
-async fn groups(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<Usage> {
-    respond(app, query, UsageBy::Groups).await
+async fn groups(
+    app: ClusterState,
+    Extension(caller): Extension<Operator>,
+    Query(query): Query<UsageQuery>,
+) -> ApiResult<Usage> {
+    respond(app, &caller, query, UsageBy::Groups).await
 }
 
-async fn clients(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<Usage> {
+async fn clients(
+    app: ClusterState,
+    Extension(caller): Extension<Operator>,
+    Query(query): Query<UsageQuery>,
+) -> ApiResult<Usage> {
     if query.namespace.is_some() {
         return Err(Failure::invalid("clients cannot be filtered by namespace".into()));
     }
-    respond(app, query, UsageBy::Clients).await
+    respond(app, &caller, query, UsageBy::Clients).await
 }
 
 async fn misses(State(cluster): ClusterState) -> ApiResult<Misses> {

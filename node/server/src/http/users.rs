@@ -3,7 +3,7 @@
 //! ACL rules are validated here, because only a node knows the commands that they name. Plaintext passwords are hashed
 //! before any other processing.
 
-use super::access::AccessSubject;
+use super::access::{AccessSubject, Operator};
 use super::error::{Failure, Json};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, commit, wrap};
@@ -12,6 +12,7 @@ use axum::extract::{Extension, Path, State};
 use dcache_cluster::metadata::Command;
 use dcache_cluster::metadata::users::{Account, all, changed, find};
 use dcache_core::access::permissions::check_command;
+use dcache_core::monitoring::usage::groups;
 use dcache_protocol::control::{
     ErrorCode, List, UserChange, UserCheckRequest, UserCheckResult, UserExport, UserRefusal, UserStatus,
 };
@@ -111,6 +112,17 @@ async fn user_export(State(cluster): ClusterState) -> ApiResult<UserExport> {
     wrap("UserExport", UserExport { lines })
 }
 
-async fn user_log(State(cluster): ClusterState) -> ApiResult<List<UserRefusal>> {
-    wrap("UserLog", List { items: cluster.shared.core.user_refusals() })
+/// Returns this node's denials. Key names may contain personal data, so they require the `Operate` role.
+async fn user_log(
+    State(cluster): ClusterState,
+    Extension(caller): Extension<Operator>,
+) -> ApiResult<List<UserRefusal>> {
+    let mut items = cluster.shared.core.user_refusals();
+    if caller.role < Role::Operate {
+        items
+            .iter_mut()
+            .filter(|item| item.reason == "key")
+            .for_each(|item| item.object = groups::hidden(&item.object));
+    }
+    wrap("UserLog", List { items })
 }

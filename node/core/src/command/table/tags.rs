@@ -106,7 +106,7 @@ pub(super) const ROWS: &[Command] = &[
             "invalidate",
             -3,
             Flags::NOSCRIPT,
-            Categories::KEYSPACE.or(Categories::DANGEROUS),
+            Categories::KEYSPACE.or(Categories::WRITE).or(Categories::DANGEROUS),
             Run::Node(invalidate::invalidate),
         )
     },

@@ -21,6 +21,7 @@ pub(super) const ROWS: &[Command] = &[
             "Lists this node's slow requests, newest first.",
             &[integer("count").optional()],
         ),
+        internal_flags: InternalFlags::REVEALS_ALL_KEYS,
         ..command("slowlog|get", -2, ADMIN, Categories::NONE, Run::Node(latency::slowlog_get))
     },
     Command {
@@ -62,6 +63,7 @@ pub(super) const ROWS: &[Command] = &[
             "Lists this node's slow or large requests, newest first.",
             &[integer("count"), string_arg("type")],
         ),
+        internal_flags: InternalFlags::REVEALS_ALL_KEYS,
         ..command("commandlog|get", 4, ADMIN, Categories::NONE, Run::Node(latency::commandlog_get))
     },
     Command {
@@ -159,12 +161,12 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        internal_flags: InternalFlags::HIDDEN.or(InternalFlags::AUDITED),
+        internal_flags: InternalFlags::HIDDEN.or(InternalFlags::AUDITED).or(InternalFlags::REVEALS_ALL_KEYS),
         docs: docs("server", "1.0.0", "O(1)", "Streams the requests that this node receives to the connection.", &[]),
         ..command("monitor", 1, LATENCY, Categories::NONE, Run::Node(client::monitor))
     },
     Command {
-        internal_flags: InternalFlags::NOT_QUEUED.or(InternalFlags::AUDITED),
+        internal_flags: InternalFlags::NOT_QUEUED.or(InternalFlags::AUDITED).or(InternalFlags::REVEALS_ALL_KEYS),
         docs: docs(
             "server",
             "1.0.0",

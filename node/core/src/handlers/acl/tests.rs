@@ -1,5 +1,6 @@
 //! Client-level tests of `ACL`, authentication and permission checks.
 
+mod logins;
 mod namespaces;
 
 use crate::clients::listener_kind::ListenerKind;
@@ -320,6 +321,17 @@ fn sort_patterns_require_access_to_all_keys() {
     assert_eq!(client.request("SORT l"), "*2|$1|1|$1|2|");
     set(&mut admin, "u (+sort ~l %R~*)");
     assert_eq!(client.request("SORT l BY w_*"), "*2|$1|1|$1|2|");
+}
+
+#[test]
+fn invalidate_is_in_the_write_category() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    set(&mut client, "reader ~* +@all -@write");
+    set(&mut client, "writer ~a:* +@write");
+    assert!(client.request("ACL DRYRUN reader INVALIDATE PREFIX a:").contains("'invalidate' command"));
+    assert_eq!(client.request("ACL DRYRUN writer INVALIDATE PREFIX a:"), "+OK|");
+    assert!(client.request("ACL DRYRUN writer INVALIDATE PREFIX b:").contains("'b:' key"));
 }
 
 #[test]

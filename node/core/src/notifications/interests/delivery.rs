@@ -203,7 +203,8 @@ impl Node {
         if keys.is_empty() || self.interests.tracking.lock().count() == 0 {
             return;
         }
-        let notices = self.interests.tracking.lock().changed(keys, &|id| self.clients.find(id));
+        let view = self.view();
+        let notices = self.interests.tracking.lock().changed(keys, view.by_key(), &|id| self.clients.find(id));
         self.post_all(notices);
     }
 

@@ -37,6 +37,14 @@ impl Session {
         is_silent: bool,
         out: &mut Vec<u8>,
     ) -> RequestOutcome {
+        // Close on an HTTP request, which a web page could make a browser send to this port.
+        if rest.last().is_some_and(|arg| arg.starts_with(b"HTTP/")) {
+            return RequestOutcome::Close;
+        }
+        if let Some(denial) = self.deny_server_command(node, view, verb, rest) {
+            out.extend_from_slice(denial.as_bytes());
+            return RequestOutcome::Done;
+        }
         let stats = &node.memcached;
         let reply: std::borrow::Cow<'_, str> = match (verb, rest) {
             (b"flush_all", [] | [_] | [_, _]) => {
@@ -105,8 +113,6 @@ impl Session {
             (b"slabs", [b"automove", _, ..] | [b"reassign", _, _]) => {
                 "CLIENT_ERROR slab reassignment disabled\r\n".into()
             }
-            // Close on an HTTP request, which a web page could make a browser send to this port.
-            _ if rest.last().is_some_and(|arg| arg.starts_with(b"HTTP/")) => return RequestOutcome::Close,
             _ => "ERROR\r\n".into(),
         };
         if !is_silent {

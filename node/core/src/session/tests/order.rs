@@ -1,10 +1,11 @@
 //! Tests of the order in which one client's requests take effect across nodes.
 
 use crate::clients::listener_kind::ListenerKind;
-use crate::gateway::{Fanout, FanoutOutcome};
+use crate::gateway::{Fanout, FanoutOutcome, RefusedLines, request_id};
 use crate::session::Step;
 use crate::sub_request::ForwardError;
 use crate::tests::fixture::{Caller, Cluster, key_of};
+use dcache_protocol::peer::DataStatus;
 
 /// Feeds `lines` to the session until it stops. Returns the fan-outs in progress and the unconsumed input.
 fn in_progress(client: &mut Caller<'_>, lines: &[String]) -> (Vec<Fanout>, String) {
@@ -77,4 +78,40 @@ fn retried_request_is_not_overtaken() {
     cluster.finish(&node, again, &mut Vec::new());
     client.send(left.as_bytes());
     assert_eq!(client.request(&format!("GET {key}")), "$1|2|");
+}
+
+#[test]
+fn requests_behind_a_refused_one_run_after_it() {
+    for (listener_kind, requests, expected) in [
+        (ListenerKind::Gateway, ["SET K 1", "GET K", "SET K 2", "GET K"], "+OK|$1|1|+OK|$1|2|"),
+        (
+            ListenerKind::Memcached,
+            ["set K 0 0 1\r\n1", "mg K v", "set K 0 0 1\r\n2", "mg K v"],
+            "STORED|VA 1|1|STORED|VA 1|2|",
+        ),
+    ] {
+        let cluster = Cluster::new(2);
+        let mut client = cluster.client(0, listener_kind);
+        let requests = requests.map(|request| request.replace('K', &key_of(1, 2, 0)));
+        let (fanouts, _) = in_progress(&mut client, &requests);
+        // The owner refuses only the first request, as if its lease were renewed right after that.
+        let mut lines = RefusedLines::default();
+        let id = |fanout: &Fanout| request_id(fanout.client(), fanout.follows(0), 7);
+        assert!(lines.admits(id(&fanouts[0])));
+        lines.note_outcome(&cluster.nodes[1], id(&fanouts[0]), DataStatus::NotOwner, b"");
+        assert!(fanouts[1..].iter().all(|fanout| !lines.admits(id(fanout))), "{listener_kind:?}");
+        assert!(lines.admits(request_id(fanouts[0].client() + 1, true, 7)), "other clients are not affected");
+        let mut out = Vec::new();
+        for (index, fanout) in fanouts.into_iter().enumerate() {
+            let FanoutOutcome::Again(again) = fanout.finish(&client.node, vec![Err(ForwardError::NotOwner)], &mut out)
+            else {
+                panic!("expected a retry")
+            };
+            assert!(lines.admits(id(&again)));
+            assert_eq!(again.delay.is_zero(), index > 0, "only the first retry waits");
+            assert!(in_progress(&mut client, &requests[..1]).0.is_empty(), "new requests wait for the retries");
+            cluster.finish(&client.node, again, &mut out);
+        }
+        assert_eq!(String::from_utf8_lossy(&out).replace("\r\n", "|"), expected);
+    }
 }

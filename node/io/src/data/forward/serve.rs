@@ -2,7 +2,7 @@
 //!
 //! Requests run as they arrive, and the replies to each batch are sent in one write. A reply is sent as soon as it is
 //! ready, so it can overtake replies that are waiting for replicas or for a script. The requests of one client run in
-//! order.
+//! order: if one is refused, so are those that were sent behind it ([`RefusedLines`]).
 
 use super::OPEN_MAX;
 use super::frames::{Frames, consume, malformed};
@@ -10,7 +10,7 @@ use crate::data::worker::Worker;
 use crate::net::stream::Stream;
 use crate::state::BufferAccount;
 use dcache_core::clients::Wake;
-use dcache_core::gateway::{LINE_SHIFT, SCRIPTS};
+use dcache_core::gateway::{LINE_SHIFT, RefusedLines, SCRIPTS};
 use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
 use dcache_core::script::Job;
 use dcache_core::{Served, Settled, Stages};
@@ -48,8 +48,8 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
         let settled = settled.clone();
         worker.gathered(Arc::new(move || settled.notify_one()))
     };
-    let (replies, held, jobs, lines) = Default::default();
-    let mut responder = Responder { worker, wake, replies, held, jobs, lines };
+    let (replies, held, jobs, lines, refused) = Default::default();
+    let mut responder = Responder { worker, wake, replies, held, jobs, lines, refused };
     let mut account = BufferAccount::new(worker.shared.clone());
     loop {
         responder.settle();
@@ -96,6 +96,7 @@ struct Responder<'a> {
     /// Requests running on script threads, with their request IDs.
     jobs: VecDeque<(u64, Arc<Job>)>,
     lines: RequestQueues,
+    refused: RefusedLines,
 }
 
 impl Responder<'_> {
@@ -128,6 +129,9 @@ impl Responder<'_> {
     fn serve_one(&mut self, header: DataHeader, request: &[u8], timer: &mut RequestTimer) {
         let core = &self.worker.shared.core;
         let start = open_data_reply(header.id, &mut self.replies);
+        if !self.refused.admits(header.id) {
+            return close_data_reply(start, DataStatus::NotOwner, &mut self.replies);
+        }
         let begin = self.replies.len();
         let mut commit_waits = Vec::new();
         let status = match core.serve_peer(self.worker.index, header, request, &mut self.replies, &mut commit_waits) {
@@ -143,6 +147,7 @@ impl Responder<'_> {
             }
         };
         let stages = timer.lap(core);
+        self.refused.note_outcome(core, header.id, status, &self.replies[begin..]);
         if status == DataStatus::NotOwner {
             return close_data_reply(start, status, &mut self.replies);
         }
@@ -195,6 +200,7 @@ impl Responder<'_> {
                 return Some(again);
             }
             Settled::Replied(status, bytes, commit_waits) if commit_waits.is_empty() => {
+                self.refused.note_outcome(core, id, status, &bytes);
                 let start = open_data_reply(id, &mut self.replies);
                 self.replies.extend_from_slice(&bytes);
                 match status {

@@ -110,6 +110,12 @@ impl Cluster {
 
     /// Returns traffic by key, key group or client (`GET /v1/keys/hot`, `/v1/keys/groups` and `/v1/clients/traffic`).
     pub async fn usage(self: &Arc<Cluster>, question: Question) -> Usage {
+        self.usage_for(question, true).await
+    }
+
+    /// Like [`Cluster::usage`], for a caller that may or may not see key names. If it may not, groups are built from
+    /// redacted names, because a rare key forms a group of its own.
+    pub async fn usage_for(self: &Arc<Cluster>, question: Question, sees_key_names: bool) -> Usage {
         let usage = self.query_all(Call::Usage { by: question.by }, |response| match response {
             Response::Usage(usage) => Some(usage),
             _ => None,
@@ -130,9 +136,10 @@ impl Cluster {
             metadata.nodes.get(&holder).map(|node| node.name.clone())
         };
         // Groups are merged by their redacted names. Keys are merged by their full names and redacted afterwards.
-        if question.by == UsageBy::Groups {
-            self.hide(usage.iter_mut().flat_map(|(_, usage)| &mut usage.rows).map(|row| &mut row.name));
-            self.hide(stored.iter_mut().flat_map(|(_, stored)| &mut stored.keys).map(|key| &mut key.name));
+        if question.by == UsageBy::Groups && (!sees_key_names || metadata.hides_key_names()) {
+            let requested = usage.iter_mut().flat_map(|(_, usage)| &mut usage.rows).map(|row| &mut row.name);
+            let kept = stored.iter_mut().flat_map(|(_, stored)| &mut stored.keys).map(|key| &mut key.name);
+            requested.chain(kept).for_each(|name| *name = groups::hidden(name));
         }
         let mut response = usage::merge(&question, unnamed(usage), unnamed(stored), missing, serving);
         if question.by == UsageBy::Keys {

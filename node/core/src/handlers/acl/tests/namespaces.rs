@@ -141,3 +141,85 @@ fn memcached_flush_is_denied_to_restricted_users() {
     assert!(client.memcached("flush_all|").starts_with("CLIENT_ERROR this user is restricted to some namespaces"));
     assert_eq!(client.memcached("get c:1|"), "VALUE c:1 0 1|1|END|");
 }
+
+/// Connects a memcached client and logs it in as a new user with `rules`. The keys `c:1` and `x` exist.
+fn memcached_client<'c>(cluster: &'c Cluster, rules: &str) -> Caller<'c> {
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
+    admin.run("MSET c:1 1 x 2");
+    set(&mut admin, &format!("u on >secret {rules}"));
+    set(&mut admin, "default resetpass >x");
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+    assert_eq!(client.memcached("set a 0 0 8|u secret|"), "STORED|");
+    client
+}
+
+#[test]
+fn base64_keys_are_checked_after_decoding() {
+    // `Yzox` is `c:1`, and `eA==` is `x`.
+    for (rules, allowed, denied) in [("~* namespace=default", "eA==", "Yzox"), ("~c:*", "Yzox", "eA==")] {
+        let cluster = cluster(1);
+        let mut client = memcached_client(&cluster, &format!("{rules} +@all"));
+        for request in ["mg KEY b v|", "me KEY b|", "ms KEY 1 b|3|", "ma KEY b|", "md KEY b|"] {
+            let reply = client.memcached(&request.replace("KEY", denied));
+            assert_eq!(reply, "CLIENT_ERROR No permissions to access a key|", "{rules}: {request}");
+            let reply = client.memcached(&request.replace("KEY", allowed));
+            assert!(!reply.contains("ERROR"), "{rules}: {request}: {reply}");
+        }
+    }
+}
+
+#[test]
+fn read_only_user_may_use_plain_meta_get() {
+    let cluster = cluster(1);
+    let mut client = memcached_client(&cluster, "%R~* +@read");
+    assert_eq!(client.memcached("mg x v|"), "VA 1|2|");
+    assert!(client.memcached("mg x v T30|").starts_with("CLIENT_ERROR"));
+}
+
+#[test]
+fn memcached_listings_show_only_allowed_namespaces() {
+    let cluster = cluster(1);
+    let mut client = memcached_client(&cluster, "~* namespace=carts +@all");
+    assert_eq!(client.memcached("stats cachedump 1 0|"), "ITEM c:1 [1 b; 0 s]|END|");
+    let listed = client.memcached("lru_crawler metadump all|");
+    assert!(listed.starts_with("key=c%3A1 ") && listed.matches("key=").count() == 1, "{listed}");
+    assert!(client.memcached("stats detail dump|").starts_with("CLIENT_ERROR this user is restricted"));
+}
+
+#[test]
+fn memcached_stats_count_logins() {
+    let cluster = cluster(1);
+    let mut client = memcached_client(&cluster, "+info");
+    cluster.client(0, ListenerKind::Memcached).memcached("set a 0 0 7|u wrong|");
+    assert!(client.memcached("stats|").contains("|STAT auth_cmds 2|STAT auth_errors 1|"));
+    assert!(client.memcached("stats settings|").contains("|STAT auth_enabled_ascii yes|"));
+}
+
+#[test]
+fn commands_that_reveal_all_keys_are_denied() {
+    let cluster = cluster(1);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    set(&mut client, "u on nopass ~* +@all namespace=carts");
+    client.run("AUTH u x");
+    for line in ["SYNC", "MONITOR", "SLOWLOG GET", "COMMANDLOG GET 1 slow"] {
+        assert!(client.request(line).starts_with("-NOPERM"), "{line}");
+    }
+}
+
+#[test]
+fn broadcast_tracking_hides_other_namespaces() {
+    let cluster = cluster(1);
+    let mut admin = cluster.client(0, ListenerKind::Gateway);
+    let mut clients = ["carts", "seven"].map(|namespace| {
+        set(&mut admin, &format!("{namespace} on nopass ~* +@all namespace={namespace}"));
+        let mut client = cluster.client(0, ListenerKind::Gateway);
+        client.run(&format!("HELLO 3 AUTH {namespace} x"));
+        assert_eq!(client.request("CLIENT TRACKING ON BCAST"), "+OK|");
+        client
+    });
+    admin.run("SET c:1 1");
+    assert_eq!(clients.each_mut().map(Caller::pushes), [">2|$10|invalidate|*1|$3|c:1|", ""]);
+    // The name `x` also belongs to `seven` in database 7, so that user must drop its cache without learning the name.
+    admin.run("SET x 1");
+    assert_eq!(clients.each_mut().map(Caller::pushes), ["", ">2|$10|invalidate|_|"]);
+}

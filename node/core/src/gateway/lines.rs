@@ -1,0 +1,134 @@
+//! Lines: the ordering channels on a peer connection. Each client's forwarded requests use one line.
+//!
+//! ```text
+//! request ID:  │ line, 24 bits │ follows, 1 bit │ sequence number, 39 bits │
+//! ```
+//!
+//! A gateway sends a client's requests without waiting for earlier replies from the same node. If that node refuses one
+//! of them, the gateway retries it, so the requests behind it must not run first. The gateway therefore marks a request
+//! that *follows* an unanswered one. After a refusal, the receiver also refuses the marked requests on that line, until
+//! an unmarked one arrives. The gateway then retries them in order.
+//!
+//! ```text
+//! SET k 1 ─► refused: no lease      GET k (follows) ─► refused      SET k 1 ─► OK      GET k ─► 1
+//! ```
+
+use super::{Fanout, FanoutPlan, scripts};
+use crate::clients::order::{InProgress, OrderedTarget, RequestOrder};
+use crate::node::Node;
+use dcache_protocol::level::ORDERED_RETRIES;
+use dcache_protocol::peer::DataStatus;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The line reserved for requests sent by scripts. Clients share the lower line numbers, so with more clients than
+/// lines, one client can be delayed by another's script.
+pub const SCRIPTS: u64 = (1 << 24) - 1;
+
+/// Bit position of the line number in a request ID. The peer echoes the ID in its reply.
+pub const LINE_SHIFT: u32 = 40;
+
+/// The bit in a request ID that marks a request as following an unanswered one on its line.
+const FOLLOWS: u64 = 1 << (LINE_SHIFT - 1);
+
+/// Minimum time for which a refusal is remembered. The requests behind it have timed out by then.
+const REFUSAL_RETENTION: Duration = Duration::from_secs(60);
+
+/// Builds the ID of a forwarded request.
+pub fn request_id(line: u64, follows: bool, sequence: u64) -> u64 {
+    line << LINE_SHIFT | if follows { FOLLOWS } else { 0 } | sequence & (FOLLOWS - 1)
+}
+
+/// The lines of one incoming peer connection on which a request was refused and has not been retried yet.
+#[derive(Debug, Default)]
+pub struct RefusedLines {
+    /// The time of the last refusal on each line.
+    refused_at: BTreeMap<u64, Duration>,
+    next_prune: Duration,
+}
+
+impl RefusedLines {
+    /// Returns `false` if the request `id` must be refused, because it would overtake an earlier one.
+    #[inline]
+    pub fn admits(&mut self, id: u64) -> bool {
+        if self.refused_at.is_empty() {
+            return true;
+        }
+        if id & FOLLOWS == 0 {
+            self.refused_at.remove(&(id >> LINE_SHIFT));
+        }
+        !self.refused_at.contains_key(&(id >> LINE_SHIFT))
+    }
+
+    /// Records the outcome of the request `id`, which was admitted.
+    #[inline]
+    pub fn note_outcome(&mut self, node: &Node, id: u64, status: DataStatus, reply: &[u8]) {
+        if status == DataStatus::NotOwner || scripts::is_missing_code(reply) {
+            self.note_refusal(node, id);
+        }
+    }
+
+    #[cold]
+    fn note_refusal(&mut self, node: &Node, id: u64) {
+        // Earlier releases use the `FOLLOWS` bit as part of the sequence number.
+        if node.view().level() < ORDERED_RETRIES {
+            return;
+        }
+        let now = node.now();
+        if now >= self.next_prune {
+            self.refused_at.retain(|_, at| now.saturating_sub(*at) < REFUSAL_RETENTION);
+            self.next_prune = now + REFUSAL_RETENTION;
+        }
+        self.refused_at.insert(id >> LINE_SHIFT, now);
+    }
+}
+
+impl Fanout {
+    /// Registers this fan-out in `order`, so that the client's later requests can check for conflicts with it.
+    pub(crate) fn followed(self, order: &Option<Arc<RequestOrder>>) -> Fanout {
+        let only_node = match &self.sub_requests[..] {
+            [sub_request] => OrderedTarget::Node(sub_request.to),
+            _ => OrderedTarget::Several,
+        };
+        let place = match &self.plan {
+            // Pub/sub delivery is asynchronous, so later requests need not be ordered after it.
+            FanoutPlan::Broadcast(_) => return self,
+            FanoutPlan::Invalidate(_) => OrderedTarget::AllNodes,
+            FanoutPlan::Script(running) => match running.job.slots[..] {
+                [slot] => OrderedTarget::Slot(slot),
+                _ => OrderedTarget::Several,
+            },
+            FanoutPlan::Whole => only_node,
+            FanoutPlan::InOrder(_) => OrderedTarget::KeyOwners(self.origin.epoch),
+            _ => OrderedTarget::Several,
+        };
+        let underway = order.as_ref().map(|order| order.begin(place, self.origin.command.is_read()));
+        let behind = underway.as_ref().and_then(|underway| underway.behind);
+        let is_follower = match &self.plan {
+            FanoutPlan::Whole | FanoutPlan::Blocking(_) => {
+                only_node != OrderedTarget::Several && behind == Some(only_node)
+            }
+            FanoutPlan::InOrder(_) => behind.is_some(),
+            _ => false,
+        };
+        Fanout { underway, is_follower, ..self }
+    }
+
+    /// Returns the line that this client's requests use.
+    pub fn client(&self) -> u64 {
+        self.origin.client % SCRIPTS
+    }
+
+    /// Returns `true` if the sub-request at `index` must not run if an earlier request on its line was refused.
+    pub fn follows(&self, index: usize) -> bool {
+        // A memcached retrieval can send several sub-requests to one node.
+        self.is_follower || index > 0 && matches!(self.plan, FanoutPlan::InOrder(_))
+    }
+
+    /// Makes the client's later requests wait for this fan-out. Call it as soon as a sub-request fails, because a later
+    /// request could otherwise overtake the retry on a new peer connection.
+    pub fn hold_back_later_requests(&self) {
+        self.underway.iter().for_each(InProgress::leave_line);
+    }
+}
