@@ -14,8 +14,8 @@ use crate::args::{Cli, Verb};
 use crate::help;
 use admin::{cert, config, context, token, user};
 use cluster::{
-    init, local, logs, membership, namespace, node, operation, rebalance, recover, restart, secure, snapshot, status,
-    upgrade,
+    discard_files, init, local, logs, membership, namespace, node, operation, rebalance, recover, restart, secure,
+    snapshot, status, upgrade,
 };
 use data::{invalidate, key_value, scan};
 use dcache_app::error::{CliError, Result};
@@ -61,6 +61,7 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Exit> {
         Verb::Scan(args) => scan::scan(app, &args).await,
         Verb::Import(args) => import::import(app, &args).await,
         Verb::Export(args) => export::export(app, &args).await,
+        Verb::Node(NodeVerb::DiscardFiles(args)) => discard_files::discard_files(app, &args.node, args.dry_run).await,
         Verb::Node(NodeVerb::Reload(args)) => node::reload(app, args.node.as_deref()).await,
         Verb::Node(NodeVerb::List) => node::list(app).await,
         Verb::Node(NodeVerb::Show(args)) => node::show(app, &args.node).await,

@@ -26,6 +26,19 @@ pub enum NodeVerb {
     Logs(NodeLogs),
     /// Show or temporarily change the log level
     LogLevel(NodeLogLevel),
+    /// Delete the persisted files that a node cannot read, so that their partitions stop waiting for them
+    DiscardFiles(NodeDiscardFiles),
+}
+
+#[derive(Debug, Args)]
+pub struct NodeDiscardFiles {
+    /// Node whose files are permanently unreadable
+    #[arg(add = ArgValueCandidates::new(candidates::nodes))]
+    pub node: String,
+
+    /// Show why the files are unreadable without deleting them
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Args)]

@@ -1,5 +1,6 @@
 //! Commands that operate nodes and clusters.
 
+pub mod discard_files;
 pub mod init;
 pub mod local;
 pub mod logs;

@@ -120,6 +120,13 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
+        "node discard-files",
+        &[
+            ("dcache node discard-files n2 --dry-run", "show why the node cannot read its files"),
+            ("dcache node discard-files n2", "give the files up, for example because their key is lost"),
+        ],
+    ),
+    (
         "node reload",
         &[
             ("dcache node reload", "reload all nodes after renewing their certificates"),

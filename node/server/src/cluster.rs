@@ -458,6 +458,9 @@ impl Cluster {
                 Err(error) => Response::Failed(error),
             },
             Call::Rise => Response::Rise { p99_us: *self.p99_rise_us.lock() },
+            Call::DiscardFiles => {
+                self.discard_own_files().await.map_or_else(Response::Failed, |()| Response::FilesDiscarded)
+            }
             Call::Stored => {
                 let incarnation = self.shared.core.config().incarnation;
                 Response::Stored { incarnation, files: self.shared.store.stored() }

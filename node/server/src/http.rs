@@ -81,6 +81,7 @@ fn routes() -> Routes {
         .delete(Role::Operate, "/v1/namespaces/{name}", "namespace.delete", namespace_delete)
         // These routes can lose data, so they require the admin role.
         .delete(Role::Admin, "/v1/nodes/{name}", "node.forget", node_forget)
+        .post(Role::Admin, "/v1/nodes/{name}/discard-files", "node.discard-files", node_discard_files)
         .post(Role::Admin, access::FORMS_A_CLUSTER, "cluster.init", cluster_init)
         .post(Role::Admin, "/v1/cluster/recover", "cluster.recover", cluster_recover)
         .merge(users::routes())
@@ -184,6 +185,11 @@ async fn node_forget(
     Query(query): Query<ForgetQuery>,
 ) -> ApiResult<NodeName> {
     cluster.forget(&name, query.loses).await?;
+    wrap("Node", NodeName { name })
+}
+
+async fn node_discard_files(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NodeName> {
+    cluster.discard_files(&name).await?;
     wrap("Node", NodeName { name })
 }
 

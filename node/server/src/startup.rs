@@ -191,7 +191,7 @@ fn serve(
     let owner = identity.state.cluster.as_ref().map_or(me.id, |cluster| cluster.cluster_id);
     let store = Store::open(core.clone(), &config.data_dir, owner, &config.persist_keys)
         .context("cannot open the persisted data")?;
-    persist::recover_standalone(&mut metadata, &me, &store.stored(), identity.before);
+    persist::recover_standalone(&store, &mut metadata, identity.before);
     let metadata = Arc::new(metadata);
     core.publish(metadata.clone(), None);
     let book = AddressBook::default();

@@ -71,6 +71,12 @@ impl Control {
         self.change(Method::DELETE, &format!("{path}?loses={loses}"), None::<&()>).await
     }
 
+    /// Deletes the persisted files that a node cannot read.
+    pub async fn discard_files(&self, node: &str) -> Result<NodeName, Error> {
+        let path = self.node_path(node)?;
+        self.change(Method::POST, &format!("{path}/discard-files"), None::<&()>).await
+    }
+
     /// Plans an operation without starting it.
     pub async fn plan(&self, request: &PlanRequest) -> Result<Plan, Error> {
         self.change(Method::POST, "/v1/plan", Some(request)).await

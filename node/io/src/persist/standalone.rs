@@ -6,10 +6,10 @@
 
 use super::Store;
 use super::disk::unless_missing;
-use dcache_cluster::disk_recovery::{FileState, StoredPartition};
+use dcache_cluster::disk_recovery::FileState;
 use dcache_cluster::failover::{DiskRecovery, Member};
 use dcache_cluster::metadata::Metadata;
-use dcache_protocol::{Incarnation, NodeRecord, PartitionId};
+use dcache_protocol::{Incarnation, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
@@ -25,52 +25,33 @@ struct UnservedFile {
     partitions: Vec<(PartitionId, Incarnation)>,
 }
 
-/// Marks the persisted partitions for recovery like [`Store::recover_standalone`], but ignores `unserved.json`.
-pub fn recover_standalone(
-    metadata: &mut Metadata,
-    me: &NodeRecord,
-    stored: &[StoredPartition],
-    before: Option<Incarnation>,
-) {
+/// Marks the persisted partitions of a standalone node for recovery, so that they are loaded before they are served.
+/// `before` is the incarnation of the previous process.
+pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option<Incarnation>) {
     if metadata.is_formed() || !metadata.persists() {
         return;
     }
-    let member = Member { node: me.id, incarnation: me.incarnation };
-    for file in stored.iter().filter(|file| matches!(file.state, FileState::Intact | FileState::Unreadable)) {
+    // If the list cannot be read, the files count as incomplete, which is safe.
+    let bytes = store.disk.read(&store.data_dir.join(UNSERVED_FILE)).ok().flatten();
+    let file = bytes.and_then(|bytes| serde_json::from_slice::<UnservedFile>(&bytes).ok());
+    let file = file.filter(|file| Some(file.written_by) == before);
+    let served_by: BTreeMap<PartitionId, Incarnation> = file.into_iter().flat_map(|file| file.partitions).collect();
+    let member = store.core.config().member();
+    let stored = store.stored().into_iter();
+    for file in stored.filter(|file| matches!(file.state, FileState::Intact | FileState::Unreadable)) {
         if let Some(config) = metadata.table.get_mut(file.partition.index()) {
-            config.in_sync = vec![Member { node: me.id, incarnation: before.unwrap_or_default() }];
+            let incarnation = served_by.get(&file.partition).copied().or(before).unwrap_or_default();
+            config.in_sync = vec![Member { node: member.node, incarnation }];
+            // Completeness is decided when the file is read, because it may be unreadable now.
             (config.primary, config.disk_recovery) = (None, Some(DiskRecovery { member, is_complete: false }));
         }
+    }
+    if let Err(error) = store.record_unserved(metadata, &[]) {
+        tracing::warn!("cannot write {UNSERVED_FILE}: {error}");
     }
 }
 
 impl Store {
-    /// Marks the persisted partitions of a standalone node for recovery, so that they are loaded before they are served.
-    /// `before` is the incarnation of the previous process.
-    pub fn recover_standalone(&self, metadata: &mut Metadata, before: Option<Incarnation>) {
-        if metadata.is_formed() || !metadata.persists() {
-            return;
-        }
-        // If the list cannot be read, the files count as incomplete, which is safe.
-        let bytes = self.disk.read(&self.data_dir.join(UNSERVED_FILE)).ok().flatten();
-        let file = bytes.and_then(|bytes| serde_json::from_slice::<UnservedFile>(&bytes).ok());
-        let file = file.filter(|file| Some(file.written_by) == before);
-        let served_by: BTreeMap<PartitionId, Incarnation> = file.into_iter().flat_map(|file| file.partitions).collect();
-        let member = self.core.config().member();
-        let stored = self.stored().into_iter();
-        for file in stored.filter(|file| matches!(file.state, FileState::Intact | FileState::Unreadable)) {
-            if let Some(config) = metadata.table.get_mut(file.partition.index()) {
-                let incarnation = served_by.get(&file.partition).copied().or(before).unwrap_or_default();
-                config.in_sync = vec![Member { node: member.node, incarnation }];
-                // Completeness is decided when the file is read, because it may be unreadable now.
-                (config.primary, config.disk_recovery) = (None, Some(DiskRecovery { member, is_complete: false }));
-            }
-        }
-        if let Err(error) = self.record_unserved(metadata, &[]) {
-            tracing::warn!("cannot write {UNSERVED_FILE}: {error}");
-        }
-    }
-
     /// Returns the partitions of a standalone node whose files contain every acknowledged write.
     pub(super) fn complete_standalone(&self, metadata: &Metadata) -> Vec<PartitionId> {
         let stored = self.stored().into_iter().filter(|file| {

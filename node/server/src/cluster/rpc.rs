@@ -136,6 +136,8 @@ pub enum Call {
     Rise,
     /// Requests the list of partitions that the receiver has on disk.
     Stored,
+    /// Asks the receiver to delete the persisted files that it cannot read.
+    DiscardFiles,
     /// Checks that the receiver can write snapshot files to `dir`.
     #[serde(rename = "tryFolder")]
     ProbeDir {
@@ -221,6 +223,7 @@ pub enum Response {
     },
     #[serde(rename = "entered")]
     Enrolled(Box<Enrollment>),
+    FilesDiscarded,
     Stored {
         /// The incarnation of the responding process.
         incarnation: Incarnation,

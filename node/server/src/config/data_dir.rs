@@ -81,7 +81,8 @@ const FORMAT: u32 = 1;
 
 /// The entries of the data directory that belong to one node id. `node.json` is last, so that an interrupted
 /// [`Identity::retire`] is completed at the next start.
-const NODE_FILES: [&str; 6] = ["raft", "store", "tls", "marks.log", "keys.json", "node.json"];
+const NODE_FILES: [&str; 8] =
+    ["raft", "store", "tls", "marks.log", "empty.json", "unserved.json", "keys.json", "node.json"];
 
 impl Identity {
     /// Reads `node.json` without locking the directory, which a running node may be using. Returns `None` if the file
