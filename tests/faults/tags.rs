@@ -46,6 +46,27 @@ fn isolated_node_serves_no_invalidated_values() {
 }
 
 #[test]
+fn isolated_node_serves_no_keys_invalidated_by_prefix_or_name() {
+    let lab = Lab::new(3);
+    let nodes = lab.cluster(Path::Direct, 1);
+    let keys = ["page:", "named:"].map(|prefix| key_of(&status(&lab.home, &nodes[2]), &nodes[2].name, prefix));
+    let mut client = RespClient::connect(&nodes[2].gateway);
+    keys.iter().for_each(|key| assert_eq!(client.request(&["SET", key, "old"]), "+OK\r\n"));
+    wait_until("the replicas have both keys", || (client.request(&["WAIT", "1", "1000"]) == ":1\r\n").then_some(()));
+    cut_while(lab.net(&nodes[2]), &[(With::Peers, Way::In), (With::Peers, Way::Out)], || {
+        let reply = client.request(&["INVALIDATE", "KEY", &keys[1]]);
+        assert!(reply.starts_with('-'), "no replica has the deletion: {reply}");
+        let mut majority = RespClient::connect(&nodes[0].gateway);
+        for request in [["INVALIDATE", "PREFIX", "page:"], ["INVALIDATE", "KEY", &keys[1]]] {
+            wait_until("the invalidation succeeds", || (majority.request(&request) == "+OK\r\n").then_some(()));
+        }
+        keys.iter().for_each(|key| assert!(get(&nodes[2], key).starts_with("-CLUSTERDOWN"), "{key}"));
+    });
+    wait_until_healthy(&lab.home, &nodes[0]);
+    keys.iter().for_each(|key| assert_eq!(get(&nodes[0], key), "$-1\r\n"));
+}
+
+#[test]
 fn invalidation_is_routed_around_a_cut_link() {
     let lab = Lab::new(3);
     let nodes = lab.cluster(Path::Direct, 1);

@@ -8,6 +8,7 @@
 pub mod authority;
 mod disk_recovery;
 mod events;
+mod invalidation_clock;
 pub mod join_tokens;
 pub mod libraries;
 mod operations;
@@ -15,6 +16,7 @@ pub mod settings;
 mod table;
 pub mod users;
 
+pub use invalidation_clock::InvalidationClock;
 pub use operations::{OPERATIONS_MAX, OperationStep, Start};
 pub use table::Configurations;
 
@@ -25,7 +27,8 @@ use crate::placement::{Assignment, runs};
 use authority::{Authority, AuthorityChange};
 use dcache_protocol::control::ClusterSpec;
 use dcache_protocol::level::{
-    FAILURE_TIMEOUT, FUNCTIONS, LEVEL, PERSIST, RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, USERS, level_first,
+    FAILURE_TIMEOUT, FUNCTIONS, INVALIDATION_CLOCK, LEVEL, PERSIST, RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, USERS,
+    level_first,
 };
 use dcache_protocol::operation::{Operation, OperationId, OperationKind, OperationState};
 use dcache_protocol::settings::SettingValues;
@@ -100,6 +103,9 @@ pub struct Metadata {
     /// The number of the most recently started operation.
     #[serde(default)]
     pub last_operation: u64,
+    /// The state of the invalidation clock. It is `None` until all nodes support it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub invalidation_clock: Option<InvalidationClock>,
 }
 
 /// A change to the metadata, replicated through the metadata log.
@@ -281,6 +287,11 @@ pub enum Command {
         /// Whether to remove the node even if it is the last in-sync holder of some partitions.
         loses: bool,
     },
+    /// Extends the range of invalidation times that nodes may use.
+    ExtendInvalidationClock {
+        /// The new end of the range.
+        end: u64,
+    },
 }
 
 impl Command {
@@ -299,6 +310,7 @@ impl Command {
             }
             Command::ChangeAuthority { .. } | Command::ChangeTokens { .. } => SECURE_LINKS,
             Command::ChangeSettings { .. } => SETTINGS,
+            Command::ExtendInvalidationClock { .. } => INVALIDATION_CLOCK,
             Command::StartOperation { start } if start.kind == OperationKind::Secure => SECURE_LINKS,
             Command::StartOperation { start } if start.kind == OperationKind::Restart => RESTARTS,
             Command::StartOperation { start } if start.kind == OperationKind::Snapshot => SNAPSHOTS,
@@ -403,6 +415,7 @@ impl Metadata {
             topology: Epoch(0),
             operations: BTreeMap::new(),
             last_operation: 0,
+            invalidation_clock: None,
         }
     }
 
@@ -428,6 +441,7 @@ impl Metadata {
             topology: Epoch(0),
             operations: BTreeMap::new(),
             last_operation: 0,
+            invalidation_clock: None,
         }
     }
 
@@ -524,7 +538,7 @@ impl Metadata {
     /// nothing, not even the epoch.
     pub fn apply(&mut self, command: &Command, at_unix_ms: u64) -> Result<Epoch, ChangeRefused> {
         self.check_level(command)?;
-        let before = Before::of(self, command);
+        let (before, processes) = (Before::of(self, command), self.processes_up());
         match command {
             Command::Form { cluster_id, spec, nodes, table, namespaces, users } => {
                 self.form(*cluster_id, spec, nodes, table, namespaces)?;
@@ -558,10 +572,12 @@ impl Metadata {
             Command::SetMaintenance { node, until_unix_ms } => self.set_maintenance(*node, *until_unix_ms)?,
             Command::SetStopping { node, incarnation } => self.set_stopping(*node, *incarnation)?,
             Command::RemoveNode { node, loses } => self.remove_node(*node, *loses)?,
+            Command::ExtendInvalidationClock { end } => self.extend_invalidation_clock(*end)?,
         }
         self.epoch = Epoch(self.epoch.0 + 1);
         let lowest = self.nodes.values().map(|node| node.level).min().unwrap_or(self.level);
         self.level = self.level.max(lowest);
+        self.follow_processes(command, &processes);
         if before.is_of_topology(self, command) {
             self.topology = self.epoch;
         }

@@ -28,8 +28,6 @@ pub enum Rule {
     ReplicaReadsAreFresh,
     /// Unreplicated keys are transferred when their partition moves.
     UnreplicatedKeysMove,
-    /// Replicas receive the primary's invalidation time before they acknowledge its writes.
-    ClockIsReplicated,
     /// An entry has the same invalidation time on the primary and all replicas.
     LogicalTimesMatch,
     /// Invalidation records are sent again with the highest invalidation time that any node returned.

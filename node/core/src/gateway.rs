@@ -471,7 +471,7 @@ impl Fanout {
             FanoutPlan::Search(search) => completed.settle_search(search, replies, out),
             FanoutPlan::Fetched(fetched) => completed.settle_fetched(*fetched, replies, out, commit_waits),
             FanoutPlan::Watched(watched) => watched.settle(origin.database, replies, out).map(|()| None),
-            FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, &replies, out),
+            FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, replies, out, commit_waits),
             FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin, replies, out).map(|()| None),
             FanoutPlan::Blocking(_) => Ok(None),
         }

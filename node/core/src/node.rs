@@ -335,8 +335,7 @@ impl Node {
         self.scripts.wake_forgotten();
         if worker == 0 {
             let now = self.now();
-            self.abandon_catch_up(now);
-            self.check_lease(now);
+            self.maintain_invalidations(now);
             self.flush_when_due(worker);
             self.check_clocks();
             self.scripts.sweep(self.now());
@@ -438,7 +437,7 @@ impl Node {
             self.mark_active();
             self.leased_since.store(if is_first { 0 } else { nanos(now).max(1) }, Relaxed);
         }
-        self.note_lease(is_after_gap, now);
+        self.note_lease(is_after_gap, until, now);
         self.lease_until.fetch_max(nanos(until), Relaxed);
     }
 

@@ -28,6 +28,7 @@ mod disk_recovery;
 pub mod effect;
 mod freshness;
 pub(crate) mod guard;
+mod invalidated;
 mod loading;
 pub mod persistence_hook;
 pub mod queue;
@@ -61,6 +62,7 @@ use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::{NodeId, PartitionId, SLOTS, SlotRange};
 use effect::Effect;
 use freshness::ReplicaFreshness;
+use invalidated::AwaitedDeletion;
 use parking_lot::Mutex;
 use persistence_hook::PersistenceHookSlot;
 use queue::Queues;
@@ -238,6 +240,8 @@ struct Partition {
     /// On a replica, the time at which its data is known to have been current: it has applied everything that the
     /// primary had when a [`freshness`] query was sent at that time. 0 if its staleness is unknown.
     fresh_at: AtomicU64,
+    /// The time at which one of the partition's keys was last invalidated. `fresh_at` only counts if it is later.
+    stale_until: AtomicU64,
     /// Set while a step's changes are being applied to the engine.
     is_applying: AtomicBool,
     /// Set while the partition is in [`Replication::changed`].
@@ -282,6 +286,7 @@ struct PartitionState {
     outputs: Vec<ReplicaOutput>,
     tap: Option<Tap>,
     comparing: Comparing,
+    deletions: Vec<AwaitedDeletion>,
 }
 
 impl std::fmt::Debug for PartitionState {
@@ -346,10 +351,10 @@ impl Journal for Replication {
     fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         let Some((number, partition)) = self.of_slot(slot) else { return true };
         let mut ops = Vec::new();
-        let mut tags_of_value = Tags::NONE;
+        let (mut tags_of_value, mut time) = (Tags::NONE, Default::default());
         let (namespace, key, effect, is_selected) = match change {
             EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace } => {
-                tags_of_value = tags;
+                tags_of_value = tags.or_time(self.invalidations.newest_retired(), &mut time);
                 (namespace, hash, Effect::set((database, slot), key, value, expires_at_ms, &mut ops), true)
             }
             EntryChange::Tags { database, key, hash, tags, namespace } => {
@@ -594,8 +599,7 @@ impl Replication {
             match output {
                 ReplicaOutput::Send(to, message) => {
                     let level = self.level.load(Relaxed);
-                    let logical_time = (self.invalidations.are_used() && !is_broken(Rule::ClockIsReplicated))
-                        .then(|| self.invalidations.clock());
+                    let logical_time = self.invalidations.are_used().then(|| self.invalidations.clock());
                     self.queues.of(to.node).push(|out| wire::encode(number, &message, level, logical_time, out));
                 }
                 ReplicaOutput::Propose { version, change } => {
@@ -799,6 +803,7 @@ impl Partition {
             in_sync: AtomicU8::new(0),
             committed: AtomicU64::new(0),
             fresh_at: AtomicU64::new(0),
+            stale_until: AtomicU64::new(0),
             is_applying: AtomicBool::new(false),
             is_unsettled: AtomicBool::new(false),
             is_changed: AtomicBool::new(false),

@@ -44,6 +44,8 @@ enum Tagging {
     Kept,
     /// Use these tags, encoded as described in `tags.rs`.
     As(Vec<u8>),
+    /// Use no tags and no invalidation time, even while new values need one.
+    Untimed,
 }
 
 /// A borrowed view of an entry.

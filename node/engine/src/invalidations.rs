@@ -1,4 +1,4 @@
-//! Invalidation by tag or key prefix, using invalidation records and a logical clock.
+//! Invalidation by tag, key prefix or key, using invalidation records and a logical clock.
 //!
 //! ```text
 //!  entry    time 7, tags a b       invalid if a record for a or b has a time greater than 7
@@ -6,36 +6,57 @@
 //! ```
 //!
 //! Each node has a monotonic *invalidation clock*, and every invalidation record advances it to at least the record's
-//! time. How nodes agree on that time is outside this module. A tagged entry stores the clock's value when it is
-//! written. An entry that is at least as new as the newest record needs no table lookup.
+//! time. The node that coordinates an invalidation chooses that time, and no other node changes it, so a record that
+//! arrives late or twice does no harm. A tagged entry stores the clock's value when it is written.
 //!
-//! Prefix invalidations are kept in a short list and can affect any entry. While the list is not empty, every written
-//! entry stores an invalidation time. An entry without one is older than all records.
+//! | record | applies to | afterwards |
+//! |---|---|---|
+//! | tag | entries with the tag, until the tables are full | discarded, which raises the *floor* |
+//! | prefix | all entries, for a minute and until they have been swept | retired to the archive |
+//! | key | no entry in memory, because the key's primary deletes it | kept in the archive |
 //!
-//! Records are discarded in generations. When the current table is half full, it is retired and a new one starts. The
-//! sweeper (`stripe/invalid.rs`) then visits all entries and advances the valid ones to the time of retirement. After
-//! that, no valid entry is older than the retired records, so they are dropped. That time becomes the *floor*: any
-//! tagged entry older than the floor is invalid.
+//! While a prefix is active, every written entry stores an invalidation time. An entry without one is older than all
+//! active records, and newer than all retired ones.
+//!
+//! When the current tag table is half full, it is set aside and a new one starts. The sweeper (`stripe/invalid.rs`) then
+//! visits all entries and advances the valid ones to the time of the switch. After that, no valid entry is older than
+//! the records that were set aside, so they are discarded when their table is needed again. That time becomes the floor:
+//! any tagged entry older than the floor is invalid.
 
+mod archive;
+mod merge;
+mod prefixes;
+mod saved;
 mod table;
 mod timeline;
+mod unsettled;
 
-use crate::tags::{LOGICAL_TIME_END, TagHash, Tags, encode};
+pub use merge::{KnownInvalidations, MergeOptions, Merged};
+pub use saved::SavedEntry;
+
+use crate::tags::{KeyHash, LOGICAL_TIME_END, TagHash, Tags, encode};
+use archive::Archive;
 use parking_lot::{Mutex, RwLock};
+use prefixes::PrefixRecords;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use table::InvalidationTable;
 use timeline::Timeline;
+use unsettled::Unsettled;
 
-/// Maximum number of prefix invalidations that are active at once.
+/// Maximum number of prefixes that clients can have active at once.
 pub const PREFIXES_MAX: usize = 64;
 
 /// A tag table may use 1/64 of the memory limit, but always holds at least `MIN_ENTRIES`.
 const SHARE_OF_MEMORY: u64 = 64;
 const MIN_ENTRIES: u64 = 1 << 16;
 
-/// Minimum retention of invalidation records, because lagging replication may still deliver older entries.
+/// Minimum time for which a record applies to entries in memory, because lagging replication may still deliver older
+/// entries.
 const KEPT_MS: u64 = 60_000;
+
+/// The database of the empty prefix that stands in for prefix records that this node missed and no node has any more.
+const EVERY_DATABASE: u16 = u16::MAX;
 
 /// Error returned when no invalidation record can be added until old ones are discarded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -53,6 +74,8 @@ pub enum InvalidationTarget {
     SoftTag(TagHash),
     /// Keys in this database that start with these bytes. Their entries become stale instead of being removed.
     SoftPrefix(u16, Box<[u8]>),
+    /// One key, in partition files only.
+    Key(KeyHash),
 }
 
 /// The state of an entry according to the invalidation records.
@@ -64,26 +87,6 @@ pub enum Validity {
     Dead,
 }
 
-#[derive(Clone, Debug)]
-struct PrefixInvalidation {
-    database: u16,
-    bytes: Box<[u8]>,
-    is_soft: bool,
-    logical_time: u64,
-    put_at_ms: u64,
-}
-
-/// A snapshot of a node's invalidation records, as sent to other nodes.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct KnownInvalidations {
-    /// The value of the node's invalidation clock.
-    pub logical_time: u64,
-    /// The invalidation time below which all tagged entries are invalid.
-    pub floor: u64,
-    /// Each record's target and invalidation time.
-    pub invalidations: Vec<(InvalidationTarget, u64)>,
-}
-
 /// The invalidation clock and records of one node.
 #[derive(Debug)]
 pub struct Invalidations {
@@ -92,22 +95,35 @@ pub struct Invalidations {
     newest: AtomicU64,
     /// Tagged entries with an earlier invalidation time are invalid.
     floor: AtomicU64,
+    /// Set once the floor has been raised without a sweep. It then also applies to entries that have tags derived from
+    /// their names but no invalidation time.
+    distrusts_untimed: AtomicBool,
+    /// The invalidation time that the sweeper last began to advance valid entries to.
+    renewed_to: AtomicU64,
     /// Number of switches between showing and hiding tagged entries. Odd while they are hidden, which is when this node
     /// may be missing records that other nodes have.
     switches: AtomicU64,
-    /// The current and the retired table, which swap roles on rotation. `soft` is the equivalent for soft
+    /// The value of the clock when tagged entries were last hidden.
+    hidden_at: AtomicU64,
+    /// The current table and the one that is set aside, which swap roles on rotation. `soft` is the equivalent for soft
     /// invalidations.
     tables: [InvalidationTable; 2],
     soft: [InvalidationTable; 2],
     has_prefixes: AtomicBool,
-    prefixes: RwLock<Vec<PrefixInvalidation>>,
-    /// LOCK: held while adding records; taken before `prefixes`.
+    /// The active prefixes. LOCK: never held together with `archive`.
+    prefixes: RwLock<PrefixRecords>,
+    archive: RwLock<Archive>,
+    /// Invalidation time of the newest retired prefix.
+    newest_retired: AtomicU64,
+    /// LOCK: held while adding or discarding records; taken before `prefixes` and `archive`.
     forgetting: Mutex<Forgetting>,
     /// Number of times that records were added. The sweeper starts another pass when it changes.
     puts: AtomicU64,
+    /// Number of entries removed only because of a floor, since the counter was last taken.
+    unverified: AtomicU64,
     /// LOCK: a leaf lock.
     timeline: RwLock<Timeline>,
-    /// Retention of prefix records and the timeline: the longest lookback of any namespace, and at least [`KEPT_MS`].
+    /// Retention of active prefixes and the timeline: the longest lookback of any namespace, and at least [`KEPT_MS`].
     kept_ms: AtomicU64,
 }
 
@@ -117,17 +133,28 @@ struct Forgetting {
     /// Index of the current table.
     present: usize,
     turned_at_ms: u64,
-    /// The invalidation time at which the other table was retired, if it was. The sweeper advances valid entries to
+    /// The invalidation time at which the other table was set aside, if it was. The sweeper advances valid entries to
     /// this time.
     aside_since: Option<u64>,
     /// For each stripe's last sweep: the invalidation time that it advanced entries to, and its start in Unix
     /// milliseconds.
     passes: Vec<(Option<u64>, u64)>,
+    unsettled: Unsettled,
 }
 
-impl PrefixInvalidation {
-    fn is_of(&self, database: u16, bytes: &[u8], is_soft: bool) -> bool {
-        self.database == database && *self.bytes == *bytes && self.is_soft == is_soft
+impl InvalidationTarget {
+    /// Returns the database and bytes of a prefix, and whether its invalidation is soft.
+    pub fn as_prefix(&self) -> Option<(u16, &[u8], bool)> {
+        match self {
+            InvalidationTarget::Prefix(database, bytes) => Some((*database, bytes, false)),
+            InvalidationTarget::SoftPrefix(database, bytes) => Some((*database, bytes, true)),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the target is a tag.
+    pub fn is_tag(&self) -> bool {
+        matches!(self, InvalidationTarget::Tag(_) | InvalidationTarget::SoftTag(_))
     }
 }
 
@@ -138,13 +165,19 @@ impl Invalidations {
             clock: AtomicU64::new(1),
             newest: AtomicU64::new(0),
             floor: AtomicU64::new(0),
+            distrusts_untimed: AtomicBool::new(false),
+            renewed_to: AtomicU64::new(0),
             switches: AtomicU64::new(0),
+            hidden_at: AtomicU64::new(0),
             tables: [InvalidationTable::new(max_entries), InvalidationTable::new(max_entries)],
             soft: [InvalidationTable::new(max_entries), InvalidationTable::new(max_entries)],
             has_prefixes: AtomicBool::new(false),
             prefixes: RwLock::default(),
+            archive: RwLock::new(Archive::new(memory_bytes)),
+            newest_retired: AtomicU64::new(0),
             forgetting: Mutex::new(Forgetting { passes: vec![(None, 0); stripes], ..Forgetting::default() }),
             puts: AtomicU64::new(0),
+            unverified: AtomicU64::new(0),
             timeline: RwLock::default(),
             kept_ms: AtomicU64::new(KEPT_MS),
         }
@@ -155,11 +188,33 @@ impl Invalidations {
         self.clock.load(Acquire)
     }
 
-    /// Returns the current invalidation time, after waiting until the records that advanced the clock are visible. An
-    /// entry that is valid after this call was valid at the returned time.
+    /// Returns the invalidation time up to which this node has missed no record.
+    fn complete_until(&self) -> u64 {
+        let clock = self.clock();
+        if self.hides() { self.hidden_at.load(Acquire) } else { clock }
+    }
+
+    /// Returns the latest invalidation time up to which all records have arrived. An entry that is valid after this call
+    /// was valid at the returned time.
     pub fn settled_clock(&self) -> u64 {
-        let _no_insert_in_progress = self.forgetting.lock();
-        self.clock()
+        let forgetting = self.forgetting.lock();
+        self.complete_until().min(forgetting.unsettled.limit())
+    }
+
+    /// Returns the latest invalidation time that a valid entry with this key and these tags may be advanced to.
+    pub(crate) fn settled_clock_of(&self, database: u16, key: &[u8], tags: &[TagHash]) -> u64 {
+        let forgetting = self.forgetting.lock();
+        self.clock().min(forgetting.unsettled.limit_where(|target| match self.tables_of(target) {
+            Some((_, hash)) => tags.contains(&hash),
+            None => target.as_prefix().is_some_and(|(of, prefix, _)| of == database && key.starts_with(prefix)),
+        }))
+    }
+
+    /// Stops waiting for the second round of invalidations that were abandoned long ago.
+    pub fn expire_unsettled(&self, now_ms: u64) {
+        if self.are_used() {
+            self.forgetting.lock().unsettled.expire(now_ms);
+        }
     }
 
     /// Returns an invalidation time earlier than that of every record that arrived at or after `since_ms`.
@@ -173,7 +228,7 @@ impl Invalidations {
         self.kept_ms.store(ms.max(KEPT_MS), Relaxed);
     }
 
-    /// Returns whether a tag or prefix has ever been invalidated, on this node or on one whose clock it has received.
+    /// Returns whether anything has ever been invalidated, on this node or on one whose clock it has received.
     pub fn are_used(&self) -> bool {
         self.clock() > 1
     }
@@ -185,8 +240,22 @@ impl Invalidations {
         }
     }
 
-    /// Records invalidations at `logical_time`. Returns an invalidation time that is later than that of every entry
-    /// written so far.
+    /// Records invalidations at a new invalidation time, which is later than that of every local entry and no earlier
+    /// than `at_least`. Returns that time.
+    pub fn put_next(
+        &self,
+        targets: &[InvalidationTarget],
+        at_least: u64,
+        now_ms: u64,
+    ) -> Result<u64, InvalidationsFull> {
+        let mut forgetting = self.forgetting.lock();
+        let next = |clock: u64| at_least.max(clock + 1).min(LOGICAL_TIME_END - 1);
+        let (Ok(before) | Err(before)) = self.clock.fetch_update(Release, Relaxed, |clock| Some(next(clock)));
+        self.put_all(&mut forgetting, targets, next(before), now_ms).map(|()| next(before))
+    }
+
+    /// Records invalidations at `logical_time`, as chosen by another node or in an earlier round. Returns an
+    /// invalidation time that is later than that of every entry written so far.
     ///
     /// If the result is greater than `logical_time`, the caller must repeat the invalidation with that time. `is_last`
     /// marks this second round.
@@ -200,68 +269,95 @@ impl Invalidations {
         let logical_time = logical_time.min(LOGICAL_TIME_END - 1);
         let mut forgetting = self.forgetting.lock();
         let before = self.clock.fetch_max(logical_time, Release);
-        let after = if before >= logical_time && !is_last {
-            (self.clock.fetch_add(1, Release) + 1).min(LOGICAL_TIME_END - 1)
-        } else {
-            before.max(logical_time)
-        };
-        // Invalidate local entries now, not in the second round. An entry that stayed valid at the new time could pass
-        // its tags on to a cached page that is built from it.
-        let logical_time = if is_last { logical_time } else { after };
-        let put = targets
-            .iter()
-            .map(|target| self.put_one(&forgetting, target, logical_time, now_ms))
-            .fold(Ok(()), Result::and);
-        self.puts.fetch_add(1, Release);
-        self.rotate_when_due(&mut forgetting, now_ms);
-        put.map(|()| after)
-    }
-
-    fn put_one(
-        &self,
-        forgetting: &Forgetting,
-        target: &InvalidationTarget,
-        logical_time: u64,
-        now_ms: u64,
-    ) -> Result<(), InvalidationsFull> {
-        self.timeline.write().note(logical_time, now_ms, self.kept_ms.load(Relaxed));
-        match target {
-            InvalidationTarget::Tag(hash) => {
-                self.newest.fetch_max(logical_time, Release);
-                self.tables[forgetting.present].put(*hash, logical_time)
-            }
-            InvalidationTarget::SoftTag(hash) => {
-                self.newest.fetch_max(logical_time, Release);
-                self.soft[forgetting.present].put(*hash, logical_time)
-            }
-            InvalidationTarget::Prefix(database, bytes) => {
-                self.put_prefix(*database, bytes, false, logical_time, now_ms)
-            }
-            InvalidationTarget::SoftPrefix(database, bytes) => {
-                self.put_prefix(*database, bytes, true, logical_time, now_ms)
-            }
+        self.put_all(&mut forgetting, targets, logical_time, now_ms)?;
+        if is_last || before < logical_time {
+            return Ok(logical_time);
         }
-    }
-
-    fn put_prefix(
-        &self,
-        database: u16,
-        bytes: &[u8],
-        is_soft: bool,
-        logical_time: u64,
-        now_ms: u64,
-    ) -> Result<(), InvalidationsFull> {
-        let mut prefixes = self.prefixes.write();
-        if let Some(known) = prefixes.iter_mut().find(|known| known.is_of(database, bytes, is_soft)) {
-            (known.logical_time, known.put_at_ms) = (known.logical_time.max(logical_time), now_ms);
-            return Ok(());
-        }
-        if prefixes.len() >= PREFIXES_MAX {
+        if forgetting.unsettled.is_full() {
             return Err(InvalidationsFull);
         }
-        prefixes.push(PrefixInvalidation { database, bytes: bytes.into(), is_soft, logical_time, put_at_ms: now_ms });
-        self.has_prefixes.store(true, Release);
+        targets.iter().for_each(|target| forgetting.unsettled.expect(target, before, now_ms));
+        Ok(before + 1)
+    }
+
+    fn put_all(
+        &self,
+        forgetting: &mut Forgetting,
+        targets: &[InvalidationTarget],
+        logical_time: u64,
+        now_ms: u64,
+    ) -> Result<(), InvalidationsFull> {
+        let mut result = Ok(());
+        for target in targets {
+            result = result.and(match (target, target.as_prefix()) {
+                (_, Some(prefix)) => self.put_prefix(prefix, logical_time, now_ms),
+                (InvalidationTarget::Key(_), _) => {
+                    self.archive(target, logical_time);
+                    Ok(())
+                }
+                _ => self.put_tag(forgetting.present, target, logical_time),
+            });
+            if !forgetting.unsettled.is_empty() {
+                forgetting.unsettled.settle(target, logical_time);
+            }
+        }
+        if targets.iter().any(|target| !matches!(target, InvalidationTarget::Key(_))) {
+            self.note_arrival(logical_time, now_ms);
+            self.puts.fetch_add(1, Release);
+            self.rotate_when_due(forgetting, now_ms);
+        }
+        result
+    }
+
+    fn note_arrival(&self, logical_time: u64, now_ms: u64) {
+        self.timeline.write().note(logical_time, now_ms, self.kept_ms.load(Relaxed));
+    }
+
+    /// Returns the tables and the hash of a tag, or `None` for any other target.
+    fn tables_of(&self, target: &InvalidationTarget) -> Option<(&[InvalidationTable; 2], TagHash)> {
+        match target {
+            InvalidationTarget::Tag(hash) => Some((&self.tables, *hash)),
+            InvalidationTarget::SoftTag(hash) => Some((&self.soft, *hash)),
+            _ => None,
+        }
+    }
+
+    fn put_tag(&self, table: usize, target: &InvalidationTarget, logical_time: u64) -> Result<(), InvalidationsFull> {
+        self.newest.fetch_max(logical_time, Release);
+        self.tables_of(target).map_or(Ok(()), |(tables, hash)| tables[table].put(hash, logical_time))
+    }
+
+    fn put_prefix(&self, prefix: (u16, &[u8], bool), logical_time: u64, now_ms: u64) -> Result<(), InvalidationsFull> {
+        let is_full = {
+            let prefixes = self.prefixes.read();
+            prefixes.get(prefix.0, prefix.1).is_none_or(|record| !record.is_direct)
+                && prefixes.records().filter(|record| record.is_direct).count() >= PREFIXES_MAX
+        };
+        if is_full {
+            return Err(InvalidationsFull);
+        }
+        self.activate_prefix(prefix, logical_time, true, now_ms);
         Ok(())
+    }
+
+    fn activate_prefix(
+        &self,
+        (database, bytes, is_soft): (u16, &[u8], bool),
+        logical_time: u64,
+        is_direct: bool,
+        now_ms: u64,
+    ) {
+        let mut prefixes = self.prefixes.write();
+        let record = prefixes.entry(database, bytes);
+        record.advance(is_soft, logical_time);
+        (record.put_at_ms, record.is_direct) = (now_ms, record.is_direct || is_direct);
+        self.has_prefixes.store(true, Release);
+    }
+
+    fn archive(&self, target: &InvalidationTarget, logical_time: u64) {
+        let mut archive = self.archive.write();
+        archive.add(target, logical_time);
+        self.newest_retired.fetch_max(archive.newest_prefix(), Release);
     }
 
     /// Returns the validity of an entry. `named` holds the tags derived from its key name.
@@ -283,10 +379,10 @@ impl Invalidations {
         if tags.hashes().len() + named.len() == 0 {
             return Validity::Lives;
         }
-        let logical_time = tags.logical_time().unwrap_or(0);
-        match logical_time < self.floor.load(Acquire) {
-            true => Validity::Dead,
-            false => self.verdict_since(logical_time, tags, named),
+        match tags.logical_time() {
+            Some(logical_time) if logical_time < self.floor.load(Acquire) => Validity::Dead,
+            None if self.distrusts_untimed.load(Acquire) => Validity::Dead,
+            logical_time => self.verdict_since(logical_time.unwrap_or(0), tags, named),
         }
     }
 
@@ -307,17 +403,23 @@ impl Invalidations {
 
     #[cold]
     fn verdict_of_prefixes(&self, database: u16, key: &[u8], tags: Tags<'_>) -> Validity {
+        let (logical_time, prefixes) = (tags.logical_time().unwrap_or(0), self.prefixes.read());
+        prefixes.verdict(database, key, logical_time).max(prefixes.verdict(EVERY_DATABASE, key, logical_time))
+    }
+
+    /// Counts an invalid entry that is being removed as unverified, unless a record applies to it.
+    pub(crate) fn note_removal(&self, database: u16, key: &[u8], tags: Tags<'_>, named: &[TagHash]) {
         let logical_time = tags.logical_time().unwrap_or(0);
-        let prefixes = self.prefixes.read();
-        let of_key = prefixes.iter().filter(|invalidation| {
-            invalidation.logical_time > logical_time
-                && invalidation.database == database
-                && key.starts_with(&invalidation.bytes)
-        });
-        of_key
-            .map(|invalidation| if invalidation.is_soft { Validity::Stale } else { Validity::Dead })
-            .max()
-            .unwrap_or(Validity::Lives)
+        if self.verdict_since(logical_time, tags, named) == Validity::Lives
+            && self.prefixes.read().verdict(database, key, logical_time) == Validity::Lives
+        {
+            self.unverified.fetch_add(1, Relaxed);
+        }
+    }
+
+    /// Returns the number of entries that were removed as unverified since the last call.
+    pub fn take_unverified(&self) -> u64 {
+        self.unverified.swap(0, Relaxed)
     }
 
     /// Returns whether tagged entries are currently hidden from clients.
@@ -333,15 +435,31 @@ impl Invalidations {
     }
 
     /// Hides or shows tagged entries. They must be hidden while other nodes do not wait for this one, because it may
-    /// miss invalidations.
+    /// miss invalidations. Must be called by one thread at a time, and before the clock is raised past such a record.
     pub fn hide(&self, hides: bool) {
-        let switched = |switches: u64| ((switches % 2 == 1) != hides).then_some(switches + 1);
-        _ = self.switches.fetch_update(Release, Relaxed, switched);
+        if hides != self.hides() {
+            self.hidden_at.store(self.clock(), Release);
+            self.switches.fetch_add(1, Release);
+        }
+    }
+
+    /// Sets the invalidation time up to which this node has missed no record, while tagged entries are hidden. Called
+    /// at startup, with the time that the node's previous process had reached.
+    pub fn set_complete_until(&self, logical_time: u64) {
+        self.raise(logical_time);
+        self.hidden_at.store(logical_time, Release);
     }
 
     /// Encodes tags with the current invalidation time, for an entry that is being written.
     pub(crate) fn stamp(&self, hashes: impl IntoIterator<Item = TagHash>) -> Vec<u8> {
         encode(self.clock(), hashes)
+    }
+
+    /// Returns the invalidation time to send to other nodes with a valid entry that has none, or 0 if none is needed.
+    /// The receiver may not have retired the prefixes that this node has.
+    #[inline]
+    pub fn newest_retired(&self) -> u64 {
+        self.newest_retired.load(Acquire)
     }
 
     /// Returns the tags to store for an entry received from another node.
@@ -360,19 +478,23 @@ impl Invalidations {
         }
     }
 
-    /// Returns the tags of an entry known to be valid at `logical_time`, updated so that no record up to that time
-    /// invalidates it.
-    pub fn since(&self, tags: Tags<'_>, logical_time: u64) -> Vec<u8> {
-        match tags.logical_time() {
-            _ if !self.are_used() => tags.bytes().to_vec(),
-            Some(own) if own >= logical_time => tags.bytes().to_vec(),
-            _ => encode(logical_time, tags.hashes()),
+    /// Like [`Invalidations::admit`], but with the entry's key. Removes an invalidation time that this node does not
+    /// need, and advances one that the sweeper would have advanced.
+    pub(crate) fn admit_key(&self, database: u16, key: &[u8], tags: Tags<'_>, named: &[TagHash]) -> Vec<u8> {
+        let Some(logical_time) = tags.logical_time() else { return Vec::new() };
+        let by_prefixes =
+            |tags| if self.has_prefixes() { self.verdict_of_prefixes(database, key, tags) } else { Validity::Lives };
+        if tags.hashes().len() + named.len() == 0 {
+            let is_needed = logical_time > self.newest_retired() || by_prefixes(Tags::NONE) != Validity::Lives;
+            return if is_needed { tags.bytes().to_vec() } else { Vec::new() };
         }
-    }
-
-    /// Returns whether records newer than an entry with these tags may already have been discarded.
-    pub fn is_forgotten(&self, tags: Tags<'_>) -> bool {
-        tags.logical_time().is_some_and(|logical_time| logical_time < self.floor.load(Acquire))
+        let least = self.floor.load(Acquire).max(self.renewed_to.load(Acquire));
+        if logical_time < least
+            && self.verdict_since(logical_time, tags, named).max(by_prefixes(tags)) == Validity::Lives
+        {
+            return encode(least, tags.hashes());
+        }
+        tags.bytes().to_vec()
     }
 
     /// Returns the number of times that records were added.
@@ -380,130 +502,65 @@ impl Invalidations {
         self.puts.load(Acquire)
     }
 
-    /// Returns the number of tag records and the number of prefix records.
+    /// Returns the number of tag records and the number of active prefixes.
     pub fn count(&self) -> (u64, u64) {
-        (self.tables.iter().chain(&self.soft).map(InvalidationTable::count).sum(), self.prefixes.read().len() as u64)
+        let tags = self.tables.iter().chain(&self.soft).map(InvalidationTable::count).sum();
+        (tags, self.prefixes.read().records().count() as u64)
     }
 
-    /// Returns the invalidation time that the sweeper must advance valid entries to, or `None` if no retired table is
-    /// waiting to be dropped.
+    /// Returns the invalidation time that a sweep that begins now must advance valid entries to. Returns `None` if no
+    /// table is set aside, or if records up to that time may still arrive.
     pub(crate) fn renews_to(&self) -> Option<u64> {
-        self.forgetting.lock().aside_since
+        let aside_since = self.forgetting.lock().aside_since?;
+        (aside_since <= self.settled_clock()).then(|| {
+            self.renewed_to.fetch_max(aside_since, Release);
+            aside_since
+        })
+    }
+
+    /// Returns whether the current table should be set aside.
+    fn is_rotation_due(&self, forgetting: &Forgetting, now_ms: u64) -> bool {
+        now_ms.saturating_sub(forgetting.turned_at_ms) >= KEPT_MS
+            && [&self.tables, &self.soft].iter().any(|tables| tables[forgetting.present].is_half_full())
     }
 
     fn rotate_when_due(&self, forgetting: &mut Forgetting, now_ms: u64) {
-        let is_due = now_ms.saturating_sub(forgetting.turned_at_ms) >= KEPT_MS;
-        if forgetting.aside_since.is_none()
-            && is_due
-            && [&self.tables, &self.soft].iter().any(|tables| tables[forgetting.present].is_half_full())
-        {
-            forgetting.present ^= 1;
-            (forgetting.turned_at_ms, forgetting.aside_since) = (now_ms, Some(self.clock()));
+        if !self.is_rotation_due(forgetting, now_ms) {
+            return;
         }
-    }
-
-    /// Records a completed sweep of `stripe`, and discards the records that are no longer needed. `renewed_to` is the
-    /// value that [`Invalidations::renews_to`] returned when the sweep began, at `begun_ms`.
-    pub(crate) fn passed(&self, stripe: usize, renewed_to: Option<u64>, begun_ms: u64, now_ms: u64) {
-        let mut forgetting = self.forgetting.lock();
-        forgetting.passes[stripe] = (renewed_to, begun_ms);
-        let is_old = now_ms.saturating_sub(forgetting.turned_at_ms) >= KEPT_MS;
-        if let Some(logical_time) = forgetting.aside_since
-            && is_old
-            && forgetting.passes.iter().all(|(renewed_to, _)| *renewed_to == Some(logical_time))
-        {
+        if let Some(logical_time) = forgetting.aside_since {
+            if forgetting.passes.iter().any(|(renewed_to, _)| *renewed_to != Some(logical_time)) {
+                return;
+            }
             self.floor.fetch_max(logical_time, Release);
             self.tables[forgetting.present ^ 1].clear();
             self.soft[forgetting.present ^ 1].clear();
-            forgetting.aside_since = None;
         }
-        if self.has_prefixes() {
-            let all_begun_ms = forgetting.passes.iter().map(|(_, begun_ms)| *begun_ms).min().unwrap_or(0);
-            let (mut prefixes, kept_ms) = (self.prefixes.write(), self.kept_ms.load(Relaxed));
-            prefixes.retain(|invalidation| {
-                invalidation.put_at_ms >= all_begun_ms || now_ms.saturating_sub(invalidation.put_at_ms) < kept_ms
-            });
-            self.has_prefixes.store(!prefixes.is_empty(), Release);
-        }
+        forgetting.present ^= 1;
+        (forgetting.turned_at_ms, forgetting.aside_since) = (now_ms, Some(self.clock()));
+        self.puts.fetch_add(1, Release);
     }
 
-    /// Returns a snapshot of all records, for a node that may have missed some.
-    pub fn all(&self) -> KnownInvalidations {
-        let mut invalidations: Vec<(InvalidationTarget, u64)> = Vec::new();
-        for table in &self.tables {
-            table.each(|hash, logical_time| invalidations.push((InvalidationTarget::Tag(hash), logical_time)));
-        }
-        for table in &self.soft {
-            table.each(|hash, logical_time| invalidations.push((InvalidationTarget::SoftTag(hash), logical_time)));
-        }
-        invalidations.extend(self.prefixes.read().iter().map(|invalidation| {
-            let target = if invalidation.is_soft { InvalidationTarget::SoftPrefix } else { InvalidationTarget::Prefix };
-            (target(invalidation.database, invalidation.bytes.clone()), invalidation.logical_time)
-        }));
-        KnownInvalidations { logical_time: self.clock(), floor: self.floor.load(Acquire), invalidations }
-    }
-
-    /// Merges another node's records into this node's.
-    ///
-    /// A record that is new here is advanced past the local clock, so that it invalidates every matching local entry.
-    /// Replicated entries are older than the record anyway, but entries written only on this node may carry a time that
-    /// is ahead of the other nodes' clocks.
-    pub fn merge(&self, all: &KnownInvalidations, now_ms: u64) -> Result<(), InvalidationsFull> {
-        self.merge_over(all, |_| u64::MAX, now_ms)
-    }
-
-    /// Like [`Invalidations::merge`], but with a tighter bound on how far records are advanced.
-    ///
-    /// `own_time` returns the latest invalidation time of the local entries that a record must invalidate regardless of
-    /// its own time. Advancing a record further than necessary would also invalidate valid entries that other nodes
-    /// send later.
-    pub fn merge_over(
-        &self,
-        all: &KnownInvalidations,
-        own_time: impl Fn(&InvalidationTarget) -> u64,
-        now_ms: u64,
-    ) -> Result<(), InvalidationsFull> {
+    /// Records a completed sweep of `stripe`, and discards or retires the records that entries no longer need.
+    /// `renewed_to` is the value that [`Invalidations::renews_to`] returned when the sweep began, at `begun_ms`.
+    pub(crate) fn passed(&self, stripe: usize, renewed_to: Option<u64>, begun_ms: u64, now_ms: u64) {
         let mut forgetting = self.forgetting.lock();
-        let before = self.clock();
-        self.raise(all.logical_time);
-        let mut merged = Ok(());
-        for (target, logical_time) in &all.invalidations {
-            if self.logical_time_of(target) < *logical_time {
-                let logical_time = (*logical_time).max(own_time(target).min(before) + 1);
-                self.raise(logical_time);
-                merged = merged.and(self.put_one(&forgetting, target, logical_time, now_ms));
-            }
-        }
-        self.floor.fetch_max(all.floor, Release);
-        self.puts.fetch_add(1, Release);
+        forgetting.passes[stripe] = (renewed_to, begun_ms);
         self.rotate_when_due(&mut forgetting, now_ms);
-        merged
-    }
-
-    /// Returns the invalidation time of the record for `target`, or 0 if there is none.
-    fn logical_time_of(&self, target: &InvalidationTarget) -> u64 {
-        let of_tag = |tables: &[InvalidationTable; 2], hash| {
-            tables.iter().map(|table| table.logical_time_of(hash)).max().unwrap_or(0)
-        };
-        let of_prefix = |database: u16, bytes: &[u8], is_soft| {
-            let prefixes = self.prefixes.read();
-            prefixes
-                .iter()
-                .find(|invalidation| invalidation.is_of(database, bytes, is_soft))
-                .map_or(0, |invalidation| invalidation.logical_time)
-        };
-        match target {
-            InvalidationTarget::Tag(hash) => of_tag(&self.tables, *hash),
-            InvalidationTarget::SoftTag(hash) => of_tag(&self.soft, *hash),
-            InvalidationTarget::Prefix(database, bytes) => of_prefix(*database, bytes, false),
-            InvalidationTarget::SoftPrefix(database, bytes) => of_prefix(*database, bytes, true),
+        if !self.has_prefixes() {
+            return;
         }
-    }
-
-    /// Invalidates all tagged entries written so far. Used when invalidation records have been lost.
-    pub fn invalidate_all_tagged(&self) {
-        let logical_time = self.clock.fetch_add(1, Release) + 1;
-        self.floor.fetch_max(logical_time, Release);
-        self.puts.fetch_add(1, Release);
+        let all_begun_ms = forgetting.passes.iter().map(|(_, begun_ms)| *begun_ms).min().unwrap_or(0);
+        let kept_ms = self.kept_ms.load(Relaxed);
+        let is_due = |record: &prefixes::PrefixRecord| {
+            record.put_at_ms < all_begun_ms && now_ms.saturating_sub(record.put_at_ms) >= kept_ms
+        };
+        // Archive first, so that a record is never in neither place.
+        let mut due = self.prefixes.read().targets(is_due);
+        due.sort_unstable_by_key(|(_, logical_time)| *logical_time);
+        due.iter().for_each(|(target, logical_time)| self.archive(target, *logical_time));
+        let mut prefixes = self.prefixes.write();
+        prefixes.remove(is_due);
+        self.has_prefixes.store(!prefixes.is_empty(), Release);
     }
 }

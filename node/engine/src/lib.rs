@@ -71,7 +71,10 @@ mod value;
 
 pub use guard::{EntryRef, EntryUse, Fill, Freshness, Guard, Leased, Spliced, Unedited};
 pub use inspect::{EntrySummary, Largest};
-pub use invalidations::{InvalidationTarget, Invalidations, InvalidationsFull, KnownInvalidations, PREFIXES_MAX};
+pub use invalidations::{
+    InvalidationTarget, Invalidations, InvalidationsFull, KnownInvalidations, MergeOptions, Merged, PREFIXES_MAX,
+    SavedEntry,
+};
 pub use journal::{Cause, EntryChange, Journal, SlotRole};
 pub use policy::{CURVE_MISSES_MIN, Choice, CurveStats, MissesAtSize, Policy, UnknownPolicy};
 pub use refresh::Refresh;
@@ -79,7 +82,7 @@ pub use scan::{EntryPart, Visit};
 pub use staged::{Staged, StagedCollection};
 pub use stats::NamespaceCounters;
 pub use stripe::{GROUPS as MISS_GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
-pub use tags::{TAGS_MAX, TagHash, Tags, TagsOf, max_tag_bytes};
+pub use tags::{KeyHash, LOGICAL_TIME_END, TAGS_MAX, TagHash, Tags, TagsOf, max_tag_bytes};
 pub use value::packed::is_block;
 pub use value::{
     Consumer, Edit, Group, HashRef, Keep, Kind, Large, Limit, ListRef, Op, PendingEntry, Precision, ScannedElement,

@@ -23,6 +23,12 @@ pub const LOGICAL_TIME_END: u64 = 1 << 40;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TagHash(pub u32);
 
+/// The hash of a database number and a key, as stored in invalidation records. The top 14 bits are the key's slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct KeyHash(pub u64);
+
+const SLOT_BITS: u32 = 14;
+
 /// Number of bytes before the first hash.
 pub(crate) const HEAD_BYTES: usize = 6;
 const HASH_BYTES: usize = 4;
@@ -74,6 +80,21 @@ impl TagHash {
     }
 }
 
+impl KeyHash {
+    /// Hashes a key. The result is the same on every node and in every release.
+    pub fn of(slot: u16, database: u16, key: &[u8]) -> KeyHash {
+        let mut hasher = SipHasher13::new();
+        hasher.write(&database.to_le_bytes());
+        hasher.write(key);
+        KeyHash(u64::from(slot) << (u64::BITS - SLOT_BITS) | hasher.finish() >> SLOT_BITS)
+    }
+
+    /// Returns the key's slot.
+    pub fn slot(self) -> u16 {
+        (self.0 >> (u64::BITS - SLOT_BITS)) as u16
+    }
+}
+
 impl<'a> Tags<'a> {
     /// No tags and no invalidation time.
     pub const NONE: Tags<'static> = Tags(&[]);
@@ -98,6 +119,20 @@ impl<'a> Tags<'a> {
     /// Returns the tags at the start of `bytes`, which must come from an entry's header.
     pub(crate) fn at_start(bytes: &'a [u8]) -> Tags<'a> {
         Tags(&bytes[..HEAD_BYTES + HASH_BYTES * usize::from(bytes[HEAD_BYTES - 1])])
+    }
+
+    /// Returns these tags, or just the invalidation time `logical_time` if there are none and it is not 0.
+    #[inline]
+    pub fn or_time<'b>(self, logical_time: u64, buffer: &'b mut [u8; HEAD_BYTES]) -> Tags<'b>
+    where
+        'a: 'b,
+    {
+        if logical_time == 0 || !self.is_none() {
+            return self;
+        }
+        *buffer = [0; HEAD_BYTES];
+        Tags::set_logical_time(buffer, logical_time);
+        Tags(buffer)
     }
 
     /// Returns whether there are no tags and no invalidation time.
@@ -180,5 +215,6 @@ mod tests {
     fn tag_hashes_are_stable() {
         let hashes = ["", "a", "b", "product:42"].map(|name| TagHash::of(name.as_bytes()).0);
         assert_eq!(hashes, [3522930530, 1081362642, 2334314278, 1792546409]);
+        assert_eq!(KeyHash::of(16383, 2, b"product:42"), KeyHash(0));
     }
 }

@@ -158,7 +158,7 @@ impl Store {
             tracing::error!(
                 "cannot open the persisted data: {why}; the files are kept, and no keys are loaded or saved"
             );
-            core.set_invalidations_persisted(true);
+            core.set_invalidation_log_unreadable();
         } else {
             if records.is_some_and(|records| core.load_persisted_invalidations(records.iter().map(Vec::as_slice))) {
                 core.set_invalidations_persisted(true);

@@ -114,8 +114,10 @@ limits! {
     gateway_retry = 4500,
     /// Returns how long an invalidation waits for all nodes. This outlasts the expiry of a failed node.
     invalidation = 4000,
-    /// Returns how long a node waits for the invalidations it missed before it drops its tagged entries.
+    /// Returns how long a node waits for the invalidations that it missed before it queries all nodes again.
     invalidation_catch_up = 2000,
+    /// Returns how long a node serves eventual reads after its lease has expired. This outlasts a Raft election.
+    isolated_reads = 3000,
 
     // Peer connections.
 

@@ -83,6 +83,9 @@ pub const FAILURE_TIMEOUT: u16 = 4;
 /// which a partition can be recovered from disk after its last in-sync node was replaced or removed.
 pub const RECORDED_FLUSHES: u16 = 5;
 
+/// The first level at which the metadata tracks the invalidation clock, and invalidated keys have records.
+pub const INVALIDATION_CLOCK: u16 = 5;
+
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;
 

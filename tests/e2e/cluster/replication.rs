@@ -292,7 +292,9 @@ fn minority_rejects_writes_unless_the_namespace_allows_them() {
     });
     assert!(client.request(&["SET", &key("s:"), "2"]).starts_with("-CLUSTERDOWN"));
     assert!(client.request(&["SET", &key("e:"), "2"]).starts_with("-CLUSTERDOWN"));
-    assert_eq!(client.request(&["GET", &key("e:")]), "$1\r\n1\r\n", "eventual reads continue");
+    wait_until("eventual reads stop, because the other nodes might invalidate keys", || {
+        client.request(&["GET", &key("e:")]).starts_with("-CLUSTERDOWN").then_some(())
+    });
     assert_eq!(client.request(&["SET", &key("g:"), "2"]), "+OK\r\n");
     assert_eq!(client.request(&["GET", &key("g:")]), "$1\r\n2\r\n");
     for node in &nodes[1..] {
@@ -302,6 +304,22 @@ fn minority_rejects_writes_unless_the_namespace_allows_them() {
     for prefix in ["s:", "e:", "g:"] {
         wait_until("the key is writable again", || (set_key(&nodes[1], &key(prefix)) == "+OK\r\n").then_some(()));
     }
+}
+
+#[test]
+fn eventual_reads_continue_while_most_voters_are_stopped() {
+    let home = Home::for_failover();
+    let mut nodes = cluster(&home);
+    let key = key_of(&status(&home, &nodes[0]), "n1", "e:");
+    let mut client = RespClient::connect(&nodes[0].cluster);
+    assert_eq!(client.request(&["SET", &key, "1"]), "+OK\r\n");
+    nodes.truncate(1);
+    // An isolated node would stop after 4.5 s.
+    let until = std::time::Instant::now() + std::time::Duration::from_secs(6);
+    wait_until("the time for isolated reads has passed", || {
+        assert_eq!(client.request(&["GET", &key]), "$1\r\n1\r\n");
+        (std::time::Instant::now() > until).then_some(())
+    });
 }
 
 fn set_key(node: &Node, key: &str) -> String {

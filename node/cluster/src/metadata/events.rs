@@ -162,6 +162,7 @@ impl Before {
                 vec![NewEvent { node: None, detail, ..NewEvent::of_node(EventKind::OperationStarted, "") }]
             }
             Command::StepOperation { operation, step } => stepped(metadata, *operation, step).into_iter().collect(),
+            Command::ExtendInvalidationClock { .. } => Vec::new(),
             Command::SetShare { node, share } => {
                 let kind = match share {
                     Share::Drained => EventKind::NodeDrained,

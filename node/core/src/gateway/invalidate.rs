@@ -1,23 +1,32 @@
 //! The coordinator side of `INVALIDATE`.
 //!
-//! The coordinator sends the invalidation records to every live node until all have confirmed them. If a node's
-//! invalidation clock is ahead, it sends them again with the later time. [`crate::invalidation`] explains why the
-//! rounds are needed.
+//! ```text
+//! delete keys ─► first round ─► second round, if a clock is ahead ─► wait for isolated nodes ─► send the event ID
+//!      ▲              ▲
+//!      └──────────────┴── the membership or a key's primary has changed
+//! ```
+//!
+//! A round sends the invalidation records to every live node until all have confirmed them. [`crate::invalidation`]
+//! explains why the steps are needed.
 
-use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, own_request, split};
-use crate::command::{self, Merge};
+mod keys;
+
+use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin};
 use crate::handlers::invalidate::Invalidates;
-use crate::invalidation::to_args;
+use crate::invalidation::{AWAIT_REPLICAS, members_of, to_args};
 use crate::node::Node;
+use crate::replication::commit_wait::{CommitState, CommitWait};
+use crate::sub_request::SubRequest;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_engine::InvalidationTarget;
+use dcache_engine::{InvalidationTarget, LOGICAL_TIME_END};
 use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::INVALIDATION_CLOCK;
 use dcache_protocol::peer::PeerCommand;
-use dcache_protocol::resp::parse::{Limits, Parser};
 use dcache_protocol::resp::reply::Reply;
 use dcache_protocol::resp::value::encode_request;
+use keys::NamedKeys;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -29,48 +38,56 @@ const DETOUR_AFTER: Duration = Duration::from_millis(250);
 const AGAIN_AFTER: Duration = Duration::from_millis(1);
 const AGAIN_AFTER_MAX: Duration = Duration::from_millis(50);
 
+/// Distance that a round keeps from the end of the clock's range, because other workers advance the clock concurrently.
+const RANGE_MARGIN: u64 = 1024;
+
 /// State of an invalidation that is being sent to all nodes.
 #[derive(Debug)]
 pub(super) struct InvalidationRounds {
     targets: Vec<InvalidationTarget>,
     /// The deduplication ID, which is sent to all nodes once the invalidation is complete.
     id: Option<Box<[u8]>>,
-    /// Whether the invalidation is complete and only the ID remains to be sent.
-    is_done: bool,
+    keys: Option<NamedKeys>,
+    stage: Stage,
     logical_time: u64,
-    /// Whether this is the final round. Every node has reported its clock and only needs to confirm the records.
-    is_last: bool,
     /// The highest invalidation time in any reply.
     highest: u64,
     /// Fingerprint of the set of processes that were up when this round began.
     members: u64,
     confirmed: BTreeSet<NodeId>,
+    /// The log entries that confirm this round on this node, once they are committed.
+    own_waits: Vec<CommitWait>,
     /// The target node of each sub-request, in order.
     queried: Vec<NodeId>,
     /// The relay for each node that this one cannot reach directly.
     via: BTreeMap<NodeId, NodeId>,
+    /// Number of times that records have been sent.
+    attempts: u32,
     until: Duration,
     again_after: Duration,
 }
 
-impl InvalidationRounds {
-    /// Starts a new round with a later invalidation time.
-    fn next_round(&mut self, node: &Node, is_last: bool) -> Result<(), WireError> {
-        let invalidations = node.engine().invalidations();
-        let logical_time = if is_last { self.highest } else { invalidations.clock() + 1 };
-        let own = node.apply_invalidations(&self.targets, logical_time, is_last)?;
-        (self.logical_time, self.is_last, self.highest, self.members) =
-            (logical_time, is_last, own.max(logical_time), node.members());
-        self.confirmed.clear();
-        Ok(())
-    }
+#[derive(Debug)]
+enum Stage {
+    /// The named keys are being deleted by this split request.
+    Deleting(Box<FanoutPlan>),
+    /// A round must be started. In the last round, every node has reported its clock and only confirms the records.
+    Starting {
+        is_last: bool,
+    },
+    Recording {
+        is_last: bool,
+    },
+    /// The invalidation is complete, and its ID has been sent.
+    SendingId,
 }
 
 impl Fanout {
     /// Returns a timeout for the sub-requests that is shorter than the link's own, if this fan-out needs one.
     pub fn early_timeout(&self) -> Option<Duration> {
+        let FanoutPlan::Invalidate(rounds) = &self.plan else { return None };
         // Only the first attempt times out early, so that a slow node can still answer a retry.
-        (matches!(self.plan, FanoutPlan::Invalidate(_)) && !self.barrier).then_some(DETOUR_AFTER)
+        (rounds.attempts == 1 && matches!(rounds.stage, Stage::Recording { .. })).then_some(DETOUR_AFTER)
     }
 
     /// Starts an invalidation on all nodes. Returns `None` if it is already complete, because no other node is up or
@@ -81,61 +98,150 @@ impl Fanout {
         origin: Origin,
         invalidates: Invalidates,
     ) -> Result<Option<Fanout>, WireError> {
-        let (targets, id) = match invalidates {
-            Invalidates::Recorded { targets, id } => (targets, id),
-            Invalidates::Keys(request) => {
-                let mut parser = Parser::new(Limits::default());
-                let args = own_request(&mut parser, &request);
-                let command = command::resolve(args)?;
-                return split(node, view, Origin { command, ..origin }, Merge::Ok, args).map(Some);
+        let is_alone = view.nodes().iter().all(|other| other.id == view.me);
+        if is_alone && view.metadata.persists() && node.is_invalidation_log_unreadable() {
+            let reason = "this node cannot read its persisted files, so it cannot record an invalidation".into();
+            return Err(WireError::ClusterDown { reason });
+        }
+        let rounds = |targets, id, keys| {
+            let has_lease = is_alone && !node.is_missing_invalidations() || node.has_lease(node.now());
+            has_lease.then(|| InvalidationRounds::new(node, targets, id, keys)).ok_or(WireError::NoLease)
+        };
+        match invalidates {
+            Invalidates::Recorded { id: Some(id), .. } if node.has_done(&id) => Ok(None),
+            Invalidates::Recorded { targets, id } => {
+                let fanout = rounds(targets, id, None)?.advance(node, view, origin)?;
+                // No barrier, so that pipelined invalidations can run concurrently.
+                Ok(fanout.map(|fanout| Fanout { barrier: false, ..fanout }))
             }
-        };
-        if id.as_ref().is_some_and(|id| node.has_done(id)) {
-            return Ok(None);
+            Invalidates::Keys(request) if view.level() < INVALIDATION_CLOCK => {
+                keys::delete(node, view, origin, &request).map(Some)
+            }
+            Invalidates::Keys(request) => {
+                let (named, targets) = NamedKeys::new(node, view, origin.database, &request);
+                let rounds = rounds(targets, None, Some(named))?;
+                Ok(Some(rounds.deleting(keys::delete(node, view, origin, &request)?)))
+            }
         }
-        let now = node.now();
-        let mut rounds = InvalidationRounds {
-            targets,
-            id,
-            is_done: false,
-            logical_time: 0,
-            is_last: false,
-            highest: 0,
-            members: 0,
-            confirmed: BTreeSet::new(),
-            queried: Vec::new(),
-            via: BTreeMap::new(),
-            until: now + node.failure_timeout().invalidation(),
-            again_after: AGAIN_AFTER,
-        };
-        let others = view.nodes().iter().any(|other| other.id != view.me);
-        if others && !node.has_lease(now) {
-            return Err(WireError::NoLease);
-        }
-        rounds.next_round(node, false)?;
-        if let Some(id) = rounds.id.as_ref().filter(|_| !others) {
-            node.note_done(id);
-        }
-        // No barrier, so that pipelined invalidations can run concurrently.
-        Ok(rounds.send_round(view, origin, Duration::ZERO).map(|fanout| Fanout { barrier: false, ..fanout }))
     }
 }
 
 impl InvalidationRounds {
-    /// Sends this round to the live nodes that have not confirmed it. Returns `None` if there are none.
-    fn send_round(mut self, view: &View, origin: Origin, delay: Duration) -> Option<Fanout> {
-        let numbers = [self.logical_time.to_string(), u8::from(self.is_last).to_string()];
-        let mut targets = to_args(&self.targets);
-        if let Some(id) = self.id.as_ref().filter(|_| self.is_done) {
-            targets = vec![[b"i", &id[..]].concat()];
+    fn new(node: &Node, targets: Vec<InvalidationTarget>, id: Option<Box<[u8]>>, keys: Option<NamedKeys>) -> Self {
+        InvalidationRounds {
+            targets,
+            id,
+            keys,
+            stage: Stage::Starting { is_last: false },
+            logical_time: 0,
+            highest: 0,
+            members: 0,
+            confirmed: BTreeSet::new(),
+            own_waits: Vec::new(),
+            queried: Vec::new(),
+            via: BTreeMap::new(),
+            attempts: 0,
+            until: node.now() + node.failure_timeout().invalidation(),
+            again_after: Duration::ZERO,
         }
+    }
+
+    /// Wraps a fan-out that deletes keys, so that the rounds follow it.
+    fn deleting(mut self, split: Fanout) -> Fanout {
+        self.stage = Stage::Deleting(Box::new(split.plan));
+        Fanout { plan: FanoutPlan::Invalidate(Box::new(self)), ..split }
+    }
+
+    /// Runs the steps that need no reply from another node. Returns the next fan-out, or `None` if the invalidation is
+    /// complete.
+    fn advance(mut self, node: &Node, view: &View, origin: Origin) -> Result<Option<Fanout>, WireError> {
+        loop {
+            if let Some(split) = self.keys.as_mut().and_then(|keys| keys.delete_again(view, origin)) {
+                return Ok(Some(self.deleting(split)));
+            }
+            if matches!(self.stage, Stage::Recording { .. }) && self.is_outdated(node, view) {
+                self.stage = Stage::Starting { is_last: false };
+            }
+            if let Stage::Starting { is_last } = self.stage
+                && !self.start_round(node, view, is_last)?
+            {
+                return self.retry(node, view, origin, Vec::new());
+            }
+            let skips_nodes = self.attempts > 0 && is_broken(Rule::InvalidationsAreEverywhere);
+            let sub_requests = if skips_nodes { Vec::new() } else { self.sub_requests(view, origin) };
+            let is_committed = |wait: &CommitWait| node.replication().commit_state(wait) == CommitState::Ready;
+            if !sub_requests.is_empty() || !self.own_waits.iter().all(is_committed) || !node.has_voter_majority(view) {
+                return self.retry(node, view, origin, sub_requests);
+            }
+            let is_first_round = matches!(self.stage, Stage::Recording { is_last: false });
+            let was_replicated =
+                self.keys.as_mut().is_none_or(|keys| std::mem::replace(&mut keys.are_replicated, true));
+            if !was_replicated && view.has_replicas() && view.metadata.persists() {
+                // A replica may have started a file between the record and the deletion, so a later record is needed.
+                self.stage = Stage::Starting { is_last: false };
+            } else if is_first_round && self.highest > self.logical_time && !is_broken(Rule::InvalidationsPassAllClocks)
+            {
+                self.stage = Stage::Starting { is_last: true };
+            } else {
+                return self.finish(node, view, origin);
+            }
+            self.again_after = Duration::ZERO;
+        }
+    }
+
+    /// Returns `true` if the current round may have skipped a node that has entries with a later invalidation time.
+    fn is_outdated(&self, node: &Node, view: &View) -> bool {
+        let start = view.metadata.invalidation_clock.as_ref().map_or(0, |range| range.start);
+        let is_same = self.members == members_of(view) && self.members == node.members() && self.logical_time >= start;
+        let is_lost = |wait: &CommitWait| node.replication().commit_state(wait) == CommitState::Lost;
+        !is_same && !is_broken(Rule::InvalidationsOutliveChanges) || self.own_waits.iter().any(is_lost)
+    }
+
+    /// Stores the records of a new round on this node. Returns `false` if that is not possible yet.
+    fn start_round(&mut self, node: &Node, view: &View, is_last: bool) -> Result<bool, WireError> {
+        let range = view.metadata.invalidation_clock.as_ref().filter(|_| view.nodes().len() > 1);
+        let (start, end) = range.map_or((0, u64::MAX), |range| (range.start, range.end));
+        let reached = self.highest.max(start).max(node.engine().invalidations().clock()) + RANGE_MARGIN;
+        if reached >= LOGICAL_TIME_END {
+            return Err(WireError::Other("ERR the cluster's invalidation clock is exhausted".into()));
+        }
+        if reached >= end {
+            return Ok(false);
+        }
+        self.own_waits.clear();
+        if self.awaits_replicas() {
+            let Ok(waits) = node.await_deletions(view, &self.targets) else { return Ok(false) };
+            self.own_waits = waits;
+        }
+        self.logical_time = match is_last {
+            true => node.record_invalidations(view, &self.targets, self.highest, true)?,
+            false => node.record_new_invalidations(view, &self.targets, start)?,
+        };
+        (self.stage, self.highest, self.members) = (Stage::Recording { is_last }, self.logical_time, members_of(view));
+        self.confirmed.clear();
+        Ok(true)
+    }
+
+    fn awaits_replicas(&self) -> bool {
+        self.keys.as_ref().is_some_and(|keys| !keys.are_replicated)
+    }
+
+    /// Returns the requests for the live nodes that have not confirmed the current round.
+    fn sub_requests(&mut self, view: &View, origin: Origin) -> Vec<SubRequest> {
+        let is_last = !matches!(self.stage, Stage::Recording { is_last: false });
+        let numbers = [self.logical_time.to_string(), u8::from(is_last).to_string()];
+        let targets = match (&self.stage, &self.id) {
+            (Stage::SendingId, Some(id)) => vec![[b"i", &id[..]].concat()],
+            _ => to_args(&self.targets),
+        };
         let args: Vec<&[u8]> = std::iter::once(PeerCommand::Invalidate.word())
             .chain(numbers.iter().map(String::as_bytes))
+            .chain(self.awaits_replicas().then_some(AWAIT_REPLICAS))
             .chain(targets.iter().map(Vec::as_slice))
             .collect();
         let is_requested = |id: NodeId| id != view.me && !self.confirmed.contains(&id);
-        let others = view.nodes().iter().filter(|node| node.is_up && is_requested(node.id)).map(|node| node.id);
-        let queried: Vec<NodeId> = others.collect();
+        self.queried =
+            view.nodes().iter().filter(|node| node.is_up && is_requested(node.id)).map(|node| node.id).collect();
         let sub_request = |id: &NodeId| match self.via.get(id) {
             None => origin.sub_request(*id, &args),
             Some(via) => {
@@ -144,111 +250,128 @@ impl InvalidationRounds {
                 origin.sub_request(*via, &[PeerCommand::InvalidateVia.word(), id.0.to_string().as_bytes(), &request])
             }
         };
-        let sub_requests: Vec<_> = queried.iter().map(sub_request).collect();
-        self.queried = queried;
-        let plan = FanoutPlan::Invalidate(Box::new(self));
-        (!sub_requests.is_empty()).then(|| Fanout { sub_requests, barrier: true, delay, ..Fanout::new(origin, plan) })
+        self.queried.iter().map(sub_request).collect()
     }
-}
 
-fn lost() -> String {
-    "CLUSTERDOWN this node lost contact with the cluster during the invalidation; retry on another node".into()
+    /// Returns a fan-out that sends `sub_requests`, if any, after a growing delay. Fails if the deadline has passed.
+    fn retry(
+        mut self,
+        node: &Node,
+        view: &View,
+        origin: Origin,
+        sub_requests: Vec<SubRequest>,
+    ) -> Result<Option<Fanout>, WireError> {
+        let delay = if sub_requests.is_empty() { self.again_after.max(AGAIN_AFTER) } else { self.again_after };
+        if node.now() >= self.until && !delay.is_zero() {
+            let missing = self.queried.iter().filter_map(|id| view.node(*id)).map(|node| node.name.as_str());
+            let by = match missing.collect::<Vec<_>>().join(", ") {
+                names if !names.is_empty() => names,
+                _ if !node.has_voter_majority(view) => "a majority of the voters".to_owned(),
+                _ => "all nodes, because cluster membership changed".to_owned(),
+            };
+            return Err(WireError::Other(format!(
+                "TIMEOUT the invalidation was not confirmed by {by}; retry the command"
+            )));
+        }
+        self.attempts += u32::from(!sub_requests.is_empty());
+        self.again_after = (delay * 2).clamp(AGAIN_AFTER, AGAIN_AFTER_MAX);
+        Ok(Some(self.into_fanout(origin, sub_requests, delay)))
+    }
+
+    /// Completes an invalidation that every live node has confirmed.
+    fn finish(mut self, node: &Node, view: &View, origin: Origin) -> Result<Option<Fanout>, WireError> {
+        let now = node.now();
+        if view.nodes().iter().any(|other| other.id != view.me) && !node.has_lease(now) {
+            return Err(WireError::Other(
+                "CLUSTERDOWN this node lost contact with the cluster during the invalidation; retry on another node"
+                    .into(),
+            ));
+        }
+        let remaining = node.isolated_reads_end().saturating_sub(now);
+        if !remaining.is_zero() && !self.targets.iter().all(InvalidationTarget::is_tag) {
+            // Poll, because the wait ends early if the node returns.
+            self.until = now + node.failure_timeout().invalidation();
+            return Ok(Some(self.into_fanout(origin, Vec::new(), remaining.min(AGAIN_AFTER_MAX))));
+        }
+        let Some(id) = &self.id else { return Ok(None) };
+        node.note_done(id);
+        self.stage = Stage::SendingId;
+        self.confirmed.clear();
+        let sub_requests = self.sub_requests(view, origin);
+        Ok((!sub_requests.is_empty()).then(|| self.into_fanout(origin, sub_requests, Duration::ZERO)))
+    }
+
+    fn into_fanout(self, origin: Origin, sub_requests: Vec<SubRequest>, delay: Duration) -> Fanout {
+        Fanout { sub_requests, ..Fanout::new(origin, FanoutPlan::Invalidate(Box::new(self))) }.with_barrier(delay)
+    }
+
+    /// Processes the replies to the current round.
+    fn receive(
+        &mut self,
+        sub_requests: &[SubRequest],
+        replies: &[Result<Vec<u8>, ForwardError>],
+    ) -> Result<(), WireError> {
+        let mut unreached = Vec::new();
+        for ((id, sub_request), reply) in std::mem::take(&mut self.queried).into_iter().zip(sub_requests).zip(replies) {
+            let Ok(reply) = reply else {
+                self.via.remove(&id);
+                unreached.extend((sub_request.to == id).then_some(id));
+                continue;
+            };
+            if let Some(error) = reply.strip_prefix(b"-") {
+                return Err(WireError::Other(String::from_utf8_lossy(error).trim_end().to_owned()));
+            }
+            let mut numbers = reply.strip_prefix(b"+").unwrap_or_default().trim_ascii_end().split(|byte| *byte == b' ');
+            let mut number = || numbers.next().and_then(dcache_keyspace::key::parse_cursor);
+            let (Some(logical_time), Some(members)) = (number(), number()) else { continue };
+            self.highest = self.highest.max(logical_time);
+            if members == self.members || is_broken(Rule::InvalidationsOutliveChanges) {
+                self.confirmed.insert(id);
+            } else {
+                self.stage = Stage::Starting { is_last: false };
+            }
+        }
+        for id in unreached {
+            // A node that has confirmed may be able to reach this one.
+            let reached = self.confirmed.iter().find(|other| **other != id);
+            self.via.extend(reached.map(|via| (id, *via)));
+        }
+        Ok(())
+    }
 }
 
 impl CompletedFanout<'_> {
     pub(super) fn settle_invalidation(
         &self,
         mut rounds: InvalidationRounds,
-        replies: &[Result<Vec<u8>, ForwardError>],
+        replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
-        let CompletedFanout { node, view, sub_requests, .. } = self;
-        if rounds.is_done {
+        let next = match std::mem::replace(&mut rounds.stage, Stage::Starting { is_last: false }) {
+            Stage::SendingId => None,
+            Stage::Deleting(plan) => {
+                let FanoutPlan::Split { merge, fragments } = *plan else { return Err(WireError::Syntax) };
+                let mut reply = Vec::new();
+                if let Some(again) = self.settle_split(merge, fragments, replies, &mut reply, commit_waits)? {
+                    return Ok(Some(rounds.deleting(again)));
+                }
+                if reply.starts_with(b"-") {
+                    out.extend_from_slice(&reply);
+                    return Ok(None);
+                }
+                rounds.until = self.node.now() + self.node.failure_timeout().invalidation();
+                rounds.advance(self.node, self.view, self.retried())?
+            }
+            stage => {
+                rounds.stage = stage;
+                rounds.receive(self.sub_requests, &replies)?;
+                rounds.advance(self.node, self.view, self.retried())?
+            }
+        };
+        if next.is_none() {
             Reply::new(out, self.origin.version).ok();
-            return Ok(None);
         }
-        let ignores_changes = is_broken(Rule::InvalidationsOutliveChanges);
-        let mut is_same = rounds.members == node.members() || ignores_changes;
-        let queried = std::mem::take(&mut rounds.queried);
-        let mut unreached = Vec::new();
-        for ((id, sub_request), reply) in queried.into_iter().zip(*sub_requests).zip(replies) {
-            let Ok(reply) = reply else {
-                rounds.via.remove(&id);
-                unreached.extend((sub_request.to == id).then_some(id));
-                continue;
-            };
-            if let Some(error) = reply.strip_prefix(b"-") {
-                let text = String::from_utf8_lossy(error).trim_end().to_owned();
-                return Err(WireError::Other(text));
-            }
-            let mut numbers = reply.strip_prefix(b"+").unwrap_or_default().trim_ascii_end().split(|byte| *byte == b' ');
-            let mut number = || numbers.next().and_then(dcache_keyspace::key::parse_cursor);
-            let (Some(logical_time), Some(members)) = (number(), number()) else { continue };
-            rounds.highest = rounds.highest.max(logical_time);
-            if members == rounds.members || ignores_changes {
-                rounds.confirmed.insert(id);
-            } else {
-                is_same = false;
-            }
-        }
-        for id in unreached {
-            // A node that has confirmed may be able to reach this one.
-            let reached = rounds.confirmed.iter().find(|other| **other != id);
-            rounds.via.extend(reached.map(|via| (id, *via)));
-        }
-        let missing: Vec<&str> = view
-            .nodes()
-            .iter()
-            .filter(|other| other.is_up && other.id != view.me && !rounds.confirmed.contains(&other.id))
-            .map(|other| other.name.as_str())
-            .collect();
-        let now = node.now();
-        if is_same && (missing.is_empty() || is_broken(Rule::InvalidationsAreEverywhere)) {
-            if rounds.highest > rounds.logical_time && !rounds.is_last && !is_broken(Rule::InvalidationsPassAllClocks) {
-                rounds.next_round(node, true)?;
-                return self.next_round_or_reply(rounds, Duration::ZERO, out);
-            }
-            if !node.has_lease(now) {
-                return Err(WireError::Other(lost()));
-            }
-            if let Some(id) = &rounds.id {
-                node.note_done(id);
-                rounds.is_done = true;
-                rounds.confirmed.clear();
-                return self.next_round_or_reply(rounds, Duration::ZERO, out);
-            }
-            Reply::new(out, self.origin.version).ok();
-            return Ok(None);
-        }
-        if now >= rounds.until {
-            let names = missing.join(", ");
-            let by = if names.is_empty() { "all nodes, because cluster membership changed".to_owned() } else { names };
-            return Err(WireError::Other(format!(
-                "TIMEOUT the invalidation was not confirmed by {by}; retry the command"
-            )));
-        }
-        let delay = rounds.again_after;
-        rounds.again_after = (delay * 2).min(AGAIN_AFTER_MAX);
-        if !is_same {
-            rounds.next_round(node, false)?;
-        }
-        self.next_round_or_reply(rounds, delay, out)
-    }
-
-    fn next_round_or_reply(
-        &self,
-        rounds: InvalidationRounds,
-        delay: Duration,
-        out: &mut Vec<u8>,
-    ) -> Result<Option<Fanout>, WireError> {
-        match rounds.send_round(self.view, self.retried(), delay) {
-            Some(fanout) => Ok(Some(fanout)),
-            None if !self.node.has_lease(self.node.now()) => Err(WireError::Other(lost())),
-            // No other node is up any more.
-            None => {
-                Reply::new(out, self.origin.version).ok();
-                Ok(None)
-            }
-        }
+        Ok(next.map(|fanout| Fanout { commit_waits: std::mem::take(commit_waits), ..fanout }))
     }
 }

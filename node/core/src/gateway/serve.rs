@@ -128,9 +128,9 @@ pub(crate) fn serve(
                     drop(parser);
                     serve_transaction(node, view, worker, request, &mut state, out, commit_waits)
                 }
-                Some(PeerCommand::Invalidate) => node.handle_invalidate(version, args, out),
+                Some(PeerCommand::Invalidate) => node.handle_invalidate(view, version, args, out, commit_waits),
                 Some(PeerCommand::ListInvalidations) => {
-                    node.write_invalidations(version, out);
+                    node.write_invalidations(version, args, out);
                     Ok(())
                 }
                 Some(PeerCommand::InvalidateVia) => node.handle_invalidate_via(version, args, out),

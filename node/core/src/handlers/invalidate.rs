@@ -34,6 +34,10 @@ fn error(text: impl std::fmt::Display) -> WireError {
 }
 
 pub fn invalidate(context: &mut Context<'_>) -> Result<(), WireError> {
+    let metadata = &context.view.metadata;
+    if !metadata.nodes.contains_key(&context.view.me) {
+        return Err(WireError::ClusterDown { reason: "this node has not joined its cluster yet".into() });
+    }
     if context.view.level() < TAGS {
         return Err(error("INVALIDATE is not available until all nodes in the cluster run this release"));
     }

@@ -47,7 +47,7 @@ impl Invocation<'_> {
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<(), WireError> {
-        match self.view.has_replicas() {
+        match self.view.has_replicas() || self.node.is_isolated() {
             false => self.run_unguarded(client, out),
             true => self.run_guarded(client, out, commit_waits),
         }

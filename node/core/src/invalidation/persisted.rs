@@ -1,35 +1,65 @@
 //! The on-disk form of invalidation records, which keeps invalidated keys from reappearing after a restart.
 //!
-//! ```text
-//!  record   invalidation clock u64 │ floor u64 │ for each invalidation: time u64, length u32, target
-//! ```
-//!
-//! The first record on disk contains all invalidations, and each later record contains the new ones. The persistence
-//! hook receives each record before the invalidation is acknowledged. After a full outage, no single node is sure to
-//! know all invalidations, but all disks together contain them. The caller manages the file.
+//! The first entry of the log contains all records, and each later entry contains the new ones (`wire.rs`). The
+//! persistence hook receives an entry before its invalidation is acknowledged, and also receives the records that a
+//! catch-up adds. In place of the clock, an entry holds the invalidation time up to which the node had missed nothing.
+//! The caller manages the file.
 
-use super::{append_invalidations, decode_invalidations};
+use super::catch_up::Completeness;
+use super::wire::Records;
 use crate::node::Node;
-use dcache_engine::{InvalidationTarget, InvalidationsFull, KnownInvalidations};
-use std::collections::BTreeMap;
-use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use dcache_engine::{InvalidationTarget, KnownInvalidations, MergeOptions};
+use dcache_protocol::level::INVALIDATION_CLOCK;
+use std::sync::atomic::Ordering::{Acquire, Release};
 
 impl Node {
-    /// Encodes all invalidations as the first record of a file.
+    /// Encodes all invalidations as the first entry of a log.
     pub fn encode_all_invalidations(&self) -> Vec<u8> {
-        record(&self.engine().invalidations().all())
+        // Read both before the records, so that neither claims a record that is not included.
+        let (completeness, settled) = (self.completeness(), self.engine().invalidations().settled_clock());
+        let KnownInvalidations { invalidations, archived, .. } = self.engine().invalidations().all();
+        self.encode_log_entry([invalidations, archived].concat(), settled, Some(completeness))
     }
 
-    /// Passes new invalidations to the persistence hook, if persistence is on.
-    pub(super) fn persist_invalidations(&self, targets: &[InvalidationTarget], logical_time: u64) {
-        if self.invalidations.are_persisted.load(Relaxed) {
-            let invalidations = targets.iter().map(|target| (target.clone(), logical_time)).collect();
-            self.replication().persist_invalidations(&record(&KnownInvalidations {
-                logical_time,
-                floor: 0,
-                invalidations,
-            }));
+    /// Persists the results of a catch-up, if persistence is on. A log that cannot be read stays valid without them.
+    pub(super) fn persist_invalidations(&self, records: Vec<(InvalidationTarget, u64)>, with_completeness: bool) {
+        if self.invalidations.are_persisted.load(Acquire) && !self.is_invalidation_log_unreadable() {
+            self.append_to_log(records, with_completeness);
         }
+    }
+
+    /// Passes new records and the current floors to the persistence hook.
+    pub(super) fn append_to_log(&self, records: Vec<(InvalidationTarget, u64)>, with_completeness: bool) {
+        let settled = self.engine().invalidations().settled_clock();
+        let entry = self.encode_log_entry(records, settled, with_completeness.then(|| self.completeness()));
+        self.replication().persist_invalidations(&entry);
+    }
+
+    /// Notes that the log could not be read at startup. The persistence hook still receives new invalidations, because
+    /// the log is incomplete from then on.
+    pub fn set_invalidation_log_unreadable(&self) {
+        self.invalidations.is_log_unreadable.store(true, Release);
+        self.set_invalidations_persisted(true);
+    }
+
+    pub(crate) fn is_invalidation_log_unreadable(&self) -> bool {
+        self.invalidations.is_log_unreadable.load(Acquire)
+    }
+
+    fn encode_log_entry(
+        &self,
+        invalidations: Vec<(InvalidationTarget, u64)>,
+        logical_time: u64,
+        completeness: Option<Completeness>,
+    ) -> Vec<u8> {
+        let (floor, prefix_floor) = self.engine().invalidations().floors();
+        let known = KnownInvalidations { logical_time, floor, prefix_floor, invalidations, archived: Vec::new() };
+        // A node can be downgraded until its cluster reaches this level, and release 0.1.0 cannot read the marker.
+        let is_needed = self.view().level() >= INVALIDATION_CLOCK || self.invalidations.has_marker.load(Acquire);
+        let completeness = completeness.filter(|_| is_needed);
+        let mut bytes = Vec::with_capacity(32 + 20 * known.invalidations.len());
+        Records { known, completeness }.encode(&mut bytes);
+        bytes
     }
 
     /// Turns the persistence of new invalidations on or off.
@@ -37,51 +67,34 @@ impl Node {
         self.invalidations.are_persisted.store(are_persisted, Release);
     }
 
-    pub(super) fn has_persisted_invalidations(&self) -> bool {
-        self.invalidations.were_persisted.load(Acquire)
-    }
-
     /// Advances the invalidation clock to the time of keys found on disk, so that later invalidations apply to those
-    /// keys.
+    /// keys. The keys are loaded only after this node has caught up.
     pub fn advance_invalidation_clock(&self, logical_time: u64) {
-        self.invalidations.persisted_clock.fetch_max(logical_time, Relaxed);
+        self.invalidations.is_behind.store(true, Release);
+        self.hide_or_show();
         self.engine().invalidations().raise(logical_time);
     }
 
-    /// Loads the records from disk. Must be called at startup, before any other invalidation is known. Returns `false`
-    /// if the records are malformed or do not fit.
-    pub fn load_persisted_invalidations<'r>(&self, records: impl Iterator<Item = &'r [u8]>) -> bool {
-        let (mut all, mut newest) = (KnownInvalidations::default(), BTreeMap::new());
-        for record in records {
-            let Some(known) = read(record) else { return false };
-            (all.logical_time, all.floor) = (all.logical_time.max(known.logical_time), all.floor.max(known.floor));
-            for (target, logical_time) in known.invalidations {
-                let kept = newest.entry(target).or_insert(logical_time);
-                *kept = logical_time.max(*kept);
+    /// Loads the entries of the log. Must be called at startup, before any other invalidation is known. Returns `false`
+    /// if an entry is malformed.
+    pub fn load_persisted_invalidations<'r>(&self, entries: impl Iterator<Item = &'r [u8]>) -> bool {
+        let (mut all, mut completeness) = (KnownInvalidations::default(), None);
+        for entry in entries {
+            let Some(Records { known, completeness: marker }) = Records::decode(entry) else { return false };
+            all.logical_time = all.logical_time.max(known.logical_time);
+            (all.floor, all.prefix_floor) = (all.floor.max(known.floor), all.prefix_floor.max(known.prefix_floor));
+            completeness = marker.or(completeness);
+            // No entry is in memory yet, so no prefix needs to be active.
+            for record in known.invalidations {
+                if record.0.is_tag() { all.invalidations.push(record) } else { all.archived.push(record) }
             }
         }
-        all.invalidations = newest.into_iter().collect();
-        let merged: Result<(), InvalidationsFull> = self.engine().invalidations().merge(&all, self.unix_ms());
-        self.advance_invalidation_clock(all.logical_time);
-        self.invalidations.were_persisted.store(merged.is_ok(), Release);
-        merged.is_ok()
+        self.advance_invalidation_clock(0);
+        let invalidations = self.engine().invalidations();
+        invalidations.merge(&all, MergeOptions::default(), self.unix_ms());
+        invalidations.set_complete_until(all.logical_time);
+        self.invalidations.has_marker.store(completeness.is_some(), Release);
+        self.invalidations.completeness.store(completeness.unwrap_or(Completeness::INTACT).0, Release);
+        true
     }
-}
-
-fn record(known: &KnownInvalidations) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(16 + 20 * known.invalidations.len());
-    bytes.extend_from_slice(&known.logical_time.to_le_bytes());
-    bytes.extend_from_slice(&known.floor.to_le_bytes());
-    append_invalidations(&known.invalidations, &mut bytes);
-    bytes
-}
-
-fn read(record: &[u8]) -> Option<KnownInvalidations> {
-    let (logical_time, rest) = record.split_first_chunk::<8>()?;
-    let (floor, rest) = rest.split_first_chunk::<8>()?;
-    Some(KnownInvalidations {
-        logical_time: u64::from_le_bytes(*logical_time),
-        floor: u64::from_le_bytes(*floor),
-        invalidations: decode_invalidations(rest)?,
-    })
 }

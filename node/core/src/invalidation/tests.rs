@@ -1,5 +1,6 @@
 //! Tests that an invalidation reaches all nodes of an in-process cluster, even when nodes join, leave or are slow.
 
+mod absence;
 mod fills;
 mod parts;
 
@@ -229,21 +230,6 @@ fn node_keeps_lease_when_all_peers_are_down() {
     node.maintain(0, 1);
     assert!(node.has_lease(node.monotonic()));
     assert_eq!(cluster.client(0, ListenerKind::Gateway).run("INVALIDATE TAG t"), "+OK\r\n");
-}
-
-#[test]
-fn last_node_without_lease_drops_only_old_tagged_values() {
-    let cluster = leased(2);
-    let mut client = cluster.client(0, ListenerKind::Gateway);
-    let old = fixture::key_of(0, 2, 0);
-    client.run(&format!("SET {old} 1 TAGS 1 t"));
-    cluster.nodes[0].drop_lease();
-    client.run("PING");
-    let mut alone = fixture::metadata(1);
-    alone.epoch.0 += 1;
-    cluster.publish(&alone);
-    assert_eq!(client.run("SET k 1 TAGS 1 t"), "+OK\r\n");
-    assert_eq!(client.run(&format!("MGET k {old}")), "*2\r\n$1\r\n1\r\n$-1\r\n");
 }
 
 #[test]

@@ -128,7 +128,7 @@ impl Applier<'_> {
         let stored = engine.reserve_and_lock(slot, namespace, bytes, now_ms).is_ok_and(|mut guard| {
             match is_broken(Rule::LogicalTimesMatch) && tags != Tags::NONE {
                 true => guard.tag(tags.hashes()),
-                false => guard.tag_as(tags),
+                false => guard.tag_as_received(database, key, tags),
             }
             guard.set(database, key, value, expires_at_ms, namespace, now_ms).is_ok()
         });
@@ -222,6 +222,7 @@ impl Node {
     /// malformed.
     pub fn receive_replication_frames(&self, from: Member, frames: &[&[u8]]) -> bool {
         self.mark_active();
+        self.check_lease(self.now());
         let mut keys = Vec::new();
         frames.chunks(FRAMES_AHEAD).all(|frames| {
             frames.iter().for_each(|frame| self.expect(frame, &mut keys));
@@ -310,8 +311,10 @@ impl Node {
                     return;
                 }
                 bytes += tagged.1.len_max();
-                let tagged = self.replication.append(rest.partition, partition, None, Some(rest.to.node), tagged);
-                is_reported &= tagged.is_some();
+                let mut time = Default::default();
+                let tagged = (tagged.0.or_time(self.engine().invalidations().newest_retired(), &mut time), tagged.1);
+                is_reported &=
+                    self.replication.append(rest.partition, partition, None, Some(rest.to.node), tagged).is_some();
             })
         });
         if !is_reported {
@@ -341,10 +344,10 @@ impl Node {
         let mut comparison = partition.state.lock().comparing.take_for(&chunk);
         let mut bytes = Vec::new();
         let next = walk::walk(self.engine(), cursor, end_slot, CHUNK_BYTES, &wanted, &mut |is_dead, tagged| {
-            // Skip invalidated entries. If this node was unreachable during the invalidation, an entry's invalidation
-            // time may be later than the record's, and the replica would treat the entry as valid.
+            // Skip invalidated entries, whose records the replica may have discarded.
             if !is_dead && !comparison.as_mut().is_some_and(|comparison| comparison.keeps(tagged)) {
-                effect::push_to_chunk(tagged, &mut bytes);
+                let (retired, mut time) = (self.engine().invalidations().newest_retired(), Default::default());
+                effect::push_to_chunk((tagged.0.or_time(retired, &mut time), tagged.1), &mut bytes);
             }
         });
         if let Some(comparison) = comparison {

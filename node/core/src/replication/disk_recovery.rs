@@ -6,24 +6,29 @@
 //! ```
 //!
 //! A strong namespace must never expose an old value, so its keys are skipped unless the file is complete.
-//! Invalidations issued after the file was started must apply to its entries. Each entry therefore gets the
-//! invalidation time at which the file was started, unless its own is later.
+//! Invalidations issued after the file was started must apply to its entries, so loading waits until this node has
+//! caught up on them. Keys that do not fit in memory, or whose validity cannot be verified, are counted as lost.
 //!
 //! [`dcache_cluster::disk_recovery`] chooses the node that recovers a partition, and the caller reads the files.
 
 use super::apply::Applier;
-use super::{SAVED, STRONG, effect};
+use super::invalidated::Loaded;
+use super::{SAVED, effect};
 use crate::node::Node;
 use dcache_cluster::failover::DiskRecovery;
 use dcache_engine::Tags;
-use dcache_protocol::PartitionId;
+use dcache_protocol::control::LossCause;
+use dcache_protocol::{Consistency, PartitionId};
 use effect::Effect;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 impl Node {
-    /// Returns the partitions that this process has been chosen to recover and has not loaded yet.
+    /// Returns the partitions that this process has been chosen to recover and can load now.
     pub fn pending_disk_recoveries(&self) -> Vec<(PartitionId, DiskRecovery)> {
         let (view, me) = (self.view(), self.config.member());
+        if self.is_missing_invalidations() || view.metadata.is_formed() && !self.has_lease(self.now()) {
+            return Vec::new();
+        }
         let disk_recovery = |number: PartitionId| view.metadata.table[number.index()].disk_recovery;
         let numbers = (0..view.metadata.partitions).map(PartitionId);
         let own = numbers.filter_map(|number| Some((number, disk_recovery(number).filter(|by| by.member == me)?)));
@@ -50,20 +55,21 @@ impl Node {
         let _order = partition.order.lock();
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
-        let invalidations = self.engine().invalidations();
         for (tags, effect) in effect::decode_chunk(chunk) {
-            let since = invalidations.since(tags, logical_time);
-            let tags = Tags::of_entry(&since);
             let is_wanted = |(database, _, key): (u16, u16, &[u8])| {
-                let kind = self.replication.kind(view.namespace_of(database, key));
-                kind & SAVED != 0 && (is_complete || kind & STRONG == 0) && !invalidations.is_forgotten(tags)
+                let namespace = view.namespace_of(database, key);
+                let is_eventual = view.namespace(namespace).consistency != Consistency::Strong;
+                self.replication.kind(namespace) & SAVED != 0 && (is_complete || is_eventual)
             };
-            if effect.place().is_none_or(is_wanted) {
-                // An entry that does not fit in memory is treated as evicted.
-                applier.apply((tags, effect));
-            } else if let Some((database, slot, key)) = effect.place() {
+            if let Some((database, slot, key)) = effect.place().filter(|place| !is_wanted(*place)) {
                 // Also remove any older value that was loaded earlier from the same file.
                 applier.apply((Tags::NONE, Effect::Remove { database, slot, key }));
+                continue;
+            }
+            match applier.apply_saved((tags, effect), logical_time) {
+                Loaded::NoMemory if effect.ends_value() => self.lost_keys().add(LossCause::NoMemory, 1),
+                Loaded::Unverified if effect.ends_value() => self.lost_keys().add(LossCause::Unverified, 1),
+                _ => {}
             }
         }
     }

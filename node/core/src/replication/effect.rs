@@ -203,6 +203,16 @@ impl<'a> Effect<'a> {
         }
     }
 
+    /// Returns `true` if the effect carries a whole value, or the last part of one.
+    pub fn ends_value(&self) -> bool {
+        match *self {
+            Effect::Set { .. } | Effect::Block { .. } => true,
+            Effect::Elements { is_last, .. } => is_last,
+            Effect::Part { total, offset, bytes, .. } => offset.saturating_add(bytes.len() as u64) >= total,
+            _ => false,
+        }
+    }
+
     /// Returns an upper bound on the encoded length.
     pub fn len_max(&self) -> usize {
         match self {

@@ -79,7 +79,9 @@ impl Node {
             return true;
         }
         let fresh_at = partition.fresh_at.load(Relaxed);
-        fresh_at != 0 && fresh_at >= micros(now.saturating_sub(max_lag))
+        fresh_at > partition.stale_until.load(Relaxed)
+            && fresh_at >= micros(now.saturating_sub(max_lag))
+            && !self.is_isolated()
     }
 
     /// Records that a write to `slots`, which this node forwarded to their primary, has just completed.

@@ -11,10 +11,10 @@
 //! Tagged entries are hidden while there is no lease. A strong request that may have missed an entry for that reason is
 //! run again.
 //!
-//! Reads in eventual namespaces continue without a lease, because they do not promise the latest write. If the
-//! namespace bounds staleness, they continue only within that bound. Writes continue without a lease if the namespace
-//! allows minority writes. However, a read fails if this node is not the primary both before and after it: a former
-//! primary discards its unreplicated keys, so a miss would be wrong.
+//! Reads in eventual namespaces continue without a lease, because they do not promise the latest write. They stop when
+//! the node is isolated (`invalidation/isolation.rs`), or when they would exceed the namespace's bound on staleness.
+//! Reads and writes continue regardless if the namespace allows minority writes. However, a read fails if this node is
+//! not the primary both before and after it: a former primary discards its unreplicated keys, so a miss would be wrong.
 
 use super::commit_wait::{CommitState, CommitWait};
 use super::{ANY_REPLICA, CONFIRM, MINORITY, Replication, STRONG};
@@ -86,6 +86,9 @@ impl GuardedRequest<'_> {
     #[inline]
     fn begin_key(&self, key: &[u8], place: KeyPlace, begun: &mut StrongKeys) -> Result<(), WireError> {
         let partition = self.view.partition_of(place.slot);
+        if self.node.is_isolated() && !self.view.namespace(self.view.namespace_of(self.database, key)).minority_writes {
+            return Err(WireError::NoLease);
+        }
         if !self.view.is_replicated(partition) {
             return Ok(());
         }

@@ -134,11 +134,6 @@ impl Replication {
 }
 
 impl Node {
-    /// Returns the current value of the invalidation clock.
-    pub fn invalidation_clock(&self) -> u64 {
-        self.engine().invalidations().clock()
-    }
-
     /// Returns the partitions for which this node has complete data, as either primary or replica.
     pub fn savable(&self) -> Vec<Savable> {
         let view = self.view();

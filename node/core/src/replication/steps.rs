@@ -42,7 +42,12 @@ impl Node {
                 (SAVED_WHILE_RUNNING, persist.every_ms().is_some()),
             ];
             let also: u8 = also.iter().filter(|(_, is_so)| *is_so).map(|(bit, _)| bit).sum();
-            let kind = if is_replicated { REPLICATED | strong | also } else { 0 };
+            // A failover drops unreplicated keys, so they are only saved if the cluster has no replicas at all.
+            let kind = match (is_replicated, view.has_replicas()) {
+                (true, _) => REPLICATED | strong | also,
+                (false, false) => also & (SAVED | SAVED_WHILE_RUNNING),
+                (false, true) => 0,
+            };
             self.replication.kinds[usize::from(id)].store(kind, Relaxed);
         }
         let is_any = |kind: &AtomicU8| kind.load(Relaxed) & ANY_REPLICA != 0;

@@ -483,11 +483,7 @@ fn change_stream(edit: &mut Edit, random: &mut Random) {
 }
 
 fn check(source: &Source, target: &Target, seed: u64) {
-    target
-        .engine
-        .invalidations()
-        .merge(&source.engine.invalidations().all(), 0)
-        .expect("the invalidation table has room");
+    target.engine.invalidations().merge(&source.engine.invalidations().all(), Default::default(), 0);
     let (expected, held) = (items(&source.engine), items(&target.engine));
     let differ = expected.iter().filter(|(id, item)| held.get(*id) != Some(*item)).map(|(id, _)| id);
     assert_eq!(differ.collect::<Vec<_>>(), Vec::<&(u16, Vec<u8>)>::new(), "seed {seed}");
@@ -611,11 +607,7 @@ fn differential_sync_reproduces_source() {
             continue;
         };
         kept += sync(&mut source, &target, Some((inventory, logical_time)));
-        target
-            .engine
-            .invalidations()
-            .merge(&source.engine.invalidations().all(), 0)
-            .expect("the invalidation table has room");
+        target.engine.invalidations().merge(&source.engine.invalidations().all(), Default::default(), 0);
         let [expected, held] = [&source.engine, &target.engine].map(|engine| {
             let hashes = |tags: &[u8]| Tags::of_entry(tags).hashes().collect::<Vec<TagHash>>();
             let without_logical_time =

@@ -14,11 +14,11 @@
 
 use super::apply::Applier;
 use super::comparing::Inventory;
+use super::invalidated::Loaded;
 use super::{BACKUP, NOTHING, Partition, Partitions, effect};
 use crate::node::Node;
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::replication::{Position, Replica};
-use dcache_engine::Tags;
 use dcache_protocol::PartitionId;
 use dcache_protocol::level::COMPARES;
 use std::collections::BTreeMap;
@@ -112,16 +112,14 @@ impl Node {
         self.set_role(partition, BACKUP);
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
-        let invalidations = self.engine().invalidations();
-        effect::decode_chunk(chunk).all(|(tags, effect)| {
-            let since = invalidations.since(tags, logical_time);
-            let tags = Tags::of_entry(&since);
-            if invalidations.is_forgotten(tags)
+        effect::decode_chunk(chunk).all(|tagged| {
+            let loaded = applier.apply_saved(tagged, logical_time);
+            if loaded == Loaded::Unverified
                 && let Some(awaited) = partition.awaited.lock().as_mut()
             {
                 awaited.lacks_invalidations = true;
             }
-            applier.apply((tags, effect))
+            loaded != Loaded::NoMemory
         })
     }
 
@@ -148,6 +146,7 @@ impl Node {
             } else {
                 let mut replica = Replica::returned(self.config.member(), config, awaited.generation, as_of);
                 replica.renew(Duration::MAX);
+                replica.set_failure_timeout(self.failure_timeout());
                 partition.serving.store(0, Release);
                 let mut state = partition.state.lock();
                 (state.replica, state.comparing.inventory) = (Some(replica), inventory);

@@ -82,7 +82,7 @@ impl Session {
         }
         let key_rules = permissions.as_deref().map(|permissions| (permissions, permissions.key_rules(command)));
         client.command.store(u32::from(command.id) + 1, Relaxed);
-        let version = state.version;
+        let (version, is_guarded) = (state.version, view.has_replicas() || node.is_isolated());
         loop {
             let (ahead, args) = self.batch.request(&input[*consumed..]);
             let Some(place) = &ahead.place else { return true };
@@ -107,7 +107,7 @@ impl Session {
                 now_ms: span.now_ms(),
                 defers_events: false,
             };
-            let result = if view.has_replicas() {
+            let result = if is_guarded {
                 if command.is_write() {
                     state.written.note(partition);
                 }

@@ -3,7 +3,7 @@
 //! See `invalidations.rs` for invalidation records.
 
 use super::{Guard, LookupPurpose, Tagging};
-use crate::invalidations::Validity;
+use crate::invalidations::{SavedEntry, Validity};
 use crate::journal::{Cause, EntryChange, SlotRole};
 use crate::stripe::Found;
 use crate::tags::{TagHash, Tags, encode};
@@ -43,10 +43,31 @@ impl Guard<'_> {
         self.tagging = Tagging::As(tags);
     }
 
+    /// Attaches the tags of an entry from another node or from a file to later writes through this guard. Unlike a new
+    /// value, the entry never gets the current invalidation time.
+    #[inline]
+    pub fn tag_as_received(&mut self, database: u16, key: &[u8], tags: Tags<'_>) {
+        self.tagging = Tagging::Untimed;
+        if !tags.is_none() {
+            let tags =
+                self.stripe.invalidations().admit_key(database, key, tags, &self.stripe.named_tags(database, key));
+            if !tags.is_empty() {
+                self.tagging = Tagging::As(tags);
+            }
+        }
+    }
+
+    /// Checks an entry from a partition file that was started at the invalidation time `saved_at`.
+    pub fn check_saved(&self, database: u16, key: &[u8], tags: Tags<'_>, saved_at: u64) -> SavedEntry {
+        let named = self.stripe.named_tags(database, key);
+        self.stripe.invalidations().check_saved((self.slot, database, key), tags, &named, saved_at)
+    }
+
     /// Returns the encoded tags and invalidation time for a value that is about to replace `found`.
     #[inline]
     pub(super) fn tags_beside(&self, found: &Option<Found>, namespace: NamespaceId) -> Vec<u8> {
         let has_tags = match &self.tagging {
+            Tagging::Untimed => return Vec::new(),
             Tagging::As(tags) => !tags.is_empty(),
             Tagging::Kept => found.as_ref().is_some_and(|found| found.layout.has_tags()),
         };
@@ -61,7 +82,7 @@ impl Guard<'_> {
         let tags = match (&self.tagging, found) {
             (Tagging::As(tags), _) => tags.clone(),
             (Tagging::Kept, Some(found)) => found.layout.tags(self.stripe.bytes_at(found.word)).bytes().to_vec(),
-            (Tagging::Kept, None) => Vec::new(),
+            (Tagging::Kept, None) | (Tagging::Untimed, _) => Vec::new(),
         };
         // Some invalidations apply to untagged entries too. The invalidation time shows that this entry was written
         // after them.
@@ -75,14 +96,23 @@ impl Guard<'_> {
     }
 
     /// Returns the tags of a live entry, including those derived from its key name.
-    pub fn all_tags(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<Vec<TagHash>> {
+    fn all_tags(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<Vec<TagHash>> {
         let mut tags: Vec<TagHash> = self.peek(database, key, now_ms)?.tags().hashes().collect();
         tags.extend(self.stripe.named_tags(database, key));
         Some(tags)
     }
 
-    /// Replaces an entry's tags and gives it the current invalidation time. Returns `false` if the key does not exist.
-    /// Does not count as an access.
+    /// Returns the latest invalidation time at which a live entry is known to be valid, and all its tags. Any
+    /// invalidation of the entry that is still in progress will have a later time.
+    pub fn verified_tags(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<(u64, Vec<TagHash>)> {
+        let tags = self.all_tags(database, key, now_ms)?;
+        let logical_time = self.stripe.invalidations().settled_clock_of(database, key, &tags);
+        // Check again, because a record up to that time may have arrived since the first lookup.
+        self.peek(database, key, now_ms).map(|_| (logical_time, tags))
+    }
+
+    /// Replaces an entry's tags and advances its invalidation time. Returns `false` if the key does not exist. Does not
+    /// count as an access.
     pub fn set_tags(
         &mut self,
         database: u16,
@@ -90,7 +120,8 @@ impl Guard<'_> {
         hashes: impl IntoIterator<Item = TagHash>,
         now_ms: u64,
     ) -> Result<bool, Refused> {
-        let tags = self.stripe.invalidations().stamp(hashes);
+        let Some((logical_time, _)) = self.verified_tags(database, key, now_ms) else { return Ok(false) };
+        let tags = encode(logical_time, hashes);
         self.set_tags_as(database, key, Tags::of_own(&tags), now_ms)
     }
 
@@ -125,7 +156,10 @@ impl Guard<'_> {
         let there = (purpose == LookupPurpose::Change).then_some(found);
         let expires_at_ms = found.layout.expires_at_ms(bytes);
         match self.stripe.verdict(bytes, &found.layout) {
-            Validity::Lives if !self.stripe.is_hidden(bytes, &found.layout) => Ok(found),
+            Validity::Lives if !self.stripe.is_hidden(bytes, &found.layout) => {
+                self.stripe.renew_moved(found.word);
+                Ok(found)
+            }
             Validity::Stale if expires_at_ms <= now_ms => Ok(found),
             Validity::Stale if self.stripe.role(self.slot) != SlotRole::Kept => {
                 let written = self.write_expiry((database, key, hash), &found, Some(now_ms), now_ms);

@@ -301,6 +301,9 @@ impl Stripe {
 
     /// Counts an entry that is about to be removed, by cause.
     pub fn count_gone(&mut self, slot: u16, hash: u64, word: Word, cause: Cause) {
+        if cause == Cause::Invalidated {
+            self.note_invalid_removal(word);
+        }
         let (namespace, now, is_kept) = (self.namespace_of(word), self.now, self.role(slot) == SlotRole::Kept);
         let space = self.space(namespace);
         let stats = &mut space.stats;

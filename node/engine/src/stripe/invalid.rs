@@ -4,8 +4,7 @@
 //! ones. Before old invalidation records are discarded, it also advances the invalidation time of valid entries. See
 //! `invalidations.rs` for the records.
 //!
-//! A pass may miss an entry that moves while it runs. The next pass then handles it, or the entry is lost if it is
-//! older than the discarded records. In neither case is an invalidated value served.
+//! A pass may miss an entry that moves while it runs, so lookups and compaction advance the entries that they touch.
 
 use super::*;
 use crate::invalidations::Validity;
@@ -15,7 +14,7 @@ use crate::tags::Tags;
 /// checked.
 const IDLE_FACTOR: u64 = 9;
 
-/// Interval between passes when there are no new invalidations. Old prefix records can only be discarded after a pass.
+/// Interval between passes when there are no new invalidations. Prefix records can only be retired after a pass.
 const RESWEEP_INTERVAL_MS: u64 = 60_000;
 
 /// Progress of the invalidation sweep.
@@ -105,8 +104,18 @@ impl Stripe {
         }
     }
 
-    /// Advances the invalidation time of a moved entry, because the current pass may already be past its new location.
-    pub(super) fn renew_moved(&mut self, word: Word) {
+    /// Counts an invalid entry that is about to be removed as lost, if no record applies to it.
+    pub(super) fn note_invalid_removal(&self, word: Word) {
+        let bytes = self.bytes_at(word);
+        let layout = Layout::read(bytes);
+        let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
+        self.invalidations.note_removal(database, key, layout.tags(bytes), &self.named_tags(database, key));
+    }
+
+    /// Advances the invalidation time of an entry that has moved or is about to, because the current pass may already be
+    /// past its new location.
+    #[inline]
+    pub fn renew_moved(&mut self, word: Word) {
         if let Some(logical_time) = self.invalid.renews_to {
             self.renew(word, logical_time);
         }

@@ -12,4 +12,5 @@ mod misses;
 mod model;
 mod parts;
 mod promises;
+mod records;
 mod tags;

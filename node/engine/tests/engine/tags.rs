@@ -6,21 +6,21 @@ use proptest::prelude::*;
 use std::collections::{BTreeMap, BTreeSet};
 
 const SLOTS: u16 = 16;
-const NS: NamespaceId = NamespaceId::DEFAULT;
+pub const NS: NamespaceId = NamespaceId::DEFAULT;
 
-fn slot_of(key: &[u8]) -> u16 {
+pub fn slot_of(key: &[u8]) -> u16 {
     u16::from(*key.last().unwrap_or(&0)) % SLOTS
 }
 
-fn engine() -> Engine {
+pub fn engine() -> Engine {
     Engine::new(EngineConfig { memory_bytes: 8 << 20, slots: SLOTS, threads: 2, slot_of: |_, key| slot_of(key) })
 }
 
-fn hashes(names: &[&str]) -> Vec<TagHash> {
+pub fn hashes(names: &[&str]) -> Vec<TagHash> {
     names.iter().map(|name| TagHash::of(name.as_bytes())).collect()
 }
 
-fn set(engine: &Engine, key: &str, value: ValueRef<'_>, tags: Option<&[&str]>) {
+pub fn set(engine: &Engine, key: &str, value: ValueRef<'_>, tags: Option<&[&str]>) {
     let key = key.as_bytes();
     let mut guard = engine.reserve_and_lock(slot_of(key), NS, charge(key.len() + 64, value.bytes()), 0).unwrap();
     if let Some(tags) = tags {
@@ -29,22 +29,22 @@ fn set(engine: &Engine, key: &str, value: ValueRef<'_>, tags: Option<&[&str]>) {
     guard.set(0, key, value, None, NS, 0).unwrap();
 }
 
-fn has(engine: &Engine, key: &str) -> bool {
+pub fn has(engine: &Engine, key: &str) -> bool {
     engine.lock(slot_of(key.as_bytes())).peek(0, key.as_bytes(), 0).is_some()
 }
 
 /// Invalidates `subjects` as a standalone node does.
-fn invalidate(engine: &Engine, subjects: &[InvalidationTarget], now_ms: u64) {
+pub fn invalidate(engine: &Engine, subjects: &[InvalidationTarget], now_ms: u64) {
     let invalidations = engine.invalidations();
     let logical_time = invalidations.clock() + 1;
     assert_eq!(invalidations.put(subjects, logical_time, false, now_ms), Ok(logical_time));
 }
 
-fn tag(name: &str) -> InvalidationTarget {
+pub fn tag(name: &str) -> InvalidationTarget {
     InvalidationTarget::Tag(TagHash::of(name.as_bytes()))
 }
 
-fn sweep(engine: &Engine, now_ms: u64) -> usize {
+pub fn sweep(engine: &Engine, now_ms: u64) -> usize {
     let mut dropped = 0;
     for stripe in 0..engine.stripes() {
         loop {
@@ -139,7 +139,7 @@ fn prefix_invalidation_affects_only_earlier_matching_keys() {
     assert_eq!(sweep(&engine, 1000), 1, "the other entry was removed by its lookup");
     assert_eq!(engine.invalidations().count(), (0, 2));
     sweep(&engine, 200_000);
-    assert_eq!(engine.invalidations().count(), (0, 0), "the records are discarded once no entry can match");
+    assert_eq!(engine.invalidations().count(), (0, 0), "the records are retired once no entry can match");
     assert!(has(&engine, "page:new"));
 }
 
@@ -178,7 +178,7 @@ fn tagged_entries_hide_while_invalidations_may_be_missing() {
     assert_eq!(["tagged", "plain"].map(|key| has(&engine, key)), [false, true]);
     engine.invalidations().hide(false);
     assert!(has(&engine, "tagged"), "hiding does not remove the entry");
-    engine.invalidations().invalidate_all_tagged();
+    engine.invalidations().invalidate_all_tagged(0);
     assert_eq!(["tagged", "plain"].map(|key| has(&engine, key)), [false, true]);
 }
 
@@ -213,25 +213,6 @@ fn discarding_records_does_not_revive_entries() {
         assert_eq!(["lives", "dies"].map(|key| has(&engine, key)), [true, false], "round {round}");
         assert!(engine.invalidations().count().0 < 80_000);
     }
-}
-
-/// Merges one node's records into another node whose invalidation clock differs.
-#[test]
-fn merged_records_invalidate_existing_entries() {
-    let (one, other) = (engine(), engine());
-    let text = ValueRef::String(b"value");
-    (0..50).for_each(|_| invalidate(&other, &[tag("x")], 0));
-    set(&other, "here", text, Some(&["t"]));
-    set(&other, "stays", text, Some(&["u"]));
-    invalidate(&one, &[tag("t")], 0);
-    other.invalidations().merge(&one.invalidations().all(), 0).unwrap();
-    assert_eq!(["here", "stays"].map(|key| has(&other, key)), [false, true]);
-    one.invalidations().merge(&other.invalidations().all(), 0).unwrap();
-    assert!(one.invalidations().clock() >= other.invalidations().clock());
-    set(&other, "here", text, Some(&["t"]));
-    let known = other.invalidations().all();
-    other.invalidations().merge(&one.invalidations().all(), 0).unwrap();
-    assert!(has(&other, "here"), "the merged records were already known: {known:?}");
 }
 
 #[derive(Clone, Debug)]

@@ -34,6 +34,8 @@ pub struct InvalidationLog {
     /// The data key that encrypts records, which may contain key prefixes.
     key: Option<SecretKey>,
     open: Mutex<Option<InvalidationFile>>,
+    /// The records that were added since a rewrite began, or `None` if none is in progress. LOCK: taken after `open`.
+    tail: Mutex<Option<Vec<Vec<u8>>>>,
     is_unsynced: AtomicBool,
 }
 
@@ -47,8 +49,8 @@ struct InvalidationFile {
 
 impl InvalidationLog {
     pub fn new(disk: Arc<dyn Disk>, data_dir: &Path, key: Option<SecretKey>) -> InvalidationLog {
-        let (open, is_unsynced) = Default::default();
-        InvalidationLog { disk, path: data_dir.join("marks.log"), key, open, is_unsynced }
+        let (open, tail, is_unsynced) = Default::default();
+        InvalidationLog { disk, path: data_dir.join("marks.log"), key, open, tail, is_unsynced }
     }
 
     /// Returns all records, or `None` if the file is missing, empty or corrupt. Fails if it cannot be read.
@@ -84,15 +86,27 @@ impl InvalidationLog {
         self.open.lock().as_ref().is_some_and(|open| open.bytes > open.bytes_max)
     }
 
-    /// Replaces the log with one record of all current invalidations. `all` encodes that record and is called while
-    /// appends are blocked.
+    /// Replaces the log with one record of all current invalidations. `all` encodes that record.
+    ///
+    /// Workers keep appending while the new file is written and synced.
     pub fn begin(&self, all: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
-        let mut open = self.open.lock();
+        *self.tail.lock() = Some(Vec::new());
+        let result = self.rewrite(&all());
+        *self.tail.lock() = None;
+        result
+    }
+
+    fn rewrite(&self, all: &[u8]) -> io::Result<()> {
         let fresh = self.path.with_extension("tmp");
         let mut file = self.disk.create(&fresh)?;
         file.write_all(FIRST)?;
-        let bytes = self.write(&mut file, &all())?;
+        let mut bytes = self.write(&mut file, all)?;
         file.sync()?;
+        let mut open = self.open.lock();
+        for record in self.tail.lock().take().into_iter().flatten() {
+            bytes += self.write(&mut file, &record)?;
+            self.is_unsynced.store(true, Relaxed);
+        }
         self.disk.rename(&fresh, &self.path)?;
         *open = Some(InvalidationFile { file, bytes, bytes_max: bytes * 2 + BYTES_MAX });
         Ok(())
@@ -100,6 +114,7 @@ impl InvalidationLog {
 
     pub fn add(&self, record: &[u8]) {
         let mut open = self.open.lock();
+        self.tail.lock().iter_mut().for_each(|tail| tail.push(record.to_vec()));
         let Some(InvalidationFile { file, bytes, .. }) = &mut *open else { return };
         match self.write(file, record) {
             Ok(length) => {
@@ -107,10 +122,7 @@ impl InvalidationLog {
                 self.is_unsynced.store(true, Relaxed);
             }
             Err(error) => {
-                tracing::error!(
-                    "cannot write {}: {error}; tagged keys will not be restored from disk",
-                    self.path.display()
-                );
+                tracing::error!("cannot write {}: {error}; removing it until it can be rewritten", self.path.display());
                 *open = None;
                 self.remove();
             }

@@ -61,7 +61,7 @@ impl Store {
             written_by: me.incarnation,
             written_unix_ms: self.unix_ms(),
             is_final,
-            logical_time: self.core.invalidation_clock(),
+            logical_time: self.core.file_invalidation_time(partition),
             level: metadata.level,
             rules,
             salt: None,
@@ -167,7 +167,8 @@ impl Store {
                 let is_old = now_ms.saturating_sub(known.head.written_unix_ms) >= every_ms;
                 let has_log = position.seq > 0 && !rules.has_unlogged;
                 let is_same = position == known.position && (has_log || written.ops.get(&partition) == Some(&ops));
-                known.head.rules != rules.sum || is_old && !is_same
+                let is_expiring = self.core.is_file_expiring(partition, known.head.logical_time);
+                known.head.rules != rules.sum || is_old && !is_same || is_expiring
             });
             if !is_due || self.is_ending.load(Relaxed) {
                 continue;
@@ -211,8 +212,10 @@ impl Store {
     ) -> io::Result<bool> {
         self.dir.require_free_space(bytes)?;
         let is_final = last_until.is_some();
+        // The header comes first, so that its invalidation time precedes every change in the file.
+        let head = self.head_of(metadata, partition, rules.sum, is_final);
         let Some(mut saving) = self.core.begin_saving(partition, is_final) else { return Ok(false) };
-        let written = self.dir.create(self.head_of(metadata, partition, rules.sum, is_final)).and_then(|draft| {
+        let written = self.dir.create(head).and_then(|draft| {
             let written = self.fill(draft, &mut saving, last_until);
             if !matches!(written, Ok(true)) {
                 self.dir.give_up(partition);
@@ -283,7 +286,11 @@ impl Store {
                 let is_same = |known: &FileSummary| {
                     let is_by_rules = known.head.rules == rules.sum && (known.head.is_final || !rules.has_stop);
                     let has_log = position.is_some_and(|position| position.seq > 0) && !rules.has_unlogged;
-                    known.head.generation == generation && Some(known.position) == position && is_by_rules && has_log
+                    known.head.generation == generation
+                        && Some(known.position) == position
+                        && is_by_rules
+                        && has_log
+                        && !self.core.is_file_expiring(*partition, known.head.logical_time)
                 };
                 // A replica is not empty if its log has entries that are not applied yet. Those are written too.
                 let is_empty = *items == 0 && position.is_some_and(|position| position.seq == done.seq);

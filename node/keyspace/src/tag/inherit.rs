@@ -95,8 +95,7 @@ impl NewTags {
 }
 
 fn tags_of(context: &Context<'_>, key: &[u8]) -> Option<(u64, Vec<TagHash>)> {
-    let logical_time = context.keyspace.engine.invalidations().settled_clock();
-    Some((logical_time, context.lock(key).all_tags(context.database, key, context.now_ms)?))
+    context.lock(key).verified_tags(context.database, key, context.now_ms)
 }
 
 /// Implements `TAG DUMP key`.

@@ -78,6 +78,7 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
             }
             _ = repairing.tick() => {
                 filter::go_back_when_due();
+                extend_invalidation_clock(&cluster);
                 tokio::spawn(run_repair(cluster.clone(), repair.clone()));
                 continue;
             }
@@ -114,6 +115,18 @@ fn propose_changes(cluster: &Arc<Cluster>, proposing: &Arc<Semaphore>, proposals
         }
         drop(permit);
         proposals.notify_one();
+    });
+}
+
+/// Proposes a larger range of invalidation times, if this node's clock is approaching the end of the current one.
+fn extend_invalidation_clock(cluster: &Arc<Cluster>) {
+    let clock = cluster.shared.core.engine().invalidations().clock();
+    let Some(command) = cluster.metadata().invalidation_clock_extension(clock) else { return };
+    let cluster = cluster.clone();
+    tokio::spawn(async move {
+        if let Err(error) = cluster.propose(command).await {
+            tracing::debug!("failed to extend the invalidation clock: {}", error.message);
+        }
     });
 }
 

@@ -89,11 +89,18 @@ impl Cluster {
         if metadata.is_formed() && !lead.quorum {
             return Some("the metadata log has no quorum".into());
         }
-        if metadata.is_formed() && !self.shared.core.has_lease(now) {
-            return Some("no lease: the metadata leader has not responded yet, or considers this node down".into());
-        }
         if let Some(why) = self.shared.store.unreadable().filter(|_| metadata.persists()) {
             return Some(format!("cannot read the persisted files: {why}"));
+        }
+        let awaited = self.shared.core.awaited_for_invalidations().join(", ");
+        if !awaited.is_empty() {
+            return Some(format!(
+                "waiting for the invalidations that may only be on the disks of {awaited}; repair and start those \
+                 nodes, or remove them with `dcache cluster forget`"
+            ));
+        }
+        if metadata.is_formed() && !self.shared.core.has_lease(now) {
+            return Some("no lease: the metadata leader has not responded yet, or considers this node down".into());
         }
         match self.unserved() {
             Unserved { reading: 0, waiting: 0 } => {}

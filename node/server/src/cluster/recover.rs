@@ -63,6 +63,7 @@ impl Cluster {
             lost = lost.join(", "),
             "recovering from quorum loss at an operator's request: this node becomes the only voter"
         );
+        self.shared.core.distrust_invalidations();
         log.shutdown().await;
         let (dir, me) = (self.identity.lock().raft_dir(), self.shared.id);
         let rewriting = tokio::task::spawn_blocking(move || {

@@ -1,0 +1,70 @@
+//! The first step of `INVALIDATE KEY`: deletes the keys on their primaries.
+//!
+//! The deletion is an ordinary split request. In an eventual namespace, a failover can undo it until the replicas have
+//! it, so the keys of a partition whose primary changes during the invalidation are deleted again.
+
+use crate::command::{self, Merge};
+use crate::gateway::{Fanout, FanoutPlan, Fragment, FragmentReply, Origin, own_request};
+use crate::node::Node;
+use crate::view::View;
+use dcache_engine::{InvalidationTarget, KeyHash};
+use dcache_protocol::error::WireError;
+use dcache_protocol::resp::parse::{Limits, Parser};
+use dcache_protocol::{PartitionId, slot_in};
+
+/// The keys of an `INVALIDATE KEY` request.
+#[derive(Debug)]
+pub(super) struct NamedKeys {
+    /// The name of the command that deletes them: `UNLINK` or `STALE`.
+    command: Vec<u8>,
+    /// Each key in an eventual namespace, with its partition and the term in which it was last deleted.
+    eventual: Vec<(Vec<u8>, PartitionId, u64)>,
+    /// Whether all in-sync replicas have the deletions.
+    pub are_replicated: bool,
+}
+
+impl NamedKeys {
+    /// Parses an encoded `UNLINK` or `STALE` request, and returns its keys and their invalidation targets.
+    pub fn new(node: &Node, view: &View, database: u16, request: &[u8]) -> (NamedKeys, Vec<InvalidationTarget>) {
+        let mut parser = Parser::new(Limits::default());
+        let args = own_request(&mut parser, request);
+        let (mut eventual, mut targets) = (Vec::new(), Vec::new());
+        for key in args.iter().skip(1) {
+            let slot = slot_in(database, key);
+            targets.push(InvalidationTarget::Key(KeyHash::of(slot.number(), database, key)));
+            if !node.replication().is_strong(view.namespace_of(database, key)) {
+                eventual.push((key.to_vec(), view.partition_of(slot), view.metadata.of_slot(slot).term));
+            }
+        }
+        let command = args.get(0).unwrap_or_default().to_vec();
+        (NamedKeys { command, eventual, are_replicated: false }, targets)
+    }
+
+    /// Returns a fan-out that deletes the keys whose primary has changed, or `None` if there are none.
+    pub fn delete_again(&mut self, view: &View, origin: Origin) -> Option<Fanout> {
+        let mut request: Vec<&[u8]> = vec![&self.command];
+        for (key, partition, term) in &mut self.eventual {
+            let current = view.metadata.table.get(partition.index()).map_or(*term, |config| config.term);
+            if std::mem::replace(term, current) != current {
+                request.push(key);
+            }
+        }
+        if request.len() == 1 {
+            return None;
+        }
+        // A sub-request for this node is never sent. It fails, and is then split like any retried request.
+        let sub_requests = vec![origin.sub_request(view.me, &request)];
+        let fragments =
+            vec![Fragment { places: (0..request.len() - 1).collect(), reply: FragmentReply::OfSubRequest(0) }];
+        self.are_replicated = false;
+        let fanout = Fanout::new(origin, FanoutPlan::Split { merge: Merge::Ok, fragments });
+        Some(Fanout { sub_requests, ..fanout }.with_barrier(super::AGAIN_AFTER))
+    }
+}
+
+/// Plans an encoded `UNLINK` or `STALE` request, and runs its local part.
+pub(super) fn delete(node: &Node, view: &View, origin: Origin, request: &[u8]) -> Result<Fanout, WireError> {
+    let mut parser = Parser::new(Limits::default());
+    let args = own_request(&mut parser, request);
+    crate::gateway::split(node, view, Origin { command: command::resolve(args)?, ..origin }, Merge::Ok, args)
+}

@@ -1,0 +1,104 @@
+//! Keeps a node that has lost contact with the cluster from serving invalidated values.
+//!
+//! Tagged entries are hidden as soon as the lease expires. A prefix or key can match any entry, but eventual reads should
+//! outlast the election of a metadata leader. They therefore continue for [`FailureTimeout::isolated_reads`] after the
+//! lease, and an invalidation by prefix or key waits equally long after a node is marked down.
+//!
+//! No invalidation completes without a majority of the voters. Reads continue for as long as that majority is known not
+//! to be running.
+//!
+//! [`FailureTimeout::isolated_reads`]: dcache_protocol::FailureTimeout::isolated_reads
+
+use crate::node::Node;
+use crate::view::View;
+use dcache_cluster::lease::DRIFT_PER_MILLE;
+use dcache_protocol::{NodeId, NodeState};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// LOCK: both are leaf locks.
+#[derive(Debug, Default)]
+pub(super) struct Isolation {
+    /// The time until which this node may serve without a lease, or `None` before its first lease takes effect.
+    serves_until: Mutex<Option<Duration>>,
+    others: Mutex<SilentNodes>,
+}
+
+/// The nodes that were marked down without having shut down, and so may still be serving.
+#[derive(Debug, Default)]
+struct SilentNodes {
+    nodes: BTreeSet<NodeId>,
+    /// The start of the invalidation clock's range, which changes whenever a node is marked down.
+    range_start: u64,
+    /// The latest time at which one of these nodes may have been entitled to serve.
+    since: Duration,
+}
+
+impl Isolation {
+    pub fn follow(&self, view: &View, now: Duration) {
+        let silent = view.metadata.nodes.values().filter(|node| node.state != NodeState::Up && !node.is_stopping);
+        let nodes: BTreeSet<NodeId> = silent.map(|node| node.id).collect();
+        let range_start = view.metadata.invalidation_clock.as_ref().map_or(0, |range| range.start);
+        let mut others = self.others.lock();
+        let is_new = !nodes.is_subset(&others.nodes) || range_start != others.range_start;
+        *others = SilentNodes { nodes, range_start, since: if is_new { now } else { others.since } };
+    }
+
+    /// Notes a lease after a gap. The voters may have been down in the gap, which lets silent nodes continue serving.
+    pub fn note_gap(&self, now: Duration) {
+        self.others.lock().since = now;
+    }
+}
+
+impl Node {
+    /// Returns `true` if this node must refuse requests for keys, because it may have missed an invalidation.
+    #[inline]
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.engine().invalidations().hides() && self.has_stopped_serving()
+    }
+
+    #[cold]
+    fn has_stopped_serving(&self) -> bool {
+        let (now, serves_until) = (self.now(), *self.invalidations.isolation.serves_until.lock());
+        // In a cluster of an older release, a new process may serve its empty partitions before its first lease.
+        let is_over =
+            serves_until.map_or_else(|| self.view().metadata.invalidation_clock.is_some(), |until| now >= until);
+        is_over && self.may_lack_invalidations(now)
+    }
+
+    /// Notes that this node has all invalidations, and that none can complete without it before `until`.
+    pub(super) fn extend_isolated_reads(&self, until: Duration) {
+        let until = Some(until + self.failure_timeout().isolated_reads());
+        let mut serves_until = self.invalidations.isolation.serves_until.lock();
+        *serves_until = until.max(*serves_until);
+    }
+
+    /// Returns the other voters if this node has no lease but is still serving, so that the caller can check whether
+    /// they are running.
+    pub fn voters_to_probe(&self) -> Vec<NodeId> {
+        let (now, serves_until) = (self.now(), *self.invalidations.isolation.serves_until.lock());
+        if !self.may_lack_invalidations(now) || serves_until.is_none_or(|until| now >= until) {
+            return Vec::new();
+        }
+        self.voters(&self.view()).into_iter().filter(|voter| *voter != self.config.id).collect()
+    }
+
+    /// Reports that `count` voters refused a connection that was attempted at or after `since`.
+    pub fn note_stopped_voters(&self, count: usize, since: Duration) {
+        let voters = self.voters(&self.view()).len();
+        // An invalidation may already have completed if this node had stopped serving.
+        if count * 2 >= voters.max(1) && !self.has_stopped_serving() {
+            self.extend_isolated_reads(since);
+        }
+    }
+
+    /// Returns the time after which no node that is marked down serves reads.
+    pub(crate) fn isolated_reads_end(&self) -> Duration {
+        let (others, reads) = (self.invalidations.isolation.others.lock(), self.failure_timeout().isolated_reads());
+        match others.nodes.is_empty() {
+            true => Duration::ZERO,
+            false => others.since + reads + reads * DRIFT_PER_MILLE * 5 / 2 / 1000,
+        }
+    }
+}

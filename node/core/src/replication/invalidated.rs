@@ -1,0 +1,145 @@
+//! The effects of invalidations on replicas and partition files.
+//!
+//! A key is invalidated by deleting it on its primary. The primary then waits until its replicas have the deletion, so
+//! that a failover cannot undo it. Until a replica has applied the deletion, it serves no reads of that partition, and
+//! dates its files before the key's record.
+
+use super::apply::Applier;
+use super::commit_wait::CommitWait;
+use super::effect::Effect;
+use super::{BACKUP, PRIMARY, PartitionState, Replication};
+use crate::node::Node;
+use crate::view::View;
+use dcache_cluster::failover::Member;
+use dcache_engine::{InvalidationTarget, SavedEntry, Tags};
+use dcache_protocol::error::WireError;
+use dcache_protocol::{PartitionId, Slot};
+use std::collections::BTreeSet;
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
+
+/// The sequence number of a deletion that a replica may not have received, because it is not in sync.
+const UNKNOWN_SEQ: u64 = u64::MAX;
+
+/// A key record whose deletion a replica may not have applied yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct AwaitedDeletion {
+    /// The deletion is at or before this position in the log.
+    seq: u64,
+    logical_time: u64,
+}
+
+impl PartitionState {
+    /// Forgets the deletions that have been applied. Returns the end of the log if this node is in sync.
+    fn review_deletions(&mut self, me: Member) -> Option<u64> {
+        let replica = self.replica.as_ref();
+        let replica = replica.filter(|replica| replica.has_data() && replica.configuration().in_sync.contains(&me))?;
+        let (applied, last) = (replica.applied().seq, replica.last().seq);
+        self.deletions.retain_mut(|deletion| {
+            deletion.seq = deletion.seq.min(last);
+            deletion.seq > applied && !replica.is_primary()
+        });
+        Some(last)
+    }
+}
+
+fn partition_of(view: &View, target: &InvalidationTarget) -> Option<PartitionId> {
+    let InvalidationTarget::Key(hash) = target else { return None };
+    Some(view.partition_of(Slot::new(hash.slot())?))
+}
+
+impl Node {
+    /// Returns the log entries whose commit proves that the replicas have this node's deletions of the keys in
+    /// `targets`.
+    pub(crate) fn await_deletions(
+        &self,
+        view: &View,
+        targets: &[InvalidationTarget],
+    ) -> Result<Vec<CommitWait>, WireError> {
+        let numbers: BTreeSet<PartitionId> = targets.iter().filter_map(|target| partition_of(view, target)).collect();
+        let is_primary = |number: &PartitionId| {
+            self.replication.of(*number).is_some_and(|partition| partition.role.load(Acquire) == PRIMARY)
+        };
+        let wait = |partition: PartitionId| {
+            let term = Some(self.replication.serving(partition)).filter(|term| *term != 0)?;
+            let seq = self.replication.confirm(partition, term)?;
+            Some(CommitWait { partition, term, seq, start: 0, end: 0, is_read: false })
+        };
+        numbers.into_iter().filter(is_primary).map(|number| wait(number).ok_or(WireError::NotServing)).collect()
+    }
+
+    /// Notes a record that is about to be stored, if it is for a key that this node may hold as a replica.
+    pub(crate) fn note_key_record(&self, view: &View, target: &InvalidationTarget, logical_time: u64) {
+        let number = partition_of(view, target).filter(|number| view.is_replicated(*number));
+        let Some(partition) = number.and_then(|number| self.replication.of(number)) else { return };
+        partition.stale_until.fetch_max(u64::try_from(self.now().as_micros()).unwrap_or(u64::MAX), Relaxed);
+        let mut state = partition.state.lock();
+        let seq = state.review_deletions(self.config.member()).unwrap_or(UNKNOWN_SEQ);
+        match state.deletions.last_mut().filter(|last| last.seq == seq) {
+            Some(last) => last.logical_time = last.logical_time.min(logical_time),
+            None => state.deletions.push(AwaitedDeletion { seq, logical_time }),
+        }
+    }
+
+    /// Returns the invalidation time for a file of the partition that is about to be started. The file will contain no
+    /// entry that a record up to that time invalidates.
+    pub fn file_invalidation_time(&self, number: PartitionId) -> u64 {
+        self.check_lease(self.now());
+        let settled = self.engine().invalidations().settled_clock();
+        let partition = self.replication.of(number).filter(|partition| partition.role.load(Acquire) == BACKUP);
+        let Some(mut state) = partition.map(|partition| partition.state.lock()) else { return settled };
+        state.review_deletions(self.config.member());
+        state.deletions.iter().map(|deletion| deletion.logical_time.saturating_sub(1)).fold(settled, u64::min)
+    }
+
+    /// Returns `true` if a file with the invalidation time `saved_at` must be replaced, because records that apply to
+    /// it are about to be discarded.
+    pub fn is_file_expiring(&self, number: PartitionId, saved_at: u64) -> bool {
+        let oldest = self.engine().invalidations().oldest_safe_file();
+        saved_at < oldest && oldest <= self.file_invalidation_time(number)
+    }
+}
+
+impl Replication {
+    /// Makes every replica on this node sync again, because it may have dropped entries that are valid on its primary.
+    pub(crate) fn resync_replicas(&self) {
+        for partition in self.partitions.get().into_iter().flat_map(|all| &all.list) {
+            let mut state = partition.state.lock();
+            if let Some(replica) = state.replica.as_mut().filter(|replica| replica.has_data() && !replica.is_primary())
+            {
+                replica.note_lossy();
+                partition.fresh_at.store(0, Relaxed);
+                partition.is_busy.store(true, Relaxed);
+            }
+        }
+    }
+}
+
+/// The outcome of applying an effect from a partition file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Loaded {
+    /// The effect was applied, or its entry was dropped because it has been invalidated.
+    Done,
+    /// The effect did not fit in memory.
+    NoMemory,
+    /// The entry was dropped because its validity cannot be verified.
+    Unverified,
+}
+
+impl Applier<'_> {
+    /// Applies an effect from a file that was started at the invalidation time `saved_at`.
+    pub(super) fn apply_saved(&mut self, (tags, effect): (Tags<'_>, Effect<'_>), saved_at: u64) -> Loaded {
+        let is_value =
+            matches!(effect, Effect::Set { .. } | Effect::Block { .. } | Effect::Elements { .. } | Effect::Part { .. });
+        let place = effect.place().filter(|(_, slot, _)| self.partition.slots().contains(slot));
+        let Some((database, slot, key)) = place.filter(|_| is_value && self.engine.invalidations().are_used()) else {
+            return if self.apply((tags, effect)) { Loaded::Done } else { Loaded::NoMemory };
+        };
+        let checked = self.engine.lock(slot).check_saved(database, key, tags, saved_at);
+        if let SavedEntry::Valid(tags) = &checked {
+            return if self.apply((Tags::of_entry(tags), effect)) { Loaded::Done } else { Loaded::NoMemory };
+        }
+        // Also remove any older value that was loaded earlier from the same file.
+        self.apply((Tags::NONE, Effect::Remove { database, slot, key }));
+        if checked == SavedEntry::Unverified { Loaded::Unverified } else { Loaded::Done }
+    }
+}
