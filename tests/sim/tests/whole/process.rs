@@ -458,6 +458,7 @@ async fn follow_log(process: Rc<Process>) {
         if let Some(world) = process.world.upgrade() {
             world.note(&format!("node {} sees {:?} as the leader of term {}", process.index, known.leader, known.term));
         }
+        process.core.set_voters(known.voters.iter().copied());
         let lead = known.is_me.then(|| LeadingTerm { term: known.term, quiet: known.quiet.unwrap_or_default() });
         process.beat(Input::Leadership { leader: known.leader, lead });
         tokio::select! {

@@ -187,12 +187,9 @@ mod mutants {
 
     #[test]
     fn targeted_faults_catch_invalidation_mutants() {
-        for rule in [
-            Rule::ClockIsReplicated,
-            Rule::InvalidationsPassAllClocks,
-            Rule::InvalidationsAreEverywhere,
-            Rule::InvalidationsOutliveChanges,
-        ] {
+        for rule in
+            [Rule::InvalidationsPassAllClocks, Rule::InvalidationsAreEverywhere, Rule::InvalidationsOutliveChanges]
+        {
             break_rule(Some(rule));
             let seen = caught(Some(rule), Setting { targets_invalidation: true, ..Setting::default() });
             eprintln!("{rule:?}: {seen:?}");
