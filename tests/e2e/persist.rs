@@ -1,5 +1,6 @@
 //! Persistence, snapshots, import and export.
 
+mod aof;
 mod import;
 mod old_formats;
 mod restart;

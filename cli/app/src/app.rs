@@ -49,6 +49,13 @@ impl App {
     pub fn confirm(&self, question: &str, danger: Danger<'_>, target: &Target) -> Result<()> {
         confirm(&self.global, &self.out, question, danger, target.protected_name())
     }
+
+    /// Asks for confirmation only in a protected context. Used by commands that overwrite or remove many keys, and
+    /// that scripts otherwise run without `--yes`.
+    pub fn confirm_if_protected(&self, question: &str) -> Result<()> {
+        let target = self.target()?;
+        if target.protected_name().is_some() { self.confirm(question, Danger::Moderate, &target) } else { Ok(()) }
+    }
 }
 
 fn trace(out: &Output, exchange: &Exchange<'_>) {

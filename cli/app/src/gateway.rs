@@ -57,6 +57,11 @@ impl GatewayClient {
         })
     }
 
+    /// Returns the settings of all namespaces.
+    pub fn namespaces(&self) -> ControlRequest<'_, Result<Vec<NamespaceSpec>>> {
+        Box::pin(async { Ok(self.control.namespaces().await?.into_iter().map(|status| status.spec).collect()) })
+    }
+
     async fn connect_and_log_in(app: &App, namespace: Option<&str>) -> Result<GatewayClient> {
         let control = app.control()?;
         let login = app.target()?.logins.find_for_data()?;
@@ -74,7 +79,7 @@ impl GatewayClient {
     }
 
     async fn enter(&mut self, name: &str) -> Result<()> {
-        let specs: Vec<NamespaceSpec> = self.control.namespaces().await?.into_iter().map(|n| n.spec).collect();
+        let specs = self.namespaces().await?;
         let Some(spec) = specs.iter().find(|spec| spec.name == name) else {
             return Err(CliError::no_such("namespace", name, specs.iter().map(|spec| spec.name.as_str())));
         };
@@ -262,7 +267,7 @@ pub fn checked(value: Value) -> Result<Value> {
 
 /// Returns the namespace of `key`, using the same order as a node: the longest matching prefix, the database, then
 /// `default`.
-fn namespace_of<'a>(specs: &'a [NamespaceSpec], database: u16, key: &[u8]) -> &'a str {
+pub fn namespace_of<'a>(specs: &'a [NamespaceSpec], database: u16, key: &[u8]) -> &'a str {
     let by_prefix = specs.iter().filter_map(|spec| match &spec.matches {
         Some(Match::Prefix(prefix)) if key.starts_with(prefix.as_bytes()) => Some((prefix.len(), spec.name.as_str())),
         _ => None,

@@ -10,12 +10,12 @@ use std::time::Duration;
 /// Arguments of `dcache import`.
 #[derive(Debug, Args)]
 pub struct Import {
-    /// Source to import: an RDB file from Redis, Valkey or KeyDB, an NDJSON or CSV file, `-` for stdin, or a running
-    /// server as redis://HOST:PORT
+    /// Source to import: an RDB file, AOF or appendonlydir from Redis, Valkey or KeyDB, an NDJSON or CSV file, `-` for
+    /// stdin, or a running server as redis://HOST:PORT
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
 
-    /// Format of the file [default: detected from its first bytes and name; rdb for stdin]
+    /// Format of the file [default: detected from its first bytes and name]
     #[arg(long, value_name = "FORMAT")]
     pub format: Option<FileFormat>,
 
@@ -44,10 +44,19 @@ pub struct Import {
     #[arg(long)]
     pub live: bool,
 
-    /// Pause writes on the source server for this long and wait for its live import to catch up, so that clients can
-    /// switch over
+    /// Copy the server's keys with SCAN and DUMP instead of connecting as a replica [default: only if the server
+    /// refuses PSYNC]
+    #[arg(long, conflicts_with = "switch")]
+    pub scan: bool,
+
+    /// Pause writes on the source server for this long, wait for its live import to catch up and compare a sample of
+    /// keys, so that clients can switch over
     #[arg(long, value_name = "DUR", num_args = 0..=1, require_equals = true, default_missing_value = "60s", value_parser = dcache_app::flags::value::duration, conflicts_with = "live")]
     pub switch: Option<Duration>,
+
+    /// With --switch, do not pause the source server; stop its writers yourself first
+    #[arg(long, requires = "switch")]
+    pub no_pause: bool,
 
     /// File that contains the source server's password on one line
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
@@ -57,10 +66,31 @@ pub struct Import {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub source_cacert: Option<PathBuf>,
 
+    /// Client certificate, for a source server (rediss://) that requires one
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "source_cert_key")]
+    pub source_cert: Option<PathBuf>,
+
+    /// Private key of --source-cert
+    #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath, requires = "source_cert")]
+    pub source_cert_key: Option<PathBuf>,
+
     /// Directory that buffers data received from the source server until it is imported [default: the system's
     /// temporary directory]
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub spool: Option<PathBuf>,
+}
+
+impl Import {
+    /// Returns the first flag that is set and cannot work without a source server.
+    pub fn server_flag(&self) -> Option<&'static str> {
+        let flags = [
+            ("--live", self.live),
+            ("--switch", self.switch.is_some()),
+            ("--scan", self.scan),
+            ("--source-cert", self.source_cert.is_some()),
+        ];
+        flags.into_iter().find_map(|(flag, is_set)| is_set.then_some(flag))
+    }
 }
 
 /// The action to take if an imported key already exists in the cluster.
@@ -70,6 +100,16 @@ pub enum OnConflict {
     Replace,
     /// Keep the existing key
     Keep,
+}
+
+impl OnConflict {
+    /// Returns a sentence for a confirmation prompt that describes the effect on existing keys.
+    pub fn consequence(self) -> &'static str {
+        match self {
+            OnConflict::Replace => "Existing keys with the same names are overwritten.",
+            OnConflict::Keep => "Existing keys are kept, unless they are evicted to make room.",
+        }
+    }
 }
 
 /// Arguments of `dcache export`.
@@ -84,7 +124,7 @@ pub struct ExportArgs {
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub ndjson: Option<PathBuf>,
 
-    /// Write a CSV file; `-` writes to stdout
+    /// Write a CSV file; `-` writes to stdout. Values are not escaped, so a spreadsheet may run them as formulas
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub csv: Option<PathBuf>,
 

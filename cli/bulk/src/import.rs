@@ -1,18 +1,25 @@
-//! `dcache import`: loads the keys of an RDB, NDJSON or CSV file into the cluster.
+//! `dcache import`: loads the keys of an RDB, AOF, NDJSON or CSV file into the cluster.
 //!
 //! ```text
 //! file ─► source: reader thread ─► requests: batches ─► this module: send, check replies, count ─► report
 //! ```
 //!
 //! Each completed batch is a checkpoint. The import resumes from there after a node failure, or when the same command
-//! is run again. Importing some keys twice is harmless.
+//! is run again. Importing some keys twice is harmless. At the end, `ledger` checks that the keys are still there.
 
+mod aof;
+mod commands;
+mod deadlines;
+mod expiry;
+mod ledger;
 mod live;
+mod pipeline;
 mod report;
 mod requests;
 mod snapshot;
 mod source;
 pub mod text;
+mod whole_rows;
 
 pub use requests::ImportFilter;
 pub use snapshot::SnapshotSource;
@@ -26,8 +33,11 @@ use dcache_app::output::{TransferProgress, show_bytes};
 use dcache_app::signals::CliSignals;
 use dcache_app::{App, is_describing};
 use dcache_client::Value;
+use deadlines::Deadlines;
+use expiry::ExpiryRules;
+use ledger::Ledger;
 use report::ImportReport;
-use requests::{ImportBatch, ImportRequest, Purpose};
+use requests::{ImportBatch, ImportRequest, Purpose, StoredValue};
 pub use source::ImportSource;
 use source::{ImportProgress, ProgressFile};
 use std::os::unix::ffi::OsStrExt;
@@ -71,12 +81,18 @@ async fn run_import(app: &App, args: &Import) -> Result<Exit> {
     if let Some(server) = live::SourceServer::named(args)? {
         return live::import(app, args, server).await;
     }
-    if args.live || args.switch.is_some() {
-        let error =
-            CliError::usage(format!("--live and --switch require a server, but {} is a file", args.file.display()));
+    if let Some(flag) = args.server_flag() {
+        let error = CliError::usage(format!("{flag} requires a server, but {} is a file", args.file.display()));
         return Err(error.hint("to follow a server: dcache import redis://HOST:PORT --live"));
     }
     let source = ImportSource::open(&args.file, args.format)?;
+    if !args.dry_run {
+        app.confirm_if_protected(&format!("Import {}? {}", source.name, args.on_conflict.consequence()))?;
+    }
+    if !source.parts().is_empty() {
+        let names: Vec<String> = source.parts().iter().map(|part| show_bytes(part.as_os_str().as_bytes())).collect();
+        app.out.status(&format!("replaying the append-only file: {}", names.join(", ")));
+    }
     let wanted = ImportFilter {
         databases: args.database.clone(),
         pattern: args.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec()),
@@ -114,12 +130,10 @@ async fn load(
     if let Some(begun) = begun.as_ref().filter(|begun| begun.at > 0) {
         app.out.status(&format!("resuming the interrupted run at byte {} (use --from-start to start over)", begun.at));
     }
-    let shown = TransferProgress::start(&app.out, source.bytes);
-    let progress = begun.unwrap_or_default();
     let gateway = if is_dry { None } else { Some(GatewayClient::open(app, None).await?) };
-    let report = progress.report.clone();
-    let mut run =
-        ImportRun { app, source, wanted, kept, gateway, progress, report, shown, errors: 0, saved: Instant::now() };
+    let mut run = ImportRun::new(app, source, wanted, gateway);
+    (run.kept, run.progress) = (kept, begun.unwrap_or_default());
+    run.stored = std::mem::take(&mut run.progress.stored);
     let mut signals = CliSignals::listen()?;
     let ended = tokio::select! {
         ended = run.finish() => ended,
@@ -160,12 +174,52 @@ struct ImportRun<'a> {
     shown: TransferProgress,
     errors: u32,
     saved: Instant,
+    rules: ExpiryRules,
+    stored: Ledger,
+    /// The database that the most recent `SELECT` chose.
+    selected: u16,
+    /// The state that the replication stream after the file builds on. `None` unless the source is a server.
+    stream_start: Option<StreamStart>,
 }
 
-impl ImportRun<'_> {
+/// The facts from an RDB file that are needed to apply the replication stream after it.
+#[derive(Default)]
+struct StreamStart {
+    /// The database that is selected when the stream starts.
+    database: u64,
+    deadlines: Deadlines,
+}
+
+impl<'a> ImportRun<'a> {
+    /// Creates a run that starts from the beginning and saves no checkpoints.
+    fn new(app: &'a App, source: ImportSource, wanted: ImportFilter, gateway: Option<GatewayClient>) -> ImportRun<'a> {
+        ImportRun {
+            app,
+            shown: TransferProgress::start(&app.out, source.bytes),
+            source,
+            wanted,
+            kept: ProgressFile::none(),
+            gateway,
+            progress: ImportProgress::default(),
+            report: ImportReport::default(),
+            errors: 0,
+            saved: Instant::now(),
+            rules: ExpiryRules::default(),
+            stored: Ledger::default(),
+            selected: 0,
+            stream_start: None,
+        }
+    }
+
+    fn save(&self) -> Result<()> {
+        let mut progress = self.progress.clone();
+        progress.stored = self.stored.for_checkpoint();
+        self.kept.save(&progress)
+    }
+
     fn interrupted(&self, signal: Exit) -> Result<Exit> {
         if self.gateway.is_some() && self.source.can_resume() {
-            self.kept.save(&self.progress)?;
+            self.save()?;
             self.app.out.status(&format!("stopped at byte {}; run the same command again to resume", self.progress.at));
         } else if let Some((_, key)) = &self.progress.begun {
             self.app
@@ -194,7 +248,7 @@ impl ImportRun<'_> {
                     // The rest of a corrupt file cannot be read, so there is nothing to resume.
                     self.kept.forget();
                 } else if self.gateway.is_some() && self.progress.at > 0 && self.source.can_resume() {
-                    self.kept.save(&self.progress)?;
+                    self.save()?;
                 }
                 return Err(error);
             }
@@ -212,11 +266,18 @@ impl ImportRun<'_> {
     /// Makes one attempt to import everything after the last checkpoint.
     async fn once(&mut self) -> Result<()> {
         let wanted = ImportFilter { begun: self.progress.begun.clone(), ..self.wanted.clone() };
-        let mut batches = self.source.read(wanted, self.progress.bookmark());
         self.report = self.progress.report.clone();
+        if let Some(gateway) = &mut self.gateway {
+            self.rules = ExpiryRules::of(gateway).await?;
+        }
+        let mut batches = self.source.read(wanted, self.progress.bookmark(), self.rules.now_ms());
         let mut large = LargeImport { begun: self.progress.begun.clone(), ..LargeImport::default() };
         while let Some(batch) = batches.recv().await {
-            let ImportBatch { requests, report, bookmark, .. } = batch?;
+            let ImportBatch { requests, report, bookmark, deadlines, stream_database, .. } = batch?;
+            if let Some(start) = &mut self.stream_start {
+                start.database = stream_database.unwrap_or(start.database);
+                deadlines.into_iter().for_each(|(id, scope, at_ms)| start.deadlines.set(id, scope, at_ms));
+            }
             self.report.add(report);
             self.send(requests, &mut large).await?;
             self.shown.show(self.report.bytes, self.report.keys(), self.report.skipped_keys());
@@ -226,20 +287,23 @@ impl ImportRun<'_> {
             let is_begun = self.progress.begun != large.begun;
             self.progress.begun.clone_from(&large.begun);
             if self.gateway.is_some() && (is_begun || self.saved.elapsed() >= SAVE_INTERVAL) {
-                self.kept.save(&self.progress)?;
+                self.save()?;
                 self.saved = Instant::now();
             }
         }
-        Ok(())
+        match &mut self.gateway {
+            Some(gateway) => self.stored.verify(self.app, gateway, &self.rules, &mut self.report).await,
+            None => Ok(()),
+        }
     }
 
     async fn send(&mut self, mut requests: Vec<ImportRequest>, large: &mut LargeImport) -> Result<()> {
         let Some(gateway) = &mut self.gateway else {
             for request in &requests {
                 match request.purpose {
-                    Purpose::Whole(kind) | Purpose::Last(kind, _) => self.report.imported(kind.name()),
+                    Purpose::Whole(value) | Purpose::Last(value, _) => self.report.imported(value.kind.name()),
                     Purpose::Library => self.report.libraries += 1,
-                    Purpose::Select | Purpose::CheckExists(_) | Purpose::First | Purpose::Next => {}
+                    Purpose::Select(_) | Purpose::CheckExists(_) | Purpose::First | Purpose::Next => {}
                 }
             }
             return Ok(());
@@ -250,6 +314,7 @@ impl ImportRun<'_> {
         requests.retain(|request| !large.is_refused || !is_part(request.purpose));
         let (args, purposes): (Vec<_>, Vec<_>) =
             requests.into_iter().map(|request| (request.args, request.purpose)).unzip();
+        let now_ms = self.rules.now_ms();
         let replies = gateway.pipeline(&args).await?;
         let mut broken = Vec::new();
         for ((args, purpose), reply) in args.iter().zip(purposes).zip(replies) {
@@ -267,9 +332,13 @@ impl ImportRun<'_> {
                 Value::Error(text) => CliError::from_reply(text),
                 _ => {
                     self.errors = 0;
+                    let mut imported = |StoredValue { kind, expires_at_ms }| {
+                        self.report.imported(kind.name());
+                        self.stored.record(self.selected, key, kind, expires_at_ms, now_ms);
+                    };
                     match (purpose, reply.as_integer()) {
-                        (Purpose::Last(kind, length), Some(there)) if there >= length as i64 => {
-                            self.report.imported(kind.name());
+                        (Purpose::Last(value, length), Some(there)) if there >= length as i64 => {
+                            imported(value);
                             large.begun = None;
                         }
                         (Purpose::Last(..), _) => {
@@ -278,7 +347,7 @@ impl ImportRun<'_> {
                             let why = large.error.take().unwrap_or_else(|| "evicted while it was written".into());
                             self.report.skipped(&why, key);
                         }
-                        (Purpose::Whole(kind), _) => self.report.imported(kind.name()),
+                        (Purpose::Whole(value), _) => imported(value),
                         (Purpose::Library, _) => self.report.libraries += 1,
                         (Purpose::CheckExists(_), Some(1..)) => {
                             self.report.kept += 1;
@@ -288,12 +357,13 @@ impl ImportRun<'_> {
                             *large = LargeImport { begun: Some((database, key.to_vec())), ..LargeImport::default() };
                         }
                         (Purpose::First, _) => (large.is_refused, large.error) = (false, None),
-                        (Purpose::Select | Purpose::Next, _) => {}
+                        (Purpose::Select(database), _) => self.selected = database,
+                        (Purpose::Next, _) => {}
                     }
                     continue;
                 }
             };
-            if matches!(error.exit, Exit::Unreachable | Exit::Timeout) || purpose == Purpose::Select {
+            if matches!(error.exit, Exit::Unreachable | Exit::Timeout) || matches!(purpose, Purpose::Select(_)) {
                 return Err(error);
             }
             self.errors += 1;

@@ -184,6 +184,11 @@ impl FileReader {
         matches!(self.state, ReaderState::End)
     }
 
+    /// Returns the bytes that have been fed but not parsed. After the end-of-file marker, these are not RDB data.
+    pub fn unread(&self) -> &[u8] {
+        &self.received[self.read..]
+    }
+
     /// Returns the file's RDB version. Valid only after the first record has been read.
     pub fn version(&self) -> RdbVersion {
         self.version

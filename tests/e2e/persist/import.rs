@@ -2,6 +2,7 @@
 //! --sample`), and invalid files.
 
 use dcache_harness::resp::RespClient;
+use dcache_harness::tls::{About, Authority, Pair};
 use dcache_harness::{Home, Local, Node, read_all, run_with_input, send, wait_until};
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -105,11 +106,7 @@ fn truncated_corrupt_and_foreign_files_are_reported() {
     wrong[last] ^= 1;
     let wrong = import(&wrong);
     assert!(wrong.code == 9 && wrong.stderr.contains("checksum mismatch"), "{wrong:?}");
-    for (bytes, why) in [
-        (&b"hello, this is a text"[..], "not an RDB file"),
-        (b"REDIS0018\xff", "version is newer"),
-        (b"*1\r\n$4\r\nPING\r\n", "AOF"),
-    ] {
+    for (bytes, why) in [(&b"hello, this is a text"[..], "not an RDB file"), (b"REDIS0018\xff", "version is newer")] {
         let refused = import(bytes);
         assert!(refused.code == 2 && refused.stderr.contains(why), "{refused:?}");
     }
@@ -233,4 +230,80 @@ fn sync_streams_an_rdb_file_to_authorized_clients() {
     reader.request(&["AUTH", "ann", "secret"]);
     reader.request(&["REPLCONF", "capa", "eof"]);
     assert!(reader.request(&["SYNC"]).starts_with("-NOPERM"));
+}
+
+#[test]
+fn keys_evicted_while_loading_are_reported() {
+    const KEYS: u64 = 150;
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let mut client = RespClient::connect(&node.gateway);
+    for number in 0..KEYS {
+        assert_eq!(client.request(&["SETRANGE", &format!("key:{number}"), "99999", "x"]), ":100000\r\n");
+    }
+    let (file, dir) = (home.path().join("dump.rdb"), home.path().to_str().unwrap());
+    node.ok(&home, &["export", "--rdb", file.to_str().unwrap()]);
+    let snapshot = node.ok(&home, &["snapshot", "create", "--to", dir, "-o", "json"]).json();
+    client.request(&["FLUSHALL"]);
+    node.ok(&home, &["namespace", "set", "default", "--memory-max", "8MiB", "--yes"]);
+    for args in
+        [&["import", file.to_str().unwrap()][..], &["snapshot", "restore", snapshot["snapshot"].as_str().unwrap()]]
+    {
+        client.request(&["FLUSHALL"]);
+        let outcome = node.run(&home, &[args, &["-o", "json"]].concat());
+        assert_eq!(outcome.code, 9, "{outcome:?}");
+        let report = outcome.json();
+        let missing = report["skipped"]["evicted or deleted before the import finished"]["keys"].as_u64().unwrap();
+        assert_eq!(report["imported"]["string"], KEYS - missing, "{report}");
+        assert!(missing > KEYS / 3, "{report}");
+    }
+}
+
+#[test]
+fn protected_context_guards_bulk_changes() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let file = home.file("dump.rdb", file_of(1));
+    let snapshot = node.ok(&home, &["snapshot", "create", "--to", home.path().to_str().unwrap(), "-o", "json"]).json();
+    home.ok(&["context", "add", "prod", &node.control, "--protected"]);
+    for args in [
+        &["import", file.to_str().unwrap()][..],
+        &["snapshot", "restore", snapshot["snapshot"].as_str().unwrap()],
+        &["invalidate", "--prefix", "key:"],
+        &["invalidate", "--tag", "users"],
+    ] {
+        let refused = home.run(&[args, &["--yes"]].concat());
+        assert!(refused.code == 2 && refused.stderr.contains("--confirm prod"), "{refused:?}");
+        home.ok(&[args, &["--yes", "--confirm", "prod"]].concat());
+    }
+    let server = format!("redis://{}", node.gateway);
+    assert!(home.run(&["import", &server]).stderr.contains("--confirm prod"));
+    home.ok(&["import", file.to_str().unwrap(), "--dry-run"]);
+}
+
+/// The source is another dcache node, which refuses `PSYNC` as a managed service does.
+#[test]
+fn tls_source_without_psync_is_scanned() {
+    let home = Home::new();
+    let authority = Authority::new(&home, "ca");
+    let (ca, flags) = (authority.file.to_str().unwrap(), authority.sign_node(&home, "node").flags());
+    let required = ["--tls-ca", ca, "--tls-client-certificates", "required", "--tls-mode", "required"];
+    let source = Node::start(&home, "old", &[&flags.each_ref().map(String::as_str)[..], &required].concat());
+    let pair = authority.sign(&home, "ana", &["ana"], About { common_name: "ana", ..About::default() });
+    let mut writer = RespClient::connect_tls(&source.gateway, &authority.client(Some(&pair)));
+    writer.request(&["SELECT", "3"]);
+    assert_eq!(writer.request(&["SET", "k", "v", "EX", "1000"]), "+OK\r\n");
+
+    let node = Node::start(&home, "new", &[]);
+    let (url, Pair { cert, key }) = (format!("rediss://{}", source.gateway), &pair);
+    let import = ["import", &url, "--source-cacert", ca];
+    let refused = node.run(&home, &import);
+    assert!(refused.code == 4 && refused.stderr.contains("--source-cert FILE"), "{refused:?}");
+    let identity = ["--source-cert", cert.to_str().unwrap(), "--source-cert-key", key.to_str().unwrap()];
+    let outcome = node.ok(&home, &[import, identity].concat());
+    assert!(outcome.stderr.contains("with SCAN and DUMP"), "{outcome:?}");
+    let mut client = RespClient::connect(&node.gateway);
+    client.request(&["SELECT", "3"]);
+    assert_eq!(client.request(&["GET", "k"]), "$1\r\nv\r\n");
+    assert_ne!(client.request(&["TTL", "k"]), ":-1\r\n");
 }

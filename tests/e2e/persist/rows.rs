@@ -63,6 +63,10 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
 
     let partly = import("partly.ndjson", b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"c\"}\nnonsense\n", 9, &both[..1]);
     assert!(partly.contains("missing value: 1 keys (line 2)") && partly.contains("(line 3)"), "{partly}");
+    let unclosed = import("unclosed.csv", b"key,value\na,1\nb,\"2\nc,3\n", 9, &both[..1]);
+    assert!(unclosed.contains("line 3: a quote is never closed"), "{unclosed}");
+    let escape = import("escape.ndjson", b"{\"key\":\"a\",\"value\":1}\n{\"\\u001b[2J\":1}\n", 9, &both[..1]);
+    assert!(escape.contains("unknown field `\\u{1b}[2J`"), "{escape}");
     let utf16: Vec<u8> = "\u{feff}{\"key\":\"a\"}".encode_utf16().flat_map(u16::to_le_bytes).collect();
     for (name, text, why) in [
         ("utf16.json", &utf16[..], "the file is UTF-16"),

@@ -1,46 +1,76 @@
 //! `dcache import redis://HOST:PORT`: imports the keys of a running server, and the writes that it receives meanwhile.
 //!
 //! ```text
-//! source ─► link: thread that acts as a replica ─► spool: the RDB file, then the commands, on disk
-//!               │ RDB file: imported like any other file
-//!               └ commands ─► this module: send in order, check replies, count
+//! source ─► link ─► spool ─► stream: the RDB file, then the commands ─► replay ─────────────► cluster
+//!    │                                                                    │ stale keys          ▲
+//!    ├──► scan: key names, if the source refuses replicas ────────────────┤                     │
+//!    └──► DUMP ◄───────────────────────────────────────────────────── refresh ─► RESTORE ───────┘
 //! ```
 //!
-//! Commands such as `INCR` and `RPUSH` are not idempotent, so each must be applied exactly once. If a reply is lost, or
-//! a command fails because its keys are on different nodes, `uncertain.rs` reads the affected keys from the source
-//! again.
+//! A command is replayed only if that must give the same result as on the source. In every other case its keys become
+//! *stale*, and are copied from the source again. This one mechanism covers lost replies, commands that the cluster
+//! refuses, keys that expired in the cluster too early (`deadlines.rs`), and slots that move in a source cluster
+//! (`slots.rs`).
+//!
+//! `--switch` is another process (`switch.rs`). It sends a request through the cluster (`channel.rs`), and the import
+//! compares a sample of keys (`verify.rs`). From then on, the import leaves keys alone that the cluster's own clients
+//! have changed (`guard.rs`).
 
 mod address;
-mod commands;
+mod channel;
+mod connections;
+mod guard;
+mod keys;
 mod link;
+mod push;
+mod refresh;
+mod replay;
+mod scan;
+mod slots;
 mod spool;
+mod stream;
 mod switch;
-mod uncertain;
+mod verify;
 
+use super::App;
+use super::deadlines::Deadlines;
+use super::expiry::ExpiryRules;
 use super::report::ImportReport;
 use super::requests::ImportFilter;
-use super::source::{ImportProgress, ImportSource, ProgressFile};
-use super::{App, GONE_MAX, ImportRun, POLL_INTERVAL};
 use crate::args::{Import, OnConflict};
 pub use address::SourceServer;
-use commands::{BATCH_BYTES, CommandReader, CommandTranslator, SourceWrite};
+use channel::{Mailbox, Status};
+use connections::{ClusterClient, SourceClient};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
-use dcache_app::gateway::GatewayClient;
-use dcache_app::output::{LiveLine, TransferProgress, show_bytes};
+use dcache_app::output::{LiveLine, Style, clean, paint, show_bytes};
 use dcache_app::signals::CliSignals;
-use dcache_client::Value;
 use dcache_protocol::size::format_size;
-use link::{Received, SourceLink};
-use spool::Spool;
+use guard::Guard;
+use keys::{KeyTable, SourceKey};
+use refresh::StaleKeys;
+use scan::Scan;
+use slots::Slots;
+use std::cell::RefCell;
+use std::collections::{HashSet, VecDeque};
 use std::time::{Duration, Instant};
+use stream::Stream;
 
-/// Interval between updates of the replication lag shown on a terminal.
-const SHOW_INTERVAL: Duration = Duration::from_millis(200);
+/// The longest wait for new writes, and the shortest interval between two reads of a key that stays stale.
+const TICK: Duration = Duration::from_millis(50);
+
+/// Interval between updates of the source's identity, which changes at a failover.
+const IDENTIFY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Time for which a deadline is remembered after it has passed, and the interval at which old ones are removed.
+const PRUNE_AGE: Duration = Duration::from_secs(60);
+
+/// Time limit for copying the stale keys after Ctrl-C.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub async fn import(app: &App, args: &Import, server: SourceServer) -> Result<Exit> {
     if let Some(time) = args.switch {
-        return switch::switch(app, &server, time).await;
+        return switch::switch(app, server, time, !args.no_pause).await;
     }
     if args.pattern.is_some() || args.on_conflict == OnConflict::Keep || args.dry_run || args.format.is_some() {
         let message =
@@ -48,225 +78,213 @@ pub async fn import(app: &App, args: &Import, server: SourceServer) -> Result<Ex
         return Err(CliError::usage(message)
             .hint("import a dump instead: redis-cli --rdb dump.rdb, then dcache import dump.rdb"));
     }
+    app.confirm_if_protected(&format!("Import {}? {}", server.name, args.on_conflict.consequence()))?;
+    let mailbox = RefCell::new(Mailbox::default());
+    let mut live = Live::connect(app, args, server, &mailbox).await?;
     let mut signals = CliSignals::listen()?;
-    let wanted = ImportFilter { databases: args.database.clone(), replaces: true, ..ImportFilter::default() };
-    // Connect to the cluster first, so that the source does not start a full sync in vain.
-    let gateway = GatewayClient::open(app, None).await?;
-    let spool = Spool::new(args.spool.as_deref())?;
-    let link = SourceLink::start(server.clone(), &spool, app.global.timeout);
-    let mut live = Live {
-        app,
-        server,
-        wanted,
-        gateway: Some(gateway),
-        selected: None,
-        reader: CommandReader::default(),
-        commands: spool.reader(),
-        read: 0,
-        link,
-        report: ImportReport::default(),
-        applied: 0,
-        line: LiveLine::start(&app.out),
-    };
     let ended = tokio::select! {
-        ended = live.run(&spool, args.live) => ended.map(|()| Exit::Ok),
+        ended = live.run(args) => ended.map(|()| Exit::Ok),
+        never = channel::listen(app, &mailbox), if args.live => match never {},
         signal = signals.next() => Ok(signal),
     };
     live.line.finish();
-    if live.report.bytes > 0 {
+    if ended.as_ref().is_ok_and(|exit| *exit != Exit::Ok) {
+        live.stop().await;
+    }
+    if ended == Ok(Exit::Ok) || live.report.bytes > 0 {
         live.report.print(&app.out, "imported")?;
     }
     ended.map(|exit| if exit == Exit::Ok && !live.report.is_whole() { Exit::Partial } else { exit })
 }
 
+/// An import from a server. Its methods are spread over this module's files.
 struct Live<'a> {
     app: &'a App,
-    server: SourceServer,
     wanted: ImportFilter,
-    /// The connection to the cluster. `None` if it was lost and must be reopened.
-    gateway: Option<GatewayClient>,
-    /// The database currently selected on `gateway`, if known.
-    selected: Option<u16>,
-    reader: CommandReader,
-    commands: spool::SpoolReader,
-    /// Bytes of the command stream read from the spool.
-    read: u64,
-    link: SourceLink,
+    source: SourceClient,
+    cluster: ClusterClient<'a>,
+    rules: ExpiryRules,
+    mailbox: &'a RefCell<Mailbox>,
+    /// The replication stream. `None` if the keys are copied by `scan` instead.
+    stream: Option<Stream>,
+    scan: Option<Scan>,
+    key_table: KeyTable,
+    deadlines: Deadlines,
+    stale: StaleKeys,
+    /// The source's slots, if it is a node of a cluster.
+    slots: Option<Slots>,
+    /// The record of other clients' writes. `None` until `--switch` has succeeded.
+    guard: Option<Guard>,
+    /// The most recently written keys, which are part of the sample.
+    recent: VecDeque<SourceKey>,
+    /// The keys that have been reported as skipped, by `key_id`.
+    skipped: HashSet<u64>,
+    /// The cluster's count of evictions at the start, if the user may read it.
+    evictions: Option<u64>,
+    started: Instant,
     report: ImportReport,
-    /// Bytes of the command stream applied to the cluster.
-    applied: u64,
     line: LiveLine,
 }
 
-impl Live<'_> {
-    async fn run(&mut self, spool: &Spool, is_live: bool) -> Result<()> {
-        self.take_file(spool).await?;
-        let name = self.server.name.clone();
-        let until = if is_live { None } else { Some(self.link.received.borrow().commands) };
-        if is_live {
-            let keys = self.report.keys();
-            self.app.out.status(&format!("imported {keys} keys from {name}; replicating its writes until Ctrl-C"));
-            self.app.out.next(&format!("to switch clients over: dcache import redis://{name} --switch"));
-        }
-        let mut shown = Instant::now();
-        while until.is_none_or(|until| self.applied < until) {
-            let batch = self.next(u64::MAX).await?;
-            if let Err(uncertain) = self.send(&batch).await? {
-                uncertain::settle(self, uncertain).await?;
-            }
-            self.acknowledge(self.read - self.reader.rest.len() as u64);
-            if shown.elapsed() >= SHOW_INTERVAL {
-                shown = Instant::now();
-                let behind = self.link.received.borrow().commands - self.applied;
-                self.line.show(format!("behind by {}, {} commands applied", format_size(behind), self.report.commands));
-            }
-        }
-        Ok(())
-    }
-
-    /// Records that the first `applied` bytes of the command stream have been applied to the cluster.
-    fn acknowledge(&mut self, applied: u64) {
-        self.applied = applied;
-        self.link.applied.send_replace(applied);
-    }
-
-    /// Waits for the source's RDB file and imports it.
-    async fn take_file(&mut self, spool: &Spool) -> Result<()> {
-        let name = self.server.name.clone();
-        self.line.show(format!("waiting for {name} to save its keys"));
-        let mut shown: Option<TransferProgress> = None;
-        loop {
-            let received = *self.link.received.borrow_and_update();
-            if received.file > 0 {
-                self.line.finish();
-                let shown = shown.get_or_insert_with(|| TransferProgress::start(&self.app.out, received.file_bytes));
-                shown.show_bytes(received.file);
-            }
-            if received.is_file_whole {
-                break;
-            }
-            self.next_received().await?;
-        }
-        shown.into_iter().for_each(|shown| shown.finish());
-        let source = ImportSource::open(&spool.file(), None)?;
-        let mut run = ImportRun {
-            app: self.app,
-            wanted: self.wanted.clone(),
-            kept: ProgressFile::none(),
-            gateway: self.gateway.take(),
-            progress: ImportProgress::default(),
-            report: ImportReport::default(),
-            shown: TransferProgress::start(&self.app.out, source.bytes),
-            errors: 0,
-            saved: Instant::now(),
+impl<'a> Live<'a> {
+    async fn connect(
+        app: &'a App,
+        args: &Import,
+        server: SourceServer,
+        mailbox: &'a RefCell<Mailbox>,
+    ) -> Result<Live<'a>> {
+        // Connect to the cluster first, so that the source does not start a full sync in vain.
+        let mut cluster = ClusterClient::connect(app).await?;
+        let (rules, evictions) = (ExpiryRules::of(cluster.gateway().await?).await?, cluster.evictions().await?);
+        let mut source = SourceClient::connect(server, app.global.timeout).await?;
+        let identity = source.identity().await?;
+        mailbox.borrow_mut().source = identity;
+        Ok(Live {
+            app,
+            wanted: ImportFilter { databases: args.database.clone(), replaces: true, ..ImportFilter::default() },
+            key_table: KeyTable::load(&mut source, &mut cluster).await?,
+            slots: Slots::load(app, &mut source).await?,
             source,
-        };
-        let ended = run.finish().await;
-        run.shown.finish();
-        (self.report, self.gateway) = (run.report, run.gateway);
-        ended?;
-        // Free the file's disk space for the commands.
-        std::fs::remove_file(spool.file()).map_err(|error| spool::unwritable(&spool.file(), &error))?;
-        self.line = LiveLine::start(&self.app.out);
-        Ok(())
-    }
-
-    /// Waits until the link receives more data. Fails if the link has stopped.
-    async fn next_received(&mut self) -> Result<Received> {
-        tokio::select! {
-            biased;
-            changed = self.link.received.changed() => {
-                if changed.is_ok() {
-                    return Ok(*self.link.received.borrow_and_update());
-                }
-            }
-            ended = &mut self.link.ended => {
-                return Err(ended.unwrap_or_else(|_| CliError::new(Exit::Bug, "the replication thread exited unexpectedly")));
-            }
-        }
-        // The link has stopped, and is about to send the reason.
-        Err((&mut self.link.ended)
-            .await
-            .unwrap_or_else(|_| CliError::new(Exit::Bug, "the replication thread exited unexpectedly")))
-    }
-
-    /// Returns the next batch of commands up to stream offset `until`, waiting for more data if necessary.
-    async fn next(&mut self, until: u64) -> Result<Vec<SourceWrite>> {
-        loop {
-            let done = self.read - self.reader.rest.len() as u64;
-            let (batch, length) = self.reader.next(until - done)?;
-            if length > 0 {
-                return Ok(batch);
-            }
-            let there = self.link.received.borrow_and_update().commands;
-            if there == self.read {
-                self.next_received().await?;
-                continue;
-            }
-            let now = (there - self.read).min(BATCH_BYTES);
-            self.commands.read(now, &mut self.reader.rest)?;
-            self.read += now;
-        }
-    }
-
-    /// Sends `commands` to the cluster. The inner `Err` holds those whose outcome is unknown or that span nodes.
-    async fn send(&mut self, commands: &[SourceWrite]) -> Result<std::result::Result<(), Vec<SourceWrite>>> {
-        let selected = self.selected;
-        let Some(gateway) = &mut self.gateway else { return Ok(Err(commands.to_vec())) };
-        let mut requests = CommandTranslator::new(&self.wanted, selected);
-        for (index, command) in commands.iter().enumerate() {
-            if let Err(why) = requests.add(index, command) {
-                self.report.skipped(&why, command.args.get(1).map_or(&[][..], Vec::as_slice));
-            }
-        }
-        let replies = match gateway.pipeline(&requests.args).await {
-            Ok(replies) => replies,
-            Err(error) if matches!(error.exit, Exit::Unreachable | Exit::Timeout) => {
-                self.gateway = None;
-                self.app.out.status(&format!("{}; retrying for {} s", error.message, GONE_MAX.as_secs()));
-                return Ok(Err(commands.to_vec()));
-            }
-            Err(error) => return Err(error),
-        };
-        self.selected = requests.selected();
-        let mut uncertain = Vec::new();
-        for (reply, of) in replies.iter().zip(&requests.of) {
-            let (Value::Error(text), Some(index)) = (reply, of) else {
-                self.report.commands += u64::from(of.is_some());
-                continue;
-            };
-            let command = &commands[*index];
-            let error = CliError::from_reply(text);
-            // The cluster may reject a multi-key command that the source ran. Read the resulting keys from the source
-            // instead.
-            let is_apart = text.starts_with("CROSSSLOT");
-            if is_apart || matches!(error.exit, Exit::Unreachable | Exit::Timeout) {
-                uncertain.push(command.clone());
-                continue;
-            }
-            let key = command.args.get(1).map_or(&[][..], Vec::as_slice);
-            self.report.skipped(&format!("{}: {}", show_bytes(&command.args[0]), error.message), key);
-        }
-        Ok(match uncertain.iter().any(SourceWrite::is_flush) {
-            // Repeating the flush would also delete later writes, so treat the whole batch as uncertain.
-            true => Err(commands.to_vec()),
-            false if uncertain.is_empty() => Ok(()),
-            false => Err(uncertain),
+            cluster,
+            rules,
+            mailbox,
+            stream: None,
+            scan: None,
+            deadlines: Deadlines::default(),
+            stale: StaleKeys::default(),
+            guard: None,
+            recent: VecDeque::new(),
+            skipped: HashSet::new(),
+            evictions,
+            started: Instant::now(),
+            report: ImportReport::default(),
+            line: LiveLine::start(&app.out),
         })
     }
 
-    /// Returns the connection to the cluster, reconnecting if it was lost.
-    async fn gateway(&mut self) -> Result<&mut GatewayClient> {
-        let since = Instant::now();
-        while self.gateway.is_none() {
-            match GatewayClient::open(self.app, None).await {
-                Ok(gateway) => (self.gateway, self.selected) = (Some(gateway), None),
-                Err(error) if since.elapsed() > GONE_MAX => return Err(error),
-                Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+    async fn run(&mut self, args: &Import) -> Result<()> {
+        if args.scan || !self.load_file(args.spool.as_deref()).await? {
+            self.copy_by_scan(args.live).await?;
+        }
+        if !args.live {
+            let received = self.stream.as_ref().map_or(0, Stream::received);
+            self.replay_until(received).await?;
+            return self.refresh_all().await;
+        }
+        let (name, keys) = (self.source.server.name.clone(), self.report.keys());
+        self.app.out.status(&format!("{keys} keys from {name} are here; replicating its writes until Ctrl-C"));
+        if !self.report.is_whole() {
+            self.warn(&format!("{}; --switch will fail", self.failure().unwrap_or_default()));
+        }
+        self.app.out.next(&format!("to switch clients over: dcache import redis://{name} --switch"));
+        self.follow().await
+    }
+
+    /// Applies the source's writes until an error occurs.
+    async fn follow(&mut self) -> Result<()> {
+        let (mut identified, mut pruned) = (Instant::now(), Instant::now());
+        loop {
+            self.update_guard().await;
+            self.note_changed_keys().await?;
+            self.replay_batch(u64::MAX).await?;
+            self.exchange_moved_keys().await?;
+            if self.stale.is_due(TICK) {
+                self.refresh(true).await?;
+            }
+            self.show_status();
+            self.answer_check().await?;
+            if identified.elapsed() >= IDENTIFY_INTERVAL {
+                identified = Instant::now();
+                let identity = self.source.identity().await?;
+                self.mailbox.borrow_mut().source = identity;
+            }
+            if self.behind() > 0 || self.stale.is_due(TICK) {
+                // Let the channel and the signals be served, even if the next step does not wait.
+                tokio::task::yield_now().await;
+                continue;
+            }
+            // After a switch, the deadlines are needed to recognize the source's late deletions of expired keys.
+            if pruned.elapsed() >= PRUNE_AGE && self.guard.is_none() {
+                pruned = Instant::now();
+                self.deadlines.prune(self.rules.now_ms().saturating_sub(PRUNE_AGE.as_millis() as u64));
+            }
+            match &mut self.stream {
+                // Each batch from a cluster node costs two `CLUSTER NODES` requests, so let its writes accumulate.
+                Some(stream) if self.slots.is_none() => {
+                    if let Ok(received) = tokio::time::timeout(TICK, stream.wait()).await {
+                        received?;
+                    }
+                }
+                stream => {
+                    stream.as_mut().map_or(Ok(()), Stream::expect_link)?;
+                    tokio::time::sleep(TICK).await;
+                }
             }
         }
-        self.gateway
-            .as_mut()
-            .ok_or_else(|| CliError::new(Exit::Bug, "the gateway connection is missing after reconnecting"))
+    }
+
+    /// Copies the stale keys after a signal, and reports anything that remains unapplied.
+    async fn stop(&mut self) {
+        if !self.stale.is_empty() {
+            // The signal may have interrupted a request on either connection. A failure is reported below.
+            self.source.disconnect();
+            self.cluster.disconnect();
+            let _ = tokio::time::timeout(STOP_TIMEOUT, self.refresh_all()).await;
+        }
+        if let Some(backlog) = self.backlog() {
+            self.warn(&format!("stopped before everything was applied: {backlog}"));
+        }
+    }
+
+    /// Returns the number of bytes of the replication stream that have been received but not replayed.
+    fn behind(&self) -> u64 {
+        self.stream.as_ref().map_or(0, Stream::behind)
+    }
+
+    /// Describes the work that is known to remain, or returns `None` if there is none.
+    fn backlog(&self) -> Option<String> {
+        let moved = self.slots.as_ref().map_or(0, |slots| slots.moved_away.len());
+        match (self.behind(), self.stale.len(), moved) {
+            (0, 0, 0) => None,
+            (0, 0, _) => Some(format!("{moved} keys moved to another primary, and no import of it has copied them")),
+            (0, stale, _) => Some(format!("{stale} keys must be read from the source again")),
+            (bytes, ..) => Some(format!("behind by {}", format_size(bytes))),
+        }
+    }
+
+    /// Describes the first group of skipped keys, which make the cluster differ from the source permanently.
+    fn failure(&self) -> Option<String> {
+        let Some((reason, group)) = self.report.skipped.first_key_value() else {
+            return (self.report.checksum == Some(false)).then(|| "the source's RDB file was corrupt".into());
+        };
+        Some(format!("{} keys were not imported ({}): {}", group.keys, group.first.join(", "), clean(reason)))
+    }
+
+    /// Publishes the import's progress to the terminal, to `--switch` and to the source.
+    fn show_status(&mut self) {
+        let backlog = self.backlog();
+        if let Some(stream) = self.stream.as_ref().filter(|_| self.stale.is_empty()) {
+            stream.acknowledge();
+        }
+        let backlog = backlog.unwrap_or_else(|| "behind by 0 B".into());
+        self.line.show(format!("{backlog}, {} commands applied", self.report.commands));
+        self.mailbox.borrow_mut().status = self.failure().map_or(Status::Following(backlog), Status::Failed);
+    }
+
+    /// Reports that the cluster will not have the source's value of `key`. The first key of each reason is also
+    /// printed at once.
+    fn skip(&mut self, reason: &str, key: &SourceKey) {
+        if !self.skipped.insert(key.id()) {
+            return;
+        }
+        let reasons = self.report.skipped.len();
+        self.report.skipped(reason, &key.name);
+        if self.report.skipped.len() > reasons {
+            self.warn(&format!("skipped {}: {}", show_bytes(&key.name), clean(reason)));
+        }
+    }
+
+    fn warn(&self, text: &str) {
+        self.app.out.status(&format!("{} {text}", paint(Style::Yellow, "!")));
     }
 }

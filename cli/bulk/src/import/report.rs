@@ -3,7 +3,7 @@
 //! The report is saved with each checkpoint, so the final report of a resumed import covers the whole file.
 
 use dcache_app::error::Result;
-use dcache_app::output::{Column, Output, Style, Table, paint, show_bytes};
+use dcache_app::output::{Column, Output, Style, Table, clean, paint, show_bytes};
 use dcache_protocol::size::format_size;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -14,6 +14,9 @@ const NAMES_MAX: usize = 5;
 /// Maximum number of distinct reasons. Nodes could return any number of different errors.
 const REASONS_MAX: usize = 50;
 const OTHER: &str = "another reason";
+
+/// Maximum length of a reason or an example key, in characters. Both can quote the input.
+const TEXT_CHARS_MAX: usize = 300;
 
 /// A group of keys that share a reason.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,7 +45,7 @@ pub struct ImportReport {
     pub partly: Reasons,
     /// Number of bytes read from the file.
     pub bytes: u64,
-    /// Number of replicated commands applied after a live source's RDB file.
+    /// Number of replicated commands applied after a live source's RDB file, or replayed from an AOF.
     #[serde(skip_serializing_if = "is_zero")]
     pub commands: u64,
     /// Whether the file's checksum is correct. `None` if it has none.
@@ -55,10 +58,12 @@ fn is_zero(count: &u64) -> bool {
 
 /// Adds keys to the group for `reason`, or to the catch-all group if there are too many reasons.
 fn add(reasons: &mut Reasons, reason: &str, keys: u64, names: Vec<String>) {
+    let shorten = |text: &str| text.chars().take(TEXT_CHARS_MAX).collect::<String>();
+    let reason = &*shorten(reason);
     let is_known = reasons.contains_key(reason) || reasons.len() < REASONS_MAX;
     let group = reasons.entry(if is_known { reason } else { OTHER }.into()).or_default();
     group.keys += keys;
-    group.first.extend(names);
+    group.first.extend(names.iter().map(|name| shorten(name)));
     group.first.truncate(NAMES_MAX);
 }
 
@@ -79,6 +84,14 @@ impl ImportReport {
 
     pub fn skipped(&mut self, reason: &str, key: &[u8]) {
         add(&mut self.skipped, reason, 1, vec![show_bytes(key)]);
+    }
+
+    /// Reports `keys` imported keys of type `kind` as skipped after all. `key` is one of them.
+    pub fn missing(&mut self, kind: &str, keys: u64, reason: &str, key: &[u8]) {
+        if let Some(imported) = self.imported.get_mut(kind) {
+            *imported = imported.saturating_sub(keys);
+        }
+        add(&mut self.skipped, reason, keys, vec![show_bytes(key)]);
     }
 
     pub fn partly(&mut self, reason: &str, key: &[u8]) {
@@ -140,7 +153,7 @@ impl ImportReport {
         for (groups, what) in [(&self.partly, "imported without"), (&self.skipped, "skipped:")] {
             for (reason, KeyGroup { keys, first }) in groups {
                 let more = if *keys > first.len() as u64 { " …" } else { "" };
-                let sign = paint(Style::Yellow, "!");
+                let (sign, reason) = (paint(Style::Yellow, "!"), clean(reason));
                 out.status(&format!("{sign} {what} {reason}: {keys} keys ({}{more})", first.join(", ")));
             }
         }

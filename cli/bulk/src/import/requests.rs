@@ -7,6 +7,8 @@
 //! With `--on-conflict keep`, a large value is preceded by `EXISTS`. This lets a resumed import distinguish its own
 //! partial value from an existing one.
 
+use super::commands::Scope;
+use super::deadlines::key_id;
 use super::report::ImportReport;
 use dcache_protocol::glob::{Case, matches};
 use dcache_protocol::namespace::DATABASES;
@@ -56,17 +58,26 @@ impl ImportFilter {
 /// The role of a request, which determines how its reply is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    Select,
+    /// A `SELECT` of this database.
+    Select(u16),
     Library,
     /// A `RESTORE` of a complete value.
-    Whole(RdbKind),
+    Whole(StoredValue),
     /// An `EXISTS` check before a large value, to keep an existing key. Holds the key's source database.
     CheckExists(u64),
     /// The first part of a large value. If it is rejected, the remaining parts are not sent.
     First,
     Next,
     /// The final length check of a large value. Holds the minimum expected length.
-    Last(RdbKind, u64),
+    Last(StoredValue, u64),
+}
+
+/// The type and lifetime of a value that a request completes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StoredValue {
+    pub kind: RdbKind,
+    /// The Unix time in milliseconds at which the key or its last hash field expires.
+    pub expires_at_ms: Option<u64>,
 }
 
 #[derive(Debug, PartialEq)]
@@ -82,6 +93,10 @@ pub struct ImportBatch {
     pub report: ImportReport,
     /// The position at which to resume once this batch has completed. `None` in the middle of a value.
     pub bookmark: Option<Bookmark>,
+    /// The expiry times of the batch's keys, by [`key_id`]. Includes keys that have already expired.
+    pub deadlines: Vec<(u64, Scope, u64)>,
+    /// The database in which the replication stream starts, if the file names one.
+    pub stream_database: Option<u64>,
     bytes: usize,
 }
 
@@ -94,6 +109,8 @@ struct Current {
     /// Number of elements so far, or of bytes for a string. Hash fields with a TTL are excluded, because they may
     /// expire before the length check.
     length: u64,
+    /// The earliest and the latest expiry time of a hash's fields.
+    field_expiries: Option<(u64, u64)>,
     /// The arguments collected for the next request of a large value.
     part: Vec<Vec<u8>>,
     part_bytes: usize,
@@ -162,6 +179,10 @@ impl ImportRequests {
                 if name == b"keydb-subexpire-key" {
                     self.batch.report.partly("expiry of its members, as KeyDB has it", &value);
                 }
+                // A replica forwards its primary's stream, which does not start with `SELECT`.
+                if name == b"repl-stream-db" {
+                    self.batch.stream_database = String::from_utf8_lossy(&value).parse().ok();
+                }
             }
             Record::Library(code) => {
                 let mut request = owned_args(&[b"FUNCTION", b"LOAD"]);
@@ -185,7 +206,9 @@ impl ImportRequests {
     }
 
     fn flush_when_full(&mut self) {
-        if self.batch.requests.len() >= BATCH_REQUESTS || self.batch.bytes >= BATCH_BYTES {
+        if self.batch.requests.len().max(self.batch.deadlines.len()) >= BATCH_REQUESTS
+            || self.batch.bytes >= BATCH_BYTES
+        {
             self.flush();
         }
     }
@@ -209,6 +232,9 @@ impl ImportRequests {
             report.left_out += 1;
             return;
         };
+        if let Some(at_ms) = key.expires_at_ms {
+            self.batch.deadlines.push((key_id(key.database, &key.name), Scope::Key, at_ms));
+        }
         if key.expires_at_ms.is_some_and(|at| at <= self.now_ms) {
             report.expired += 1;
             return;
@@ -219,7 +245,7 @@ impl ImportRequests {
             (_, Err(what)) => return report.skipped(&format!("{what}, which dcache does not have"), &key.name),
         };
         if self.selected != Some(target) {
-            self.push(owned_args(&[b"SELECT", target.to_string().as_bytes()]), Purpose::Select);
+            self.push(owned_args(&[b"SELECT", target.to_string().as_bytes()]), Purpose::Select(target));
             self.selected = Some(target);
         }
         self.current = Some(Current {
@@ -227,6 +253,7 @@ impl ImportRequests {
             kind,
             writer: Some(ValueWriter::new(kind, RdbVersion::REDIS_7_4)),
             length: 0,
+            field_expiries: None,
             part: Vec::new(),
             part_bytes: 0,
             last_id: Id::default(),
@@ -267,6 +294,11 @@ impl ImportRequests {
         self.current = Some(current);
     }
 
+    /// Adds `report` to the counts of the current batch.
+    pub fn report(&mut self, report: ImportReport) {
+        self.batch.report.add(report);
+    }
+
     /// Reports the item `what` as skipped for the reason `why`.
     pub fn skip(&mut self, why: &str, what: &[u8]) {
         self.batch.report.skipped(why, what);
@@ -300,10 +332,17 @@ impl ImportRequests {
         if let Some(lost) = lost {
             self.batch.report.partly(lost, &current.key.name);
         }
+        let mut value = StoredValue { kind: current.kind, expires_at_ms: current.key.expires_at_ms };
+        if let Some((earliest, latest)) = current.field_expiries {
+            self.batch.deadlines.push((key_id(current.key.database, &current.key.name), Scope::HashField, earliest));
+            if current.length == 0 {
+                value.expires_at_ms = Some(value.expires_at_ms.map_or(latest, |at_ms| at_ms.min(latest)));
+            }
+        }
         match current.writer.take() {
             Some(writer) => {
                 let payload = of_value(writer.finish());
-                self.push(self.restore(&current.key, payload), Purpose::Whole(current.kind));
+                self.push(self.restore(&current.key, payload), Purpose::Whole(value));
             }
             None => {
                 if let Some(args) = current.take_part() {
@@ -317,7 +356,7 @@ impl ImportRequests {
                     RdbKind::Hash => b"HLEN",
                     RdbKind::Stream => b"XLEN",
                 };
-                let purpose = Purpose::Last(current.kind, current.length);
+                let purpose = Purpose::Last(value, current.length);
                 self.push(owned_args(&[length_of, &current.key.name]), purpose);
             }
         }
@@ -329,7 +368,11 @@ impl Current {
         match element {
             Element::Text(text) => self.length += text.len() as u64,
             Element::Item(_) | Element::Member(_) | Element::Scored { .. } => self.length += 1,
-            Element::Field { expires_at_ms, .. } => self.length += u64::from(expires_at_ms.is_none()),
+            Element::Field { expires_at_ms: None, .. } => self.length += 1,
+            Element::Field { expires_at_ms: Some(at), .. } => {
+                let (earliest, latest) = self.field_expiries.unwrap_or((*at, *at));
+                self.field_expiries = Some((earliest.min(*at), latest.max(*at)));
+            }
             Element::Entry { id, .. } => (self.length, self.last_id) = (self.length + 1, *id),
             Element::Group { name, .. } => self.group.clone_from(name),
             Element::Consumer { name, .. } => self.consumer.clone_from(name),

@@ -3,6 +3,8 @@
 //! A dedicated thread reads the input and converts it into requests, staying a few batches ahead of the cluster's
 //! replies.
 
+use super::aof::{Replay, files};
+use super::ledger::Ledger;
 use super::report::ImportReport;
 use super::requests::{ImportBatch, ImportFilter, ImportRequests};
 use super::snapshot::SnapshotSource;
@@ -10,20 +12,35 @@ use super::text::{FileFormat, ReadingEnd, TextReader, format_of};
 use dcache_app::auth::profile::{state_dir, write_private};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
+use dcache_app::output::quoted;
 use dcache_rdb::file::{Bookmark, Damage, FileReader};
 use dcache_rdb::{RdbVersion, checksum};
 use serde::{Deserialize, Serialize};
 use std::fs::{self, File};
-use std::io::{self, BufReader, Read, Seek, SeekFrom};
+use std::io::{self, BufReader, Cursor, Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
-use std::time::{SystemTime, UNIX_EPOCH};
-use tokio::sync::mpsc::{Receiver, Sender, channel};
+use tokio::sync::mpsc::{Receiver, channel};
 
 /// Size of the read buffer, in bytes.
-const READ_BYTES: usize = 1 << 20;
+pub(super) const READ_BYTES: usize = 1 << 20;
 
 /// Number of leading bytes used to detect a file's format.
-const BEGIN_BYTES: u64 = 512;
+const BEGIN_BYTES: u64 = 4096;
+
+/// The size that is assumed for an append-only file in a pipe.
+const PIPED_AOF_BYTES: u64 = 4 << 30;
+
+/// Length of the hexadecimal marker that `redis-cli --rdb -` leaves after the RDB data.
+const EOF_MARKER_BYTES: usize = 40;
+
+/// The first bytes of compressed files, and the command that decompresses each.
+const COMPRESSED: [(&[u8], &str); 5] = [
+    (b"\x1f\x8b", "gzip -dc"),
+    (b"\x28\xb5\x2f\xfd", "zstd -dc"),
+    (b"\xfd7zXZ", "xz -dc"),
+    (b"BZh9", "bzip2 -dc"),
+    (b"PK\x03\x04", "unzip -p"),
+];
 
 /// Maximum number of batches that wait to be sent.
 const AHEAD: usize = 2;
@@ -40,26 +57,45 @@ pub struct ImportSource {
     /// The format of the file. `None` detects it from the first bytes.
     format: Option<FileFormat>,
     snapshot: Option<SnapshotSource>,
+    /// The files of a multi-part AOF, oldest first. Empty for any other input.
+    parts: Vec<PathBuf>,
 }
 
 impl From<SnapshotSource> for ImportSource {
     fn from(snapshot: SnapshotSource) -> ImportSource {
         let (name, bytes) = (snapshot.dir(), Some(snapshot.bytes()));
-        ImportSource { path: Some(snapshot.manifest()), name, bytes, format: None, snapshot: Some(snapshot) }
+        let path = Some(snapshot.manifest());
+        ImportSource { path, name, bytes, format: None, snapshot: Some(snapshot), parts: Vec::new() }
     }
 }
 
 impl ImportSource {
-    /// Creates a source for the file at `path`, or for stdin if `path` is `-`.
+    /// Creates a source for the file at `path`, or for stdin if `path` is `-`. Unless `format` is set, a part of a
+    /// multi-part AOF stands for all its parts.
     pub fn open(path: &Path, format: Option<FileFormat>) -> Result<ImportSource> {
+        let mut source =
+            ImportSource { path: None, name: "stdin".into(), bytes: None, format, snapshot: None, parts: Vec::new() };
         if path.as_os_str() == "-" {
-            return Ok(ImportSource { path: None, name: "stdin".into(), bytes: None, format, snapshot: None });
+            return Ok(source);
         }
-        let name = path.display().to_string();
-        let facts = fs::metadata(path).map_err(|error| unreadable(&name, &error))?;
+        let facts = |path: &Path| fs::metadata(path).map_err(|error| unreadable(&path.display().to_string(), &error));
+        let own = facts(path)?;
+        (source.path, source.name) = (Some(path.into()), path.display().to_string());
         // A pipe has no length and cannot be read twice.
-        let bytes = facts.is_file().then_some(facts.len());
-        Ok(ImportSource { path: Some(path.into()), name, bytes, format, snapshot: None })
+        source.bytes = own.is_file().then_some(own.len());
+        if format.is_none() || own.is_dir() {
+            source.parts = files::parts_of(path)?;
+        }
+        if !source.parts.is_empty() {
+            let lengths = source.parts.iter().map(|part| facts(part).map(|facts| facts.len()));
+            source.bytes = Some(lengths.sum::<Result<u64>>()?);
+        }
+        Ok(source)
+    }
+
+    /// Returns the files of a multi-part AOF, or an empty list for any other input.
+    pub fn parts(&self) -> &[PathBuf] {
+        &self.parts
     }
 
     /// Returns whether reading can resume in the middle of the input.
@@ -77,12 +113,13 @@ impl ImportSource {
     }
 
     /// Starts the reader thread at the bookmark `from`, and returns a channel of batches. If reading fails, the last
-    /// item is the error.
-    pub fn read(&self, wanted: ImportFilter, from: Option<Bookmark>) -> Receiver<Result<ImportBatch>> {
+    /// item is the error. Keys that have expired by Unix time `now_ms` are left out.
+    pub fn read(&self, wanted: ImportFilter, from: Option<Bookmark>, now_ms: u64) -> Receiver<Result<ImportBatch>> {
         let (sender, receiver) = channel(AHEAD);
         let source = self.clone();
         std::thread::spawn(move || {
-            if let Err(error) = source.read_all(wanted, from, &sender) {
+            let mut send = |batch| sender.blocking_send(Ok(batch)).is_ok();
+            if let Err(error) = source.read_all(wanted, from, now_ms, &mut send) {
                 // The receiver may already have been dropped.
                 let _ = sender.blocking_send(Err(error));
             }
@@ -94,110 +131,139 @@ impl ImportSource {
         &self,
         wanted: ImportFilter,
         from: Option<Bookmark>,
-        sender: &Sender<Result<ImportBatch>>,
+        now_ms: u64,
+        send: &mut dyn FnMut(ImportBatch) -> bool,
     ) -> Result<()> {
         let failed = |error: io::Error| unreadable(&self.name, &error);
-        let now_ms = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64);
+        let at = from.map_or(0, |from| from.at);
         if let Some(snapshot) = &self.snapshot {
-            let mut requests = ImportRequests::new(wanted, now_ms);
-            let mut send = |batch| sender.blocking_send(Ok(batch)).is_ok();
-            return snapshot.read(&mut requests, from.map_or(0, |from| from.at), &mut send);
+            return snapshot.read(&mut ImportRequests::new(wanted, now_ms), at, send);
         }
-        let format = match self.format {
-            Some(format) => format,
-            None if self.path.is_none() => FileFormat::Rdb,
-            None => {
-                let mut begin = Vec::new();
-                self.reader(None).and_then(|file| file.take(BEGIN_BYTES).read_to_end(&mut begin)).map_err(failed)?;
-                format_of(&begin, &self.name)
-            }
-        };
-        let mut requests = ImportRequests::new(wanted, now_ms);
-        if format != FileFormat::Rdb {
-            return self.read_text(requests, format, from.map_or(0, |from| from.at), now_ms, sender);
+        let aof_bytes = self.bytes.unwrap_or(PIPED_AOF_BYTES);
+        if !self.parts.is_empty() {
+            let mut replay = Replay::new(wanted, aof_bytes, now_ms);
+            let loaded = self.parts.iter().try_for_each(|part| {
+                let name = part.display().to_string();
+                replay.load(&name, File::open(part).map_err(|error| unreadable(&name, &error))?)
+            });
+            return replay.finish(send).and(loaded);
         }
-        let mut input = self.reader(from).map_err(failed)?;
-        let mut reader = from.map_or_else(FileReader::new, FileReader::resume);
-        let mut buffer = vec![0; READ_BYTES];
-        let end = loop {
-            let length = match input.read(&mut buffer) {
-                Ok(0) => break reader.finish(),
-                Ok(length) => length,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(unreadable(&self.name, &error)),
-            };
-            reader.feed(&buffer[..length]);
-            let damage = loop {
-                match reader.next_record() {
-                    Ok(Some(record)) => requests.take(record, reader.position(), reader.bookmark()),
-                    Ok(None) => break None,
-                    Err(damage) => break Some(damage),
+        let (mut input, mut begin) = (self.reader(None).map_err(failed)?, Vec::new());
+        input.by_ref().take(BEGIN_BYTES).read_to_end(&mut begin).map_err(failed)?;
+        let format = self.detect(&begin)?;
+        let mut input: Box<dyn Read + Send> = Box::new(Cursor::new(begin).chain(input));
+        match format {
+            FileFormat::Rdb => {
+                if from.is_some() {
+                    input = self.reader(from).map_err(failed)?;
                 }
-                for batch in requests.ready.drain(..) {
-                    if sender.blocking_send(Ok(batch)).is_err() {
-                        return Ok(());
-                    }
-                }
-            };
-            if let Some(damage) = damage {
-                break Err(damage);
+                let reader = read_rdb(&self.name, &mut input, from, ImportRequests::new(wanted, now_ms), send)?;
+                self.expect_end(&reader, input)
             }
-            if reader.is_over() {
-                // Stop at the end of the RDB data, because a command log may follow it.
-                break Ok(());
+            FileFormat::Aof => {
+                let mut replay = Replay::new(wanted, aof_bytes, now_ms);
+                let loaded = replay.load(&self.name, input);
+                replay.finish(send).and(loaded)
             }
-        };
-        requests.flush();
-        for batch in requests.ready {
-            if sender.blocking_send(Ok(batch)).is_err() {
-                return Ok(());
+            // Always read from the start, because errors are reported by line number.
+            FileFormat::Ndjson | FileFormat::Csv => {
+                let mut requests = ImportRequests::new(wanted, now_ms);
+                let input = BufReader::with_capacity(READ_BYTES, input);
+                let ended = TextReader::new(&mut requests, now_ms, at, send).read(input, format);
+                requests.flush();
+                let _is_sent = requests.ready.into_iter().all(send);
+                ended.or_else(|end| self.text_error(end))
             }
         }
-        end.map_err(|damage| self.damaged(&damage))
     }
 
-    fn read_text(
-        &self,
-        mut requests: ImportRequests,
-        format: FileFormat,
-        from: u64,
-        now_ms: u64,
-        sender: &Sender<Result<ImportBatch>>,
-    ) -> Result<()> {
-        // Always read from the start, because errors are reported by line number.
-        let input = self.reader(None).map_err(|error| unreadable(&self.name, &error))?;
-        let mut send = |batch| sender.blocking_send(Ok(batch)).is_ok();
-        let ended = TextReader::new(&mut requests, now_ms, from, &mut send).read(BufReader::new(input), format);
-        if let Err(ReadingEnd::Unwanted) = ended {
+    /// Returns the format of the input, which starts with `begin`.
+    fn detect(&self, begin: &[u8]) -> Result<FileFormat> {
+        if let Some((_, command)) = COMPRESSED.iter().find(|(magic, _)| begin.starts_with(magic)) {
+            let file = self.path.as_ref().map_or("FILE".into(), |_| quoted(&self.name));
+            return Err(CliError::usage(format!("cannot import {}", self.name))
+                .why("the file is compressed")
+                .hint(format!("{command} {file} | dcache import -")));
+        }
+        let format = self.format.unwrap_or_else(|| format_of(begin, &self.name));
+        let is_aof = match self.path.as_ref().filter(|_| self.can_resume()) {
+            _ if self.format.is_some() || format != FileFormat::Rdb => false,
+            Some(path) => files::has_commands(path).map_err(|error| unreadable(&self.name, &error))?,
+            None => files::is_preamble(begin),
+        };
+        Ok(if is_aof { FileFormat::Aof } else { format })
+    }
+
+    /// Fails if `input` has data after the end mark that `reader` has reached.
+    fn expect_end(&self, reader: &FileReader, input: impl Read) -> Result<()> {
+        if !reader.is_over() {
             return Ok(());
         }
-        requests.flush();
-        for batch in requests.ready {
-            if !send(batch) {
-                return Ok(());
-            }
+        let mut rest = Vec::new();
+        let read = reader.unread().chain(input).take(BEGIN_BYTES).read_to_end(&mut rest);
+        let is_short = (read.map_err(|error| unreadable(&self.name, &error))? as u64) < BEGIN_BYTES;
+        let rest = rest.trim_ascii();
+        let is_marker = rest.len() == EOF_MARKER_BYTES && rest.iter().all(u8::is_ascii_hexdigit);
+        if is_short && (rest.is_empty() || is_marker) {
+            return Ok(());
         }
-        match ended {
-            Ok(()) | Err(ReadingEnd::Unwanted) => Ok(()),
-            Err(ReadingEnd::Io(error)) => Err(unreadable(&self.name, &error)),
-            Err(ReadingEnd::Foreign(why)) => Err(CliError::usage(format!("cannot import {}", self.name))
-                .why(why)
-                .hint("see the row format: dcache help migration")),
-        }
+        Err(CliError::new(Exit::Partial, format!("{} was imported only up to byte {}", self.name, reader.position()))
+            .why("more data follows the end of the RDB data, so the imported values may be out of date")
+            .hint("if this is an append-only file, import it again with --format aof"))
     }
 
-    fn damaged(&self, damage: &Damage) -> CliError {
-        let Damage { at, why, is_foreign } = damage;
-        match is_foreign {
-            true => CliError::usage(format!("cannot import {}", self.name)).why(why),
-            false => CliError::new(Exit::Partial, format!("cannot read {} past byte {at}", self.name))
+    fn text_error(&self, end: ReadingEnd) -> Result<()> {
+        match end {
+            ReadingEnd::Unwanted => Ok(()),
+            ReadingEnd::Io(error) => Err(unreadable(&self.name, &error)),
+            ReadingEnd::Foreign(why) => Err(CliError::usage(format!("cannot import {}", self.name))
                 .why(why)
-                .hint("the keys before that position were read"),
+                .hint("see the row format: dcache help migration")),
+            ReadingEnd::Broken(why) => Err(CliError::new(Exit::Partial, format!("cannot read all of {}", self.name))
+                .why(why)
+                .hint("the rows before that line were read")),
         }
     }
 }
 
-fn unreadable(name: &str, error: &io::Error) -> CliError {
+/// Reads RDB data up to its end mark and passes each batch to `send`, until it returns `false`. `input` must start at
+/// the bookmark `from`. Returns the reader, which holds any bytes that were read beyond the end mark.
+pub(super) fn read_rdb(
+    name: &str,
+    input: &mut dyn Read,
+    from: Option<Bookmark>,
+    mut requests: ImportRequests,
+    send: &mut dyn FnMut(ImportBatch) -> bool,
+) -> Result<FileReader> {
+    let mut reader = from.map_or_else(FileReader::new, FileReader::resume);
+    let mut buffer = vec![0; READ_BYTES];
+    let end = loop {
+        match reader.next_record() {
+            Ok(Some(record)) => requests.take(record, reader.position(), reader.bookmark()),
+            Ok(None) if reader.is_over() => break Ok(()),
+            Ok(None) => match input.read(&mut buffer) {
+                Ok(0) => break reader.finish(),
+                Ok(length) => reader.feed(&buffer[..length]),
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(unreadable(name, &error)),
+            },
+            Err(damage) => break Err(damage),
+        }
+        if !requests.ready.drain(..).all(&mut *send) {
+            return Ok(reader);
+        }
+    };
+    requests.flush();
+    let _is_sent = requests.ready.into_iter().all(send);
+    end.map(|()| reader).map_err(|Damage { at, why, is_foreign }| match is_foreign {
+        true => CliError::usage(format!("cannot import {name}")).why(why),
+        false => CliError::new(Exit::Partial, format!("cannot read {name} past byte {at}"))
+            .why(why)
+            .hint("the keys before that position were read"),
+    })
+}
+
+pub(super) fn unreadable(name: &str, error: &io::Error) -> CliError {
     CliError::failed(format!("cannot read {name}")).why(error)
 }
 
@@ -212,12 +278,15 @@ pub struct ImportProgress {
     pub report: ImportReport,
     /// The source database and key of a large value that is only partly written.
     pub begun: Option<(u64, Vec<u8>)>,
+    /// A sample of the keys stored so far.
+    #[serde(default)]
+    pub stored: Ledger,
 }
 
 impl ImportProgress {
     pub fn new(at: Bookmark, report: ImportReport) -> ImportProgress {
         let Bookmark { at, version, database, checksum } = at;
-        ImportProgress { at, version: version.0, database, checksum, report, begun: None }
+        ImportProgress { at, version: version.0, database, checksum, report, begun: None, stored: Ledger::default() }
     }
 
     /// Returns the position at which to resume, or `None` to start from the beginning.

@@ -4,25 +4,25 @@
 //! the file is probably the wrong one.
 
 use super::requests::{ImportBatch, ImportRequests};
+use super::whole_rows::WholeRows;
 use crate::rows::Row;
 use dcache_rdb::RdbVersion;
 use dcache_rdb::file::Bookmark;
 use serde_json::{Map, Value};
-use std::io::{self, BufRead, Read};
+use std::io::{self, BufRead, BufReader};
 
 /// The format of an import file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum FileFormat {
     /// A dump saved by Redis, Valkey or KeyDB
     Rdb,
+    /// An append-only file, with or without an RDB preamble
+    Aof,
     /// One JSON object per line
     Ndjson,
     /// A CSV table with a header row
     Csv,
 }
-
-/// Maximum length of a line: the largest value in base64, plus its key.
-const LINE_BYTES_MAX: u64 = 700 << 20;
 
 /// Number of consecutive invalid rows after which reading aborts.
 const WRONG_MAX: u32 = 1000;
@@ -37,11 +37,16 @@ pub enum ReadingEnd {
     Io(io::Error),
     /// The file is not in a supported format. Holds the explanation.
     Foreign(String),
+    /// A row does not end properly, so the rows after it cannot be found. Holds the explanation.
+    Broken(String),
 }
 
 impl From<io::Error> for ReadingEnd {
     fn from(error: io::Error) -> ReadingEnd {
-        ReadingEnd::Io(error)
+        match error.kind() {
+            io::ErrorKind::InvalidData => ReadingEnd::Broken(error.to_string()),
+            _ => ReadingEnd::Io(error),
+        }
     }
 }
 
@@ -50,6 +55,7 @@ pub fn format_of(begin: &[u8], name: &str) -> FileFormat {
     let text = begin.strip_prefix(BOM).unwrap_or(begin).trim_ascii_start();
     match text.first() {
         _ if begin.starts_with(b"REDIS") || begin.starts_with(b"VALKEY") => FileFormat::Rdb,
+        _ if matches!(begin, [b'*', b'1'..=b'9', ..]) || begin.starts_with(b"#TS:") => FileFormat::Aof,
         Some(b'{' | b'[') => FileFormat::Ndjson,
         _ if name.to_ascii_lowercase().ends_with(".csv") || name.to_ascii_lowercase().ends_with(".tsv") => {
             FileFormat::Csv
@@ -97,7 +103,7 @@ impl<'a> TextReader<'a> {
         input.consume(skipped);
         match format {
             FileFormat::Csv => self.read_table(input, skipped as u64),
-            FileFormat::Ndjson | FileFormat::Rdb => self.read_lines(input, skipped as u64),
+            _ => self.read_lines(BufReader::new(WholeRows::new(input, None)), skipped as u64),
         }
     }
 
@@ -105,14 +111,11 @@ impl<'a> TextReader<'a> {
         let mut line = Vec::new();
         for number in 1u64.. {
             line.clear();
-            let length = input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? as u64;
+            let length = input.read_until(b'\n', &mut line)? as u64;
             if length == 0 {
                 break;
             }
             at += length;
-            if length == LINE_BYTES_MAX && !line.ends_with(b"\n") {
-                return Err(ReadingEnd::Foreign(format!("line {number} exceeds the maximum line length")));
-            }
             let text = line.trim_ascii();
             if text.is_empty() || at <= self.from {
                 continue;
@@ -137,6 +140,7 @@ impl<'a> TextReader<'a> {
             .into_iter()
             .max_by_key(|separator| (count(separator), *separator == b','))
             .unwrap_or(b',');
+        let input = WholeRows::new(input, Some(separator));
         let mut reader = csv::ReaderBuilder::new().delimiter(separator).flexible(true).from_reader(input);
         let foreign = |why: String| ReadingEnd::Foreign(why);
         let header = reader.byte_headers().map_err(|error| foreign(error.to_string()))?.clone();
@@ -155,7 +159,7 @@ impl<'a> TextReader<'a> {
                 Ok(true) => {}
                 Err(error) => {
                     return Err(match error.into_kind() {
-                        csv::ErrorKind::Io(error) => ReadingEnd::Io(error),
+                        csv::ErrorKind::Io(error) => error.into(),
                         other => foreign(format!("line {line}: {other:?}")),
                     });
                 }

@@ -24,6 +24,9 @@ pub async fn invalidate(app: &App, args: &Invalidate) -> Result<Exit> {
     let tags: Vec<Vec<u8>> = args.tags.iter().map(|tag| tag.as_bytes().to_vec()).collect();
     let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
     keys.iter().chain(&prefixes).try_for_each(|key| gateway.check_inside(key))?;
+    if !prefixes.is_empty() || !tags.is_empty() {
+        app.confirm_if_protected("Invalidate every key that has one of these prefixes or tags?")?;
+    }
     let begun = Instant::now();
     for (kind, names) in [("KEY", &keys), ("PREFIX", &prefixes), ("TAG", &tags)] {
         for names in names.chunks(NAMES_MAX) {

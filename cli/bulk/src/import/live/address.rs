@@ -1,10 +1,11 @@
 //! The address of a source server: `redis://USER:PASSWORD@HOST:PORT`, or `rediss://` for TLS.
 
+use super::connections::{TEMPORARY_ERRORS, error_code};
 use crate::args::Import;
 use dcache_app::auth::secret;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
-use dcache_client::{Data, Error as ClientError, Tls, TlsFiles, Value};
+use dcache_client::{Data, Distrust, Error as ClientError, Tls, TlsFiles, Value};
 use percent_encoding::percent_decode_str;
 use std::time::Duration;
 
@@ -51,8 +52,15 @@ impl SourceServer {
         if let Some(file) = &args.source_password_file {
             login = Some((login.and_then(|(user, _)| user), secret::from_file(file)?));
         }
-        let files = || TlsFiles { ca: args.source_cacert.clone(), identity: None };
-        let tls = is_tls.then(|| Tls::new(&files())).transpose()?;
+        let identity = args.source_cert.clone().zip(args.source_cert_key.clone());
+        let files = TlsFiles { ca: args.source_cacert.clone(), identity };
+        if !is_tls && files != TlsFiles::default() {
+            return Err(CliError::usage(format!(
+                "--source-cacert and --source-cert need TLS, but {scheme}:// is unencrypted"
+            ))
+            .hint(format!("use rediss://{name}")));
+        }
+        let tls = is_tls.then(|| Tls::new(&files)).transpose()?;
         Ok(Some(SourceServer { name, login, tls }))
     }
 
@@ -70,7 +78,7 @@ impl SourceServer {
     }
 
     /// Sends a command and returns its reply. An error reply becomes an error that names the source server.
-    pub async fn request(&self, data: &mut Data, args: &[&str]) -> Result<Value> {
+    async fn request(&self, data: &mut Data, args: &[&str]) -> Result<Value> {
         match data.call(args).await.map_err(|error| self.away(&error.of_read()))? {
             Value::Error(text) => Err(self.refused(args[0], &text)),
             value => Ok(value),
@@ -79,20 +87,32 @@ impl SourceServer {
 
     pub fn refused(&self, command: &str, text: &str) -> CliError {
         let error = CliError::failed(format!("{} rejected {command}", self.name)).why(text);
-        match text.split(' ').next() {
-            Some("NOAUTH" | "WRONGPASS") => CliError { exit: Exit::Auth, ..error }
+        match error_code(text) {
+            code if TEMPORARY_ERRORS.contains(&code) => CliError { exit: Exit::Unreachable, ..error },
+            "NOAUTH" | "WRONGPASS" => CliError { exit: Exit::Auth, ..error }
                 .hint("pass the source's credentials: redis://USER@HOST:PORT with --source-password-file FILE"),
-            Some("NOPERM") => CliError { exit: Exit::Auth, ..error }.hint(
-                "grant the source user: ~* +@read +@transaction +@connection +info +time +psync +replconf; \
-                     for --switch also +client|pause",
+            "NOPERM" => CliError { exit: Exit::Auth, ..error }.hint(
+                "grant the source user: ~* +@read +@connection +info +psync +replconf +cluster|nodes; for \
+                 --switch also +client|pause +client|unpause",
             ),
             _ => error,
         }
     }
 
     pub fn away(&self, error: &ClientError) -> CliError {
-        let error = CliError::from(error.clone());
-        CliError { message: format!("source {}: {}", self.name, error.message), hints: Vec::new(), ..error }
+        let hint = match error {
+            ClientError::Distrusted { why: Distrust::UnknownAuthority, .. } => {
+                Some("pass its CA: --source-cacert FILE")
+            }
+            ClientError::Distrusted { why: Distrust::Refused(_), .. } | ClientError::Lost { .. }
+                if self.tls.is_some() =>
+            {
+                Some("if the source requires a client certificate, pass --source-cert FILE --source-cert-key FILE")
+            }
+            _ => None,
+        };
+        let (error, hints) = (CliError::from(error.clone()), hint.into_iter().map(String::from).collect());
+        CliError { message: format!("source {}: {}", self.name, error.message), hints, ..error }
     }
 }
 

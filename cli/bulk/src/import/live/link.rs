@@ -4,6 +4,7 @@
 //! offset that has been applied to the cluster.
 
 use super::address::SourceServer;
+use super::connections::{TEMPORARY_ERRORS, error_code};
 use super::spool::{Spool, SpoolWriter, unwritable};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
@@ -52,11 +53,13 @@ pub struct Received {
     /// then.
     pub begin: u64,
     pub commands: u64,
+    /// Whether the source has refused `PSYNC` permanently.
+    pub is_refused: bool,
 }
 
 pub struct SourceLink {
     pub received: watch::Receiver<Received>,
-    /// Bytes of the command stream applied to the cluster.
+    /// The replication offset that has been applied to the cluster. 0 until the RDB file has been imported.
     pub applied: watch::Sender<u64>,
     /// The error that stopped the link.
     pub ended: oneshot::Receiver<CliError>,
@@ -89,7 +92,8 @@ impl SourceLink {
     }
 }
 
-trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+/// A plain or TLS connection.
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// A connection on which the source streams replication data.
@@ -168,10 +172,15 @@ impl ReplicaConnection {
         }
     }
 
+    fn received_offset(&self) -> u64 {
+        let received = self.received.borrow();
+        received.begin + received.commands
+    }
+
     fn lost(&self, why: &str) -> CliError {
         let error =
             CliError::new(Exit::Unreachable, format!("lost the connection to source {}", self.server.name)).why(why);
-        error.hint("check the source's log for details")
+        error.hint("check the source's log; if it does not allow replicas, add --scan")
     }
 
     /// Connects and sends `PSYNC` with a replication ID and offset. Returns the connection and the source's reply.
@@ -188,10 +197,11 @@ impl ReplicaConnection {
         let line = socket.line().await.map_err(|why| self.lost(&why))?;
         match line.strip_prefix('-') {
             None => Ok((socket, line)),
-            Some(text) => Err(self.server.refused("PSYNC", text).hint(
-                "if the source does not allow replicas, try a dump: redis-cli --rdb dump.rdb, then dcache \
-                     import dump.rdb",
-            )),
+            Some(text) => {
+                let is_refused = !TEMPORARY_ERRORS.contains(&error_code(text));
+                self.received.send_modify(|received| received.is_refused = is_refused);
+                Err(self.server.refused("PSYNC", text.split(", with args").next().unwrap_or_default()))
+            }
         }
     }
 
@@ -266,9 +276,9 @@ impl ReplicaConnection {
                     Err(error) => return Ok(error.to_string()),
                 },
                 _ = timer.tick() => {}
-                // Acknowledge as soon as the import has caught up, because `--switch` may be waiting for that.
+                // Acknowledge as soon as the import has caught up, because a client's `WAIT` may depend on it.
                 changed = self.applied.changed() => match changed {
-                    Ok(()) if *self.applied.borrow() < self.received.borrow().commands => continue,
+                    Ok(()) if *self.applied.borrow() < self.received_offset() => continue,
                     Ok(()) => {}
                     Err(_) => return Err(CliError::failed("the import stopped reading from the source")),
                 },
@@ -276,7 +286,7 @@ impl ReplicaConnection {
             if received_at.elapsed() > SILENT_MAX {
                 return Ok(format!("no data received for {} s", SILENT_MAX.as_secs()));
             }
-            let has = self.received.borrow().begin + *self.applied.borrow();
+            let has = *self.applied.borrow();
             if let Err(why) = stream.send(&["REPLCONF", "ACK", &has.to_string()]).await {
                 return Ok(why);
             }
@@ -286,10 +296,7 @@ impl ReplicaConnection {
     /// Reconnects to the source and resumes with a partial resynchronization.
     async fn again(&mut self, lost: &str) -> Result<SourceStream> {
         let since = Instant::now();
-        let next = {
-            let received = self.received.borrow();
-            received.begin + received.commands + 1
-        };
+        let next = self.received_offset() + 1;
         loop {
             let error = match self.psync(&self.id, &next.to_string()).await {
                 Ok((stream, line)) if line.starts_with("+CONTINUE") => {

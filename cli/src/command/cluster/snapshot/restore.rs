@@ -23,6 +23,9 @@ pub async fn restore(app: &App, args: &SnapshotRestore) -> Result<Exit> {
     }
     // Check for missing files before changing anything in the cluster.
     snapshot.expect_files()?;
+    if !args.dry_run {
+        app.confirm_if_protected(&format!("Restore {}? {}", args.dir.display(), args.on_conflict.consequence()))?;
+    }
     make_namespaces(app, args, &snapshot).await?;
     let wanted = ImportFilter { replaces: args.on_conflict == OnConflict::Replace, ..ImportFilter::default() };
     let source = SnapshotSource::new(snapshot, args.namespace.clone()).into();

@@ -32,6 +32,13 @@ impl LoadedSnapshot {
         LoadedSnapshot { node, session, held: Vec::new() }
     }
 
+    /// Creates an empty node that is filled by requests instead of files, with enough memory for `bytes` of them.
+    pub fn without_files(bytes: u64) -> LoadedSnapshot {
+        let node = Node::for_files(1, &[], bytes.saturating_mul(MEMORY_EACH) + MEMORY_LEAST);
+        let session = Session::of_node(&node, 0, Arc::new(|| {}));
+        LoadedSnapshot { node, session, held: Vec::new() }
+    }
+
     /// Loads a file. If `only` is set, loads only the keys of that namespace.
     pub fn load(&mut self, snapshot: &Opened, file: &SnapshotFile, only: Option<&str>) -> Result<(), SnapshotError> {
         self.held.push(file.partition);

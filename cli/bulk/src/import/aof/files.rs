@@ -1,0 +1,141 @@
+//! Recognizes append-only files, and finds the parts of one that Redis 7 or later has split across a directory.
+//!
+//! ```text
+//! appendonlydir/appendonly.aof.manifest     file appendonly.aof.2.base.rdb seq 2 type b
+//!                                           file appendonly.aof.2.incr.aof seq 2 type i
+//! ```
+
+use crate::import::source::{READ_BYTES, unreadable};
+use dcache_app::error::{CliError, Result};
+use dcache_rdb::file::FileReader;
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom};
+use std::path::{Path, PathBuf};
+
+/// Maximum size of a manifest.
+const MANIFEST_BYTES_MAX: u64 = 1 << 20;
+
+/// Returns the parts of the append-only file that `path` belongs to, oldest first. `path` can be the directory, the
+/// manifest or one of the parts. Returns an empty list for any other file.
+pub fn parts_of(path: &Path) -> Result<Vec<PathBuf>> {
+    if path.is_dir() {
+        let mut manifests = names_in(path)?;
+        manifests.retain(|name| name.ends_with(".manifest") && !name.starts_with("temp-"));
+        let [manifest] = &manifests[..] else {
+            return Err(CliError::usage(format!("cannot import the directory {}", path.display()))
+                .why(format!("an append-only directory has one manifest, but this one has {}", manifests.len()))
+                .hint("pass a file in it; for a dcache snapshot, use dcache snapshot restore"));
+        };
+        return listed_in(&path.join(manifest));
+    }
+    let name = path.file_name().unwrap_or_default().to_string_lossy();
+    if name.ends_with(".manifest") {
+        return listed_in(path);
+    }
+    let Some((prefix, ..)) = part_name(&name) else { return Ok(Vec::new()) };
+    let manifest = path.with_file_name(format!("{prefix}.manifest"));
+    if manifest.exists() {
+        let parts = listed_in(&manifest)?;
+        if parts.iter().any(|part| part.file_name() == path.file_name()) {
+            return Ok(parts);
+        }
+        return Err(CliError::usage(format!("{} is not listed in {}", path.display(), manifest.display()))
+            .hint("import the directory to get the current data, or pass --format to read only this file"));
+    }
+    let names = names_in(path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new(".")))?;
+    let mut parts: Vec<_> = names.iter().filter_map(|name| Some((part_name(name)?, name))).collect();
+    parts.retain(|((other, ..), _)| *other == prefix);
+    parts.sort();
+    if parts.iter().filter(|((_, is_increment, _), _)| !is_increment).count() > 1 {
+        return Err(CliError::usage(format!("cannot tell which files belong to {}", path.display()))
+            .why(format!("there are several base files, and {} is missing", manifest.display()))
+            .hint("copy the manifest too, or pass --format to read only this file"));
+    }
+    Ok(parts.into_iter().map(|(_, name)| path.with_file_name(name)).collect())
+}
+
+/// Returns whether the first bytes of an RDB file mark it as the start of an append-only file.
+pub fn is_preamble(begin: &[u8]) -> bool {
+    let markers = [&b"aof-preamble\xc0\x01"[..], b"aof-base\xc0\x01"];
+    markers.into_iter().any(|marker| begin.windows(marker.len()).any(|bytes| bytes == marker))
+}
+
+/// Returns whether commands follow the RDB data in the file at `path`.
+pub fn has_commands(path: &Path) -> io::Result<bool> {
+    let (mut file, mut end) = (File::open(path)?, [0; 9]);
+    // An RDB file ends with 0xFF and a checksum, so most files need not be parsed to answer this.
+    let has_end = file.seek(SeekFrom::End(-9)).and_then(|_| file.read_exact(&mut end)).is_ok();
+    if !has_end || (end[0] == 0xFF && !end.ends_with(b"\r\n")) {
+        return Ok(false);
+    }
+    file.rewind()?;
+    let (mut reader, mut buffer) = (FileReader::new(), vec![0; READ_BYTES]);
+    while !reader.is_over() {
+        match reader.next_record() {
+            Ok(Some(_)) => {}
+            Ok(None) => match file.read(&mut buffer)? {
+                0 => return Ok(false),
+                length => reader.feed(&buffer[..length]),
+            },
+            // The import reports the damage.
+            Err(_) => return Ok(false),
+        }
+    }
+    let next = reader.unread().chain(file).read(&mut buffer)?;
+    Ok(matches!(buffer[..next], [b'*' | b'#', ..]))
+}
+
+/// Splits a name such as `appendonly.aof.2.incr.aof` into its prefix, whether it is incremental, and its sequence
+/// number.
+fn part_name(name: &str) -> Option<(&str, bool, u64)> {
+    let base = name.strip_suffix(".base.rdb").or(name.strip_suffix(".base.aof"));
+    let (prefix, sequence) = base.or(name.strip_suffix(".incr.aof"))?.rsplit_once('.')?;
+    Some((prefix, base.is_none(), sequence.parse().ok()?))
+}
+
+fn names_in(dir: &Path) -> Result<Vec<String>> {
+    let name = |entry: io::Result<fs::DirEntry>| entry.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    let names = fs::read_dir(dir).and_then(|entries| entries.map(name).collect());
+    names.map_err(|error| unreadable(&dir.display().to_string(), &error))
+}
+
+fn listed_in(manifest: &Path) -> Result<Vec<PathBuf>> {
+    let (name, mut text) = (manifest.display().to_string(), String::new());
+    let read = File::open(manifest).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
+    let length = read.map_err(|error| unreadable(&name, &error))?;
+    let files = parse_manifest(&text).filter(|_| (length as u64) < MANIFEST_BYTES_MAX);
+    let files = files.ok_or_else(|| CliError::usage(format!("{name} is not the manifest of an append-only file")))?;
+    Ok(files.into_iter().map(|file| manifest.with_file_name(file)).collect())
+}
+
+/// Returns the base file and the incremental files of a manifest, or `None` if it is invalid.
+fn parse_manifest(text: &str) -> Option<Vec<&str>> {
+    let mut files = Vec::new();
+    for line in text.lines().filter(|line| !line.trim().is_empty() && !line.starts_with('#')) {
+        let (file, rest) = line.strip_prefix("file ")?.rsplit_once(" seq ")?;
+        let file = Some(file.trim_matches('"')).filter(|file| !file.contains('/'))?;
+        match rest.split_whitespace().skip_while(|word| *word != "type").nth(1)? {
+            "b" => files.insert(0, file),
+            "i" => files.push(file),
+            // A history file is superseded by the base file.
+            "h" => {}
+            _ => return None,
+        }
+    }
+    Some(files).filter(|files| !files.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manifest_lists_the_base_file_first() {
+        let text = "file a.1.incr.aof seq 1 type h\nfile a.2.incr.aof seq 2 type i startoffset 9\n\
+            file \"a b.2.base.rdb\" seq 2 type b\n";
+        assert_eq!(parse_manifest(text), Some(vec!["a b.2.base.rdb", "a.2.incr.aof"]));
+        for invalid in ["", "hello", "file ../a seq 1 type b", "file a seq 1 type x"] {
+            assert_eq!(parse_manifest(invalid), None, "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,158 @@
+//! A filter that passes a text file on one complete row at a time.
+//!
+//! The parsers hold a row in memory, and the CSV parser accepts a quote that is never closed. This filter rejects such
+//! a quote and any oversized row before a parser sees them. It buffers long rows on disk until their end is found.
+
+use std::io::{self, BufRead, Read, Seek, Write};
+use tempfile::SpooledTempFile;
+
+/// Maximum length of a row: the largest value in base64, plus its key.
+const ROW_BYTES_MAX: u64 = 700 << 20;
+
+/// Length above which an incomplete row is buffered in a temporary file.
+const MEMORY_BYTES_MAX: usize = 8 << 20;
+
+/// A reader that fails with [`io::ErrorKind::InvalidData`] at the first row that does not end properly.
+pub struct WholeRows<R> {
+    input: R,
+    scanner: Scanner,
+    /// Complete rows that have not been read yet.
+    ready: SpooledTempFile,
+    /// The start of the next row.
+    pending: SpooledTempFile,
+    /// The result that follows `ready`, once it is known.
+    end: Option<Result<(), String>>,
+}
+
+impl<R: BufRead> WholeRows<R> {
+    /// Wraps `input`, which is CSV if it has a `separator`, and has one row per line otherwise.
+    pub fn new(input: R, separator: Option<u8>) -> WholeRows<R> {
+        let scanner = Scanner { separator, state: State::FieldStart, line: 1, row_line: 1, quote_line: 1, length: 0 };
+        WholeRows { input, scanner, ready: buffer(), pending: buffer(), end: None }
+    }
+
+    fn fill(&mut self) -> io::Result<()> {
+        let chunk = self.input.fill_buf()?;
+        let (whole, error) = match chunk {
+            [] if self.scanner.state == State::Quoted => (None, Some(self.scanner.unclosed())),
+            [] => (Some(0), None),
+            _ => self.scanner.scan(chunk),
+        };
+        self.end = error.map(Err).or(chunk.is_empty().then_some(Ok(())));
+        if let Some(whole) = whole {
+            self.pending.write_all(&chunk[..whole])?;
+            self.pending.rewind()?;
+            self.ready = std::mem::replace(&mut self.pending, buffer());
+        }
+        self.pending.write_all(&chunk[whole.unwrap_or(0)..])?;
+        let length = chunk.len();
+        self.input.consume(length);
+        Ok(())
+    }
+}
+
+impl<R: BufRead> Read for WholeRows<R> {
+    fn read(&mut self, to: &mut [u8]) -> io::Result<usize> {
+        loop {
+            match (self.ready.read(to)?, &self.end) {
+                (0, None) if !to.is_empty() => self.fill()?,
+                (0, Some(Err(why))) => return Err(io::Error::new(io::ErrorKind::InvalidData, why.clone())),
+                (length, _) => return Ok(length),
+            }
+        }
+    }
+}
+
+fn buffer() -> SpooledTempFile {
+    SpooledTempFile::new(MEMORY_BYTES_MAX)
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum State {
+    FieldStart,
+    Unquoted,
+    Quoted,
+    /// After a quote inside a quoted field, which either ends the field or is the first of a pair.
+    Closed,
+}
+
+/// A state machine that finds the ends of rows.
+struct Scanner {
+    separator: Option<u8>,
+    state: State,
+    /// The current line, and the lines on which the current row and the last quoted field start.
+    line: u64,
+    row_line: u64,
+    quote_line: u64,
+    /// Bytes of the current row so far.
+    length: u64,
+}
+
+impl Scanner {
+    /// Returns the end of the last valid row in `chunk`, and the error that follows it.
+    fn scan(&mut self, chunk: &[u8]) -> (Option<usize>, Option<String>) {
+        let (mut whole, is_csv) = (None, self.separator.is_some());
+        for (index, &byte) in chunk.iter().enumerate() {
+            self.line += u64::from(byte == b'\n');
+            self.length += 1;
+            self.state = match (self.state, byte) {
+                (State::Quoted, b'"') => State::Closed,
+                (State::Quoted, _) | (State::Closed, b'"') => State::Quoted,
+                (_, b'\n' | b'\r') if is_csv || byte == b'\n' => {
+                    (whole, self.row_line, self.length) = (Some(index + 1), self.line, 0);
+                    State::FieldStart
+                }
+                (State::FieldStart, b'"') if is_csv => {
+                    self.quote_line = self.line;
+                    State::Quoted
+                }
+                _ if Some(byte) == self.separator => State::FieldStart,
+                // Text follows the quote, so it was meant to open a field of a later row.
+                (State::Closed, _) if self.quote_line < self.line => return (whole, Some(self.unclosed())),
+                _ => State::Unquoted,
+            };
+        }
+        let error = (self.length > ROW_BYTES_MAX).then(|| match self.state {
+            State::Quoted => self.unclosed(),
+            _ => format!("line {} exceeds the maximum line length of {} MiB", self.row_line, ROW_BYTES_MAX >> 20),
+        });
+        (whole, error)
+    }
+
+    fn unclosed(&self) -> String {
+        format!("line {}: a quote is never closed; write a quote inside a quoted field as \"\"", self.quote_line)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::io::BufReader;
+
+    /// Returns the text that passes the filter, and the start of the error message.
+    fn filter(text: &str, chunk: usize) -> (String, Option<String>) {
+        let mut passed = Vec::new();
+        let ended =
+            WholeRows::new(BufReader::with_capacity(chunk, text.as_bytes()), Some(b',')).read_to_end(&mut passed);
+        (String::from_utf8_lossy(&passed).into(), ended.err().map(|error| error.to_string()[..6].into()))
+    }
+
+    #[test]
+    fn rows_after_an_unclosed_quote_are_withheld() {
+        for chunk in [1, 3, 100] {
+            for valid in ["a,\"1\n2\"\r\nb,\"x\"\"y\"", "a,5\" disk\nb,\"x\"y\n", "a,1\rb,\"\""] {
+                assert_eq!(filter(valid, chunk), (valid.into(), None));
+            }
+            for broken in ["a,1\nb,\"2\nc,3\n", "a,1\nb,\"2\nc,\"3\"\n"] {
+                assert_eq!(filter(broken, chunk), ("a,1\n".into(), Some("line 2".into())));
+            }
+        }
+    }
+
+    #[test]
+    fn oversized_row_is_rejected() {
+        let mut scanner = WholeRows::new(&b""[..], None).scanner;
+        scanner.length = ROW_BYTES_MAX;
+        assert!(scanner.scan(b"x").1.is_some_and(|why| why.contains("maximum line length")));
+    }
+}
