@@ -129,10 +129,10 @@ fn web_pages_cannot_use_the_control_api() {
 #[test]
 fn change_events_skip_bad_columns_and_accept_a_token() {
     let home = Home::new();
-    let node = Node::start(&home, "n1", &[]);
-    let token = node.ok(&home, &["token", "create", "events"]).text().trim().to_owned();
-    let mut client = RespClient::connect(&node.gateway);
-    assert_eq!(client.request(&["ACL", "SETUSER", "default", ">a password"]), "+OK\r\n");
+    let password = home.file("password", "a password\n");
+    let login = ["--password-file", password.to_str().unwrap()];
+    let node = Node::start(&home, "n1", &login);
+    let token = node.ok(&home, &[&["token", "create", "events"][..], &login].concat()).text().trim().to_owned();
     let path = "/v1/invalidate/change?tag=%7Bafter.id%7D";
     let events = r#"[{"after":{"id":""}},{"after":"{\"id\":7}"},{"after":null}]"#;
     assert_eq!(http(&node, "POST", path, events).0, 401);

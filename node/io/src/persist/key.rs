@@ -1,12 +1,12 @@
 //! Sources of the master key for encryption at rest: a file, an environment variable, or a command such as a KMS
 //! client.
 
-use super::seal::{KEY_BYTES, SecretKey};
+use super::seal::{KEY_BYTES, SecretKey, kept_key};
 use dcache_protocol::encoding::from_hex;
 use std::fs;
 use std::io::Read;
 use std::os::unix::fs::MetadataExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::str::FromStr;
 use std::time::{Duration, Instant};
@@ -43,6 +43,12 @@ impl FromStr for KeySource {
 }
 
 impl KeySource {
+    /// Reads the keys of `sources` and, if `data_dir` is encrypted, verifies that one of them opens it. Writes nothing.
+    pub fn verify(sources: &[KeySource], data_dir: Option<&Path>) -> Result<(), String> {
+        let masters = sources.iter().map(KeySource::read).collect::<Result<Vec<_>, _>>()?;
+        data_dir.map_or(Ok(()), |dir| kept_key(dir, &masters).map(drop))
+    }
+
     /// Reads and decodes the key. The error is a message for the operator.
     pub fn read(&self) -> Result<SecretKey, String> {
         let (from, text) = match self {

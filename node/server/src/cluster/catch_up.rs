@@ -1,4 +1,4 @@
-//! Tells a member that has no lease about membership changes that its metadata log cannot deliver.
+//! Fetches the membership changes that the metadata log cannot deliver to a member without a lease.
 //!
 //! With peer TLS, a node accepts only the certificates of the members that it knows. If a node that joined in its
 //! absence is now the leader, it would reject the only source of the log entry that admits that leader. And no leader

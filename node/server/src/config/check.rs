@@ -7,6 +7,7 @@ use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::ListenerTls;
 use dcache_node_io::net::tls::links::LinkTls;
 use dcache_node_io::net::tls::token::JoinSecret;
+use dcache_node_io::persist::KeySource;
 use dcache_node_io::sys::paths::check_writable;
 use std::path::PathBuf;
 
@@ -27,13 +28,6 @@ pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
         warnings.extend(tls.validity_warning().or_else(|| tls.expiry_warning()));
     }
     warnings.extend(config.otlp.as_ref().and_then(|endpoint| endpoint.client().err()));
-    for source in &config.persist_keys {
-        source.read().map_err(|why| {
-            ConfigError::usage("cannot read the key given for --persist-key")
-                .why(why)
-                .hint("run the check as the node's user, with the node's environment")
-        })?;
-    }
     let dir = &config.data_dir;
     let starts_as_new_node = !config.join.is_empty() && Identity::is_removed(dir);
     let state = if starts_as_new_node { None } else { Identity::peek(dir)? };
@@ -41,6 +35,11 @@ pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
         ConfigError::failed(format!("cannot write to data directory {}", dir.display()))
             .why(error.to_string())
             .hint("run the check as the node's user, or choose another directory: --data-dir DIR")
+    })?;
+    KeySource::verify(&config.persist_keys, state.as_ref().map(|_| dir.as_path())).map_err(|why| {
+        ConfigError::usage("cannot get the key for encryption at rest")
+            .why(why)
+            .hint("check --persist-key, and run the check as the node's user, with the node's environment")
     })?;
     if let Some(state) = &state {
         LinkTls::open(dir, state.id)?;
@@ -68,7 +67,9 @@ mod tests {
         assert!(failure(StartOptions { join, token_file, ..valid.clone() }).contains("missing.token"));
         let persist_key = vec![format!("file:{}", path("missing.key").display())];
         assert!(failure(StartOptions { persist_key, ..valid.clone() }).contains("missing.key"));
-        std::fs::create_dir(path("data")).expect("created");
+        drop(Identity::open(&path("data"), None).expect("created"));
+        std::fs::write(path("data/keys.json"), "{").expect("written");
+        assert!(failure(valid.clone()).contains("keys.json"));
         std::fs::write(path("data/node.json"), "{").expect("written");
         assert!(failure(valid).contains("node.json"));
     }

@@ -24,6 +24,7 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 use template::{Filled, NameKind, Templates};
 
+/// The path of the route.
 pub const PATH: &str = "/v1/invalidate/change";
 
 /// The query parameter that holds an API token. Only this route accepts it, because URLs tend to be logged.
@@ -46,6 +47,7 @@ pub static MATCHED_EVENTS: AtomicU64 = AtomicU64::new(0);
 pub static UNMATCHED_EVENTS: AtomicU64 = AtomicU64::new(0);
 pub static SKIPPED_NAMES: AtomicU64 = AtomicU64::new(0);
 
+/// Handles a request with one event or an array of events.
 pub async fn invalidate(
     State(cluster): ClusterState,
     Query(query): Query<Vec<(String, String)>>,
@@ -57,7 +59,8 @@ pub async fn invalidate(
         return Err(Failure::invalid("the request must have the header Content-Type: application/json".into()));
     }
     let body = body::receive(request).await?;
-    let body: &RawValue = serde_json::from_slice(&body)
+    // The tombstone that follows a deleted row has no value.
+    let body: &RawValue = serde_json::from_slice(if body.is_empty() { b"null" } else { &body[..] })
         .map_err(|error| Failure::invalid(format!("the request body is not valid JSON: {error}")))?;
     let (mut result, mut batch) = (ChangeInvalidation::default(), Batch::default());
     for event in fields::events(body.get()) {

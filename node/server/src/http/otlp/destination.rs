@@ -28,13 +28,16 @@ pub struct Destination {
     is_throttled: bool,
 }
 
+/// The way in which an export failed.
 pub enum SendFailure {
     /// A temporary failure. The same request may succeed later, after the delay that the collector asked for, if any.
     Later(Option<Duration>),
+    /// A permanent failure. The request must not be repeated.
     Refused,
 }
 
 impl Destination {
+    /// Creates a destination. `signal` names its data in log messages.
     pub fn new(signal: &'static str, url: Url) -> Destination {
         let (backoff, retry_at) = (BACKOFF_FIRST, Instant::now());
         Destination { signal, url, error: None, was_partial: false, backoff, retry_at, is_throttled: false }
