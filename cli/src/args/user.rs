@@ -24,7 +24,7 @@ pub enum UserVerb {
     Can(UserCan),
     /// List denied commands and failed logins from all nodes
     Log(UserLog),
-    /// Import users from a Redis ACL file, or from the `user` lines of a redis.conf
+    /// Import users from a Redis or Valkey ACL file, or from a redis.conf
     Import(UserImport),
     /// Export all users as a Redis ACL file, including password hashes
     Export(UserExportArgs),

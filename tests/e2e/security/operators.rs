@@ -374,3 +374,20 @@ fn audit_log_records_changes_and_denials() {
         assert!(!text.contains(secret), "{secret}: {text}");
     }
 }
+
+#[test]
+fn concurrent_password_guesses_share_one_delay() {
+    let home = Home::new();
+    let (node, _) = with_password(&home);
+    let started = std::time::Instant::now();
+    std::thread::scope(|scope| {
+        for _ in 0..10 {
+            scope.spawn(|| assert_eq!(http(&node, "GET", "/v1/users", &basic("default", "a guess")).0, 401));
+            scope.spawn(|| {
+                assert!(RespClient::connect(&node.gateway).request(&["AUTH", "a guess"]).starts_with("-WRONGPASS"))
+            });
+        }
+    });
+    assert!(started.elapsed().as_millis() >= 1900, "20 guesses took only {:?}", started.elapsed());
+    assert_eq!(http(&node, "GET", "/v1/users", &basic("default", "the password of default")).0, 200);
+}

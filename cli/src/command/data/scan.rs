@@ -154,7 +154,11 @@ async fn describe_keys(
             key_encoding: encoded.unusual(),
             key: encoded.text,
             size_bytes: sizes.get(position).and_then(Value::as_integer).and_then(|n| u64::try_from(n).ok()),
-            ttl_ms: ttls.get(position).and_then(Value::as_integer).map(|ms| u64::try_from(ms).ok()),
+            // `PTTL` returns -1 for a key without a TTL, and -2 for one that is stale or has just expired.
+            ttl_ms: ttls
+                .get(position)
+                .and_then(Value::as_integer)
+                .map(|ms| (ms != -1).then(|| u64::try_from(ms).unwrap_or(0))),
             node: partitions.and_then(|table| owner(table, key)),
         }
     });

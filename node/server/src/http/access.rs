@@ -27,8 +27,8 @@ use std::net::SocketAddr;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// Delay before responding to a failed login, to slow down password guessing.
-const WRONG_LOGIN_TAKES: Duration = Duration::from_millis(100);
+/// Delay before responding to a rejected token or a malformed `Authorization` header.
+const WRONG_TOKEN_DELAY: Duration = Duration::from_millis(100);
 
 /// The route that forms a cluster.
 pub const FORMS_A_CLUSTER: &str = "/v1/cluster/init";
@@ -110,7 +110,12 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
         reason: Some(reason),
         ..caller.event(event)
     };
-    let (refusal, event) = match caller.identify(route, request.headers(), request.uri()) {
+    let identity = caller.identify(route, request.headers(), request.uri());
+    let delay = caller.login_delay(shown(request.headers()), &identity);
+    if !delay.is_zero() {
+        tokio::time::sleep(delay).await;
+    }
+    let (refusal, event) = match identity {
         Ok(operator) if operator.role >= needs => {
             caller.note_login(&operator);
             let (subject, who) = (AccessSubject::default(), operator.clone());
@@ -136,7 +141,6 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
         Err(why) => {
             let event = match &why {
                 NoLogin::Wrong { user, .. } => {
-                    tokio::time::sleep(WRONG_LOGIN_TAKES).await;
                     AuditEvent { user: user.clone(), ..refused("login.failed", "invalid credentials".into()) }
                 }
                 NoLogin::NotTried => refused("refused", "not logged in".into()),
@@ -231,6 +235,22 @@ impl Caller {
             self.host_names.iter().any(|own| own.trim_end_matches('.').eq_ignore_ascii_case(name))
                 || shared.tls.as_ref().is_some_and(|tls| tls.covers(name))
         })
+    }
+
+    /// Returns the time for which the response must be delayed to slow down guessing. Passwords share their delay with
+    /// the logins of Redis and memcached clients.
+    fn login_delay(&self, credentials: Credentials, identity: &Result<Operator, NoLogin>) -> Duration {
+        let delay = |user: &str, is_accepted| {
+            self.cluster.shared.core.login_delay(Some(self.remote.ip()), user.as_bytes(), is_accepted)
+        };
+        match (credentials, identity) {
+            (Credentials::Password { user, .. }, Ok(operator)) if !operator.is_by_token => delay(&user, true),
+            (Credentials::Password { user, .. }, Err(NoLogin::Wrong { .. } | NoLogin::ForeignHost(_))) => {
+                delay(&user, false)
+            }
+            (_, Err(NoLogin::Wrong { .. })) => WRONG_TOKEN_DELAY,
+            _ => Duration::ZERO,
+        }
     }
 
     fn log_in(&self, shown: Credentials) -> Result<Operator, NoLogin> {
