@@ -1,6 +1,8 @@
 //! Persistence: which keys are restored after one node or all nodes are stopped or killed, and which must not come
 //! back.
 
+mod faulty_disks;
+
 use dcache_harness::history::{formed_of, wait_until_healthy};
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
@@ -232,7 +234,8 @@ fn encrypted_files_leak_nothing_and_need_their_key() {
 
     for keys in [vec![], vec![&*new]] {
         let mut node = start(&keys);
-        assert_eq!(served(&node.gateway, "name"), 0);
+        faulty_disks::wait_until_blocked(&home, &node);
+        assert_eq!(count(&node.gateway, "name"), None);
         let shown = node.ok(&home, &["node", "show", "n1"]);
         assert!(shown.text().contains("cannot be read or written: the files are encrypted with key"), "{shown:?}");
         stop(&mut node);
@@ -242,6 +245,14 @@ fn encrypted_files_leak_nothing_and_need_their_key() {
         assert_eq!(served(&node.gateway, "name"), KEYS);
         stop(&mut node);
     }
+
+    // A new data key could not open the files, so the node must not generate one until they are given up.
+    std::fs::remove_file(dir.join("keys.json")).unwrap();
+    let node = start(&[&new]);
+    faulty_disks::wait_until_blocked(&home, &node);
+    node.ok(&home, &["node", "discard-files", "n1", "--confirm", "n1", "--yes"]);
+    wait_until("the node has restarted by itself", || node.log().contains("node ready in").then_some(()));
+    assert_eq!(served(&node.gateway, "name"), 0);
 }
 
 fn trio(home: &Home) -> Vec<Node> {

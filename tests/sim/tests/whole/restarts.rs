@@ -38,7 +38,7 @@ pub struct Invalidations {
 
 /// How all nodes go down.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Outage {
+pub enum Outage {
     StopInTurn,
     StopTogether,
     /// The nodes are killed while they write their final files.
@@ -50,7 +50,7 @@ enum Outage {
 
 /// What happens to the disks during an outage. All but `Unreadable` affect one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum DiskFault {
+pub enum DiskFault {
     None,
     /// Reads fail for a while, on one node or on all.
     Unreadable,
@@ -62,6 +62,21 @@ enum DiskFault {
     Replaced,
     /// The operator forgets the node, and a new one joins.
     Forgotten,
+}
+
+/// The course of one outage.
+#[derive(Clone, Copy, Debug)]
+pub struct Plan {
+    pub outage: Outage,
+    pub fault: DiskFault,
+    /// Whether the node with the faulty disk goes down early, and misses the last changes.
+    pub is_victim_behind: bool,
+    /// Whether the last changes end with a flush.
+    pub flushes: bool,
+    /// Whether one node starts alone and is stopped again before the others start.
+    pub has_false_start: bool,
+    /// Whether one node starts several seconds after the others.
+    pub has_late_node: bool,
 }
 
 /// Returns the persistence policy for a seed.
@@ -104,9 +119,10 @@ impl Scenario<'_> {
         self.save().await;
         for _ in 0..EPISODES {
             self.world.count_fault();
-            match self.chance(4) {
-                true => self.absence().await?,
-                false => self.outage().await?,
+            match self.world.setting.outage {
+                Some(plan) => self.outage(plan).await?,
+                None if self.chance(4) => self.absence().await?,
+                None => self.outage(self.random_plan()).await?,
             }
             self.until_healthy().await?;
             self.verify().await?;
@@ -142,25 +158,42 @@ impl Scenario<'_> {
         Ok(())
     }
 
-    async fn outage(&mut self) -> Result<(), String> {
+    fn random_plan(&self) -> Plan {
         use DiskFault::{DamagedFiles, Forgotten, MissingFiles, Replaced, StaleFiles, Unreadable};
         use Outage::{InterruptedStop, Kill, PowerLoss, StopInTurn, StopTogether};
-        let (world, victim) = (self.world, self.some_node());
         let outage = self.pick(&[StopInTurn, StopInTurn, StopTogether, InterruptedStop, Kill, Kill, PowerLoss]);
-        let (is_graceful, is_periodic) = (matches!(outage, StopInTurn | StopTogether), self.is_periodic());
         let mut fault = self.pick(&[DiskFault::None, DiskFault::None, Unreadable]);
-        if (is_graceful || is_periodic) && self.chance(2) {
+        if (matches!(outage, StopInTurn | StopTogether) || self.is_periodic()) && self.chance(2) {
             fault = self.pick(&[MissingFiles, MissingFiles, DamagedFiles, StaleFiles, Replaced, Forgotten]);
         }
-        world.note(&format!("outage: {outage:?}, {fault:?}, victim {victim}"));
+        Plan {
+            outage,
+            fault,
+            is_victim_behind: self.chance(3),
+            flushes: self.chance(10),
+            has_false_start: self.chance(3),
+            // A stale file of an in-sync node looks like an ordinary old file, so other nodes are not waited for.
+            has_late_node: fault != StaleFiles && self.chance(2),
+        }
+    }
+
+    async fn outage(&mut self, plan: Plan) -> Result<(), String> {
+        let (world, victim, Plan { outage, fault, .. }) = (self.world, self.some_node(), plan);
+        let (is_graceful, is_periodic) =
+            (matches!(outage, Outage::StopInTurn | Outage::StopTogether), self.is_periodic());
+        world.note(&format!("{plan:?}, victim {victim}"));
         let (destroys, stale) =
-            (!matches!(fault, DiskFault::None | Unreadable), world.volume(victim).lock().contents());
-        if self.chance(3) {
+            (!matches!(fault, DiskFault::None | DiskFault::Unreadable), world.volume(victim).lock().contents());
+        if plan.is_victim_behind {
             // Only the victim may be behind, or a partition could lose its only current file.
             world.crash(victim);
             self.absent = Some(victim);
         }
         self.change().await?;
+        if plan.flushes {
+            self.flush().await?;
+            sleep(MS * 100).await;
+        }
         if destroys && !is_graceful || self.chance(3) {
             self.save().await;
         }
@@ -173,14 +206,14 @@ impl Scenario<'_> {
         if !is_graceful || destroys {
             self.ledger.permit_incomplete_recovery(is_graceful || is_periodic);
         }
-        if self.chance(3) {
+        if plan.has_false_start {
             let alone = self.some_node();
             world.start(alone).await;
             sleep(MS * 400).await;
             stop(world, alone).await;
         }
         self.break_disk(fault, victim, stale);
-        self.start_all(fault, victim).await
+        self.start_all(plan, victim).await
     }
 
     async fn go_down(&self, outage: Outage) {
@@ -242,12 +275,11 @@ impl Scenario<'_> {
     }
 
     /// Starts the nodes in random order, often one of them late, and then repairs what an operator would repair.
-    async fn start_all(&self, fault: DiskFault, victim: usize) -> Result<(), String> {
+    async fn start_all(&self, Plan { fault, has_late_node, .. }: Plan, victim: usize) -> Result<(), String> {
         let (world, mut order) = (self.world, self.shuffled_nodes());
         order.retain(|node| fault != DiskFault::Forgotten || *node != victim);
         for (turn, node) in order.iter().enumerate() {
-            // A stale file of an in-sync node looks like an ordinary old file, so other nodes are not waited for.
-            let is_late = turn + 1 == order.len() && fault != DiskFault::StaleFiles && self.chance(2);
+            let is_late = has_late_node && turn + 1 == order.len();
             sleep(MS * world.random(if is_late { 3000..8000 } else { 0..100 }) as u32).await;
             world.start(*node).await;
         }
@@ -281,16 +313,7 @@ impl Scenario<'_> {
         for _ in 0..self.world.random(1..16) {
             let key = &all[self.world.random(0..all.len() as u64) as usize];
             match self.world.random(0..20) {
-                0 => {
-                    self.request(&["FLUSHALL"]).await?;
-                    self.ledger.revoke("FLUSHALL", |_, _| true);
-                    // Leave some partitions empty, and keep enough keys for the later checks.
-                    for key in &all {
-                        if self.chance(3) {
-                            self.set(key).await?;
-                        }
-                    }
-                }
+                0 if self.chance(2) => self.flush().await?,
                 1 | 2 => {
                     self.request(&["DEL", key]).await?;
                     self.ledger.write(key, None, None);
@@ -318,6 +341,18 @@ impl Scenario<'_> {
             }
         }
         sleep(MS * 100).await;
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> Result<(), String> {
+        self.request(&["FLUSHALL"]).await?;
+        self.ledger.revoke("FLUSHALL", |_, _| true);
+        // Leave some partitions empty, and keep enough keys for the later checks.
+        for key in keys() {
+            if self.chance(3) {
+                self.set(&key).await?;
+            }
+        }
         Ok(())
     }
 

@@ -197,18 +197,31 @@ mod mutants {
         }
     }
 
+    /// Each rule is broken in the kind of outage that it exists for, which random plans would take many seeds to hit.
     #[test]
     fn restarts_catch_recovery_mutants() {
-        for rule in [
-            Rule::FlushesAreRecorded,
-            Rule::MissingFilesAreNotFlushes,
-            Rule::UnreadableFilesAreAwaited,
-            Rule::AllDisksAreAwaited,
-            Rule::FilesOutliveInSyncNodes,
-            Rule::ShutdownRecordsAreKept,
+        use crate::restarts::{DiskFault, Outage, Plan};
+        let stop = Plan {
+            outage: Outage::StopInTurn,
+            fault: DiskFault::None,
+            is_victim_behind: false,
+            flushes: false,
+            has_false_start: false,
+            has_late_node: false,
+        };
+        for (rule, plan) in [
+            (Rule::FlushesAreRecorded, Plan { outage: Outage::Kill, is_victim_behind: true, flushes: true, ..stop }),
+            (Rule::MissingFilesAreNotFlushes, Plan { fault: DiskFault::DamagedFiles, ..stop }),
+            (Rule::UnreadableFilesAreAwaited, Plan { fault: DiskFault::Unreadable, ..stop }),
+            (Rule::AllDisksAreAwaited, Plan { fault: DiskFault::MissingFiles, has_late_node: true, ..stop }),
+            (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Replaced, ..stop }),
+            (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Forgotten, ..stop }),
+            (Rule::ShutdownRecordsAreKept, Plan { has_false_start: true, ..stop }),
         ] {
             break_rule(Some(rule));
-            let seen = caught(Some(rule), Setting { restarts: Some(Invalidations::default()), ..Setting::default() });
+            let setting =
+                Setting { restarts: Some(Invalidations::default()), outage: Some(plan), ..Setting::default() };
+            let seen = caught(Some(rule), setting);
             eprintln!("{rule:?}: {seen:?}");
             let symptom = if rule == Rule::FlushesAreRecorded { "came back" } else { "lost its value" };
             assert!(seen.is_some_and(|(_, what)| what.contains(symptom)), "not caught: {rule:?}");
