@@ -95,7 +95,7 @@ class Cluster:
 
     def wait_until_healthy(self, within=120):
         deadline = time.monotonic() + within
-        while (status := self.status())["health"] != "healthy":
+        while (status := self.status())["health"] != "healthy" or status.get("operation"):
             if time.monotonic() > deadline:
                 raise RuntimeError(f"the cluster does not get healthy: {status['findings']}")
             time.sleep(0.02)

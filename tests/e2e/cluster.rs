@@ -12,3 +12,4 @@ mod restarts;
 mod routing;
 mod shutdown;
 mod systemd;
+mod zones;

@@ -5,7 +5,7 @@
 //!
 //! Node-local events, which go to the node's own log, and changes of leader are not recorded here.
 
-use dcache_protocol::control::{ClusterEvent, EventKind, Severity};
+use dcache_protocol::control::{ClusterEvent, EventKind, LossCause, Severity};
 use serde::{Deserialize, Serialize};
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ pub const COALESCE_WINDOW_MS: u64 = 10_000;
 
 /// Returns whether consecutive events of this kind are merged. See [`COALESCE_WINDOW_MS`].
 pub fn is_counted(kind: EventKind) -> bool {
-    matches!(kind, EventKind::ReplicasInSync | EventKind::ReplicasLate | EventKind::HandedOver)
+    matches!(kind, EventKind::ReplicasInSync | EventKind::ReplicasLate | EventKind::HandedOver | EventKind::KeysLost)
 }
 
 /// The most recent cluster events.
@@ -45,6 +45,44 @@ pub struct NewEvent {
     pub of: u64,
     /// Kind-specific text for the event's message.
     pub detail: String,
+}
+
+/// A failure that a node reports for the event log. It changes nothing else in the metadata.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum Incident {
+    /// The node lost keys.
+    KeysLost {
+        /// The reason for the loss.
+        cause: LossCause,
+        /// The number of keys lost since the node's previous report.
+        keys: u64,
+    },
+    /// The leader could not start a scheduled snapshot.
+    SnapshotFailed {
+        /// The error message.
+        why: String,
+    },
+}
+
+impl Incident {
+    /// Returns the event for this incident, as reported by the node `name`.
+    pub fn event(&self, name: &str) -> NewEvent {
+        match self {
+            Incident::KeysLost { cause, keys } => NewEvent {
+                level: Severity::Critical,
+                count: *keys,
+                detail: cause.explanation().into(),
+                ..NewEvent::of_node(EventKind::KeysLost, name)
+            },
+            Incident::SnapshotFailed { why } => NewEvent {
+                level: Severity::Warning,
+                node: None,
+                detail: why.clone(),
+                ..NewEvent::of_node(EventKind::SnapshotFailed, name)
+            },
+        }
+    }
 }
 
 impl NewEvent {

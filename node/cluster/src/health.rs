@@ -5,6 +5,8 @@
 
 mod configuration;
 pub mod doctor;
+mod layout;
+pub mod namespaces;
 
 use crate::metadata::Metadata;
 use dcache_protocol::checks::finding;
@@ -29,6 +31,8 @@ pub struct ClusterSnapshot<'a> {
     pub replicas: ReplicaHealth,
     /// The operation in progress, if any.
     pub operation: Option<&'a OperationBrief>,
+    /// The findings of [`check_metadata`].
+    pub metadata_findings: &'a [Finding],
 }
 
 /// A summary of the replication state of all partitions.
@@ -90,6 +94,14 @@ impl ReplicaHealth {
     }
 }
 
+/// Runs the checks that need the metadata: zones, namespace settings and scheduled snapshots.
+pub fn check_metadata(metadata: &Metadata, nodes: &[NodeStatus], unix_ms: u64) -> Vec<Finding> {
+    let mut findings = layout::findings(metadata, nodes);
+    findings.extend(namespaces::findings(metadata));
+    findings.extend(crate::snapshot::schedule::check(metadata, nodes, unix_ms));
+    findings
+}
+
 /// Returns the cluster's overall health and its findings, most severe first.
 pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     let mut findings = Vec::new();
@@ -116,6 +128,7 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     findings.extend(configuration::findings(snapshot.nodes));
     findings.extend(snapshot.nodes.iter().filter_map(off));
     findings.extend(snapshot.nodes.iter().filter_map(refusing));
+    findings.extend_from_slice(snapshot.metadata_findings);
     findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
     let health = match findings.first().map(|finding| finding.level) {
         Some(Severity::Critical) => Health::Critical,
@@ -282,6 +295,7 @@ pub(crate) mod tests {
             unowned: &[],
             replicas: ReplicaHealth::default(),
             operation: None,
+            metadata_findings: &[],
         }
     }
 

@@ -12,6 +12,7 @@ mod invalidation_clock;
 pub mod join_tokens;
 pub mod libraries;
 mod operations;
+mod placement_inputs;
 pub mod settings;
 mod table;
 pub mod users;
@@ -21,7 +22,7 @@ pub use operations::{OPERATIONS_MAX, OperationStep, Start};
 pub use table::Configurations;
 
 use crate::disk_recovery::RecoveryDecision;
-use crate::events::EventLog;
+use crate::events::{EventLog, Incident};
 use crate::failover::{Change, Configuration, Member, Registry};
 use crate::placement::{Assignment, runs};
 use authority::{Authority, AuthorityChange};
@@ -30,6 +31,7 @@ use dcache_protocol::level::{
     FAILURE_TIMEOUT, FUNCTIONS, INVALIDATION_CLOCK, LEVEL, PERSIST, RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, USERS,
     level_first,
 };
+use dcache_protocol::level::{INCIDENTS, ZONE_CHANGES};
 use dcache_protocol::operation::{Operation, OperationId, OperationKind, OperationState};
 use dcache_protocol::settings::SettingValues;
 use dcache_protocol::token::Token;
@@ -265,6 +267,22 @@ pub enum Command {
         /// The node's new share.
         share: Share,
     },
+    /// Changes a node's zone and weight. No partitions move until the next rebalance.
+    SetZoneAndWeight {
+        /// The node to change.
+        node: NodeId,
+        /// The node's new zone.
+        zone: String,
+        /// The node's new weight.
+        weight: u32,
+    },
+    /// Adds an event for a failure that a node has observed.
+    RecordIncident {
+        /// The reporting node.
+        node: NodeId,
+        /// The failure.
+        incident: Incident,
+    },
     /// Starts or ends a node's maintenance window.
     SetMaintenance {
         /// The node under maintenance.
@@ -310,6 +328,8 @@ impl Command {
             }
             Command::ChangeAuthority { .. } | Command::ChangeTokens { .. } => SECURE_LINKS,
             Command::ChangeSettings { .. } => SETTINGS,
+            Command::SetZoneAndWeight { .. } => ZONE_CHANGES,
+            Command::RecordIncident { .. } => INCIDENTS,
             Command::ExtendInvalidationClock { .. } => INVALIDATION_CLOCK,
             Command::StartOperation { start } if start.kind == OperationKind::Secure => SECURE_LINKS,
             Command::StartOperation { start } if start.kind == OperationKind::Restart => RESTARTS,
@@ -569,6 +589,10 @@ impl Metadata {
             Command::StartOperation { start } => self.start(start, at_unix_ms)?,
             Command::StepOperation { operation, step } => self.step_operation(*operation, step, at_unix_ms)?,
             Command::SetShare { node, share } => self.set_share(*node, *share)?,
+            Command::SetZoneAndWeight { node, zone, weight } => self.set_zone_and_weight(*node, zone, *weight)?,
+            Command::RecordIncident { node, .. } => {
+                self.nodes.get(node).ok_or(ChangeRefused::NoSuchNode(*node))?;
+            }
             Command::SetMaintenance { node, until_unix_ms } => self.set_maintenance(*node, *until_unix_ms)?,
             Command::SetStopping { node, incarnation } => self.set_stopping(*node, *incarnation)?,
             Command::RemoveNode { node, loses } => self.remove_node(*node, *loses)?,
@@ -656,7 +680,7 @@ impl Metadata {
         }
         let mut record = NodeRecord { state: NodeState::Up, share: share.unwrap_or(node.share), ..node.clone() };
         if let Some(known) = self.nodes.get(&node.id) {
-            // These fields determine placement, so a restart with different settings must not change them silently.
+            // These fields determine placement, so they change only through `SetZoneAndWeight`.
             record.weight = known.weight;
             record.zone = known.zone.clone();
             record.share = known.share;

@@ -192,6 +192,8 @@ pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<P
     let moves: Vec<PlannedMove> = ordered.partitions.iter().map(planned).collect();
     let shares = shares::of(metadata, load, &situation.today, &after);
     warnings.extend(shares.iter().filter_map(shares::memory_warning));
+    warnings.extend(shares::small_nodes(metadata, &shares));
+    warnings.extend(shares::joined_nodes(metadata, &situation));
     let imbalance = |table| shares::imbalance(&situation, request.by, load, table, &after);
     let mut plan = Plan {
         id: String::new(),

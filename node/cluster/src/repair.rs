@@ -3,11 +3,16 @@
 //!
 //! ```text
 //! a node is down, or its log has stopped ──► 10 s ──► another node replaces it as a voter
+//! a zone has two more voters than another ──► a node in the other zone replaces one of them
 //! a node is down ──► rebuild-after ──► its replicas are rebuilt on other nodes, a few at a time
 //! ```
 //!
 //! A node that returns earlier only has to catch up. Repair never chooses primaries; see [`crate::failover`]. It leaves
 //! a partition without a primary alone, because no live node has its data.
+
+mod zones;
+
+pub use zones::can_spread;
 
 use crate::metadata::{Command, Metadata};
 use crate::placement::{Assignment, Candidate, place_replicas};
@@ -29,6 +34,8 @@ pub fn voters_of(nodes: usize) -> usize {
 /// The membership of the metadata log.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Members {
+    /// The leader, if known.
+    pub leader: Option<NodeId>,
     /// The members that vote.
     pub voters: BTreeSet<NodeId>,
     /// All members, including non-voters.
@@ -122,17 +129,24 @@ impl Repair {
 }
 
 /// Returns the desired voters. Each lost or removed voter is replaced by a live, up-to-date node, preferably in a zone
-/// without a voter. A voter is never dropped without a replacement.
+/// without a voter. A voter is never dropped without a replacement. While all voters are healthy, they are also spread
+/// across zones.
 fn voters(metadata: &Metadata, members: &Members, away: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let is_gone = |node: &NodeId| away.contains(node) || !metadata.nodes.contains_key(node);
     let mut voters: BTreeSet<NodeId> = members.voters.iter().copied().filter(|node| !is_gone(node)).collect();
     let zone_of = |node: &NodeId| metadata.nodes.get(node).map(|node| node.zone.as_str()).unwrap_or_default();
     let wanted = voters_of(metadata.nodes.len());
+    let takes_part = |node: NodeId| members.current.contains(&node) && !members.silent.contains(&node);
+    let is_healthy = |voter: &NodeId| {
+        let is_up = metadata.nodes.get(voter).is_some_and(|node| node.state == NodeState::Up && !node.is_stopping);
+        is_up && !members.silent.contains(voter)
+    };
+    if voters.len() >= wanted && members.voters.iter().all(is_healthy) {
+        return zones::spread(metadata, &voters, members.leader, takes_part);
+    }
     while voters.len() < wanted {
-        let can_vote = |node: &&NodeRecord| {
-            let takes_part = members.current.contains(&node.id) && !members.silent.contains(&node.id);
-            node.state == NodeState::Up && takes_part && !voters.contains(&node.id)
-        };
+        let can_vote =
+            |node: &&NodeRecord| node.state == NodeState::Up && takes_part(node.id) && !voters.contains(&node.id);
         let is_zone_taken = |node: &&NodeRecord| voters.iter().any(|voter| zone_of(voter) == node.zone);
         let Some(next) = metadata.nodes.values().filter(can_vote).min_by_key(is_zone_taken) else { break };
         voters.insert(next.id);
@@ -201,7 +215,7 @@ mod tests {
 
     fn members(voters: &[u64], all: &[u64]) -> Members {
         let set = |nodes: &[u64]| nodes.iter().copied().map(NodeId).collect();
-        Members { voters: set(voters), all: set(all), current: set(all), silent: BTreeSet::new() }
+        Members { voters: set(voters), all: set(all), current: set(all), ..Members::default() }
     }
 
     fn expire(metadata: &mut Metadata, id: u64) {
@@ -250,6 +264,36 @@ mod tests {
         assert_eq!(repair.step(secs(13), &metadata, &silent), [], "the timer restarts");
         repair.follow();
         assert_eq!(repair.step(secs(30), &metadata, &silent), [], "another node was the leader in between");
+    }
+
+    fn in_zones(zones: &str) -> Metadata {
+        let mut metadata = cluster(zones.len() as u64);
+        metadata.nodes.values_mut().zip(zones.chars()).for_each(|(node, zone)| node.zone = zone.into());
+        metadata
+    }
+
+    #[test]
+    fn voters_are_spread_across_zones() {
+        let step = |zones: &str, voters: &[u64], leader| {
+            let all: Vec<u64> = (1..=zones.len() as u64).collect();
+            let log = Members { leader: Some(NodeId(leader)), ..members(voters, &all) };
+            elected(&Repair::default().step(secs(1), &in_zones(zones), &log))
+        };
+        assert_eq!(step("aabbcc", &[1, 2, 3], 1), Some(vec![1, 3, 5]));
+        assert_eq!(step("aabbcc", &[1, 2, 3], 2), Some(vec![2, 3, 5]), "the leader stays a voter");
+        assert_eq!(step("aaabc", &[1, 2, 3], 3), Some(vec![3, 4, 5]));
+        assert_eq!(step("aabbcc", &[1, 3, 5], 1), None);
+        assert_eq!(step("aabb", &[1, 2, 3], 1), None, "two zones allow nothing better");
+    }
+
+    #[test]
+    fn voters_are_not_spread_while_one_is_down() {
+        let mut metadata = in_zones("aabbcc");
+        expire(&mut metadata, 3);
+        assert_eq!(
+            elected(&Repair::default().step(secs(1), &metadata, &members(&[1, 2, 3], &[1, 2, 3, 4, 5, 6]))),
+            None
+        );
     }
 
     #[test]

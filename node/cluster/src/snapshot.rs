@@ -9,6 +9,8 @@
 //! and rewrite any that they cannot find. All state is in the metadata, so nodes and leaders may change at any time.
 //! File I/O is implemented outside this crate.
 
+pub mod schedule;
+
 use crate::metadata::{Metadata, OperationStep};
 use dcache_protocol::operation::{Operation, OperationState};
 use dcache_protocol::snapshot::{FORMAT, Manifest, Snapshot, SnapshotFile};
@@ -17,6 +19,12 @@ use std::time::Duration;
 
 /// Time without progress after which a snapshot fails. It blocks all other operations while it runs.
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
+
+/// Time without progress after which a snapshot is reported as waiting. A node that is blocked in a system call cannot
+/// report that itself.
+const STALLED_AFTER: Duration = Duration::from_secs(60);
+
+const STALLED: &str = "no partition has been completed for a minute; the directory may be slow or unresponsive";
 
 const LOST: &str = "nobody serves partition";
 
@@ -91,13 +99,14 @@ impl SnapshotWatch {
         self.seen = Some((since, done));
         let is_lost = |number: &PartitionId| metadata.table[number.index()].primary.is_none();
         let lost = first.filter(is_lost).map(|number| format!("{LOST} {number}"));
+        let lost = lost.or_else(|| (now.saturating_sub(since) >= STALLED_AFTER).then(|| STALLED.into()));
         if now.saturating_sub(since) < GIVE_UP_AFTER {
             // Nodes report their own reasons for waiting, and those must not be overwritten.
-            let is_own = operation.held.as_ref().is_none_or(|held| held.starts_with(LOST));
+            let is_own = operation.held.as_ref().is_none_or(|held| held.starts_with(LOST) || held == STALLED);
             return (is_own && operation.held != lost).then_some(OperationStep::Held(lost));
         }
-        let why = operation.held.clone().or(lost).unwrap_or_else(|| "a node is not making progress".into());
-        Some(OperationStep::End { state: OperationState::Failed, why: Some(why) })
+        let why = operation.held.clone().or(lost);
+        Some(OperationStep::End { state: OperationState::Failed, why })
     }
 }
 
@@ -200,6 +209,14 @@ mod tests {
         step(&mut metadata, end);
         let over = &metadata.operations[&OperationId(1)];
         assert_eq!((over.state, over.totals.done), (OperationState::Done, partitions as u64));
+    }
+
+    #[test]
+    fn silent_stall_is_reported_as_waiting() {
+        let (metadata, mut progress) = (begun(), SnapshotWatch::default());
+        let operation = metadata.operation().expect("one");
+        assert_eq!(progress.step(Duration::ZERO, &metadata, operation), None);
+        assert_eq!(progress.step(STALLED_AFTER, &metadata, operation), Some(OperationStep::Held(Some(STALLED.into()))));
     }
 
     #[test]

@@ -4,7 +4,6 @@
 //! `disk` thread:  a partition without a primary ─► load its file ─► serve it
 //!                 a replica of a served partition ─► load its file ─► catch up from the primary
 //!                 a changed partition whose file is too old ─► write a new file
-//!                 this node's part of a cluster snapshot ─► write it
 //! at shutdown:    write everything that must be persisted, after the node has stopped serving
 //! ```
 //!
@@ -34,7 +33,6 @@ pub use standalone::recover_standalone;
 use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
-use dcache_cluster::snapshot::in_progress;
 use dcache_core::Node;
 use dcache_core::replication::persistence_hook::PersistenceHook;
 use dcache_protocol::control::DiskStats;
@@ -89,7 +87,6 @@ pub struct Store {
     is_ending: AtomicBool,
     /// Held while a partition file is written.
     writing: Mutex<WrittenFiles>,
-    snapshots: Mutex<snapshot::SnapshotState>,
     counts: DiskCounts,
 }
 
@@ -184,7 +181,6 @@ impl Store {
             retry_at: Mutex::default(),
             is_ending: AtomicBool::new(false),
             writing: Mutex::default(),
-            snapshots: Mutex::default(),
         });
         store.core.replication().keep(Box::new(StoreHook(Arc::downgrade(&store))));
         Ok(store)
@@ -238,7 +234,7 @@ impl Store {
         stored.into_values().collect()
     }
 
-    /// Runs one iteration of the disk thread, except for snapshots: loads, writes and removes the files that are due.
+    /// Runs one iteration of the disk thread: loads, writes and removes the files that are due.
     /// Returns a command to propose if partitions have been loaded and are ready to be served.
     pub fn step(&self, metadata: &Metadata) -> Option<Command> {
         self.retry_unreadable();
@@ -382,18 +378,5 @@ pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
         {
             tracing::debug!("cannot start serving the partitions loaded from disk yet: {error}");
         }
-        if store.locked.is_some() || !store.is_registered(&metadata) {
-            continue;
-        }
-        let is_wanted = || in_progress(&cluster.metadata()).is_some();
-        if let Some((operation, steps)) = store.take_snapshot(&metadata, &is_wanted) {
-            for step in steps {
-                // A step that fails to commit is proposed again in a later iteration.
-                if let Err(error) = cluster.propose(Command::StepOperation { operation, step }) {
-                    tracing::debug!("cannot report snapshot progress yet: {error}");
-                }
-            }
-        }
-        store.end_snapshots(&metadata);
     }
 }

@@ -42,6 +42,13 @@ pub const CHECKS: &[Check] = &[
                   rebuilt automatically after `rebuild-after`.",
     },
     Check {
+        id: "NODE-03",
+        level: Info,
+        finds: "a node has joined but holds no partitions",
+        why: "its memory is unused",
+        runbook: "Assign partitions to it with `dcache cluster add NODE`, or set `auto-rebalance` to `yes`.",
+    },
+    Check {
         id: "SLOT-01",
         level: Critical,
         finds: "slots have no primary",
@@ -106,7 +113,7 @@ pub const CHECKS: &[Check] = &[
     },
     Check {
         id: "OPER-01",
-        level: Warning,
+        level: Info,
         finds: "an operation is in progress",
         why: "partitions are still moving",
         runbook: "Follow it with `dcache op watch ID`. To speed it up, use `dcache op throttle`.",
@@ -118,6 +125,73 @@ pub const CHECKS: &[Check] = &[
         why: "it may not finish without an operator",
         runbook: "`dcache op show ID` gives the reason. Fix it, or run `dcache op resume ID` or `dcache op cancel \
                   ID`.",
+    },
+    Check {
+        id: "ZONE-01",
+        level: Warning,
+        finds: "one zone holds enough voters to take the quorum with it",
+        why: "nothing would fail over if that zone were lost",
+        runbook: "The leader spreads the voters within seconds once all voters are up. Restart any that are down, \
+                  and finish a rolling upgrade.",
+    },
+    Check {
+        id: "ZONE-02",
+        level: Info,
+        finds: "the nodes are in too few zones for the quorum to survive the loss of any one",
+        why: "nothing would fail over if the zone with the most voters were lost",
+        runbook: "Add a node in a third zone. It becomes a voter automatically, even if it holds no partitions.",
+    },
+    Check {
+        id: "ZONE-03",
+        level: Warning,
+        finds: "the replicas of some partitions are not spread across zones",
+        why: "losing one zone could lose their keys",
+        runbook: "Run `dcache rebalance`.",
+    },
+    Check {
+        id: "SNAP-01",
+        level: Warning,
+        finds: "the latest scheduled snapshot failed or could not start",
+        why: "the newest backup is older than intended",
+        runbook: "Check that the directory exists on every node, is writable and has space. `dcache events` gives \
+                  the reason. The snapshot is retried automatically.",
+    },
+    Check {
+        id: "SNAP-02",
+        level: Warning,
+        finds: "no scheduled snapshot has completed for more than two intervals",
+        why: "the newest backup is older than intended",
+        runbook: "Look for a paused, blocked or slow operation with `dcache op list`, because only one can run at a \
+                  time.",
+    },
+    Check {
+        id: "DATA-01",
+        level: Warning,
+        finds: "a node lost keys in the last 24 hours",
+        why: "keys are missing that were not expired, evicted, deleted or invalidated",
+        runbook: "`dcache events` shows when and why. Add memory if the keys did not fit, and check the disk if they \
+                  were unreadable. Restore a snapshot if the application cannot recompute them.",
+    },
+    Check {
+        id: "JOB-01",
+        level: Warning,
+        finds: "a background job is failing",
+        why: "its work, such as renewing a certificate, is not being done",
+        runbook: "The finding names the job and its error. Fix the cause; the job is retried automatically.",
+    },
+    Check {
+        id: "NS-01",
+        level: Warning,
+        finds: "a namespace has a setting that the cluster cannot satisfy",
+        why: "it is less durable than it shows, rejects writes, or matches the wrong keys",
+        runbook: "Change the setting with `dcache namespace set NAME`, or add the nodes that it needs.",
+    },
+    Check {
+        id: "NS-02",
+        level: Info,
+        finds: "a namespace has a setting that has no effect",
+        why: "the namespace does not behave as the setting suggests",
+        runbook: "Remove or change the setting with `dcache namespace set NAME`.",
     },
     Check {
         id: "VERS-01",

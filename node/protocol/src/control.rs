@@ -425,6 +425,10 @@ pub enum EventKind {
     NodeMoved,
     /// Another property of a node changed, such as its version or memory limit.
     NodeChanged,
+    /// A node lost keys for a reason other than expiry, eviction, deletion or invalidation.
+    KeysLost,
+    /// A scheduled snapshot could not be started.
+    SnapshotFailed,
     /// A node's replicas joined the in-sync set.
     #[serde(rename = "copies-in-sync")]
     ReplicasInSync,
@@ -479,6 +483,8 @@ impl ClusterEvent {
             EventKind::NodeUp => "is up again".into(),
             EventKind::NodeDown if *of == 0 => "is down; it served nothing".into(),
             EventKind::NodeDown => format!("is down; {count} of its {of} partitions failed over to replicas"),
+            EventKind::KeysLost => format!("lost {count} key{}: {detail}", if *count == 1 { "" } else { "s" }),
+            EventKind::SnapshotFailed => format!("cannot start the scheduled snapshot: {detail}"),
             EventKind::NodeMoved => format!("is now at {detail}"),
             EventKind::NodeChanged => format!("changed: {detail}"),
             EventKind::ReplicasInSync => format!("has replicas of {partitions} in sync"),

@@ -86,6 +86,15 @@ pub const RECORDED_FLUSHES: u16 = 5;
 /// The first level at which the metadata tracks the invalidation clock, and invalidated keys have records.
 pub const INVALIDATION_CLOCK: u16 = 5;
 
+/// The first level at which nodes can record incidents, such as lost keys, as cluster events.
+pub const INCIDENTS: u16 = 5;
+
+/// The first level at which the zone and weight of a member can change.
+pub const ZONE_CHANGES: u16 = 5;
+
+/// The first level at which the operation history always retains the last successful snapshot.
+pub const LAST_SNAPSHOT: u16 = 5;
+
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;
 

@@ -3,6 +3,10 @@
 //! [`Match`] determines a key's namespace. The longest matching prefix wins, then a matching database. All other keys
 //! belong to `default`.
 
+mod fit;
+
+pub use fit::{ClusterShape, Misfit, MisfitKind};
+
 use crate::level::{GRACE, PERSIST, PLACEMENT, TAGS, level_first};
 use crate::persist::Persist;
 use crate::tag_rule::{TAG_RULES_MAX, TagRule};
@@ -283,8 +287,8 @@ pub struct NamespaceSpec {
     /// The consistency guarantee.
     #[serde(default)]
     pub consistency: Consistency,
-    /// The number of replicas, from 0 to [`REPLICAS_MAX`], not counting the primary. The cluster's replica count is
-    /// both the default and the upper limit.
+    /// The number of replicas, from 0 to [`REPLICAS_MAX`], not counting the primary. 0 disables replication.
+    /// Otherwise the cluster's replica count applies, and a higher value is refused.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replicas: Option<u8>,
     /// The minimum number of in-sync nodes, including the primary, required to accept a write. Defaults to 1.

@@ -343,6 +343,7 @@ impl MetadataLog {
         };
         let known = self.leadership.borrow();
         Some(Members {
+            leader: known.leader,
             voters: known.voters.clone(),
             all: known.members.clone(),
             current: reached.iter().filter(|(_, at)| is_current(at)).map(|(node, _)| NodeId(*node)).collect(),

@@ -16,12 +16,14 @@ pub mod event_log;
 pub mod failback;
 pub mod heartbeat;
 pub mod listener;
+pub mod node_file;
 pub mod operations;
 pub mod proposer;
 pub mod query;
 pub mod readiness;
 pub mod recover;
 pub mod rpc;
+pub mod self_report;
 pub mod switchover;
 pub mod systemd;
 pub mod warnings;
@@ -36,6 +38,8 @@ use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, ProposeError, Tran
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::peer::LinkKind;
 use dcache_protocol::{Addresses, Epoch, Incarnation, LEVEL, NodeId, NodeRecord};
+use node_file::SharedIdentity;
+use operations::snapshots::threads::DirectoryThreads;
 use parking_lot::{Mutex, RwLock};
 use query::logs;
 use readiness::FirstSync;
@@ -54,13 +58,13 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 pub struct Cluster {
     pub shared: Arc<Shared>,
     pub peers: Arc<Peers>,
-    pub(crate) identity: Mutex<Identity>,
+    pub(crate) identity: Arc<SharedIdentity>,
     pub(crate) me: RwLock<NodeRecord>,
     pub(crate) log: RwLock<Option<MetadataLog>>,
     /// The metadata that is currently in effect on this node.
     acting: watch::Sender<Arc<Metadata>>,
     /// The metadata that a standalone node applied last. It can be briefly ahead of `acting`.
-    applied: Mutex<Option<Arc<Metadata>>>,
+    applied: Arc<Mutex<Option<Arc<Metadata>>>>,
     pub(crate) inputs: mpsc::UnboundedSender<ControlInput>,
     beats: mpsc::UnboundedSender<heartbeat::HeartbeatInput>,
     /// Handle to the heartbeat thread's runtime.
@@ -81,6 +85,10 @@ pub struct Cluster {
     pub(crate) shutdown_reason: watch::Sender<Option<ShutdownReason>>,
     pub(crate) speeds: Mutex<Option<crate::cluster::operations::Speed>>,
     pub(crate) first_sync: FirstSync,
+    /// The threads that check whether snapshot directories are writable.
+    pub(crate) snapshot_probes: DirectoryThreads,
+    /// Held while the peer TLS settings are written to disk.
+    pub(crate) following_links: Mutex<()>,
     /// Set once the metadata has listed this process, as opposed to an earlier process of the same node.
     pub(crate) was_registered: AtomicBool,
     pub(crate) warnings: Mutex<warnings::ConfigWarnings>,
@@ -122,11 +130,11 @@ impl Cluster {
             beats,
             heartbeats,
             shared,
-            identity: Mutex::new(identity),
+            identity: Arc::new(SharedIdentity::new(identity)),
             me: RwLock::new(me),
             log: RwLock::new(None),
             acting: watch::channel(metadata).0,
-            applied: Mutex::default(),
+            applied: Arc::default(),
             inputs,
             forming: tokio::sync::Mutex::new(()),
             runtime,
@@ -137,6 +145,8 @@ impl Cluster {
             shutdown_reason: watch::channel(None).0,
             speeds: Mutex::default(),
             first_sync: FirstSync::default(),
+            snapshot_probes: DirectoryThreads::default(),
+            following_links: Mutex::default(),
             was_registered: AtomicBool::new(false),
             warnings: Mutex::default(),
         })
@@ -153,30 +163,6 @@ impl Cluster {
             && self.shutdown_reason.send_replace(Some(ShutdownReason::Restart)).is_none()
         {
             tracing::info!("restart requested");
-        }
-    }
-
-    /// Records this node's removal in `node.json` and requests a shutdown. A removed node must not rejoin as if it had
-    /// only been down.
-    fn note_removed(&self) {
-        let mut identity = self.identity.lock();
-        identity.state.is_removed = true;
-        if let Err(error) = identity.save() {
-            tracing::warn!("cannot write node.json: {error}; do not restart this node with the same data directory");
-        }
-        self.shutdown_reason.send_replace(Some(ShutdownReason::Removed));
-    }
-
-    /// Saves the cluster's protocol level in `node.json`, so that an older build refuses to start with this data
-    /// directory.
-    fn note_level(&self, level: u16) {
-        let mut identity = self.identity.lock();
-        if identity.state.level >= level {
-            return;
-        }
-        identity.state.level = level;
-        if let Err(error) = identity.save() {
-            tracing::warn!("cannot write node.json: {error}; do not start an older build with this data directory");
         }
     }
 
@@ -318,7 +304,7 @@ impl Cluster {
         command: Command,
         timeout: Duration,
     ) -> Result<Result<Epoch, ChangeRefused>, ApiError> {
-        let Some(log) = self.log() else { return self.apply_alone(&command) };
+        let Some(log) = self.log() else { return self.apply_alone(command).await };
         let until = Instant::now() + timeout;
         let mut reason = String::from("no leader is known");
         loop {
@@ -367,23 +353,6 @@ impl Cluster {
             Err(ProposeError::NotLeader { leader }) => Response::NotLeader { leader },
             Err(error) => Response::Failed(unavailable(error.to_string())),
         }
-    }
-
-    /// Applies a command on a standalone node and saves the result to `node.json`.
-    fn apply_alone(&self, command: &Command) -> Result<Result<Epoch, ChangeRefused>, ApiError> {
-        let mut identity = self.identity.lock();
-        let mut applied = self.applied.lock();
-        let mut metadata = (**applied.get_or_insert_with(|| self.metadata())).clone();
-        let result = metadata.apply(command, dcache_node_io::sys::process::unix_ms());
-        if result.is_ok() {
-            identity.state.standalone = Some(metadata.clone());
-            identity.save().map_err(|error| internal(format!("cannot write node.json: {error}")))?;
-            let metadata = Arc::new(metadata);
-            *applied = Some(metadata.clone());
-            // The control loop puts the metadata into effect. The send fails only if the process is exiting.
-            let _ = self.inputs.send(ControlInput::Committed(metadata));
-        }
-        Ok(result)
     }
 
     /// Sends `call` to the node with the given id and waits for its response.
@@ -450,10 +419,10 @@ impl Cluster {
                 Ok(public) => Response::Receiver { public },
                 Err(why) => Response::Failed(internal(why)),
             },
-            Call::TakeKey { sealed } => self.take_key(&sealed),
-            Call::Renew => self.renew_certificate(),
+            Call::TakeKey { sealed } => self.respond_blocking(move |cluster| cluster.take_key(&sealed)).await,
+            Call::Renew => self.respond_blocking(Cluster::renew_certificate).await,
             Call::Enroll { .. } => Response::Failed(unavailable("only a node without a certificate can enroll".into())),
-            Call::ProbeDir { dir } => match self.shared.store.probe_dir(&dir, self.shared.id) {
+            Call::ProbeDir { dir } => match self.probe_own_dir(&dir).await {
                 Ok(()) => Response::CanWrite,
                 Err(error) => Response::Failed(error),
             },
@@ -466,6 +435,15 @@ impl Cluster {
                 Response::Stored { incarnation, files: self.shared.store.stored() }
             }
         }
+    }
+
+    /// Runs an RPC handler that writes to the data directory on a blocking thread.
+    pub(crate) async fn respond_blocking(
+        self: &Arc<Cluster>,
+        handler: impl FnOnce(&Cluster) -> Response + Send + 'static,
+    ) -> Response {
+        let cluster = self.clone();
+        self.unblock(move || handler(&cluster)).await.unwrap_or_else(Response::Failed)
     }
 
     async fn on_heartbeat(&self, cluster_id: NodeId, node: NodeRecord) -> Response {
@@ -536,18 +514,6 @@ impl Cluster {
             memory_bytes,
             uncopied_bytes,
             ops_a_second,
-        }
-    }
-
-    /// Saves the known node addresses in `node.json` for the next start.
-    pub fn remember_addresses(&self) {
-        let known = self.known();
-        let mut identity = self.identity.lock();
-        if identity.state.cluster.is_some() && identity.state.known != known {
-            identity.state.known = known;
-            if let Err(error) = identity.save() {
-                tracing::warn!("cannot write node.json: {error}; the next start may need --join");
-            }
         }
     }
 }

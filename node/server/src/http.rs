@@ -328,8 +328,12 @@ async fn namespace_set(
         )));
     }
     spec.check().map_err(Failure::invalid)?;
+    let metadata = cluster.metadata();
+    let shape = dcache_cluster::health::namespaces::shape(&metadata);
+    spec.check_fit(metadata.namespaces.get(&name), shape).map_err(Failure::invalid)?;
+    let warnings = spec.misfits(shape).into_iter().map(|misfit| misfit.message).collect();
     commit(&cluster, Command::SetNamespace { spec: Box::new(spec) }).await?;
-    wrap("Namespace", cluster.namespace(&name).await?)
+    Ok(axum::Json(Envelope { warnings, ..Envelope::new("Namespace", cluster.namespace(&name).await?) }))
 }
 
 async fn namespace_delete(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NamespaceStatus> {

@@ -14,12 +14,14 @@
 //! audit         writes the audit log
 //! otlp          exports metrics and spans, if a collector is configured
 //! disk          writes keys to disk, and loads them after a restart
+//! snapshot      writes or probes one snapshot directory; started on demand
 //! ```
 
 mod banner;
 
+use crate::cluster::operations::snapshots;
 use crate::cluster::warnings::ConfigWarnings;
-use crate::cluster::{Cluster, ShutdownReason};
+use crate::cluster::{Cluster, ShutdownReason, node_file, self_report};
 use crate::cluster::{certificates, control_loop, enroll, heartbeat, listener, operations, proposer, rpc};
 use crate::config::data_dir::Identity;
 use crate::config::{Config, StartOptions};
@@ -403,6 +405,10 @@ async fn control_thread(
     }
     threads::spawn_task("the membership poller", cluster.clone().catch_up());
     threads::spawn_task("the operation driver", operations::drive(cluster.clone()));
+    threads::spawn_task("the snapshot scheduler", snapshots::schedule::run(cluster.clone()));
+    threads::spawn_task("the snapshot dispatcher", snapshots::threads::run_writers(cluster.clone()));
+    threads::spawn_task("the self-report task", self_report::run(cluster.clone()));
+    threads::spawn_task("the node file task", node_file::run(cluster.clone()));
     threads::spawn_task("the failback task", cluster.clone().run_failback());
     threads::spawn_task("the certificate renewal task", cluster.clone().tend_certificate());
     threads::spawn_task("the function library proposer", proposer::run(cluster.clone()));

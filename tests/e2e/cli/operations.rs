@@ -246,9 +246,9 @@ fn operation_continues_without_watcher_until_cancelled() {
     let begun = first.ok(&home, &[&drain[..], &["--no-wait"]].concat());
     assert_eq!(begun.text(), "0001\n");
 
-    // The cluster is not reported as healthy while an operation is in progress.
+    // A routine operation does not degrade the cluster, but `--check` fails until it has finished.
     let unfinished = status(&home, first);
-    assert_ne!(unfinished["health"], "healthy");
+    assert_eq!(unfinished["health"], "healthy", "{unfinished}");
     assert!(checks(&unfinished).contains(&"OPER-01"), "{unfinished}");
     let check = first.run(&home, &["cluster", "status", "--check"]);
     assert!(check.code == 8 && check.text().contains("operation 0001   drain of n2   running"), "{check:?}");

@@ -14,11 +14,12 @@ fn settings_ignored_on_a_later_start_are_reported() {
     let password = password.to_str().unwrap();
     let node = Node::start(&home, "n1", &["--password-file", password, "--weight", "200"]);
     node.wait_until_ready();
-    for warning in ["--password-file is ignored", "--weight 200 is ignored"] {
-        wait_until("the warning is logged", || node.log().contains(warning).then_some(()));
-        assert!(node.run(&home, &["cluster", "status"]).text().contains(warning));
-        assert!(node.run(&home, &["doctor"]).text().contains(warning));
-    }
+    let warning = "--password-file is ignored";
+    wait_until("the warning is logged", || node.log().contains(warning).then_some(()));
+    assert!(node.run(&home, &["cluster", "status"]).text().contains(warning));
+    assert!(node.run(&home, &["doctor"]).text().contains(warning));
+    let weight = || dcache_harness::status(&home, &node)["nodes"][0]["weight"].as_u64();
+    wait_until("the new weight takes effect", || weight().filter(|weight| *weight == 200));
     let set = RespClient::connect(&node.gateway).request(&["ACL", "SETUSER", "default", ">a later password"]);
     assert_eq!(set, "+OK\r\n");
     let status = node.ok(&home, &["cluster", "status", "--password-file", password]);

@@ -14,7 +14,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
 /// Returns whether `status` meets every condition that `healthy` implies.
 fn is_sound(status: &ClusterStatus) -> bool {
     let is_whole = status.partitions_in_sync == status.partitions && status.partitions_served == status.partitions;
-    let is_quiet = status.operation.is_none() && status.partitions_moving == 0;
+    let is_quiet = match &status.operation {
+        Some(operation) => operation.state == OperationState::Running && operation.held.is_none(),
+        None => status.partitions_moving == 0,
+    };
     is_whole && is_quiet && status.quorum && status.nodes.iter().all(|node| node.reachable)
 }
 
@@ -60,14 +63,22 @@ fn unhealthy_while_a_replica_is_missing() {
 }
 
 #[test]
-fn unhealthy_while_an_operation_runs_or_is_paused() {
+fn unhealthy_only_while_an_operation_is_paused() {
     let home = Home::new();
     let nodes = cluster(&home);
     let newcomer = Node::start(&home, "n4", &["--join", &nodes[0].peers]);
     let admin = Admin::of(&nodes[..1]);
+    newcomer.wait_until_ready();
+    admin.wait_healthy();
+    for command in [&["doctor"][..], &["cluster", "status"], &["rebalance", "--plan"]] {
+        let outcome = nodes[0].run(&home, command);
+        assert!(outcome.text().contains("dcache cluster add n4"), "{outcome:?}");
+    }
     watched(&nodes[0], || {
         let (_, add) = admin.begin(OperationKind::Add, &["n4"], unbounded(1));
-        assert_ne!(admin.status().health, Health::Healthy, "the operation is running");
+        let running = admin.status();
+        assert_eq!(running.health, Health::Healthy, "{:?}", running.findings);
+        assert!(running.findings.iter().any(|finding| finding.check == "OPER-01"), "{:?}", running.findings);
         let paused = admin.call(admin.control.pause_operation(add.id)).unwrap();
         assert_eq!(paused.state, OperationState::Paused);
         wait_until("the moves in progress have finished", || admin.operation(add.id).moving.is_empty().then_some(()));

@@ -246,6 +246,47 @@ fn schedule_creates_snapshots_and_keeps_the_newest() {
     assert!(wrong.code == 2 && wrong.stderr.contains("interval must be 1m"), "{wrong:?}");
 }
 
+#[test]
+fn failing_schedule_is_reported_until_it_succeeds() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let dir = home.path().join("not-mounted");
+    node.ok(&home, &["snapshot", "schedule", "--every", "1h", "--keep", "1", "--to", path(&dir)]);
+    let reports = |command: &[&str], text: &str| node.run(&home, command).text().contains(text);
+    wait_until("an event is recorded", || reports(&["events"], "cannot start the scheduled snapshot").then_some(()));
+    assert_eq!(node.run(&home, &["cluster", "status", "--check", "--strict"]).code, 8);
+    assert!(reports(&["doctor"], "SNAP-01"));
+    let never = "dcache_snapshot_last_success_timestamp_seconds 0\n";
+    assert!(reports(&["stats", "--prometheus"], never));
+
+    std::fs::create_dir(&dir).unwrap();
+    wait_until("the retry succeeds", || (!reports(&["stats", "--prometheus"], never)).then_some(()));
+    assert!(!reports(&["doctor"], "SNAP-01"));
+    let snapshot = listed(&home, &dir).remove(0);
+    std::fs::remove_file(snapshot.join("n1/00000.part")).unwrap();
+    assert!(home.ok(&["snapshot", "list", path(&dir)]).stderr.contains("lacks 1 of its"));
+}
+
+#[test]
+fn hung_snapshot_blocks_neither_persistence_nor_shutdown() {
+    let home = Home::new();
+    let mut node = formed_of(&home, vec![Node::start(&home, "n1", &[])], "partitions: 1\ncopies: 0\n").remove(0);
+    node.ok(&home, &["namespace", "set", "default", "--persist", "stop"]);
+    node.ok(&home, &["set", "k", "v"]);
+    // Pruning reads every manifest in the directory, and opening a FIFO blocks as a hard NFS mount would.
+    let (dir, stuck) = (snapshot_dir(&home, "backup"), snapshot_dir(&home, "backup/stuck"));
+    assert_eq!(run(home.program("mkfifo").arg(stuck.join("manifest.json"))).code, 0);
+    node.ok(&home, &["snapshot", "schedule", "--every", "1h", "--keep", "1", "--to", path(&dir)]);
+    wait_until("the snapshot is written", || operation(&home, &node).filter(|op| op["state"] == "done"));
+
+    create(&home, &node, &snapshot_dir(&home, "other"));
+    node.ok(&home, &["namespace", "set", "default", "--persist", "1s"]);
+    let files = || status(&home, &node)["nodes"][0]["report"]["disk"]["partitions"].as_u64();
+    wait_until("the partition is persisted", || files().filter(|files| *files > 0));
+    send("TERM", node.process.id());
+    assert_eq!(node.process.wait(), 0);
+}
+
 /// `tests/fixtures/snapshots` has a sample of each format, written by the release that `node/README.md` lists for it.
 #[test]
 fn snapshots_of_every_format_can_be_restored() {

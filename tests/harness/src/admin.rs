@@ -89,9 +89,10 @@ impl Admin {
         operation
     }
 
-    /// Waits until the cluster is healthy and returns its status.
+    /// Waits until the cluster is healthy and no operation is in progress, and returns its status.
     pub fn wait_healthy(&self) -> ClusterStatus {
-        wait_until("the cluster is healthy", || Some(self.status()).filter(|status| status.health == Health::Healthy))
+        let is_settled = |status: &ClusterStatus| status.health == Health::Healthy && status.operation.is_none();
+        wait_until("the cluster is healthy", || Some(self.status()).filter(is_settled))
     }
 
     /// Returns, by node name, the number of partitions that the node is primary of and the total number that it holds.

@@ -12,6 +12,7 @@ use dcache_app::flags::Format;
 use dcache_app::output::{Style, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::Control;
+use dcache_protocol::Share;
 use dcache_protocol::control::{
     ClusterStatus, DiskStats, Envelope, FailoverResult, Finding, Health, NodeStatus, OperationBrief, Severity,
 };
@@ -19,7 +20,7 @@ use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::tls::{LinkStatus, TlsMode};
 use std::time::Duration;
 
-/// Warnings that fail `--check` even without `--strict`: a missing replica, a lost voter, an unreachable node or an
+/// Findings that fail `--check` even without `--strict`: a missing replica, a lost voter, an unreachable node or an
 /// unfinished operation. A passing check must mean that the cluster can lose another node without losing data, and that
 /// no follow-up is needed.
 const NEVER_GREEN: [&str; 5] = ["COPY-02", "META-04", "NODE-02", "OPER-01", "OPER-02"];
@@ -67,7 +68,7 @@ pub async fn status(app: &App, args: &ClusterStatusArgs) -> Result<Exit> {
 fn is_well(status: &ClusterStatus, strict: bool) -> bool {
     let is_grave = |finding: &Finding| NEVER_GREEN.contains(&finding.check.as_str());
     match status.health {
-        Health::Healthy => true,
+        Health::Healthy => !status.findings.iter().any(is_grave),
         Health::Degraded => !strict && !status.findings.iter().any(is_grave),
         Health::Critical => false,
     }
@@ -179,6 +180,12 @@ pub fn print(app: &App, status: &ClusterStatus) -> Result<()> {
     for (node, share) in status.idle_nodes() {
         let (name, partitions) = (clean(&node.name), node.partitions);
         out.line(&format!("{name} serves only {partitions} partitions instead of {share}; to fix: dcache rebalance"))?;
+    }
+    for node in status.nodes.iter().filter(|node| node.share == Share::Joined && node.serves()) {
+        out.line(&format!(
+            "{0} has joined but holds no partitions; to fix: dcache cluster add {0}",
+            clean(&node.name)
+        ))?;
     }
     for finding in &status.findings {
         finding_lines(finding).iter().try_for_each(|line| out.line(line))?;
@@ -313,5 +320,6 @@ mod tests {
         assert!(!well(Severity::Warning, Health::Degraded, "VERS-01", true));
         assert!(!well(Severity::Critical, Health::Critical, "META-01", false));
         assert!(well(Severity::Info, Health::Healthy, "NODE-09", true));
+        assert!(!well(Severity::Info, Health::Healthy, "OPER-01", false));
     }
 }

@@ -1,7 +1,8 @@
 //! Additional checks for `dcache doctor`. They flag unusual metrics, which do not always indicate a problem.
 
+use dcache_protocol::Share;
 use dcache_protocol::checks;
-use dcache_protocol::control::{ClusterStatus, Finding, NodeReport, NodeStatus, PartitionTable};
+use dcache_protocol::control::{ClusterStatus, Finding, Job, LossCause, NodeReport, NodeStatus, PartitionTable};
 use dcache_protocol::misses::{Misses, NamespaceMisses};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::sort::ColdSort;
@@ -40,6 +41,9 @@ const ERRORS_FROM: f64 = 1.0;
 const TOO_SOON: f64 = 0.1;
 const SAMPLED_MIN: u64 = 1000;
 
+/// Time for which a loss of keys is reported, in milliseconds.
+const LOSS_REPORTED_MS: u64 = 24 * 3_600_000;
+
 /// The data that the checks examine.
 #[derive(Clone, Copy, Debug)]
 pub struct Evidence<'a> {
@@ -73,6 +77,8 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
             .filter_map(|node| Some((node, node.report.as_ref()?)))
             .flat_map(|(node, report)| {
                 [
+                    lost_keys(report),
+                    failing_jobs(report),
                     behind(report),
                     bloated(report),
                     unwritten(report),
@@ -87,6 +93,10 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
             })
             .flatten(),
     );
+    findings.extend(nodes.iter().filter(|node| node.share == Share::Joined && node.serves()).map(|node| {
+        let (name, hint) = (&node.name, format!("assign partitions to it: dcache cluster add {}", node.name));
+        finding("NODE-03", Some(name), format!("{name} has joined but holds no partitions"), &hint)
+    }));
     findings.extend(hot_partition(evidence.partitions));
     findings.extend(hot_keys(evidence.hot, evidence.largest));
     findings.extend(evidence.misses.items.iter().filter_map(evicted_too_soon));
@@ -98,6 +108,27 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
     );
     findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
     findings
+}
+
+fn lost_keys(report: &NodeReport) -> Option<Finding> {
+    let is_old = report.last_loss_unix_ms.is_some_and(|at| report.at_unix_ms.saturating_sub(at) > LOSS_REPORTED_MS);
+    (report.lost_keys.total() > 0 && !is_old).then(|| {
+        let counts = LossCause::ALL.into_iter().map(|cause| (report.lost_keys.of(cause), cause.explanation()));
+        let causes: Vec<String> =
+            counts.filter(|(keys, _)| *keys > 0).map(|(keys, why)| format!("{keys} ({why})")).collect();
+        let message = format!("{} has lost keys since it started: {}", report.name, causes.join(", "));
+        finding("DATA-01", Some(&report.name), message, "see when they were lost: dcache events --level warning")
+    })
+}
+
+fn failing_jobs(report: &NodeReport) -> Option<Finding> {
+    let has_own_check = [Job::Persist.name(), Job::SnapshotStart.name()];
+    let jobs = report.jobs.iter().filter(|job| !has_own_check.contains(&job.name.as_str()));
+    let errors: Vec<String> = jobs.filter_map(|job| Some(format!("{}: {}", job.name, job.error.as_ref()?))).collect();
+    (!errors.is_empty()).then(|| {
+        let message = format!("background jobs are failing on {}: {}", report.name, errors.join("; "));
+        finding("JOB-01", Some(&report.name), message, "see the node's log: dcache node logs --level warn")
+    })
 }
 
 fn behind(report: &NodeReport) -> Option<Finding> {

@@ -89,10 +89,10 @@ impl Before {
         match command {
             Command::Form { spec, nodes, .. } => {
                 let detail = format!(
-                    "{} nodes, {} partitions, {} replicas per partition",
-                    nodes.len(),
-                    spec.partitions,
-                    spec.replicas
+                    "{}, {}, {} per partition",
+                    counted(nodes.len(), "node"),
+                    counted(spec.partitions.into(), "partition"),
+                    counted(spec.replicas.into(), "replica")
                 );
                 vec![NewEvent { node: None, detail, ..NewEvent::of_node(EventKind::ClusterFormed, "") }]
             }
@@ -152,9 +152,10 @@ impl Before {
                     let names: Vec<String> = operation.nodes.iter().map(&name).collect();
                     let of = if names.is_empty() { String::new() } else { format!(" of {}", names.join(", ")) };
                     let what = match (&operation.upgrade, &operation.snapshot) {
+                        (Some(upgrade), _) if upgrade.to.is_empty() => counted(names.len(), "node"),
                         (Some(upgrade), _) => format!("to {}", upgrade.to),
                         (_, Some(snapshot)) => snapshot.dir.clone(),
-                        (None, None) => format!("{} moves", operation.moves.len()),
+                        (None, None) => counted(operation.moves.len(), "move"),
                     };
                     format!("{} {}{of}: {what}", operation.kind, operation.id)
                 });
@@ -170,6 +171,11 @@ impl Before {
                 };
                 vec![NewEvent::of_node(kind, &name(node))]
             }
+            Command::SetZoneAndWeight { node, zone, weight } => {
+                let detail = format!("zone {zone:?}, weight {weight}");
+                vec![NewEvent { detail, ..NewEvent::of_node(EventKind::NodeChanged, &name(node)) }]
+            }
+            Command::RecordIncident { node, incident } => vec![incident.event(&name(node))],
             Command::SetMaintenance { node, until_unix_ms } => {
                 let kind = if *until_unix_ms > 0 { EventKind::MaintenanceOn } else { EventKind::MaintenanceOff };
                 vec![NewEvent::of_node(kind, &name(node))]
@@ -236,6 +242,11 @@ impl Before {
     }
 }
 
+/// Formats a count with a noun that has a regular plural.
+fn counted(count: usize, noun: &str) -> String {
+    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
+}
+
 /// Returns the event for an operation step, or `None` if the step is too minor to report.
 fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option<NewEvent> {
     let operation = metadata.operations.get(&id)?;
@@ -254,6 +265,7 @@ fn stepped(metadata: &Metadata, id: OperationId, step: &OperationStep) -> Option
             let why = why.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
             let (Totals { done, moves, .. }, nodes) = (operation.totals, operation.nodes.len());
             let how_far = match &operation.upgrade {
+                Some(upgrade) if upgrade.to.is_empty() => format!("{} of {nodes} nodes restarted", upgrade.done.len()),
                 Some(upgrade) => format!("{} of {nodes} nodes run {}", upgrade.done.len(), upgrade.to),
                 None if operation.snapshot.is_some() => format!("{done} of {moves} partitions written"),
                 None => format!("{done} of {moves} moves completed"),

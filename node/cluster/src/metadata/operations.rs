@@ -5,6 +5,8 @@
 
 use super::{ChangeRefused, Configurations, Metadata};
 use crate::failover::StaleProposal;
+use crate::snapshot::schedule::last_success;
+use dcache_protocol::level::LAST_SNAPSHOT;
 use dcache_protocol::operation::{
     Move, MoveState, Note, Operation, OperationId, OperationKind, OperationState, Pace, Totals, Upgrade,
 };
@@ -154,8 +156,12 @@ impl Metadata {
             notes: Vec::new(),
         };
         self.operations.insert(id, Arc::new(operation));
-        while self.operations.len() > OPERATIONS_MAX {
-            self.operations.pop_first();
+        // Keep the last successful snapshot, so that a run of failures cannot hide when it was taken.
+        let kept = last_success(self).filter(|_| self.level >= LAST_SNAPSHOT).map(|operation| operation.id);
+        while self.operations.len() > OPERATIONS_MAX
+            && let Some(oldest) = self.operations.keys().copied().find(|id| Some(*id) != kept)
+        {
+            self.operations.remove(&oldest);
         }
         Ok(())
     }
@@ -240,7 +246,10 @@ impl Metadata {
                     _ => {
                         upgrade.current = None;
                         upgrade.done.push(*node);
-                        format!("{name} runs {}", upgrade.to)
+                        match upgrade.to.as_str() {
+                            "" => format!("{name} has restarted"),
+                            version => format!("{name} runs {version}"),
+                        }
                     }
                 };
                 if !operation.nodes.contains(node) {

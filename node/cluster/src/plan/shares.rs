@@ -3,8 +3,9 @@
 use super::situation::Situation;
 use super::{Balance, Load, Metadata, NodeId};
 use dcache_protocol::operation::PlannedShare;
+use dcache_protocol::size::format_size;
 use dcache_protocol::sort::ColdSort;
-use dcache_protocol::{NodeRecord, NodeState};
+use dcache_protocol::{NodeRecord, NodeState, Share};
 
 /// Memory usage, as a percentage of the limit, above which a node is expected to evict.
 const MEMORY_PERCENT: u64 = 90;
@@ -52,6 +53,42 @@ pub(super) fn memory_warning(share: &PlannedShare) -> Option<String> {
         "{node} would reach {percent} % of its memory, above the {MEMORY_PERCENT} % threshold, and evict \
              about {evicted:.1} GiB"
     ))
+}
+
+/// Returns a warning for each node that gains partitions but has at most half as much memory per unit of weight as
+/// another node. It would start to evict long before the others.
+pub(super) fn small_nodes(metadata: &Metadata, shares: &[PlannedShare]) -> Vec<String> {
+    let per_weight = |share: &PlannedShare| {
+        let node = metadata.nodes.values().find(|node| node.name == share.node);
+        share.memory_bytes / u64::from(node.map_or(1, |node| node.weight.max(1)))
+    };
+    let holders = shares.iter().filter(|share| share.replicas_after > 0);
+    let Some(largest) = holders.max_by_key(|share| per_weight(share)) else { return Vec::new() };
+    let is_small = |share: &&PlannedShare| {
+        share.replicas_after > share.replicas_before && (1..=per_weight(largest) / 2).contains(&per_weight(share))
+    };
+    let warning = |small: &PlannedShare| {
+        format!(
+            "{} has {} of memory and {} has {}, but partitions are assigned by weight; restart {0} with more \
+             --memory or a lower --weight",
+            small.node,
+            format_size(small.memory_bytes),
+            largest.node,
+            format_size(largest.memory_bytes)
+        )
+    };
+    shares.iter().filter(is_small).map(warning).collect()
+}
+
+/// Returns a warning for each node that has joined but gets no partitions from this plan.
+pub(super) fn joined_nodes(metadata: &Metadata, situation: &Situation) -> Vec<String> {
+    let is_waiting = |node: &&NodeRecord| {
+        node.share == Share::Joined && node.state == NodeState::Up && !situation.named.contains(&node.id)
+    };
+    let warning = |node: &NodeRecord| {
+        format!("{0} has joined but gets no partitions until it is added: dcache cluster add {0}", node.name)
+    };
+    metadata.nodes.values().filter(is_waiting).map(warning).collect()
 }
 
 /// Returns a warning for each involved node that is up but did not report its load.

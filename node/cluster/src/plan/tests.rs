@@ -644,3 +644,14 @@ proptest! {
         prop_assert!(moved <= bytes.iter().sum::<u64>() * 5);
     }
 }
+
+#[test]
+fn plans_warn_about_waiting_and_small_nodes() {
+    let mut metadata = fixtures::cluster(3);
+    let joined = NodeRecord { share: Share::Joined, memory_bytes: 16 << 20, ..fixtures::node(4, 1) };
+    metadata.nodes.insert(joined.id, joined);
+    let warnings = |kind| plan(&metadata, &Load::default(), &request(kind, &[])).expect("a plan").warnings.join("; ");
+    assert!(warnings(OperationKind::Rebalance).contains("dcache cluster add n4"));
+    let add = warnings(OperationKind::Add);
+    assert!(add.contains("restart n4 with more --memory") && !add.contains("cluster add"), "{add}");
+}

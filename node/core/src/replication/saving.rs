@@ -7,7 +7,7 @@
 //! As in a full sync, each chunk is read after the preceding changes have been emitted, and effects are idempotent.
 //! Replaying the output in order therefore reproduces the partition as of the last step. Concurrent changes are
 //! buffered in memory (the *tap*) until they are emitted. The tap is bounded: if the file is written too slowly, the
-//! save must start again from scratch.
+//! save must start again from scratch. Each save has its own buffer, so a stalled snapshot does not hold up persistence.
 //!
 //! Only namespaces with persistence enabled are included, except that a snapshot includes all namespaces. The caller
 //! writes the files and decides how often to save.
@@ -21,6 +21,8 @@ use dcache_cluster::replication::{Position, Replica};
 use dcache_engine::{Engine, NamespaceId, SlotRole, Tags};
 use dcache_protocol::{PartitionId, SLOTS};
 use effect::Effect;
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 
 /// Maximum size of the changes buffered while a partition is being saved.
@@ -29,9 +31,16 @@ const TAP_BYTES_MAX: usize = 8 << 20;
 /// Memory overhead of each buffered change.
 const TAPPED_BYTES: usize = size_of::<Bytes>() + 32;
 
-/// The changes to a partition since the last save step, in order.
+/// The ID of the next save. IDs are never reused, so an abandoned save cannot take another one's changes.
+static NEXT_SAVE: AtomicU64 = AtomicU64::new(0);
+
+/// The buffers of a partition's saves in progress, by the ID of the save.
 #[derive(Debug, Default)]
-pub(super) struct Tap {
+pub(super) struct Tap(BTreeMap<u64, TapBuffer>);
+
+/// The changes to a partition since the last step of one save, in order.
+#[derive(Debug, Default)]
+struct TapBuffer {
     changes: Vec<Bytes>,
     bytes: usize,
 }
@@ -52,6 +61,7 @@ pub struct Savable {
 /// A save of one partition in progress. The caller must finish it with [`Node::end_saving`].
 #[derive(Debug)]
 pub struct Saving {
+    id: u64,
     number: PartitionId,
     generation: u64,
     /// `true` for the save at shutdown: the data no longer changes, and the file must include every acknowledged entry.
@@ -72,7 +82,7 @@ pub enum SavingStep {
     Discarded,
 }
 
-impl Tap {
+impl TapBuffer {
     /// Buffers a change for the save in progress. Returns `false` if the buffer has overflowed.
     fn push(&mut self, change: Bytes) -> bool {
         self.bytes += change.len() + TAPPED_BYTES;
@@ -82,12 +92,14 @@ impl Tap {
 }
 
 impl Partition {
-    /// Buffers changes for the save in progress, if any, and stops buffering if the buffer overflows. Must be called in
-    /// change order while holding the `state` lock.
+    /// Buffers changes for the saves in progress, and abandons a save whose buffer overflows. Must be called in change
+    /// order while holding the `state` lock.
     pub(super) fn tap<'c>(tap: &mut Option<Tap>, changes: impl Iterator<Item = &'c Bytes>) {
-        if let Some(open) = tap
-            && !changes.cloned().all(|change| open.push(change))
-        {
+        let Some(Tap(buffers)) = tap else { return };
+        for change in changes {
+            buffers.retain(|_, buffer| buffer.push(change.clone()));
+        }
+        if buffers.is_empty() {
             *tap = None;
         }
     }
@@ -102,9 +114,9 @@ impl Partition {
         }
     }
 
-    fn open_tap(&self, engine: &Engine) {
+    fn open_tap(&self, engine: &Engine, save: u64) {
         let _roles = self.roles.lock();
-        self.state.lock().tap = Some(Tap::default());
+        self.state.lock().tap.get_or_insert_default().0.insert(save, TapBuffer::default());
         self.is_tapped.store(true, Release);
         if self.role.load(Relaxed) == NOTHING {
             // The engine does not otherwise report changes to the slots of a partition without replicas.
@@ -112,9 +124,19 @@ impl Partition {
         }
     }
 
-    pub(super) fn close_tap(&self, engine: &Engine) {
+    /// Stops buffering changes for `save`, or for all saves if that is `None`.
+    fn close_tap(&self, engine: &Engine, save: Option<u64>) {
         let _roles = self.roles.lock();
-        self.state.lock().tap = None;
+        {
+            let mut state = self.state.lock();
+            if let (Some(Tap(buffers)), Some(save)) = (&mut state.tap, save) {
+                buffers.remove(&save);
+                if !buffers.is_empty() {
+                    return;
+                }
+            }
+            state.tap = None;
+        }
         if self.is_tapped.swap(false, Relaxed) && self.role.load(Relaxed) == NOTHING {
             self.slots().for_each(|slot| engine.set_role(slot, SlotRole::Own));
         }
@@ -129,7 +151,7 @@ impl Replication {
 
     /// Aborts the saves in progress for `partitions`.
     pub(super) fn close_taps<'p>(&self, engine: &Engine, partitions: impl Iterator<Item = &'p Partition>) {
-        partitions.for_each(|partition| partition.close_tap(engine));
+        partitions.for_each(|partition| partition.close_tap(engine, None));
     }
 }
 
@@ -176,8 +198,7 @@ impl Node {
         self.begin_save(number, is_final, Some(if is_final { SAVED } else { SAVED_WHILE_RUNNING }))
     }
 
-    /// Starts saving all namespaces of a partition while this node is running. A partition supports only one save at a
-    /// time.
+    /// Starts saving all namespaces of a partition while this node is running.
     pub fn begin_saving_all(&self, number: PartitionId) -> Option<Saving> {
         self.begin_save(number, false, None)
     }
@@ -186,12 +207,13 @@ impl Node {
         let view = self.view();
         self.position_of(&view.metadata, number, is_final)?;
         let partition = self.replication.of(number)?;
+        let id = NEXT_SAVE.fetch_add(1, Relaxed);
         if !is_final {
-            partition.open_tap(self.engine());
+            partition.open_tap(self.engine(), id);
         }
         let cursor = Some(Engine::cursor_of(partition.slots.first.number()));
         let generation = view.metadata.table[number.index()].generation;
-        Some(Saving { number, generation, is_final, wanted, cursor })
+        Some(Saving { id, number, generation, is_final, wanted, cursor })
     }
 
     /// Appends the next part of the save to `out`, in the format of a full-sync chunk.
@@ -216,8 +238,8 @@ impl Node {
             if !saving.is_final && saving.cursor.is_none() && state.replica.as_ref().is_some_and(awaits_flush) {
                 return SavingStep::Discarded;
             }
-            match (&mut state.tap, saving.is_final) {
-                (Some(tap), false) => (position, std::mem::take(tap).changes),
+            match (state.tap.as_mut().and_then(|tap| tap.0.get_mut(&saving.id)), saving.is_final) {
+                (Some(buffer), false) => (position, std::mem::take(buffer).changes),
                 (None, false) => return SavingStep::Discarded,
                 // Include the unapplied log entries. They may have been acknowledged, and are only waiting for notice
                 // of their commit.
@@ -253,7 +275,7 @@ impl Node {
     /// Ends a save and stops buffering changes for it.
     pub fn end_saving(&self, saving: &Saving) {
         if let Some(partition) = self.replication.of(saving.number).filter(|_| !saving.is_final) {
-            partition.close_tap(self.engine());
+            partition.close_tap(self.engine(), Some(saving.id));
         }
     }
 }

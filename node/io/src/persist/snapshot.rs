@@ -1,4 +1,4 @@
-//! Writes this node's part of a cluster snapshot, on the `disk` thread.
+//! Writes this node's part of a cluster snapshot.
 //!
 //! The node writes the partitions that it serves into the snapshot directory and reports each completed file to the
 //! cluster. The manifest is written once all files are complete. `snapshot` in `dcache-cluster` decides what remains to
@@ -7,6 +7,9 @@
 //! Snapshot files have the same format as those in `store/`, but contain the keys of all namespaces. A cancelled or
 //! failed snapshot is removed, starting with its manifest. `snapshot/opened.rs` reads snapshots, and the control plane
 //! starts them.
+//!
+//! The directory is often on a network file system, where any call can block indefinitely. The functions here therefore
+//! run on threads of their own, and hold no lock during I/O.
 
 mod loaded;
 mod opened;
@@ -33,11 +36,15 @@ use std::fs::{self, DirBuilder, File};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 /// Time spent writing files before the thread reports them to the cluster and checks for other work.
 const WRITE_SLICE: Duration = Duration::from_secs(1);
+
+/// Poll interval while there is nothing to write.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Retry delay after a disk error or a lack of space.
 const AGAIN_AFTER: Duration = Duration::from_secs(5);
@@ -45,15 +52,12 @@ const AGAIN_AFTER: Duration = Duration::from_secs(5);
 /// Number of attempts to remove a directory, from which other nodes may be deleting files concurrently.
 const REMOVALS: u32 = 5;
 
-/// The disk thread's snapshot progress between iterations.
+/// This node's progress on one snapshot.
 #[derive(Debug, Default)]
-pub struct SnapshotState {
-    of: OperationId,
+struct SnapshotState {
     /// The files that this process has completed, whether or not the cluster has recorded them.
     files: BTreeMap<PartitionId, SnapshotFile>,
     not_before: Duration,
-    /// The last finished snapshot operation that has been cleaned up.
-    over: OperationId,
 }
 
 /// This node's view of the snapshot in progress.
@@ -68,28 +72,51 @@ struct RunningSnapshot<'a> {
 }
 
 impl Store {
+    /// Writes this node's part of the snapshot operation `id`, and blocks until the operation is over. Then removes the
+    /// snapshot if it is incomplete, or prunes older scheduled snapshots if it is complete.
+    ///
+    /// `latest` returns the committed metadata. `report` proposes a step; one that does not commit is reported again.
+    pub fn run_snapshot(&self, id: OperationId, latest: &dyn Fn() -> Arc<Metadata>, report: &dyn Fn(OperationStep)) {
+        let mut memory = SnapshotState::default();
+        let is_wanted = || in_progress(&latest()).is_some_and(|(operation, _)| operation.id == id);
+        while !self.is_ending.load(Relaxed) {
+            let metadata = latest();
+            let Some(operation) = metadata.operations.get(&id) else { return };
+            let Some(snapshot) = &operation.snapshot else { return };
+            let dir = Path::new(&snapshot.dir);
+            match operation.state {
+                OperationState::Running => {
+                    self.take_snapshot(&metadata, &mut memory, &is_wanted).into_iter().flatten().for_each(report);
+                }
+                OperationState::Paused => {}
+                OperationState::Done => self.remove_older(&metadata, dir),
+                OperationState::Cancelling | OperationState::Cancelled | OperationState::Failed => remove(dir),
+            }
+            if operation.state.is_over() {
+                return;
+            }
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+
     /// Writes this node's part of the current snapshot for about one `WRITE_SLICE`. Returns the progress steps to
     /// propose to the cluster.
-    pub(super) fn take_snapshot(
+    fn take_snapshot(
         &self,
         metadata: &Metadata,
+        memory: &mut SnapshotState,
         is_wanted: &dyn Fn() -> bool,
-    ) -> Option<(OperationId, Vec<OperationStep>)> {
+    ) -> Option<Vec<OperationStep>> {
         let (operation, snapshot) = in_progress(metadata)?;
-        let (me, now, mut memory) = (self.core.config().member(), process::monotonic(), self.snapshots.lock());
-        if memory.of != operation.id {
-            *memory = SnapshotState { of: operation.id, over: memory.over, ..SnapshotState::default() };
-        }
-        if now < memory.not_before {
+        let (me, now) = (self.core.config().member(), process::monotonic());
+        if now < memory.not_before || self.locked.is_some() {
             return None;
         }
-        // Prevent a partition from being saved to two files at once.
-        let _writing = self.writing.lock();
         let should_continue = || !self.is_ending.load(Relaxed) && is_wanted();
         let (dir, name) = (Path::new(&snapshot.dir), &*metadata.nodes.get(&me.node)?.name);
         let target = RunningSnapshot { metadata, operation, snapshot, dir, name, should_continue: &should_continue };
         let (mut steps, mut files) = (Vec::new(), Vec::new());
-        let mut done = self.write_missing(&target, &mut memory, &mut files);
+        let mut done = self.write_missing(&target, memory, &mut files);
         if !files.is_empty() {
             done = done.and(File::open(dir.join(name)).and_then(|own| own.sync_all()));
             steps.push(OperationStep::Wrote(files));
@@ -109,7 +136,7 @@ impl Store {
                 steps.extend(was_held.then_some(OperationStep::Held(None)));
             }
         }
-        (!steps.is_empty()).then_some((operation.id, steps))
+        Some(steps)
     }
 
     /// Writes the missing files of the partitions that this node serves, one at a time, until `WRITE_SLICE` has
@@ -194,24 +221,6 @@ impl Store {
         }))
     }
 
-    /// Removes cancelled and failed snapshots, and prunes old scheduled snapshots after a new one completes.
-    pub(super) fn end_snapshots(&self, metadata: &Metadata) {
-        let mut memory = self.snapshots.lock();
-        for operation in metadata.operations.values().filter(|operation| operation.id > memory.over).collect::<Vec<_>>()
-        {
-            let Some(snapshot) = &operation.snapshot else { continue };
-            let dir = Path::new(&snapshot.dir);
-            match operation.state {
-                OperationState::Running | OperationState::Paused => continue,
-                OperationState::Done => self.remove_older(metadata, dir),
-                OperationState::Cancelling | OperationState::Cancelled | OperationState::Failed => remove(dir),
-            }
-            if operation.state.is_over() {
-                memory.over = operation.id;
-            }
-        }
-    }
-
     /// Prunes the schedule's directory to the configured number of complete snapshots, if `new` is in that directory.
     fn remove_older(&self, metadata: &Metadata, new: &Path) {
         let Some(schedule) = metadata.snapshot_schedule() else { return };
@@ -228,7 +237,7 @@ impl Store {
         }
     }
 
-    /// Checks that this node could write its part of a snapshot to `dir`.
+    /// Checks that this node could write its part of a snapshot to `dir`. May block indefinitely.
     pub fn probe_dir(&self, dir: &str, node: NodeId) -> Result<(), ApiError> {
         let failed = |code, why: String| ApiError { code, message: why, why: None, hints: Vec::new() };
         if let Some(why) = &self.locked {

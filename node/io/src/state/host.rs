@@ -14,6 +14,8 @@ const STOLEN_OVER: Duration = Duration::from_secs(60);
 /// A sampler of host metrics.
 pub struct Host {
     data_dir: PathBuf,
+    /// The free and the reserved bytes of the data directory's disk, as last sampled.
+    disk: Mutex<Option<(u64, u64)>>,
     stolen: Mutex<Stolen>,
 }
 
@@ -28,12 +30,18 @@ impl Host {
     /// Creates a sampler that reports on the disk holding `data_dir`.
     pub fn new(data_dir: PathBuf) -> Host {
         let stolen = Stolen { since: process::monotonic(), ticks: os::machine_ticks(), share: None };
-        Host { data_dir, stolen: Mutex::new(stolen) }
+        Host { disk: Mutex::new(free_in(&data_dir)), data_dir, stolen: Mutex::new(stolen) }
+    }
+
+    /// Samples the free disk space. Blocks if the disk does not respond.
+    pub fn sample_disk(&self) {
+        let disk = free_in(&self.data_dir);
+        *self.disk.lock() = disk;
     }
 
     /// Returns the current host metrics. Steal time is `None` until the first window has elapsed.
     pub fn stats(&self) -> HostStats {
-        let disk = free_in(&self.data_dir);
+        let disk = *self.disk.lock();
         HostStats {
             swapped_bytes: os::swapped_bytes(),
             stolen_share: self.stolen_share(),

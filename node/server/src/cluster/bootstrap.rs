@@ -12,12 +12,12 @@ use dcache_cluster::control::ControlInput;
 use dcache_cluster::failover::Configuration;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_cluster::placement::{self, Assignment, Candidate};
-use dcache_cluster::repair::voters_of;
+use dcache_cluster::repair::{can_spread, voters_of};
 use dcache_node_io::data::dial;
 use dcache_node_io::sys::process::random_u64;
 use dcache_protocol::control::{ApiError, ClusterSpec, ErrorCode, InitOutcome, InitRequest, InitResult, InitShare};
 use dcache_protocol::level::FAILURE_TIMEOUT;
-use dcache_protocol::namespace::{REPLICAS_MAX, is_name};
+use dcache_protocol::namespace::{ClusterShape, REPLICAS_MAX, is_name};
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::{Addresses, FailureTimeout, NodeId, NodeRecord, NodeState, SLOTS, Share, VERSION};
 use futures_util::future::join_all;
@@ -41,6 +41,8 @@ impl Cluster {
         if let Some(result) = already_formed(&self.metadata(), &spec)? {
             return Ok(result);
         }
+        let shape = ClusterShape { replicas: Some(spec.replicas), nodes: spec.nodes.len(), memory_bytes: None };
+        spec.namespaces.iter().try_for_each(|namespace| namespace.check_fit(None, shape)).map_err(invalid)?;
         let nodes = self.identify_all(&spec, drop_keys).await?;
         let records = records(&spec, &nodes);
         let candidates: Vec<Candidate> = records
@@ -74,6 +76,7 @@ impl Cluster {
             Err(refusal) => return Err(invalid(refusal.to_string())),
         }
         self.await_formed(&spec).await?;
+        self.await_spread_voters().await;
         Ok(InitResult { outcome: InitOutcome::Formed, cluster_id: cluster_id.to_string(), plan })
     }
 
@@ -182,8 +185,8 @@ impl Cluster {
                 identity.state.level = identity.state.level.max(FAILURE_TIMEOUT);
             }
             identity.state.known = known.clone();
-            identity.save().map_err(|e| internal(format!("cannot write node.json: {e}")))?;
         }
+        self.save_identity().await?;
         self.shared.core.set_failure_timeout(failure_timeout);
         for (id, addresses) in known.iter().filter(|(id, _)| **id != self.shared.id) {
             self.shared.book.learn(*id, addresses);
@@ -205,6 +208,16 @@ impl Cluster {
         match log.is_initialized().await {
             true => Ok(()),
             false => log.initialize(voters).await.map_err(|e| internal(format!("cannot start the metadata log: {e}"))),
+        }
+    }
+
+    /// Waits for the leader to spread the voters across zones. The first voters are simply the first nodes in the list,
+    /// so that every attempt to form the cluster starts the metadata log alike. After a timeout, a health check reports
+    /// the voters.
+    async fn await_spread_voters(&self) {
+        let until = Instant::now() + self.shared.failure_timeout().bootstrap() / 2;
+        while can_spread(&self.metadata(), &self.lead().voters.into_iter().collect()) && Instant::now() < until {
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 

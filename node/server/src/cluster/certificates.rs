@@ -5,11 +5,11 @@
 
 use crate::cluster::rpc::{Call, Response};
 use crate::cluster::{Cluster, internal, unavailable};
-use dcache_cluster::metadata::Metadata;
 use dcache_node_io::net::tls::handover::SealedKey;
+use dcache_node_io::sys::process;
 use dcache_node_io::telemetry::audit::AuditEvent;
 use dcache_protocol::Addresses;
-use dcache_protocol::control::{ApiError, ErrorCode};
+use dcache_protocol::control::{ApiError, ErrorCode, Job};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::tls::{CertificateStatus, TlsMode};
@@ -25,22 +25,30 @@ impl Cluster {
     /// exits.
     pub async fn tend_certificate(self: Arc<Cluster>) {
         let mut acting = self.watch_metadata();
-        let mut last_error = None;
         loop {
             let metadata = acting.borrow_and_update().clone();
-            let failed = self.follow_links(&metadata).err();
-            if let Some(why) = failed.as_ref().filter(|_| failed != last_error) {
-                tracing::error!("peer connections may fail soon: {why}");
+            if metadata.authority.is_some() || self.shared.links.stats().certificate.is_some() {
+                let result = self.follow_links_unblocked().await;
+                if self.shared.core.jobs().record(Job::PeerCertificate, process::unix_ms(), result.clone()) {
+                    tracing::error!("peer connections may fail soon: {}", result.err().unwrap_or_default());
+                }
             }
-            last_error = failed;
             // Check again after a metadata change or the timeout. The sender lives as long as the process.
             let _ = tokio::time::timeout(POLL_INTERVAL, acting.changed()).await;
         }
     }
 
-    /// Applies the peer TLS settings in `metadata`, and issues a certificate for this node if it needs one.
-    pub(crate) fn follow_links(&self, metadata: &Metadata) -> Result<(), String> {
-        let links = &self.shared.links;
+    /// Runs [`Cluster::follow_links`], which writes files, on a blocking thread.
+    pub(crate) async fn follow_links_unblocked(self: &Arc<Cluster>) -> Result<(), String> {
+        let cluster = self.clone();
+        self.unblock(move || cluster.follow_links()).await.map_err(|error| error.message)?
+    }
+
+    /// Applies the committed peer TLS settings, and issues a certificate for this node if it needs one.
+    fn follow_links(&self) -> Result<(), String> {
+        // Read the metadata under the lock, so that concurrent calls cannot store an older state last.
+        let _in_order = self.following_links.lock();
+        let (links, metadata) = (&self.shared.links, self.metadata());
         if let (Some(cluster), Some(authority)) = (metadata.cluster_id, &metadata.authority) {
             links.follow(cluster, authority).map_err(|error| format!("cannot save the peer TLS settings: {error}"))?;
         }
@@ -68,7 +76,7 @@ impl Cluster {
             ));
         };
         let taken = links.take_key(key).map_err(|error| format!("cannot write cluster.key: {error}"));
-        match taken.and_then(|()| self.follow_links(&metadata)) {
+        match taken.and_then(|()| self.follow_links()) {
             Ok(()) => Response::HoldsKey,
             Err(why) => Response::Failed(internal(why)),
         }
@@ -95,7 +103,7 @@ impl Cluster {
         }
         let calls = metadata.nodes.values().map(|node| async move {
             let response = match node.id == self.shared.id {
-                true => self.renew_certificate(),
+                true => self.respond_blocking(Cluster::renew_certificate).await,
                 false => self
                     .call(node.id, &Call::Renew, self.shared.failure_timeout().request())
                     .await

@@ -12,12 +12,10 @@ use dcache_cluster::metadata::Command;
 use dcache_cluster::repair::{Repair, Task};
 use dcache_node_io::sys::process;
 use dcache_node_io::telemetry::filter;
+use dcache_protocol::control::Job;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Mutex, Notify, Semaphore, mpsc};
-
-/// Interval at which the known node addresses are saved, if they have changed.
-const SAVE_ADDRESSES_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Sampling interval for the counters from which rates are computed.
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -40,8 +38,8 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
     let notify = proposals.clone();
     cluster.shared.core.replication().on_proposal(Arc::new(move || notify.notify_one()));
     let repair = Arc::new(Mutex::new((Repair::default(), LostSince::default())));
-    let interval = [SAMPLE_INTERVAL, SAVE_ADDRESSES_INTERVAL, REPAIR_INTERVAL];
-    let [mut sample, mut remember, mut repairing] = interval.map(|interval| {
+    let interval = [SAMPLE_INTERVAL, REPAIR_INTERVAL];
+    let [mut sample, mut repairing] = interval.map(|interval| {
         let mut timer = tokio::time::interval(interval);
         timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         timer
@@ -66,10 +64,6 @@ pub async fn run(cluster: Arc<Cluster>, mut inputs: mpsc::UnboundedReceiver<Cont
                     tracing::warn!(entries, "discarded entries because another node was promoted without them");
                     discarded = stats.discarded;
                 }
-                continue;
-            }
-            _ = remember.tick() => {
-                cluster.remember_addresses();
                 continue;
             }
             () = proposals.notified() => {
@@ -145,9 +139,11 @@ async fn run_repair(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)
     let Some(log) = cluster.log() else { return };
     let Some(members) = log.members().filter(|_| log.leadership().borrow().is_me) else {
         *waiting = LostSince::default();
+        cluster.shared.core.jobs().remove(Job::Repair);
         return repair.follow();
     };
     super::disk_recovery::decide(&cluster, &log, waiting).await;
+    let mut is_complete = true;
     for task in repair.step(process::monotonic(), &cluster.metadata(), &members) {
         let result = match &task {
             Task::Enrol(node) => log.add_learner(*node).await.map_err(|error| error.to_string()),
@@ -157,10 +153,15 @@ async fn run_repair(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)
                 log.propose(command.clone(), REPAIR_INTERVAL).await.map(drop).map_err(|error| error.to_string())
             }
         };
+        is_complete &= result.is_ok();
         match (&task, result) {
             (Task::Propose(_), Ok(())) => tracing::info!("rebuilding the replicas of a down node on other nodes"),
             (task, Ok(())) => tracing::info!(?task, "metadata log membership changed"),
             (task, Err(error)) => tracing::debug!(?task, "repair task failed: {error}"),
         }
+    }
+    // Single failures are routine during elections, so they show only as a last success that stops advancing.
+    if is_complete {
+        cluster.shared.core.jobs().record(Job::Repair, process::unix_ms(), Ok(()));
     }
 }

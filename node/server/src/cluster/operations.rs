@@ -45,7 +45,7 @@ const JOINED_FOR: Duration = Duration::from_secs(2);
 pub async fn drive(cluster: Arc<Cluster>) {
     let mut acting = cluster.watch_metadata();
     let mut operations = Operations::default();
-    let (mut felt_at, mut joined_since, mut no_snapshot_before) = (None, None, Duration::ZERO);
+    let (mut felt_at, mut joined_since) = (None, None);
     // Latency is sampled in a separate task, so that an unresponsive node cannot block the driver.
     let (felt, pressure) = watch::channel(Pressure::default());
     let felt = Arc::new(felt);
@@ -89,9 +89,6 @@ pub async fn drive(cluster: Arc<Cluster>) {
         }
         if leads && !is_in_progress {
             cluster.add_joined(&metadata, &mut joined_since).await;
-        }
-        if (leads || is_alone) && !is_in_progress {
-            cluster.snapshot_when_due(&metadata, &mut no_snapshot_before).await;
         }
         let turn = operations.until_turn(process::monotonic());
         let wait = match is_in_progress {
@@ -159,7 +156,11 @@ impl Cluster {
             return Err(conflict("this node is not in a cluster".into(), "create a cluster: dcache cluster init"));
         }
         if matches!(request.kind, OperationKind::Upgrade | OperationKind::Restart) {
-            return self.plan_upgrade(&metadata, request);
+            let plan = self.plan_upgrade(&metadata, request)?;
+            if plan.kind == OperationKind::Restart {
+                self.require_running(&metadata, &plan.nodes).await?;
+            }
+            return Ok(plan);
         }
         if request.kind == OperationKind::Secure {
             return self.plan_secure(&metadata, request);

@@ -21,7 +21,7 @@ pub struct ConfigWarnings {
     /// Hash of the password in `--password-file`.
     password: Option<String>,
     /// The value of `--weight`.
-    weight: Option<u32>,
+    pub(super) weight: Option<u32>,
     /// A `--join` address that belongs to another cluster.
     pub(super) foreign_join_address: Option<String>,
     /// The warnings that applied when the log was last updated.
@@ -56,13 +56,7 @@ impl ConfigWarnings {
                 ));
             }
         }
-        if let Some(weight) = self.weight.filter(|weight| *weight != registered.weight) {
-            warnings.push(format!(
-                "--weight {weight} is ignored, because the node joined the cluster with weight {}. To change it, \
-                 remove the node and join it again",
-                registered.weight
-            ));
-        }
+        warnings.extend(metadata.zone_and_weight_warnings(me, self.weight));
         if metadata.nodes.values().any(|other| other.name == me.name && other.id != me.id) {
             warnings.push(format!(
                 "--name {} belongs to another node. Restart this node as {}, or with an unused name",
@@ -116,6 +110,7 @@ mod tests {
         assert_eq!(current(with_password("new")) + &current(Metadata::empty()), "");
 
         let warnings = ConfigWarnings { weight: Some(200), ..ConfigWarnings::default() };
-        assert!(warnings.current(&me, &with_password("new"))[0].contains("--weight 200 is ignored"));
+        let mixed = Metadata { level: 4, ..with_password("new") };
+        assert!(warnings.current(&me, &mixed)[0].contains("--weight 200 is ignored"));
     }
 }

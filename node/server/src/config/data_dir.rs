@@ -79,6 +79,19 @@ pub struct KnownMembership {
 
 const FORMAT: u32 = 1;
 
+impl IdentityFile {
+    /// Writes `node.json` in `dir` atomically: a crash leaves either the old file or the new one.
+    pub fn write_to(&self, dir: &Path) -> std::io::Result<()> {
+        let bytes = serde_json::to_vec_pretty(self)?;
+        let temporary = dir.join("node.json.tmp");
+        let mut file = File::create(&temporary)?;
+        file.write_all(&bytes)?;
+        file.sync_all()?;
+        fs::rename(&temporary, dir.join("node.json"))?;
+        File::open(dir)?.sync_all()
+    }
+}
+
 /// The entries of the data directory that belong to one node id. `node.json` is last, so that an interrupted
 /// [`Identity::retire`] is completed at the next start.
 const NODE_FILES: [&str; 8] =
@@ -197,15 +210,9 @@ impl Identity {
         }
     }
 
-    /// Writes `node.json` atomically: a crash leaves either the old file or the new one.
+    /// Writes `node.json`.
     pub fn save(&self) -> std::io::Result<()> {
-        let bytes = serde_json::to_vec_pretty(&self.state)?;
-        let temporary = self.dir.join("node.json.tmp");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        fs::rename(&temporary, self.dir.join("node.json"))?;
-        File::open(&self.dir)?.sync_all()
+        self.state.write_to(&self.dir)
     }
 
     /// Returns the directory that holds the metadata log.

@@ -4,6 +4,7 @@
 //! Names follow the pattern `dcache_<noun>_<unit|total>`, and metrics are labelled by namespace wherever possible. All
 //! metrics describe this node, except for the cluster-wide ones that the leader adds (`metrics/whole.rs`).
 
+mod failures;
 mod table;
 mod whole;
 
@@ -54,11 +55,13 @@ pub async fn all(cluster: &Arc<Cluster>) -> Metrics {
     command_metrics(&mut metrics, cluster);
     namespace_metrics(&mut metrics, &report, &cluster.shared.core.misses());
     replication_metrics(&mut metrics, &report.replication);
+    failures::node_metrics(&mut metrics, &report);
     span_metrics(&mut metrics, cluster);
     change_event_metrics(&mut metrics);
     process_metrics(&mut metrics);
     if cluster.lead().leader == Some(cluster.shared.id) {
         whole::cluster_metrics(&mut metrics, &cluster.status().await);
+        failures::snapshot_metrics(&mut metrics, &cluster.metadata());
     }
     metrics
 }

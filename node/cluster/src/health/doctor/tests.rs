@@ -103,6 +103,25 @@ fn each_check_detects_its_condition() {
 }
 
 #[test]
+fn lost_keys_are_reported_for_a_day() {
+    let after = |hours: u64| {
+        found(|reports, _, _, _| {
+            reports[0].lost_keys.no_memory = 7;
+            (reports[0].last_loss_unix_ms, reports[0].at_unix_ms) = (Some(1), hours * 3_600_000);
+        })
+    };
+    assert_eq!(after(23), ["DATA-01"]);
+    assert!(after(25).is_empty());
+}
+
+#[test]
+fn failing_background_job_is_reported() {
+    let (name, error) = (Job::PeerCertificate.name().into(), Some("read-only file system".into()));
+    let job = dcache_protocol::control::JobStatus { name, last_success_unix_ms: None, error };
+    assert_eq!(found(|reports, _, _, _| reports[0].jobs.push(job)), ["JOB-01"]);
+}
+
+#[test]
 fn premature_evictions_are_reported() {
     let of = |share, error| Some(Fraction { share, error });
     let well = NamespaceMisses {

@@ -57,3 +57,12 @@ fn replica_saves_no_file_between_flush_and_commit() {
     receive(&replica, flush, Vec::new());
     assert_eq!(save(&replica), SavingStep::All(flush));
 }
+
+#[test]
+fn concurrent_saves_of_a_partition_are_independent() {
+    let node = fixture::node(0, &fixture::metadata(1));
+    node.publish(Arc::new(fixture::metadata(1)), None);
+    let mut stalled = node.begin_saving_all(PARTITION).expect("the node has all data");
+    assert!(matches!(save(&node), SavingStep::All(_)));
+    assert_eq!(node.save_on(&mut stalled, &mut Vec::new()), SavingStep::More);
+}

@@ -115,17 +115,17 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
 /// Returns the change that starts the next stage, or `None` if all stages are complete. An error describes what the
 /// operation is waiting for.
 async fn next(cluster: &Arc<Cluster>, metadata: &Metadata, id: NodeId) -> Result<Option<AuthorityChange>, String> {
-    let Some(authority) = &metadata.authority else { return make(cluster, id).map(Some) };
+    let Some(authority) = &metadata.authority else { return make(cluster, id).await.map(Some) };
     let nodes = || metadata.nodes.keys().copied().collect();
     let Some(key) = cluster.shared.links.key_of(id, authority.newest_key()) else {
         return match (authority.links, &authority.renewal) {
             // The leader that created this CA is gone and nothing depends on the CA yet, so create a new one.
-            (TlsMode::Off, _) | (_, Some(Renewal::Next { .. })) => make(cluster, id).map(Some),
+            (TlsMode::Off, _) | (_, Some(Renewal::Next { .. })) => make(cluster, id).await.map(Some),
             _ => Err(format!("the leader, {}, has lost its cluster key", cluster.me.read().name)),
         };
     };
     if let (TlsMode::Required, Some(Renewal::Wanted)) = (authority.links, &authority.renewal) {
-        return make(cluster, id).map(Some);
+        return make(cluster, id).await.map(Some);
     }
     // Distribute the key at every stage, because nodes may have joined since the previous one.
     hand_over_key(cluster, metadata, &key, id).await?;
@@ -146,11 +146,13 @@ async fn next(cluster: &Arc<Cluster>, metadata: &Metadata, id: NodeId) -> Result
     }))
 }
 
-fn make(cluster: &Cluster, id: NodeId) -> Result<AuthorityChange, String> {
+async fn make(cluster: &Cluster, id: NodeId) -> Result<AuthorityChange, String> {
     let key = ClusterKey::random();
     let (root, sealed_key) = make_root(id, &key)?;
     // Save the key before proposing the CA. Otherwise a crash could leave a committed CA whose key no node has.
-    cluster.shared.links.take_key(key).map_err(|error| format!("cannot write cluster.key: {error}"))?;
+    let links = cluster.shared.links.clone();
+    let saved = cluster.unblock(move || links.take_key(key)).await.map_err(|error| error.message)?;
+    saved.map_err(|error| format!("cannot write cluster.key: {error}"))?;
     Ok(AuthorityChange::Make { root, sealed_key })
 }
 
@@ -171,7 +173,7 @@ async fn hand_over_key(
     });
     let lacking: Vec<String> = join_all(calls).await.into_iter().flatten().collect();
     match lacking.is_empty() {
-        true => cluster.follow_links(metadata),
+        true => cluster.follow_links_unblocked().await,
         false => Err(format!("nodes without a certificate: {}", lacking.join(", "))),
     }
 }

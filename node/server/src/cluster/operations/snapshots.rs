@@ -3,27 +3,26 @@
 //! Once started, a snapshot is an operation in the metadata, where every node sees it. `dcache_cluster::snapshot`
 //! decides its steps, and `persist/snapshot.rs` in `node/io` writes the files.
 
+pub mod schedule;
+pub mod threads;
+
 use crate::cluster::Cluster;
 use crate::cluster::operations::conflict;
 use crate::cluster::rpc::{Call, Response};
-use dcache_cluster::metadata::{Metadata, Start};
+use dcache_cluster::metadata::Start;
 use dcache_node_io::sys::process;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::level::SNAPSHOTS;
 use dcache_protocol::operation::{Move, MoveState, OperationKind, OperationStatus, Pace};
-use dcache_protocol::snapshot::{Schedule, SnapshotRequest, check_dir};
+use dcache_protocol::snapshot::{SnapshotRequest, check_dir};
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::{NodeRecord, NodeState, PartitionId};
 use futures_util::future::join_all;
 use std::sync::Arc;
-use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// Default write rate per node, in bytes per second.
 const RATE: u64 = 64 << 20;
-
-/// Delay before retrying a scheduled snapshot that failed to start.
-const AGAIN_AFTER: Duration = Duration::from_secs(300);
 
 impl Cluster {
     /// Checks that every running node can write to the target directory, and starts a snapshot (`POST /v1/snapshots`).
@@ -96,7 +95,7 @@ impl Cluster {
 
     async fn probe_dir(self: &Arc<Cluster>, node: &NodeRecord, dir: &str) -> Result<(), ApiError> {
         let tried = match node.id == self.shared.id {
-            true => self.shared.store.probe_dir(dir, node.id),
+            true => self.probe_own_dir(dir).await,
             false => match self
                 .call(node.id, &Call::ProbeDir { dir: dir.into() }, self.shared.failure_timeout().disk_request())
                 .await
@@ -109,30 +108,9 @@ impl Cluster {
         tried.map_err(|error| {
             let hint = "every node writes its own partitions: create the directory on each node, writable by the \
                      user that runs dcache";
-            let hints = if error.code == ErrorCode::Limit { Vec::new() } else { vec![hint.into()] };
+            let exists = matches!(error.code, ErrorCode::Limit | ErrorCode::Timeout);
+            let hints = if exists { Vec::new() } else { vec![hint.into()] };
             ApiError { message: format!("{}: {}", node.name, error.message), hints, ..error }
         })
-    }
-
-    /// Starts the next scheduled snapshot if it is due. Called on the leader. `not_before` delays the retry after a
-    /// failed start.
-    pub(crate) async fn snapshot_when_due(self: &Arc<Cluster>, metadata: &Metadata, not_before: &mut Duration) {
-        let Some(Schedule { every_ms, to, .. }) = metadata.snapshot_schedule() else { return };
-        let now = process::monotonic();
-        let is_of_it = |directory: &str| directory.rsplit_once('/').is_some_and(|(dir, _)| dir == to);
-        let last = metadata.operations.values().rev().find_map(|operation| {
-            operation.snapshot.as_ref().filter(|of| is_of_it(&of.dir)).map(|_| operation.started_unix_ms)
-        });
-        let is_due = last.is_none_or(|last| process::unix_ms().saturating_sub(last) >= every_ms);
-        if !is_due || now < *not_before {
-            return;
-        }
-        match self.start_snapshot(SnapshotRequest { to, rate_bytes: None }).await {
-            Ok(status) => tracing::info!(operation = %status.id, "scheduled snapshot started"),
-            Err(error) => {
-                *not_before = now + AGAIN_AFTER;
-                tracing::error!("cannot start the scheduled snapshot: {}", error.message);
-            }
-        }
     }
 }

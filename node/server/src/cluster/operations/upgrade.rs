@@ -10,13 +10,18 @@
 use crate::cluster::Cluster;
 use crate::cluster::rpc::Call;
 use dcache_cluster::metadata::{Command, Metadata, OperationStep};
+use dcache_node_io::sys::process;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::operation::{
     Balance, Operation, OperationKind, OperationState, Plan, PlanRequest, Upgrade, UpgradePhase, UpgradeStatus,
 };
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, NodeRecord, NodeState};
+use futures_util::future::join_all;
 use std::sync::Arc;
+
+/// Time after which a rolling restart fails if the current node has not returned, in milliseconds.
+const RETURN_TIMEOUT_MS: u64 = 10 * 60_000;
 
 /// Derives a plan id from `text` (FNV-1a, folded to 32 bits), so that equal plans have equal ids.
 pub(crate) fn plan_id(text: &str) -> String {
@@ -53,6 +58,27 @@ fn phase(metadata: &Metadata, upgrade: &Upgrade, node: &NodeRecord) -> UpgradePh
 }
 
 impl Cluster {
+    /// Returns an error unless all of the nodes in `names` respond. A node restarts itself, so nothing would start one
+    /// whose process has exited.
+    pub(crate) async fn require_running(
+        self: &Arc<Cluster>,
+        metadata: &Metadata,
+        names: &[String],
+    ) -> Result<(), ApiError> {
+        let named = metadata.nodes.values().filter(|node| names.contains(&node.name));
+        let calls = named.map(|node| async move { self.report_of(node).await.err().map(|why| (&node.name, why)) });
+        let Some((name, why)) = join_all(calls).await.into_iter().flatten().next() else { return Ok(()) };
+        Err(ApiError {
+            code: ErrorCode::Conflict,
+            message: format!("cannot restart {name}, because it is not responding"),
+            why: Some(why),
+            hints: vec![
+                "start its process on its machine: systemctl start dcache, or dcache node start".into(),
+                "for a local cluster: dcache cluster start".into(),
+            ],
+        })
+    }
+
     /// Plans a rolling upgrade or restart: the order of the nodes, and warnings for the operator.
     pub(crate) fn plan_upgrade(&self, metadata: &Metadata, request: &PlanRequest) -> Result<Plan, ApiError> {
         let failed =
@@ -135,6 +161,10 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
                 }
                 OperationStep::Held(held)
             }
+            UpgradePhase::Restarts if is_restart(upgrade) && is_stuck(operation, node) => {
+                let why = format!("{} is down and did not restart; start its process on its machine", node.name);
+                OperationStep::End { state: OperationState::Failed, why: Some(why) }
+            }
             UpgradePhase::Restarts if is_restart(upgrade) => {
                 if node.id == cluster.shared.id {
                     cluster.start_again(node.incarnation);
@@ -164,6 +194,14 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
     }
     // A failed proposal is retried on the next iteration.
     let _ = cluster.propose(Command::StepOperation { operation: operation.id, step }).await;
+}
+
+/// Returns whether `node`, whose turn it is, will not restart without an operator: either it went down before it was
+/// asked to restart, or it has not returned in time.
+fn is_stuck(operation: &Operation, node: &NodeRecord) -> bool {
+    let since = operation.notes.last().map_or(operation.started_unix_ms, |note| note.at_unix_ms);
+    let was_asked = operation.held.is_some() || node.is_stopping;
+    node.state == NodeState::Down && (!was_asked || process::unix_ms().saturating_sub(since) >= RETURN_TIMEOUT_MS)
 }
 
 /// Returns the next node to restart: planned nodes in order, then nodes that have since joined with a different

@@ -89,6 +89,7 @@ impl Cluster {
                 unowned: &unowned,
                 replicas,
                 operation,
+                metadata_findings: &health::check_metadata(&metadata, &nodes, process::unix_ms()),
             };
             health::assess(snapshot)
         };
