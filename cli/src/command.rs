@@ -21,7 +21,7 @@ use data::{invalidate, key_value, scan};
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::Output;
-use dcache_app::{App, signals};
+use dcache_app::{App, is_describing, signals};
 use dcache_bulk::{bench, export, import};
 use observe::{advise, bundle, doctor, events, key_usage, metrics, slowlog, stats, top, trace};
 
@@ -32,6 +32,10 @@ pub fn run(cli: Cli, out: &Output) -> Result<Exit> {
         out.data(help::top_page(&help::tree()).as_bytes())?;
         return Ok(Exit::Ok);
     };
+    if is_describing(&app) && !describes_itself(&verb) {
+        out.line("This command has no table columns or JSON fields to describe.")?;
+        return Ok(Exit::Ok);
+    }
     // A node creates its own runtimes, so it must be started outside of one.
     match verb {
         Verb::Node(NodeVerb::Start(args)) => node::start(&app, *args),
@@ -43,9 +47,21 @@ pub fn run(cli: Cli, out: &Output) -> Result<Exit> {
             signals::end_first_process()?;
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
             let runtime = runtime.map_err(|error| CliError::failed("cannot create the async runtime").why(error))?;
-            runtime.block_on(dispatch(&app, verb))
+            runtime.block_on(dispatch(&app, verb)).map_err(|error| local::manage::explain_if_stopped(&app, error))
         }
     }
+}
+
+/// Returns whether the command handles `-o help` itself. The others must not run when that is given.
+fn describes_itself(verb: &Verb) -> bool {
+    use ClusterVerb::{Forget, Maintenance, Recover, Undrain};
+    !matches!(
+        verb,
+        Verb::Node(NodeVerb::Start(_) | NodeVerb::CheckConfig(_) | NodeVerb::Reload(_) | NodeVerb::DiscardFiles(_))
+            | Verb::Cluster(Undrain(_) | Forget(_) | Maintenance(_) | Recover(_))
+            | Verb::Login(_)
+            | Verb::Logout
+    )
 }
 
 async fn dispatch(app: &App, verb: Verb) -> Result<Exit> {
@@ -81,6 +97,9 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Exit> {
         Verb::Cluster(ClusterVerb::Restart(args)) => restart::run(app, &args).await,
         Verb::Cluster(ClusterVerb::Secure(args)) => secure::run(app, &args).await,
         Verb::Cluster(ClusterVerb::Token(ClusterToken::Create(args))) => secure::create_token(app, &args).await,
+        Verb::Cluster(ClusterVerb::List) => local::manage::list(app),
+        Verb::Cluster(ClusterVerb::Start(args)) => local::manage::start(app, &args).await,
+        Verb::Cluster(ClusterVerb::Stop(args)) => local::manage::stop(app, &args).await,
         Verb::Cluster(ClusterVerb::Destroy(args)) => local::destroy(app, &args).await,
         Verb::Rebalance(args) => rebalance::run(app, *args).await,
         Verb::Op(verb) => operation::run(app, verb).await,

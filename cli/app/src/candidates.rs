@@ -167,12 +167,39 @@ fn read_fresh<T: DeserializeOwned>(path: &Path) -> Option<T> {
         .and_then(|bytes| serde_json::from_slice(&bytes).ok())
 }
 
-/// Returns the cluster selected by the environment or the config file. Flags on the line being completed are ignored.
+/// Returns the cluster selected by the line being completed, the environment or the config file.
 fn target() -> Option<(Target, Profiles)> {
     let profiles = Profiles::load().ok()?;
-    let global = Global::parse_from(&[])?;
+    // clap does not pass the line to a completer. It is in the process arguments, after `-- dcache`.
+    let words: Vec<String> = std::env::args_os().filter_map(|word| word.into_string().ok()).collect();
+    let line = words.iter().map(String::as_str).skip_while(|word| *word != "--").skip(1);
+    let global = Global::parse_from(&connection_flags(line))?;
     let target = profiles.target(&global).ok()?;
     Some((Target { logins: target.logins.clone().without_command(), ..target }, profiles))
+}
+
+/// Returns the flags in `line` that determine the cluster and the login, with their values.
+fn connection_flags<'a>(line: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
+    const FLAGS: [&str; 9] = [
+        "-c",
+        "--context",
+        "--endpoint",
+        "--user",
+        "--password-file",
+        "--token-file",
+        "--cacert",
+        "--cert",
+        "--cert-key",
+    ];
+    let (mut line, mut flags) = (line.take_while(|word| *word != "--"), Vec::new());
+    while let Some(word) = line.next() {
+        if FLAGS.contains(&word) {
+            flags.extend(line.next().into_iter().flat_map(|value| [word, value]));
+        } else if word.starts_with("-c") || word.split_once('=').is_some_and(|(flag, _)| FLAGS.contains(&flag)) {
+            flags.push(word);
+        }
+    }
+    flags
 }
 
 fn within_budget<T>(work: impl Future<Output = Option<T>>) -> Option<T> {

@@ -43,6 +43,13 @@ pub enum ClusterVerb {
     /// Manage join tokens, which new nodes need once peer connections are encrypted
     #[command(subcommand, disable_help_subcommand = true)]
     Token(ClusterToken),
+    /// List the local clusters on this machine, with their process ids
+    #[command(visible_alias = "ls")]
+    List,
+    /// Start the stopped nodes of a local cluster in the background, with their existing data
+    Start(ClusterStart),
+    /// Stop a local cluster and keep its data directories
+    Stop(ClusterStop),
     /// Stop a local cluster and delete its data
     Destroy(ClusterDestroy),
 }
@@ -64,7 +71,7 @@ pub struct JoinTokenCreate {
     pub uses: u16,
 }
 
-#[derive(Debug, Args)]
+#[derive(Debug, Default, Args)]
 #[group(skip)]
 #[command(group = ArgGroup::new("what").required(true).args(["local", "file"]))]
 pub struct ClusterInit {
@@ -314,6 +321,32 @@ pub struct ClusterSecure {
 
     #[command(flatten)]
     pub wait: WaitFlags,
+}
+
+#[derive(Debug, Args)]
+pub struct ClusterStart {
+    /// Name of the local cluster [default: the selected context]
+    #[arg(add = ArgValueCandidates::new(crate::local::record::candidates))]
+    pub name: Option<String>,
+
+    /// Show which nodes would be started, without making changes
+    #[arg(long)]
+    pub dry_run: bool,
+
+    /// Wait this long for every partition to be served [default: 20 times the failure timeout, 30s]
+    #[arg(long, value_name = "DUR", value_parser = duration)]
+    pub wait_timeout: Option<Duration>,
+}
+
+#[derive(Debug, Args)]
+pub struct ClusterStop {
+    /// Name of the local cluster [default: the selected context]
+    #[arg(add = ArgValueCandidates::new(crate::local::record::candidates))]
+    pub name: Option<String>,
+
+    /// Show which nodes would be stopped, without making changes
+    #[arg(long)]
+    pub dry_run: bool,
 }
 
 #[derive(Debug, Args)]

@@ -38,7 +38,7 @@ pub struct NamespaceSet {
     #[arg(required_unless_present = "file", add = ArgValueCandidates::new(candidates::namespaces))]
     pub name: Option<String>,
 
-    /// Match keys with this prefix
+    /// Match keys with this literal prefix; it is not a pattern
     #[arg(long, value_name = "TEXT", conflicts_with = "database")]
     pub prefix: Option<String>,
 
@@ -104,7 +104,8 @@ pub struct NamespaceSet {
     #[arg(long, value_name = "WORD", value_parser = words(Consistency::ALL, Consistency::name))]
     pub consistency: Option<Consistency>,
 
-    /// Number of replicas, not counting the primary, 0 to 4; `none` for the cluster's replica count
+    /// Number of replicas, not counting the primary: 0 to disable replication, or `none` for the cluster's replica
+    /// count, which is also the maximum
     #[arg(long, value_name = "N", value_parser = maybe_replicas)]
     pub replicas: Option<Maybe>,
 

@@ -164,7 +164,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         "cluster init",
         &[
             ("dcache cluster init --local 3", "run three nodes in the foreground until Ctrl-C"),
-            ("dcache cluster init --local 3 --detach", "run in the background; to stop: dcache cluster destroy local"),
+            ("dcache cluster init --local 3 --detach", "run in the background; to stop: dcache cluster stop"),
             ("dcache cluster init -f cluster.yaml", "create a cluster from running nodes"),
             ("dcache cluster init -f cluster.yaml --dry-run", "show only the plan"),
         ],
@@ -313,6 +313,27 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("dcache cluster token create > join.token", "valid for one node and one day"),
             ("dcache cluster token create --for 1h --uses 3 > join.token", "valid for three nodes and one hour"),
+        ],
+    ),
+    (
+        "cluster list",
+        &[
+            ("dcache cluster list", "show each local cluster's state and process ids"),
+            ("dcache cluster list -o wide", "include the data directories"),
+        ],
+    ),
+    (
+        "cluster start",
+        &[
+            ("dcache cluster start", "start the stopped nodes of the selected local cluster"),
+            ("dcache cluster start demo", "start a local cluster by name"),
+        ],
+    ),
+    (
+        "cluster stop",
+        &[
+            ("dcache cluster stop", "stop the selected local cluster; persisted keys are kept"),
+            ("dcache cluster stop demo", "stop a local cluster by name"),
         ],
     ),
     (

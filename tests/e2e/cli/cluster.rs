@@ -150,6 +150,68 @@ fn foreground_relays_logs_and_cleans_up_on_sigint() {
 }
 
 #[test]
+fn stopped_local_cluster_keeps_its_data() {
+    let home = Home::new();
+    let local = Local::start(&home, "paused", 1);
+    home.ok(&["namespace", "set", "default", "--persist", "stop"]);
+    home.ok(&["set", "k", "v"]);
+    assert!(home.ok(&["cluster", "list"]).text().contains(&local.nodes[0].pid.to_string()));
+    home.ok(&["cluster", "stop"]);
+    assert!(!is_alive(local.nodes[0].pid));
+    assert_eq!(home.ok(&["cluster", "list", "-o", "json"]).json()["items"][0]["state"], "stopped");
+    home.ok(&["cluster", "start"]);
+    assert_eq!(home.ok(&["get", "k"]).stdout, b"v");
+}
+
+#[test]
+fn ctrl_c_keeps_data_of_a_resumed_cluster() {
+    let home = Home::new();
+    let local = Local::start(&home, "resumed", 1);
+    send("TERM", local.nodes[0].pid);
+    wait_until("the node has exited", || (!is_alive(local.nodes[0].pid)).then_some(()));
+    let mut command = home.dcache();
+    command.args(["cluster", "init", "--local", "1", "--name", "resumed"]);
+    let mut process = Process(command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap());
+    let mut lines = BufReader::new(process.0.stderr.take().unwrap()).lines().map(Result::unwrap);
+    assert!(lines.any(|line| line.starts_with("Running in this terminal")));
+    send("INT", process.id());
+    let rest: Vec<String> = lines.collect();
+    assert_eq!(process.wait(), 0, "{rest:?}");
+    assert!(home.path().join("data/dcache/local/resumed/n1/node.json").exists(), "{rest:?}");
+    assert!(rest.iter().any(|line| line.starts_with("stopped; data is kept")), "{rest:?}");
+}
+
+#[test]
+fn settings_that_cannot_take_effect_are_refused() {
+    let home = Home::new();
+    let _local = Local::start(&home, "strict", 1);
+    for (flags, why) in [
+        (&["--prefix", "a:", "--replicas", "2"][..], "replica count of 1"),
+        (&["--prefix", "a:", "--min-in-sync", "3"], "replication factor is 2"),
+        (&["--prefix", "a:*", "--dry-run"], "not as a pattern"),
+    ] {
+        let refused = home.run(&[&["namespace", "set", "a"], flags].concat());
+        assert!(refused.code == 2 && refused.stderr.contains(why), "{refused:?}");
+    }
+    let warned = home.ok(&["namespace", "set", "a", "--prefix", "a:", "--min-in-sync", "2"]);
+    assert!(warned.stderr.contains("exceeds the number of nodes"), "{warned:?}");
+    assert_eq!(home.run(&["doctor", "NS-01"]).code, 8);
+    assert_eq!(home.run(&["config", "set", "script-time-max", "0"]).code, 2);
+    let clamped = home.ok(&["config", "set", "slowlog-max-len", "999999999"]);
+    assert!(clamped.stderr.contains("is limited to"), "{clamped:?}");
+}
+
+#[test]
+fn restart_of_a_dead_node_fails_immediately() {
+    let home = Home::new();
+    let local = Local::start(&home, "short", 3);
+    send("KILL", local.nodes[2].pid);
+    wait_until("the node has exited", || (!is_alive(local.nodes[2].pid)).then_some(()));
+    let refused = home.run(&["cluster", "restart", "n3", "--yes", "--no-wait"]);
+    assert!(refused.code == 7 && refused.stderr.contains("dcache cluster start"), "{refused:?}");
+}
+
+#[test]
 fn explicit_data_dir_survives_foreground_exit() {
     let home = Home::new();
     let dir = home.path().join("kept");

@@ -91,12 +91,26 @@ fn commands_flags_contexts_nodes_and_namespaces_complete() {
     let node = Node::start(&home, "n1", &[]);
     home.ok(&["context", "add", "dev", &node.control]);
     assert_eq!(offers(&home, "dcache clu"), ["cluster"]);
-    assert_eq!(offers(&home, "dcache cluster st"), ["status"]);
+    assert_eq!(offers(&home, "dcache cluster stat"), ["status"]);
     assert!(offers(&home, "dcache scan --with=s").contains(&"size".to_string()));
     assert_eq!(offers(&home, "dcache context use d"), ["dev"]);
     assert_eq!(offers(&home, "dcache --context=d"), ["dev"]);
     assert_eq!(offers(&home, "dcache node show n"), ["n1"]);
     assert_eq!(offers(&home, "dcache namespace show d"), ["default"]);
+}
+
+#[test]
+fn completion_uses_the_cluster_named_on_the_line() {
+    let home = Home::exclusive();
+    let node = Node::start(&home, "n1", &[]);
+    home.ok(&["context", "add", "dev", &node.control]);
+    home.ok(&["context", "add", "gone", &dcache_harness::fake::closed(&home)]);
+    home.ok(&["context", "use", "gone"]);
+    for flag in ["-c dev".to_string(), "--context=dev".into(), format!("--endpoint {}", node.control)] {
+        assert_eq!(offers(&home, &format!("dcache {flag} node show n")), ["n1"], "{flag}");
+    }
+    home.ok(&["context", "use", "dev"]);
+    assert!(offers(&home, "dcache node show -c gone n").is_empty());
 }
 
 #[test]

@@ -91,6 +91,13 @@ fn output_help_works_without_a_node() {
         "cluster status",
         "cluster init --local",
         "cluster destroy x",
+        "cluster list",
+        "cluster start x",
+        "cluster stop x",
+        "op pause",
+        "op cancel",
+        "rebalance resume",
+        "rebalance throttle --rate 1MiB/s",
         "namespace list",
         "stats",
         "top",
@@ -100,6 +107,11 @@ fn output_help_works_without_a_node() {
         let args: Vec<&str> = verb.split(' ').chain(["-o", "help", "--endpoint", &closed]).collect();
         let outcome = home.ok(&args);
         assert!(outcome.text().contains("kind "), "{verb}: {outcome:?}");
+    }
+    for verb in ["cluster forget n", "cluster undrain n", "cluster maintenance on n", "cluster recover", "node reload"]
+    {
+        let args: Vec<&str> = verb.split(' ').chain(["-o", "help", "--endpoint", &closed]).collect();
+        assert!(home.ok(&args).text().contains("no table columns"), "{verb}");
     }
 }
 

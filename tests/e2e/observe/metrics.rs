@@ -38,6 +38,10 @@ fn alerts_and_dashboard_use_existing_metrics() {
         .cloned()
         .collect();
     assert!(missing.is_empty(), "{missing:?}");
+    for expression in alerts.text().lines().filter(|line| line.contains("expr:")) {
+        let keeps_cluster = expression.split(" by (").skip(1).all(|labels| labels.starts_with("cluster"));
+        assert!(keeps_cluster && !expression.contains("scalar("), "clusters are mixed: {expression}");
+    }
     assert!(grafana.json()["panels"].as_array().unwrap().len() > 10);
     let scrape = nodes[1].ok(&home, &["metrics", "scrape"]);
     assert!(nodes.iter().all(|node| scrape.text().contains(&node.control)), "{scrape:?}");

@@ -187,6 +187,9 @@ async fn change(
     }
     let after = control.change_settings(&request(false)).await?;
     lines.iter().for_each(|line| app.out.status(line));
+    for line in limited(&planned, &after) {
+        app.out.status(&format!("{} {line}", paint(Style::Yellow, "▲")));
+    }
     app.out.status(&format!("{} applied to all nodes as revision {}", paint(Style::Green, "✔"), after.revision));
     app.out.next(&format!("to undo: dcache config rollback {}", after.revision.saturating_sub(1)));
     if app.out.is_machine() {
@@ -204,6 +207,16 @@ fn differences(before: &Settings, after: &Settings) -> Vec<String> {
     changed
         .map(|item| format!("{}  {} -> {}", clean(&item.name), display_value(&was(item)), display_value(&item.value)))
         .collect()
+}
+
+/// Returns one line for each number in `planned` that the nodes have clamped to the setting's range, as Redis clients
+/// expect of `CONFIG SET`.
+fn limited(planned: &Settings, after: &Settings) -> Vec<String> {
+    let line = |(wanted, actual): (&Setting, &Setting)| {
+        let (number, limit) = (wanted.value.parse::<i64>().ok()?, actual.value.parse::<i64>().ok()?);
+        (number != limit).then(|| format!("{} is limited to {limit}; {number} is out of range", clean(&actual.name)))
+    };
+    planned.items.iter().zip(&after.items).filter_map(line).collect()
 }
 
 fn display_value(value: &str) -> String {

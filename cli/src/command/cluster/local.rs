@@ -8,6 +8,7 @@
 //! keeps its ports unless another process has taken them. A process is signaled only if its command line identifies it
 //! as one of the cluster's nodes.
 
+pub mod manage;
 mod stay;
 
 use crate::args::cluster::{ClusterDestroy, ClusterInit};
@@ -85,8 +86,11 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
     }
     if is_new {
         cluster.context_before = Profiles::load()?.current;
-        cluster.save()?;
+    } else if missing.len() == cluster.nodes.len() {
+        // Ctrl-C must never delete data that existed before this command.
+        cluster.keeps_data = true;
     }
+    cluster.save()?;
     let in_foreground = !args.detach && missing.len() == cluster.nodes.len();
     announce(app, &cluster, is_new, &missing);
     let mut signals = CliSignals::listen()?;
@@ -114,7 +118,7 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
         return stay(app, cluster, children, signals).await;
     }
     if args.detach {
-        app.out.status(&format!("Running in the background; to stop: dcache cluster destroy {name}"));
+        app.out.status(&format!("Running in the background; to stop: dcache cluster stop {name}"));
     } else {
         app.out.status("Running in the background, because the cluster's other nodes are already running.");
     }
@@ -127,8 +131,7 @@ pub async fn init(app: &App, args: &ClusterInit, count: u16) -> Result<Exit> {
 pub fn start_again(name: &str) -> Option<String> {
     let cluster = LocalCluster::load(name).ok().flatten()?;
     let is_whole = cluster.nodes.iter().all(LocalCluster::is_running);
-    let named = if name == "local" { String::new() } else { format!(" --name {name}") };
-    (!is_whole).then(|| format!("dcache cluster init --local {}{named} --detach", cluster.nodes.len()))
+    (!is_whole).then(|| format!("dcache cluster start {name}"))
 }
 
 /// Chooses the node names, ports and directories of a new cluster without writing anything.
@@ -172,8 +175,8 @@ fn plan(args: &ClusterInit, count: u16) -> Result<LocalCluster> {
         replicas: args.replicas.unwrap_or_else(default_replicas),
         failure_timeout: args.failure_timeout.unwrap_or_default(),
         memory: args.memory.clone().unwrap_or_else(|| MEMORY.into()),
+        keeps_data: args.data_dir.is_some() || nodes.iter().any(|node| node.data_dir.exists()),
         data_dir,
-        keeps_data: args.data_dir.is_some(),
         context_before: None,
         nodes,
         is_known: false,
@@ -263,7 +266,7 @@ async fn already_running(app: &App, cluster: &LocalCluster) -> Result<Exit> {
                     node.name,
                     node.log.display()
                 ))
-                .hint(format!("stop all nodes: dcache cluster destroy {}", cluster.name)));
+                .hint(format!("stop all nodes: dcache cluster stop {}", cluster.name)));
         }
     }
     cluster.save_context()?;
@@ -494,7 +497,7 @@ async fn undo(cluster: &mut LocalCluster, is_new: bool, missing: &[usize], signa
     stop(&started, cluster.keeps_data || !is_new, signals).await;
     match (is_new, cluster.keeps_data) {
         (false, _) => Ok(()),
-        // A directory passed with `--data-dir` may contain earlier data, so keep it.
+        // The directory may contain earlier data, so keep it.
         (true, true) => cluster.forget(),
         (true, false) => cluster.remove(),
     }

@@ -11,7 +11,7 @@ use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
 use dcache_client::{Control, Value};
 use dcache_protocol::control::{ClusterStatus, NamespaceStatus, PolicyChoice};
-use dcache_protocol::namespace::{DEFAULT, Match, Reads};
+use dcache_protocol::namespace::{ClusterShape, DEFAULT, Match, Reads};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::time::rfc3339;
 use dcache_protocol::{Consistency, NamespaceSpec, Placement};
@@ -215,7 +215,7 @@ async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Exit> 
         Some(spec) => spec,
         None => changed(before.as_ref(), &name, args)?,
     };
-    check(&after)?;
+    check(app, control, before.as_ref(), &after).await?;
     if args.dry_run {
         let differences = differences(before.as_ref(), &after);
         match differences.is_empty() {
@@ -228,8 +228,17 @@ async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Exit> 
     carry_out(app, control, before, after).await
 }
 
-fn check(spec: &NamespaceSpec) -> Result<()> {
-    spec.check().map_err(|why| CliError::usage(format!("invalid settings for namespace {}", spec.name)).why(why))
+/// Validates the change from `before` to `spec`, and warns about settings that will have no effect in this cluster.
+async fn check(app: &App, control: &Control, before: Option<&NamespaceSpec>, spec: &NamespaceSpec) -> Result<()> {
+    spec.check().map_err(|why| CliError::usage(format!("invalid settings for namespace {}", spec.name)).why(why))?;
+    // The node repeats this check, so it can be skipped if the caller may not read the status.
+    let Ok(status) = control.cluster().await else { return Ok(()) };
+    let shape = ClusterShape::of(&status);
+    spec.check_fit(before, shape).map_err(CliError::usage)?;
+    for misfit in spec.misfits(shape) {
+        app.out.status(&format!("{} {}", paint(Style::Yellow, "▲"), clean(&misfit.message)));
+    }
+    Ok(())
 }
 
 /// Opens the namespace in the user's editor, in the format of `namespace set -f`, then applies the changes.
@@ -249,7 +258,7 @@ async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
                 after.name
             )));
         }
-        check(&after)?;
+        check(app, control, Some(&before), &after).await?;
         carry_out(app, control, Some(before), after).await
     };
     match changed.await {

@@ -315,6 +315,9 @@ pub async fn watch(app: &App, args: &OpWatch, kinds: &[OperationKind]) -> Result
 }
 
 pub async fn pause(app: &App, args: &OpName, kinds: &[OperationKind]) -> Result<Exit> {
+    if is_describing(app) {
+        return describe(app);
+    }
     let control = app.control()?;
     let before = find(&control, args, kinds).await?;
     let status = control.pause_operation(before.id).await?;
@@ -332,6 +335,9 @@ pub async fn pause(app: &App, args: &OpName, kinds: &[OperationKind]) -> Result<
 }
 
 pub async fn resume(app: &App, args: &OpName, kinds: &[OperationKind]) -> Result<Exit> {
+    if is_describing(app) {
+        return describe(app);
+    }
     let control = app.control()?;
     let before = find(&control, args, kinds).await?;
     let status = control.resume_operation(before.id).await?;
@@ -340,6 +346,9 @@ pub async fn resume(app: &App, args: &OpName, kinds: &[OperationKind]) -> Result
 }
 
 pub async fn throttle(app: &App, args: &OpThrottle, kinds: &[OperationKind]) -> Result<Exit> {
+    if is_describing(app) {
+        return describe(app);
+    }
     let control = app.control()?;
     let before = find(&control, &args.name, kinds).await?;
     if moves_nothing(&before) {
@@ -347,6 +356,9 @@ pub async fn throttle(app: &App, args: &OpThrottle, kinds: &[OperationKind]) -> 
             Exit::Conflict,
             format!("cannot throttle {}: it does not move data", named(&before)),
         ));
+    }
+    if before.kind == OperationKind::Snapshot && (args.pace.moves_at_once.is_some() || args.pace.guard_p99.is_some()) {
+        return Err(CliError::usage(format!("only --rate applies to {}", named(&before))));
     }
     let status = control.pace_operation(before.id, &args.pace.on(before.pace)).await?;
     steered(app, &status, &format!("now runs with these limits: {}", pace(&status.pace)), None)
@@ -362,6 +374,9 @@ fn steered(app: &App, status: &OperationStatus, so: &str, next: Option<String>) 
 }
 
 pub async fn cancel(app: &App, args: &OpCancel, kinds: &[OperationKind]) -> Result<Exit> {
+    if is_describing(app) {
+        return describe(app);
+    }
     let control = app.control()?;
     let before = find(&control, &args.name, kinds).await?;
     if before.state == OperationState::Cancelled {

@@ -131,6 +131,7 @@ async fn apply(app: &App, args: &RebalanceApply) -> Result<Exit> {
     }
     if made.moves.is_empty() {
         app.out.status(&format!("nothing to move: imbalance {:.1} %", made.imbalance_after));
+        plan::remarks(&made).iter().for_each(|line| app.out.status(line));
         return Ok(Exit::Ok);
     }
     if let Some(running) = operation::in_progress(&control).await? {

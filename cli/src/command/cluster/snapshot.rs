@@ -42,6 +42,7 @@ const FIELDS: &[&str] = &[
     "bytes",
     "namespaces",
     "libraries",
+    "missingFiles",
     "isSealed",
     "damaged (one error for each damaged file)",
 ];
@@ -61,6 +62,8 @@ struct SnapshotRow<'a> {
     bytes: u64,
     namespaces: Vec<&'a str>,
     libraries: Vec<&'a str>,
+    /// The number of partition files that the manifest lists but the directory lacks.
+    missing_files: usize,
     /// Whether the snapshot is encrypted, or `None` if this was not checked.
     #[serde(skip_serializing_if = "Option::is_none")]
     is_sealed: Option<bool>,
@@ -82,6 +85,7 @@ impl<'a> SnapshotRow<'a> {
             bytes: of.bytes,
             namespaces: of.namespaces.iter().map(|spec| &*spec.name).collect(),
             libraries: of.libraries.keys().map(String::as_str).collect(),
+            missing_files: missing_files(snapshot),
             is_sealed: None,
             damaged: None,
         }
@@ -110,7 +114,7 @@ async fn create(app: &App, args: &SnapshotCreate) -> Result<Exit> {
 
 fn show_all(app: &App, args: &SnapshotList) -> Result<Exit> {
     if is_describing(app) {
-        app.out.describe(COLUMNS, "SnapshotList", &[&["items", "each with"], &FIELDS[..10]].concat())?;
+        app.out.describe(COLUMNS, "SnapshotList", &[&["items", "each with"], &FIELDS[..11]].concat())?;
         return Ok(Exit::Ok);
     }
     let failed = |error| CliError::new(Exit::NotFound, format!("cannot read {}", args.dir.display())).why(error);
@@ -133,7 +137,22 @@ fn show_all(app: &App, args: &SnapshotList) -> Result<Exit> {
         ]);
     }
     app.out.table(&table)?;
+    for snapshot in &all {
+        if let missing @ 1.. = missing_files(snapshot) {
+            app.out.status(&format!(
+                "{} {} lacks {missing} of its {} files; merge the nodes' directories first: dcache help backup",
+                paint(Style::Yellow, "▲"),
+                clean(&snapshot.dir.display().to_string()),
+                snapshot.manifest.files.len()
+            ));
+        }
+    }
     Ok(Exit::Ok)
+}
+
+/// Counts the files that are absent, as they are in one node's share of a snapshot on separate disks.
+fn missing_files(snapshot: &Opened) -> usize {
+    snapshot.manifest.files.iter().filter(|file| !snapshot.dir.join(&file.path).exists()).count()
 }
 
 /// Opens the snapshot in `dir` and loads the encryption keys for its files.

@@ -93,11 +93,11 @@ pub(super) async fn stay(
             let ended = children.get_mut(&index).and_then(|child| child.try_wait().ok().flatten());
             if let Some(status) = ended {
                 children.remove(&index);
-                let (node, count) = (&cluster.nodes[index], cluster.nodes.len());
+                let node = &cluster.nodes[index];
                 app.out.status(&format!("{} exited ({status}); see its log: {}", node.name, node.log.display()));
                 if !children.is_empty() {
-                    let again = format!("dcache cluster init --local {count} --name {}", cluster.name);
-                    app.out.status(&format!("  restart it from another terminal: {again}"));
+                    app.out
+                        .status(&format!("  restart it from another terminal: dcache cluster start {}", cluster.name));
                 }
             }
         }
@@ -108,7 +108,7 @@ pub(super) async fn stay(
         };
         if children.is_empty() && !current.nodes.iter().any(LocalCluster::is_running) {
             return Err(CliError::failed("all nodes have exited")
-                .hint(format!("restart them: dcache cluster init --local {}", cluster.nodes.len()))
+                .hint(format!("restart them: dcache cluster start {}", cluster.name))
                 .hint(format!("or remove the cluster: dcache cluster destroy {}", cluster.name)));
         }
         tokio::select! {
@@ -128,6 +128,8 @@ pub(super) async fn stay(
     relay(&mut tails);
     if current.keeps_data {
         app.out.status(&format!("stopped; data is kept in {}", current.data_dir.display()));
+        app.out
+            .next(&format!("dcache cluster start {0}        to delete it: dcache cluster destroy {0}", current.name));
     } else {
         current.remove()?;
         app.out.status("stopped, data deleted");

@@ -57,7 +57,10 @@ pub fn took(status: &OperationStatus) -> String {
 pub fn upgrade_step(status: &OperationStatus, upgrade: &UpgradeStatus) -> Option<String> {
     let to = clean(&upgrade.to);
     if status.state == OperationState::Paused {
-        return Some("paused; to resume: dcache cluster upgrade resume".into());
+        return Some(match to.is_empty() {
+            true => format!("paused; to resume: dcache op resume {}", status.id),
+            false => "paused; to resume: dcache cluster upgrade resume".into(),
+        });
     }
     if status.state != OperationState::Running {
         return None;

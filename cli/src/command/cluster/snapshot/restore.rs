@@ -10,7 +10,7 @@ use dcache_bulk::args::OnConflict;
 use dcache_bulk::import::{self, ImportFilter, SnapshotSource};
 use dcache_node::snapshot::Opened;
 use dcache_protocol::NamespaceSpec;
-use dcache_protocol::namespace::DEFAULT;
+use dcache_protocol::namespace::{ClusterShape, DEFAULT};
 
 pub async fn restore(app: &App, args: &SnapshotRestore) -> Result<Exit> {
     if is_describing(app) {
@@ -54,12 +54,20 @@ async fn make_namespaces(app: &App, args: &SnapshotRestore, snapshot: &Opened) -
             app.out.status(&format!("would create namespace {name} with its saved settings"));
             continue;
         }
-        control.set_namespace(spec).await.map_err(|error| {
+        let shape = ClusterShape::of(&control.cluster().await?);
+        let adapted = spec.adapted_to(shape);
+        if let Err(why) = adapted.check_fit(None, shape) {
+            app.out.status(&format!("not creating {}; its keys go to the next matching namespace", clean(&why)));
+            continue;
+        }
+        control.set_namespace(&adapted).await.map_err(|error| {
             CliError::from(error)
                 .hint(format!("namespace {name} does not exist and could not be created with its saved settings"))
                 .hint(format!("create it manually first: dcache namespace set {name}"))
         })?;
-        app.out.status(&format!("created namespace {name} with its saved settings"));
+        let except =
+            if adapted == *spec { "" } else { ", except for replicas and min-in-sync, which now fit this cluster" };
+        app.out.status(&format!("created namespace {name} with its saved settings{except}"));
     }
     Ok(())
 }
