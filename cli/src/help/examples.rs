@@ -557,9 +557,9 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "user set",
         &[
-            ("dcache user set orders on '~orders:*' +@read +@write", "allow keys with the prefix orders:"),
+            ("dcache user set orders on '~orders:*' +@all -@dangerous", "allow keys with the prefix orders:"),
             ("dcache user set carts on namespace=carts allkeys +@all", "allow full access to one namespace"),
-            ("dcache user set orders -@dangerous", "deny dangerous commands"),
+            ("dcache user set orders +invalidate", "also allow one more command"),
             ("dcache user set --dry-run default off", "show what would change"),
         ],
     ),
