@@ -59,6 +59,7 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
     import("windows.json", format!("\u{feff}{}\r\n", lines.replace('\n', "\r\n")).as_bytes(), 0, &both);
     import("plain.csv", "key,value,ttl\na,1,\nb,\"Zürich, \"\"x\"\"\",1h\n".as_bytes(), 0, &both);
     import("excel.CSV", "\u{feff}Key;TTL;Value\r\na;;1\r\n\r\nb;60;\"Zürich, \"\"x\"\"\"\r\n".as_bytes(), 0, &both);
+    import("blank.csv", b"key,value\n,\na,1\n  \n", 0, &both[..1]);
     import("tabs.tsv", "value\tkey\n1\ta\nZürich, \"\"x\"\"\tb\n".replace("\"\"x\"\"", "\"x\"").as_bytes(), 0, &both);
 
     let partly = import("partly.ndjson", b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"c\"}\nnonsense\n", 9, &both[..1]);

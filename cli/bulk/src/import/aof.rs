@@ -5,7 +5,7 @@
 //! ```
 //!
 //! The commands are not sent to the cluster. There they could span nodes, mix with existing keys, or find a key expired
-//! whose renewal comes later in the file. The in-process node holds the whole data set, and its clock stands still.
+//! whose renewal comes later in the file. The in-process node holds the whole data set, and its clock is frozen.
 
 pub mod files;
 
@@ -25,7 +25,7 @@ use dcache_rdb::payload::libraries_of;
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
 
-/// The Unix time in milliseconds at which the in-process node's clock stands.
+/// The Unix time in milliseconds at which the in-process node's clock is frozen.
 const FROZEN_MS: u64 = 1000;
 
 /// Limits on the libraries in one `FUNCTION RESTORE`.

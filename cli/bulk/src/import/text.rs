@@ -165,7 +165,9 @@ impl<'a> TextReader<'a> {
                 }
             }
             let at = begins_at + reader.position().byte();
-            if at > self.from {
+            // Spreadsheets save an empty row as a line of separators.
+            let is_blank = record.iter().all(|field| field.trim_ascii().is_empty());
+            if at > self.from && !is_blank {
                 self.take(row_of(&names, &record), line, at)?;
             }
         }

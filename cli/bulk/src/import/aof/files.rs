@@ -47,7 +47,7 @@ pub fn parts_of(path: &Path) -> Result<Vec<PathBuf>> {
     parts.retain(|((other, ..), _)| *other == prefix);
     parts.sort();
     if parts.iter().filter(|((_, is_increment, _), _)| !is_increment).count() > 1 {
-        return Err(CliError::usage(format!("cannot tell which files belong to {}", path.display()))
+        return Err(CliError::usage(format!("cannot determine which files belong to {}", path.display()))
             .why(format!("there are several base files, and {} is missing", manifest.display()))
             .hint("copy the manifest too, or pass --format to read only this file"));
     }

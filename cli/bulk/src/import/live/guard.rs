@@ -1,7 +1,7 @@
 //! Protects the writes of clients that have switched to the cluster.
 //!
-//! The source keeps changing after a switch: the writes that the pause held back run, late clients write, and its copies
-//! of keys expire. The import still applies these changes, but not to keys that another client of the cluster has
+//! The source keeps changing after a switch: the writes that the pause held back run, late clients write, and its keys
+//! expire. The import still applies these changes, but not to keys that another client of the cluster has
 //! changed since the switch. The cluster reports those keys through client-side caching (`CLIENT TRACKING`).
 
 use super::Live;

@@ -123,9 +123,12 @@ impl Live<'_> {
     pub(super) async fn note_changed_keys(&mut self) -> Result<()> {
         let Some(changes) = self.scan.as_mut().and_then(|scan| scan.changes.as_mut()) else { return Ok(()) };
         let lost = |why: String| {
-            CliError::new(Exit::Partial, format!("cannot tell which keys have changed on {}", self.source.server.name))
-                .why(why)
-                .hint("run the import again; keys deleted on the source stay in the cluster until you delete them")
+            CliError::new(
+                Exit::Partial,
+                format!("cannot determine which keys have changed on {}", self.source.server.name),
+            )
+            .why(why)
+            .hint("run the import again; keys deleted on the source stay in the cluster until you delete them")
         };
         let names = changes.changed_keys().await.map_err(|error| lost(error.message))?;
         let names = names.ok_or_else(|| lost("a database was flushed".into()))?;
