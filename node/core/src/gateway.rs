@@ -184,7 +184,7 @@ enum FanoutPlan {
     /// Waits until all nodes have applied a committed metadata change.
     ApplyBarrier(apply_barrier::Spread),
     /// Asks the other nodes for the source of an unknown script.
-    Search(scripts::ScriptSearch),
+    Search(Box<scripts::ScriptSearch>),
     /// Memcached replies, concatenated in key order.
     InOrder(in_order::InOrder),
     /// Fetches the input values, runs the request locally and writes the result back.
@@ -468,7 +468,7 @@ impl Fanout {
             FanoutPlan::InOrder(responses) => Ok(completed.settle_in_order(responses, replies, out, commit_waits)),
             FanoutPlan::ApplyBarrier(spread) => Ok(completed.settle_spread(spread, &replies, out, commit_waits)),
             FanoutPlan::Script(running) => completed.settle_script(running, out, commit_waits),
-            FanoutPlan::Search(search) => completed.settle_search(search, replies, out),
+            FanoutPlan::Search(search) => completed.settle_search(*search, replies, out),
             FanoutPlan::Fetched(fetched) => completed.settle_fetched(*fetched, replies, out, commit_waits),
             FanoutPlan::Watched(watched) => watched.settle(origin.database, replies, out).map(|()| None),
             FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, replies, out, commit_waits),

@@ -165,7 +165,7 @@ impl CompletedFanout<'_> {
             others.map(|other| origin.sub_request(other.id, &[PeerCommand::Script.word(), &sum])).collect();
         // If the request ran on another node, the script may be in the local cache.
         let is_here = self.node.scripts.cache.lock().has(&sum);
-        let plan = FanoutPlan::Search(ScriptSearch { sum, request });
+        let plan = FanoutPlan::Search(Box::new(ScriptSearch { sum, request }));
         (!sub_requests.is_empty() || is_here).then(|| Fanout {
             sub_requests,
             barrier: true,

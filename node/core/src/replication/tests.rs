@@ -593,13 +593,10 @@ fn differential_sync_reproduces_source() {
             usize::MAX,
             &|_| true,
             &mut |is_dead, (tags, effect)| {
-                assert!(
-                    is_dead
-                        || target.receive((
-                            Tags::of_entry(&source.engine.invalidations().since(tags, logical_time)),
-                            effect
-                        ))
-                );
+                let Some((database, slot, key)) = effect.place().filter(|_| !is_dead) else { return };
+                let saved = target.engine.lock(slot).check_saved(database, key, tags, logical_time);
+                let dcache_engine::SavedEntry::Valid(tags) = saved else { panic!("{saved:?}") };
+                assert!(target.receive((Tags::of_entry(&tags), effect)));
             },
         );
         source.live_for(seed % 8 * 20);

@@ -70,8 +70,11 @@ fn tag_dump_is_rejected_after_later_invalidation() {
     client.request(&format!("SET {part} v TAGS 1 t"));
     let dump = client.request(&format!("TAG DUMP {part}")).split('|').nth(1).expect("a text").to_owned();
     // Simulate the first round of an invalidation from a node whose clock is behind.
-    assert_eq!(cluster.nodes[2].apply_invalidations(&[InvalidationTarget::Tag(TagHash::of(b"t"))], 2, false), Ok(101));
-    assert_eq!(client.request(&format!("TAG DUMP {part}")), "$-1|");
+    let (node, targets) = (&cluster.nodes[2], [InvalidationTarget::Tag(TagHash::of(b"t"))]);
+    assert_eq!(node.record_invalidations(&node.view(), &targets, 2, false), Ok(101));
+    node.engine().invalidations().raise(200);
+    let between_rounds = client.request(&format!("TAG DUMP {part}"));
+    assert_eq!(between_rounds.split('|').nth(1), Some(&*dump), "the dump must predate the second round");
     play(&mut client, &format!("INVALIDATE TAG t => +OK\nSET page v TAGDUMP {dump} => $-1"));
 }
 
