@@ -54,7 +54,7 @@ pub struct StoredPartition {
     pub is_empty: bool,
     /// The age of the file, in milliseconds.
     pub age_ms: u64,
-    /// What the entry describes. Entries other than [`FileState::Intact`] are marked as empty and not final, so that
+    /// The kind of entry. Entries other than [`FileState::Intact`] are marked as empty and not final, so that
     /// older releases ignore them.
     #[serde(default)]
     pub state: FileState,
@@ -384,6 +384,12 @@ mod tests {
     }
 
     #[test]
+    fn live_node_is_awaited_until_it_responds() {
+        let (metadata, of) = (killed(&[1, 2, 3]), [(1, Some((FileState::Intact, 5))), (2, None)]);
+        assert_eq!([59, 60].map(|after| source(&metadata, after, &of)), [None, Some(Some(NodeId(1)))]);
+    }
+
+    #[test]
     fn empty_restart_waits_for_every_disk() {
         let (some, all) = (killed(&[1, 2]), killed(&[1, 2, 3]));
         assert_eq!(source(&some, 9999, &[(1, None), (2, None)]), None, "node 3 may have a file");
@@ -538,7 +544,8 @@ mod tests {
         let mut again = node(2, 0);
         again.incarnation = Incarnation(reader.incarnation.0 + 10);
         metadata.apply(&Command::Register { node: again }, 0).expect("the node restarted");
-        let stored = [(process(&metadata, 2), vec![StoredPartition { generation, ..older[0].clone() }])].into();
+        let file = StoredPartition { generation, ..older[0].clone() };
+        let stored = [(process(&metadata, 1), Vec::new()), (process(&metadata, 2), vec![file])].into();
         let command = LostSince::default().step(Duration::ZERO, &metadata, &stored);
         let Some(Command::RecoverFromDisk { recoveries }) = command else { panic!("{command:?}") };
         assert!(recoveries[0].from.is_some());

@@ -46,8 +46,7 @@ fn kill(nodes: &mut [Node]) {
     nodes.iter_mut().for_each(|node| _ = node.process.wait());
 }
 
-/// Restarts `nodes` concurrently. Nodes wait only briefly for a late node's invalidation records, and then drop their
-/// tagged keys.
+/// Restarts `nodes` concurrently.
 fn start_all(home: &Home, nodes: &mut [Node]) {
     std::thread::scope(|scope| {
         for node in nodes {

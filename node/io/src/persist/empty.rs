@@ -1,6 +1,6 @@
 //! `empty.json`: the log position at which each partition was last flushed or found empty on this node.
 //!
-//! A partition without a file may be empty, or its file may have been lost. Only these records tell the two apart, and
+//! A partition without a file may be empty, or its file may have been lost. Only these records distinguish the two, and
 //! they keep the older files of other nodes from bringing flushed keys back. The file is outside `store/`, which a
 //! flush removes.
 

@@ -83,14 +83,14 @@ impl Cluster {
         if metadata.table.iter().any(|partition| partition.holder().is_none()) || metadata.table.is_empty() {
             return Some("no partition table yet".into());
         }
+        if let Some(why) = self.shared.store.unreadable().filter(|_| metadata.persists()) {
+            return Some(format!("cannot read the persisted files: {why}"));
+        }
         if lead.leader.is_none() {
             return Some("no metadata leader".into());
         }
         if metadata.is_formed() && !lead.quorum {
             return Some("the metadata log has no quorum".into());
-        }
-        if let Some(why) = self.shared.store.unreadable().filter(|_| metadata.persists()) {
-            return Some(format!("cannot read the persisted files: {why}"));
         }
         let awaited = self.shared.core.awaited_for_invalidations().join(", ");
         if !awaited.is_empty() {

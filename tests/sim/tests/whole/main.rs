@@ -23,7 +23,7 @@ mod volume;
 mod world;
 
 /// The kinds of invalidation that the restart scenario uses by default.
-const INVALIDATIONS: restarts::Invalidations = restarts::Invalidations { tags: false, prefixes: false, keys: false };
+const INVALIDATIONS: restarts::Invalidations = restarts::Invalidations { tags: true, prefixes: true, keys: true };
 
 #[test]
 fn one_seed_is_linearizable() {

@@ -26,7 +26,7 @@ const GROUPS: u64 = 2;
 const KEYS_PER_GROUP: u64 = 6;
 
 /// Time limit for a request, including its retries, and for the cluster to become healthy.
-const PATIENCE: Duration = Duration::from_secs(90);
+const TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The kinds of invalidation that the client uses, in addition to writes, deletions and flushes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -48,7 +48,7 @@ pub enum Outage {
     PowerLoss,
 }
 
-/// What happens to the disks during an outage. All but `Unreadable` affect one node.
+/// The fault of the disks during an outage. All but `Unreadable` affect one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskFault {
     None,
@@ -137,7 +137,7 @@ impl Scenario<'_> {
         match kind {
             0 => world.crash(node),
             1 => stop(world, node).await,
-            2 => world.net.paused_until[node].set(now() + PATIENCE * 10),
+            2 => world.net.paused_until[node].set(now() + TIMEOUT * 10),
             _ => world.net.cuts.borrow_mut().extend(world.nodes().flat_map(|other| [(node, other), (other, node)])),
         }
         self.absent = Some(node);
@@ -399,11 +399,11 @@ impl Scenario<'_> {
 
     /// Sends a request through random nodes until it succeeds.
     async fn request(&self, args: &[&str]) -> Result<String, String> {
-        let (until, mut reply) = (now() + PATIENCE, None);
+        let (until, mut reply) = (now() + TIMEOUT, None);
         while now() < until {
             let node = self.some_node();
             let Some(process) = self.world.process(node).filter(|_| Some(node) != self.absent) else { continue };
-            reply = Connection::open(process).request(self.world, args, PATIENCE).await;
+            reply = Connection::open(process).request(self.world, args, TIMEOUT).await;
             self.world.note(&format!("{args:?} at node {node}: {reply:?}"));
             if let Some(reply) = reply.take_if(|reply| !reply.starts_with('-')) {
                 return Ok(reply);
@@ -429,7 +429,7 @@ impl Scenario<'_> {
     }
 
     async fn until(&self, what: &str, is_so: impl Fn() -> bool) -> Result<(), String> {
-        let until = now() + PATIENCE;
+        let until = now() + TIMEOUT;
         while !is_so() {
             if now() >= until {
                 return Err(format!(
