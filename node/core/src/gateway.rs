@@ -168,7 +168,7 @@ enum FanoutPlan {
     /// A multi-key request, split into one fragment per node.
     Split { merge: Merge, fragments: Vec<Fragment> },
     /// A request that every node runs on its own keys.
-    Everywhere(everywhere::Everywhere),
+    Everywhere(Box<everywhere::Everywhere>),
     /// `SCAN` on one node.
     Cursor(scan::Page),
     /// `WAIT`: polls until enough replicas have the client's writes.
@@ -459,7 +459,7 @@ impl Fanout {
             FanoutPlan::Split { merge, fragments } => {
                 completed.settle_split(merge, fragments, replies, out, commit_waits)
             }
-            FanoutPlan::Everywhere(all) => completed.settle_everywhere(all, replies, out, commit_waits),
+            FanoutPlan::Everywhere(all) => completed.settle_everywhere(*all, replies, out, commit_waits),
             FanoutPlan::Cursor(page) => {
                 let reply = replies.into_iter().next().unwrap_or(Err(ForwardError::Unreachable));
                 completed.settle_page(page, reply, out)

@@ -112,7 +112,7 @@ fn plan(
             None => sub_requests.push(sub_request(view.me)),
         }
     }
-    let plan = FanoutPlan::Everywhere(Everywhere { gather, request, first, here, unreached });
+    let plan = FanoutPlan::Everywhere(Box::new(Everywhere { gather, request, first, here, unreached }));
     Ok(Fanout { sub_requests, commit_waits, ..Fanout::new(origin, plan) })
 }
 

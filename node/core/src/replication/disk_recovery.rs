@@ -5,9 +5,9 @@
 //!  committed: this process recovers ─► clear the slots ─► load chunks ─► propose to serve ─► committed: serving
 //! ```
 //!
-//! A strong namespace must never expose an old value, so its keys are skipped unless the file is complete.
+//! A strong namespace must never expose an old value, so its keys are dropped unless the file is complete.
 //! Invalidations issued after the file was started must apply to its entries, so loading waits until this node has
-//! caught up on them. Keys that do not fit in memory, or whose validity cannot be verified, are counted as lost.
+//! caught up on them. Keys that are dropped, do not fit in memory or cannot be verified are counted as lost.
 //!
 //! [`dcache_cluster::disk_recovery`] chooses the node that recovers a partition, and the caller reads the files.
 
@@ -16,10 +16,8 @@ use super::invalidated::Loaded;
 use super::{SAVED, effect};
 use crate::node::Node;
 use dcache_cluster::failover::DiskRecovery;
-use dcache_engine::Tags;
 use dcache_protocol::control::LossCause;
 use dcache_protocol::{Consistency, PartitionId};
-use effect::Effect;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 impl Node {
@@ -56,15 +54,15 @@ impl Node {
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
         for (tags, effect) in effect::decode_chunk(chunk) {
-            let is_wanted = |(database, _, key): (u16, u16, &[u8])| {
+            if let Some((database, _, key)) = effect.place() {
                 let namespace = view.namespace_of(database, key);
-                let is_eventual = view.namespace(namespace).consistency != Consistency::Strong;
-                self.replication.kind(namespace) & SAVED != 0 && (is_complete || is_eventual)
-            };
-            if let Some((database, slot, key)) = effect.place().filter(|place| !is_wanted(*place)) {
-                // Also remove any older value that was loaded earlier from the same file.
-                applier.apply((Tags::NONE, Effect::Remove { database, slot, key }));
-                continue;
+                if self.replication.kind(namespace) & SAVED == 0 {
+                    continue;
+                }
+                if !is_complete && view.namespace(namespace).consistency == Consistency::Strong {
+                    self.lost_keys().add(LossCause::Abandoned, u64::from(effect.ends_value()));
+                    continue;
+                }
             }
             match applier.apply_saved((tags, effect), logical_time) {
                 Loaded::NoMemory if effect.ends_value() => self.lost_keys().add(LossCause::NoMemory, 1),

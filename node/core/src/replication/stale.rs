@@ -11,6 +11,7 @@
 use super::{Partition, comparing};
 use crate::node::Node;
 use dcache_cluster::replication::{Body, Replica};
+use dcache_protocol::control::LossCause;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Duration;
 
@@ -28,13 +29,15 @@ pub(super) struct StaleSweep {
     from: u8,
     /// `true` to drop all entries, and `false` to drop only unreplicated ones.
     is_all: bool,
+    /// Whether the dropped entries count as lost, because no other node has them.
+    is_loss: bool,
 }
 
 impl Partition {
-    fn begin_dropping(&self, is_all: bool) {
+    fn begin_dropping(&self, is_all: bool, is_loss: bool) {
         let mut stale = self.stale.lock();
         let is_all = is_all || stale.is_some_and(|stale| stale.is_all);
-        *stale = Some(StaleSweep { slot: self.slots.first.number(), from: 0, is_all });
+        *stale = Some(StaleSweep { slot: self.slots.first.number(), from: 0, is_all, is_loss: is_loss && !is_all });
         // Set the flag under the lock, or it could race with a step that is finishing the sweep.
         self.has_stale.store(true, Release);
     }
@@ -52,16 +55,17 @@ impl Partition {
 
 impl Node {
     /// Starts dropping the partition's unreplicated keys, which do not match the current primary's. The sweep advances
-    /// on each tick, and is completed before this node serves again or receives unreplicated keys.
-    pub(super) fn drop_unreplicated(&self, partition: &Partition) {
-        partition.begin_dropping(false);
+    /// on each tick, and is completed before this node serves again or receives unreplicated keys. `is_loss` means
+    /// that they have not been moved to that primary.
+    pub(super) fn drop_unreplicated(&self, partition: &Partition, is_loss: bool) {
+        partition.begin_dropping(false, is_loss);
     }
 
     /// Drops all of the partition's entries. `is_awaited` means that a full sync is still pending, so a large partition
     /// can be cleared incrementally.
     pub(super) fn drop_everything(&self, partition: &Partition, is_awaited: bool) {
         if is_awaited && self.has_many(partition) {
-            partition.begin_dropping(true);
+            partition.begin_dropping(true, false);
             return;
         }
         partition.slots().for_each(|slot| _ = self.engine().clear_slot(slot));
@@ -89,7 +93,7 @@ impl Node {
             return false;
         }
         if !partition.drops_all() && self.has_many(partition) {
-            partition.begin_dropping(true);
+            partition.begin_dropping(true, false);
         }
         partition.drops_all()
     }
@@ -129,13 +133,17 @@ impl Node {
 
     fn drop_step(&self, partition: &Partition) {
         let mut stale = partition.stale.lock();
-        let Some(StaleSweep { slot, from, is_all }) = *stale else { return };
+        let Some(StaleSweep { slot, from, is_all, is_loss }) = *stale else { return };
         let goes = |namespace| is_all || !self.replication.is_replicated(namespace);
+        let before = if is_loss { self.engine().count_in_slot_of_all(slot) } else { 0 };
         let next = match self.engine().clear_slot_step_where(slot, from, &goes) {
             Some(next) => Some((slot, next)),
             None => (slot < partition.slots.last.number()).then(|| (slot + 1, 0)),
         };
-        *stale = next.map(|(slot, from)| StaleSweep { slot, from, is_all });
+        if before > 0 {
+            self.lost_keys().add(LossCause::Abandoned, before.saturating_sub(self.engine().count_in_slot_of_all(slot)));
+        }
+        *stale = next.map(|(slot, from)| StaleSweep { slot, from, is_all, is_loss });
         partition.has_stale.store(stale.is_some(), Release);
     }
 }

@@ -150,7 +150,7 @@ impl Node {
         }
         if was_kept && partition.role.load(Relaxed) == BACKUP {
             // The partition is no longer moving to this node.
-            self.drop_unreplicated(partition);
+            self.drop_unreplicated(partition, false);
         }
     }
 
@@ -222,6 +222,7 @@ impl Node {
             &mut *state;
         let replica = replica.as_mut()?;
         let before = (replica.configuration().term, replica.is_primary(), replica.commit());
+        let was_moving = replica.addressee().is_some();
         let (discarded, was_lossy) = (replica.discarded(), replica.is_lossy());
         let result = step(replica, self.now(), outputs);
         self.replication.discarded.fetch_add(replica.discarded() - discarded, Relaxed);
@@ -288,7 +289,8 @@ impl Node {
         drop(state);
         if is_new_role && role == BACKUP {
             self.set_role(partition, BACKUP);
-            self.drop_unreplicated(partition);
+            // A move has carried the unreplicated keys to the new primary.
+            self.drop_unreplicated(partition, before.1 && !was_moving);
         }
         let mut lossy = false;
         if !changes.is_empty() {
