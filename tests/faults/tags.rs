@@ -46,7 +46,7 @@ fn isolated_node_serves_no_invalidated_values() {
 }
 
 #[test]
-fn isolated_node_serves_no_keys_invalidated_by_prefix_or_name() {
+fn isolated_node_honours_prefix_and_key_invalidations() {
     let lab = Lab::new(3);
     let nodes = lab.cluster(Path::Direct, 1);
     let keys = ["page:", "named:"].map(|prefix| key_of(&status(&lab.home, &nodes[2]), &nodes[2].name, prefix));

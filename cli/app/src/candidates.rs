@@ -1,6 +1,7 @@
 //! Candidates for shell completion that come from the config file or from the cluster.
 //!
-//! A lookup sends its requests to one node, has a budget of 150 ms and fails silently: completion must never hang or print.
+//! A lookup sends its requests to one node, has a budget of 150 ms and fails silently: completion must never hang or
+//! print.
 
 use crate::auth::login::spoken;
 use crate::auth::profile::{Profiles, Target, state_dir};

@@ -33,8 +33,8 @@ pub struct GatewayClient {
 
 /// A request to the control API.
 ///
-/// The body of an `async fn` is compiled in each crate that polls it. Boxing keeps the HTTP client and the JSON decoders
-/// out of `dcache-bulk`, which is optimised.
+/// The body of an `async fn` is compiled in each crate that polls it. Boxing keeps the HTTP client and the JSON
+/// decoders out of `dcache-bulk`, which is optimised.
 type ControlRequest<'a, T> = Pin<Box<dyn Future<Output = T> + 'a>>;
 
 impl GatewayClient {

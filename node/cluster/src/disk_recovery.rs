@@ -214,7 +214,8 @@ impl Evidence<'_> {
         if is_early && !self.is_over || is_blocked && !is_broken(Rule::UnreadableFilesAreAwaited) {
             return None;
         }
-        // Until an in-sync node has restarted, these nodes may only be unreachable and still have all the data in memory.
+        // Until an in-sync node has restarted, these nodes may only be unreachable and still have all the data in
+        // memory.
         if !self.config.replicas.iter().any(|node| self.has_responded(*node)) || returned == 0 && usable.is_empty() {
             return None;
         }

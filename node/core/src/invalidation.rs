@@ -1,5 +1,5 @@
-//! Cluster-wide invalidation by tag, key prefix and key. Every node that is up stores the invalidation record before the
-//! client gets its reply.
+//! Cluster-wide invalidation by tag, key prefix and key. Every node that is up stores the invalidation record before
+//! the client gets its reply.
 //!
 //! ```text
 //! INVALIDATE on n1 ─► dcache.mark, time 9 ─► every live node ─► replies with its clock; highest is 10 ─► dcache.mark, time 10

@@ -18,10 +18,10 @@
 //! While a prefix is active, every written entry stores an invalidation time. An entry without one is older than all
 //! active records, and newer than all retired ones.
 //!
-//! When the current tag table is half full, it is set aside and a new one starts. The sweeper (`stripe/invalid.rs`) then
-//! visits all entries and advances the valid ones to the time of the switch. After that, no valid entry is older than
-//! the records that were set aside, so they are discarded when their table is needed again. That time becomes the floor:
-//! any tagged entry older than the floor is invalid.
+//! When the current tag table is half full, it is set aside and a new one starts. The sweeper (`stripe/invalid.rs`)
+//! then visits all entries and advances the valid ones to the time of the switch. After that, no valid entry is older
+//! than the records that were set aside, so they are discarded when their table is needed again. That time becomes the
+//! floor: any tagged entry older than the floor is invalid.
 
 mod archive;
 mod merge;
@@ -194,8 +194,8 @@ impl Invalidations {
         if self.hides() { self.hidden_at.load(Acquire) } else { clock }
     }
 
-    /// Returns the latest invalidation time up to which all records have arrived. An entry that is valid after this call
-    /// was valid at the returned time.
+    /// Returns the latest invalidation time up to which all records have arrived. An entry that is valid after this
+    /// call was valid at the returned time.
     pub fn settled_clock(&self) -> u64 {
         let forgetting = self.forgetting.lock();
         self.complete_until().min(forgetting.unsettled.limit())

@@ -178,9 +178,9 @@ impl Engine {
     /// Performs one step of a scan over all databases. Returns the next cursor, or 0 when done. An invalid cursor is
     /// harmless.
     ///
-    /// Visits up to `count` live or stale entries, plus any whose hash bits collide with the last one's. A step visits none only
-    /// if it has examined 16 × `count` expired entries or reached the end. `visit` runs under a lock and must not call
-    /// the engine.
+    /// Visits up to `count` live or stale entries, plus any whose hash bits collide with the last one's. A step visits
+    /// none only if it has examined 16 × `count` expired entries or reached the end. `visit` runs under a lock and must
+    /// not call the engine.
     pub fn scan(&self, cursor: u64, count: usize, now_ms: u64, visit: &mut dyn FnMut(Visit<'_>)) -> u64 {
         let mut visits = count.max(1);
         let mut budget = visits.saturating_mul(VISITS_PER_ENTRY);
@@ -337,8 +337,8 @@ impl Engine {
         None
     }
 
-    /// Returns up to `max` live or stale keys of one slot and database, in no particular order. Takes time proportional to the
-    /// slot's size in all databases.
+    /// Returns up to `max` live or stale keys of one slot and database, in no particular order. Takes time proportional
+    /// to the slot's size in all databases.
     pub fn keys_in_slot(&self, slot: u16, database: u16, max: usize, now_ms: u64) -> Vec<Vec<u8>> {
         let stripe = self.stripes[self.stripe_of(slot)].lock();
         let mut keys = Vec::new();

@@ -215,6 +215,6 @@ mod tests {
     fn tag_hashes_are_stable() {
         let hashes = ["", "a", "b", "product:42"].map(|name| TagHash::of(name.as_bytes()).0);
         assert_eq!(hashes, [3522930530, 1081362642, 2334314278, 1792546409]);
-        assert_eq!(KeyHash::of(16383, 2, b"product:42"), KeyHash(0));
+        assert_eq!(KeyHash::of(16383, 2, b"product:42"), KeyHash(0xffff8cdc933cf8df));
     }
 }

@@ -258,9 +258,10 @@ impl MetadataLog {
         };
         let stopped = |error: &dyn std::fmt::Display| OpenError::Raft(error.to_string());
         let config = config.validate().map_err(|error| stopped(&error))?;
-        // With its timers disabled, openraft uses `heartbeat_interval` as the append timeout; `beat` sends the heartbeats.
-        // It is set after validation, which would require longer election timeouts too. Those must not scale: openraft
-        // rejects votes for `election_timeout_max` after every start and after a leader's graceful shutdown.
+        // With its timers disabled, openraft uses `heartbeat_interval` as the append timeout; `beat` sends the
+        // heartbeats. It is set after validation, which would require longer election timeouts too. Those must not
+        // scale: openraft rejects votes for `election_timeout_max` after every start and after a leader's graceful
+        // shutdown.
         let config =
             Arc::new(Config { heartbeat_interval: failure_timeout.raft_append().as_millis() as u64, ..config });
         let committed = state.watch();

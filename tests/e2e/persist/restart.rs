@@ -365,7 +365,7 @@ fn node_behind_the_log_receives_only_differences() {
         // The node holds two thirds of the keys, so a full sync would send much more.
         (metric("compared")? > 30 && metric("syncBytes")? < (KEYS * value.len() / 4) as u64).then_some(())
     });
-    // Check tagged values with switchovers, because a kill so soon after another node's start may drop them.
+    // Make the restarted node serve the tagged values.
     for name in ["n1", "n2"] {
         nodes[2].ok(&home, &["cluster", "failover", name]);
         (0..100).for_each(|n| assert_eq!(client.request(&["GET", &format!("s:t{n}")]), "$4\r\nsame\r\n"));

@@ -1,8 +1,8 @@
 //! The range of invalidation times that nodes may use, and the epoch at which each node last returned.
 //!
 //! An invalidation must be later than every entry written before it, including the entries of a node that is down and
-//! cannot report its clock. Every clock stays below the end of the range, so the range moves past its old end whenever a
-//! process stops being up. Nodes extend the range before they exhaust it.
+//! cannot report its clock. Every clock stays below the end of the range, so the range moves past its old end whenever
+//! a process stops being up. Nodes extend the range before they exhaust it.
 //!
 //! Invalidations wait for every node that is up. A node that has not been marked down has therefore missed none.
 

@@ -1,9 +1,9 @@
 //! Rate limiting of password guesses, by user name and client address.
 //!
-//! Each wrong password adds [`DELAY_PER_FAILURE`] to the backlog of its user name and address, and its reply waits until
-//! that backlog has passed. Guesses on many connections are therefore no faster than guesses on one, until the backlog
-//! reaches [`DELAY_MAX`]. The reply to a correct password waits for the backlog too, without adding to it. Otherwise a
-//! guesser could stop waiting as soon as a reply is late.
+//! Each wrong password adds [`DELAY_PER_FAILURE`] to the backlog of its user name and address, and its reply waits
+//! until that backlog has passed. Guesses on many connections are therefore no faster than guesses on one, until the
+//! backlog reaches [`DELAY_MAX`]. The reply to a correct password waits for the backlog too, without adding to it.
+//! Otherwise a guesser could stop waiting as soon as a reply is late.
 //!
 //! A correct password is never rejected, and failures from one address do not delay logins from another.
 

@@ -7,8 +7,8 @@
 //! ```
 //!
 //! A database-wide request passes the namespace check, but then reports on or flushes only the namespaces that its user
-//! may access ([`Permissions::namespaces_for`]). Commands whose output cannot be filtered, such as `SYNC` and `MONITOR`,
-//! are denied instead.
+//! may access ([`Permissions::namespaces_for`]). Commands whose output cannot be filtered, such as `SYNC` and
+//! `MONITOR`, are denied instead.
 //!
 //! [`UserPermissions`] is part of the view and is rebuilt only when the users change. A request is checked once, on the
 //! node that the client is connected to (`session/access.rs`). Scripts check each command that they call.

@@ -1,4 +1,5 @@
-//! Catch-up: how a node gets the invalidations that completed while it was down. Its lease takes effect only afterwards.
+//! Catch-up: how a node gets the invalidations that completed while it was down. Its lease takes effect only
+//! afterwards.
 //!
 //! A node is *intact* if it still has every record that it has confirmed, in memory or from its disk. It is *complete*
 //! if it is intact and has not been marked down since it last caught up. A node has caught up when it has merged the
@@ -8,8 +9,9 @@
 //! - all nodes that are up, if one of them is complete or a majority of the voters is intact. Every completed
 //!   invalidation is on a majority of the voters, so this holds after a full restart even if a node is late.
 //!
-//! Otherwise, records may be lost. If they may be on the disk of a voter that is down or cannot read its files, the node
-//! waits for that voter to recover or to be removed. If not, it invalidates all tagged entries and counts them as lost.
+//! Otherwise, records may be lost. If they may be on the disk of a voter that is down or cannot read its files, the
+//! node waits for that voter to recover or to be removed. If not, it invalidates all tagged entries and counts them as
+//! lost.
 
 use super::wire::{CatchUpReply, Records};
 use crate::node::Node;
@@ -38,7 +40,7 @@ pub(super) struct Completeness(pub u64);
 impl Completeness {
     pub const NONE: Completeness = Completeness(0);
 
-    /// The value of an intact node that has never been marked down, as far as the metadata tells.
+    /// The value of an intact node for which the metadata records no return.
     pub const INTACT: Completeness = Completeness(1);
 
     /// Returns the value that `node` has if it is complete, or `None` if the metadata does not track returns.
@@ -83,8 +85,8 @@ impl Node {
         }
     }
 
-    /// Stops relying on this node's own records. Called when an operator forces a recovery from quorum loss, because the
-    /// lost majority may have marked this node down and completed invalidations without it.
+    /// Stops relying on this node's own records. Called when an operator forces a recovery from quorum loss, because
+    /// the lost majority may have marked this node down and completed invalidations without it.
     pub fn distrust_invalidations(&self) {
         self.set_completeness(Completeness::NONE);
     }

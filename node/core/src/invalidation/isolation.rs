@@ -1,8 +1,8 @@
 //! Keeps a node that has lost contact with the cluster from serving invalidated values.
 //!
-//! Tagged entries are hidden as soon as the lease expires. A prefix or key can match any entry, but eventual reads should
-//! outlast the election of a metadata leader. They therefore continue for [`FailureTimeout::isolated_reads`] after the
-//! lease, and an invalidation by prefix or key waits equally long after a node is marked down.
+//! Tagged entries are hidden as soon as the lease expires. A prefix or key can match any entry, but eventual reads
+//! should outlast the election of a metadata leader. They therefore continue for [`FailureTimeout::isolated_reads`]
+//! after the lease, and an invalidation by prefix or key waits equally long after a node is marked down.
 //!
 //! No invalidation completes without a majority of the voters. Reads continue for as long as that majority is known not
 //! to be running.

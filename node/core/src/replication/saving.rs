@@ -7,7 +7,8 @@
 //! As in a full sync, each chunk is read after the preceding changes have been emitted, and effects are idempotent.
 //! Replaying the output in order therefore reproduces the partition as of the last step. Concurrent changes are
 //! buffered in memory (the *tap*) until they are emitted. The tap is bounded: if the file is written too slowly, the
-//! save must start again from scratch. Each save has its own buffer, so a stalled snapshot does not hold up persistence.
+//! save must start again from scratch. Each save has its own buffer, so a stalled snapshot does not hold up
+//! persistence.
 //!
 //! Only namespaces with persistence enabled are included, except that a snapshot includes all namespaces. The caller
 //! writes the files and decides how often to save.

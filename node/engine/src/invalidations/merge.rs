@@ -21,7 +21,7 @@ pub struct KnownInvalidations {
     pub archived: Vec<(InvalidationTarget, u64)>,
 }
 
-/// What a merge must know about the entries that this node already holds.
+/// Options that describe the entries that this node already holds.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct MergeOptions {
     /// Whether the node may hold entries that predate the records that it has missed.
@@ -36,7 +36,7 @@ pub struct MergeOptions {
 pub struct Merged {
     /// The records that were new to this node.
     pub added: Vec<(InvalidationTarget, u64)>,
-    /// Whether entries were invalidated because the records that would tell their validity are gone.
+    /// Whether entries were invalidated because records that could apply to them are gone.
     pub has_unverified: bool,
 }
 

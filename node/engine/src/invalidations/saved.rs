@@ -47,7 +47,8 @@ impl Invalidations {
             return SavedEntry::Unverified;
         }
         SavedEntry::Valid(match () {
-            // An entry gets no invalidation time that it does not need, so that it fits in the memory that it came from.
+            // An entry gets no invalidation time that it does not need, so that it fits in the memory that it came
+            // from.
             () if !is_tagged && !has_active_prefix => Vec::new(),
             // Advancing the time would undo a soft invalidation.
             () if by_tags == Validity::Stale => encode(own, tags.hashes()),

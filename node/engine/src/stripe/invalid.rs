@@ -112,8 +112,8 @@ impl Stripe {
         self.invalidations.note_removal(database, key, layout.tags(bytes), &self.named_tags(database, key));
     }
 
-    /// Advances the invalidation time of an entry that has moved or is about to, because the current pass may already be
-    /// past its new location.
+    /// Advances the invalidation time of an entry that has moved or is about to, because the current pass may already
+    /// be past its new location.
     #[inline]
     pub fn renew_moved(&mut self, word: Word) {
         if let Some(logical_time) = self.invalid.renews_to {

@@ -121,7 +121,7 @@ fn returning_node_applies_any_number_of_retired_prefixes() {
 }
 
 #[test]
-fn replica_keeps_writes_from_after_the_primary_retired_a_prefix() {
+fn replica_keeps_writes_made_after_a_prefix_retires() {
     let (primary, replica) = (engine(), engine());
     [&primary, &replica].iter().for_each(|node| invalidate(node, &[prefix("p:")], 0));
     sweep(&primary, 100_000);

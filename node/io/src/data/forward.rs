@@ -436,7 +436,8 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
             () = link.wake.notified() => {}
             () = next_check(link, &mut timer, worker) => {
                 if has_shut_down() {
-                    // The node replies until this link closes. Closing earlier would leave the outcome of writes unknown.
+                    // The node replies until this link closes. Closing earlier would leave the outcome of writes
+                    // unknown.
                     if link.is_idle() {
                         return Err(shut_down());
                     }

@@ -47,7 +47,7 @@ pub struct FileHead {
     pub written_unix_ms: u64,
     /// Whether the file was written at shutdown, after the process had stopped serving.
     pub is_final: bool,
-    /// The invalidation clock when the file was written. No entry in the file is newer.
+    /// The invalidation time up to which all records have been applied to the entries in the file.
     #[serde(rename = "era")]
     pub logical_time: u64,
     /// The cluster's protocol level when the file was written. Determines which kinds of change record it may contain.

@@ -1,7 +1,7 @@
 //! Checks a namespace's settings against the cluster that it is in.
 //!
-//! [`NamespaceSpec::check`] is part of applying a Raft command, so every release must reach the same verdict. The checks
-//! here run only before a change is proposed, and as health checks of the namespaces that already exist.
+//! [`NamespaceSpec::check`] is part of applying a Raft command, so every release must reach the same verdict. The
+//! checks here run only before a change is proposed, and as health checks of the namespaces that already exist.
 
 use super::{Match, NamespaceSpec, Reads};
 use crate::Share;

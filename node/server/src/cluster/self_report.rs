@@ -1,4 +1,5 @@
-//! Reports this node's own problems and changes: lost keys, namespace settings without effect, and a new zone or weight.
+//! Reports this node's own problems and changes: lost keys, namespace settings without effect, and a new zone or
+//! weight.
 //!
 //! Problems go to the log immediately. Lost keys also become cluster events, as soon as the metadata log accepts them.
 

@@ -100,7 +100,8 @@ impl OtlpEndpoint {
                 .default_headers(self.headers.clone())
                 .user_agent(concat!("dcache/", env!("CARGO_PKG_VERSION")));
             if self.traces.scheme() == "http" {
-                // Use an empty root store to avoid loading the system's CA certificates, which plain HTTP does not need.
+                // Use an empty root store to avoid loading the system's CA certificates, which plain HTTP does not
+                // need.
                 let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
                 let tls =
                     rustls::ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;

@@ -61,8 +61,8 @@ impl IntoResponse for Failure {
     }
 }
 
-/// A wrapper around axum's JSON extractor that returns dcache's error body, accepts a UTF-8 byte-order mark, and rejects
-/// a body with more than `VALUES_MAX` values.
+/// A wrapper around axum's JSON extractor that returns dcache's error body, accepts a UTF-8 byte-order mark, and
+/// rejects a body with more than `VALUES_MAX` values.
 pub struct Json<T, const VALUES_MAX: usize = { body::VALUES_MAX }>(pub T);
 
 impl<S: Send + Sync, T, const VALUES_MAX: usize> FromRequest<S> for Json<T, VALUES_MAX>

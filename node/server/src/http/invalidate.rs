@@ -1,5 +1,5 @@
-//! Control API routes that invalidate keys by key, prefix or tag. `change_events.rs` derives the names from a database's
-//! change events.
+//! Control API routes that invalidate keys by key, prefix or tag. `change_events.rs` derives the names from a
+//! database's change events.
 
 use super::body::LIST_VALUES_MAX;
 use super::error::{Failure, Json};

@@ -102,7 +102,7 @@ impl Trio {
 }
 
 #[test]
-fn record_is_later_than_the_clock_of_a_down_node() {
+fn record_skips_the_clock_of_a_down_node() {
     let (mut trio, key) = (Trio::new(), key_of(2, 3, 0));
     trio.cluster.nodes[2].engine().invalidations().raise(1000);
     assert_eq!(trio.run(2, &format!("SET {key} v TAGS 1 t")), OK);
@@ -125,7 +125,7 @@ fn restart_of_another_node_spares_tagged_keys() {
 }
 
 #[test]
-fn node_that_was_not_marked_down_needs_no_catch_up() {
+fn lease_gap_alone_needs_no_catch_up() {
     let trio = Trio::new();
     pass(HOUR * 2);
     lease(&trio.cluster.nodes[0], HOUR);

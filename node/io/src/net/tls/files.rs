@@ -61,8 +61,8 @@ impl TlsFileContents {
         hasher.finish()
     }
 
-    /// Builds the server configuration and returns it with a description and the encoding of its certificate. The caller
-    /// must check the certificate's validity period.
+    /// Builds the server configuration and returns it with a description and the encoding of its certificate. The
+    /// caller must check the certificate's validity period.
     pub fn configure(
         &self,
         settings: &TlsSettings,

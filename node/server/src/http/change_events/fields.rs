@@ -1,7 +1,7 @@
 //! Extracts named fields from change events without building a JSON tree.
 //!
-//! Values stay slices of the body until a template needs them. Numbers therefore keep all of their digits, and the other
-//! columns of a row take no memory.
+//! Values stay slices of the body until a template needs them. Numbers therefore keep all of their digits, and the
+//! other columns of a row take no memory.
 
 use serde::Deserializer as _;
 use serde::de::{IgnoredAny, MapAccess, Visitor};

@@ -43,7 +43,8 @@ impl Destination {
         Destination { signal, url, error: None, was_partial: false, backoff, retry_at, is_throttled: false }
     }
 
-    /// Returns `true` if a request may be sent now. The final export waits only for a delay that the collector asked for.
+    /// Returns `true` if a request may be sent now. The final export waits only for a delay that the collector asked
+    /// for.
     pub fn is_ready(&self, is_final: bool) -> bool {
         Instant::now() >= self.retry_at || is_final && !self.is_throttled
     }
