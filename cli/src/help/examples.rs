@@ -120,13 +120,6 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
-        "node discard-files",
-        &[
-            ("dcache node discard-files n2 --dry-run", "show why the node cannot read its files"),
-            ("dcache node discard-files n2", "give the files up, for example because their key is lost"),
-        ],
-    ),
-    (
         "node reload",
         &[
             ("dcache node reload", "reload all nodes after renewing their certificates"),
@@ -158,6 +151,13 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
             ("dcache node log-level", "show each node's current level"),
             ("dcache node log-level debug --node n2", "enable debug logging on one node for ten minutes"),
             ("dcache node log-level default", "restore the startup level now"),
+        ],
+    ),
+    (
+        "node discard-files",
+        &[
+            ("dcache node discard-files n2 --dry-run", "show why the node cannot read its files"),
+            ("dcache node discard-files n2", "give the files up, for example because their key is lost"),
         ],
     ),
     (

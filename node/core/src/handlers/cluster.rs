@@ -524,7 +524,7 @@ mod tests {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Cluster);
-        client.node.renew_lease(client.node.now() + HANDING_OVER * 3);
+        fixture::lease_for(&client.node, HANDING_OVER * 3);
         fixture::pass(HANDING_OVER);
         client.node.publish(all_moved(), None);
         let mut request = Vec::new();
@@ -553,7 +553,7 @@ mod tests {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Cluster);
-        client.node.renew_lease(client.node.now() + HANDING_OVER);
+        fixture::lease_for(&client.node, HANDING_OVER);
         client.node.publish(all_moved(), None);
         let mut request = Vec::new();
         encode_request(&[&b"SET"[..], key.as_bytes(), b"v"], &mut request);
@@ -567,9 +567,9 @@ mod tests {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Cluster);
-        client.node.renew_lease(client.node.now() + HANDING_OVER);
+        fixture::lease_for(&client.node, HANDING_OVER);
         fixture::pass(HANDING_OVER * 3);
-        client.node.renew_lease(client.node.now() + HANDING_OVER);
+        fixture::lease_for(&client.node, HANDING_OVER);
         cluster.publish(&all_moved());
         let slot = slot_of(key.as_bytes());
         assert_eq!(client.call(&["SET", &key, "v"]), format!("-MOVED {slot} 10.0.0.2:7400\r\n"));
@@ -623,7 +623,7 @@ mod tests {
         let cluster = Cluster::new(2);
         let key = key_of(0, 2, 0);
         let mut client = cluster.client(0, ListenerKind::Cluster);
-        client.node.renew_lease(client.node.now() + HANDING_OVER);
+        fixture::lease_for(&client.node, HANDING_OVER);
         cluster.publish(&of_epoch(6, true));
         assert_eq!(client.call(&["GET", &key]), "$-1\r\n");
         let next = crate::view::View::new(all_moved(), None, fixture::member(0), &Default::default(), None);

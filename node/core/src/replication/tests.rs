@@ -586,6 +586,7 @@ fn differential_sync_reproduces_source() {
         source.live_for(300);
         // Populate the target as if from a file.
         let (target, logical_time) = (Target::new(64 << 20), source.engine.invalidations().clock());
+        target.engine.invalidations().merge(&source.engine.invalidations().all(), Default::default(), 0);
         walk::walk(
             &source.engine,
             Engine::cursor_of(0),

@@ -188,7 +188,12 @@ fn commit(nodes: &[Arc<Node>], node: &Arc<Node>) {
 
 /// Gives the node a lease and skips its catch-up on invalidation records, because no peers exist to send them.
 pub fn lease(node: &Node) {
-    node.renew_lease(node.monotonic() + Duration::from_secs(600));
+    lease_for(node, Duration::from_secs(600));
+}
+
+/// Like [`lease`], but for the given time.
+pub fn lease_for(node: &Node, duration: Duration) {
+    node.renew_lease(node.monotonic() + duration);
     node.finish_catch_up();
 }
 

@@ -101,8 +101,11 @@ impl Invalidations {
             let logical_time = least.max(*logical_time);
             self.raise(logical_time);
             if let Some(prefix) = target.as_prefix() {
-                // Even a known prefix becomes active again, because the other node may still replicate older entries.
-                self.activate_prefix(prefix, logical_time, false, now_ms);
+                // The other node may still replicate older entries, so a new process also needs the prefixes from its
+                // own log. Any other node may have written entries without an invalidation time since it retired them.
+                if is_missed || !options.holds_entries {
+                    self.activate_prefix(prefix, logical_time, false, now_ms);
+                }
             } else if is_missed && !self.store_missed_tag(&mut forgetting, target, logical_time, now_ms) {
                 merged.has_unverified |= self.raise_floor(logical_time, options.holds_entries);
             }

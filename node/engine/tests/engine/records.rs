@@ -135,6 +135,16 @@ fn replica_keeps_writes_made_after_a_prefix_retires() {
 }
 
 #[test]
+fn merge_does_not_reactivate_a_retired_prefix() {
+    let (node, other) = (engine(), engine());
+    [&node, &other].iter().for_each(|node| invalidate(node, &[prefix("p:")], 0));
+    sweep(&node, 100_000);
+    set(&node, "p:new", TEXT, None);
+    node.invalidations().merge(&other.invalidations().all(), RETURNING, 100_000);
+    assert!(has(&node, "p:new"));
+}
+
+#[test]
 fn saved_entries_are_checked_against_archived_records() {
     let engine = engine();
     let key = InvalidationTarget::Key(KeyHash::of(slot_of(b"named"), 0, b"named"));

@@ -44,7 +44,7 @@ impl LoadedSnapshot {
         self.held.push(file.partition);
         let mut has_capacity = true;
         snapshot.read_file(file, |logical_time, frame| {
-            self.node.advance_invalidation_clock(logical_time);
+            self.node.engine().invalidations().raise(logical_time);
             has_capacity &= self.node.load(file.partition, frame, only);
         })?;
         match has_capacity {
