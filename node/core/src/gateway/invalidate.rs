@@ -126,6 +126,11 @@ impl Fanout {
     }
 }
 
+/// Returns `true` if other nodes may have changed the membership without this node's knowledge.
+fn lacks_lease(node: &Node, view: &View) -> bool {
+    view.nodes().iter().any(|other| other.id != view.me) && !node.has_lease(node.now())
+}
+
 impl InvalidationRounds {
     fn new(node: &Node, targets: Vec<InvalidationTarget>, id: Option<Box<[u8]>>, keys: Option<NamedKeys>) -> Self {
         InvalidationRounds {
@@ -263,6 +268,10 @@ impl InvalidationRounds {
     ) -> Result<Option<Fanout>, WireError> {
         let delay = if sub_requests.is_empty() { self.again_after.max(AGAIN_AFTER) } else { self.again_after };
         if node.now() >= self.until && !delay.is_zero() {
+            if sub_requests.is_empty() && lacks_lease(node, view) {
+                let reason = "this node lost contact with the cluster during the invalidation; retry on another node";
+                return Err(WireError::ClusterDown { reason: reason.into() });
+            }
             let missing = self.queried.iter().filter_map(|id| view.node(*id)).map(|node| node.name.as_str());
             let by = match missing.collect::<Vec<_>>().join(", ") {
                 names if !names.is_empty() => names,
@@ -281,11 +290,8 @@ impl InvalidationRounds {
     /// Completes an invalidation that every live node has confirmed.
     fn finish(mut self, node: &Node, view: &View, origin: Origin) -> Result<Option<Fanout>, WireError> {
         let now = node.now();
-        if view.nodes().iter().any(|other| other.id != view.me) && !node.has_lease(now) {
-            return Err(WireError::Other(
-                "CLUSTERDOWN this node lost contact with the cluster during the invalidation; retry on another node"
-                    .into(),
-            ));
+        if lacks_lease(node, view) {
+            return self.retry(node, view, origin, Vec::new());
         }
         let remaining = node.isolated_reads_end().saturating_sub(now);
         if !remaining.is_zero() && !self.targets.iter().all(InvalidationTarget::is_tag) {

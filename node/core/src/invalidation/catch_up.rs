@@ -95,12 +95,12 @@ impl Node {
     pub(crate) fn note_lease(&self, is_after_gap: bool, until: Duration, now: Duration) {
         let view = self.view();
         let mut catch_up = self.invalidations.catch_up.lock();
-        let is_first = catch_up.lease_end.replace(until).is_none();
+        let previous_end = catch_up.lease_end.replace(until);
         let is_complete = Completeness::required(&view, view.me) == Some(self.completeness());
-        if is_after_gap {
+        if previous_end.is_none_or(|end| end <= now) {
             self.invalidations.isolation.note_gap(now);
         }
-        if is_first || is_after_gap && !is_complete {
+        if previous_end.is_none() || is_after_gap && !is_complete {
             *catch_up = CatchUp { lease_end: Some(until), queried_at: now, ..CatchUp::default() };
             self.invalidations.is_behind.store(true, Release);
             self.check_lease(now);

@@ -45,7 +45,8 @@ impl Isolation {
         *others = SilentNodes { nodes, range_start, since: if is_new { now } else { others.since } };
     }
 
-    /// Notes a lease after a gap. The voters may have been down in the gap, which lets silent nodes continue serving.
+    /// Notes a lease that follows an expired one. The voters may have been down in between, which lets silent nodes
+    /// continue serving.
     pub fn note_gap(&self, now: Duration) {
         self.others.lock().since = now;
     }

@@ -116,6 +116,7 @@ impl Scenario<'_> {
         for key in keys() {
             self.set(&key).await?;
         }
+        sleep(MS * 100).await;
         self.save().await;
         for _ in 0..EPISODES {
             self.world.count_fault();
@@ -375,22 +376,35 @@ impl Scenario<'_> {
     }
 
     async fn verify(&mut self) -> Result<(), String> {
-        // A node may hide keys until it has caught up on invalidations.
-        sleep(MS * 500).await;
         for key in keys() {
-            let seen = value_of(&self.request(&["GET", &key]).await?);
+            let seen = self.read(&key).await?;
             self.ledger.check(&key, seen)?;
         }
         Ok(())
     }
 
-    /// Checks that a node that is cut off serves no value that was invalidated by tag or by prefix.
+    /// Reads a key while every node has its lease. A node without one hides tagged values, which is not a loss.
+    async fn read(&self, key: &str) -> Result<Option<u64>, String> {
+        let shown_since = || -> Option<Vec<u64>> {
+            let of_node = |node| self.world.process(node)?.core.engine().invalidations().shown_since();
+            self.world.nodes().map(of_node).collect()
+        };
+        loop {
+            self.until("every node has a lease", || shown_since().is_some()).await?;
+            let (before, reply) = (shown_since(), self.request(&["GET", key]).await?);
+            if before == shown_since() {
+                return Ok(value_of(&reply));
+            }
+        }
+    }
+
+    /// Checks that a node that is cut off serves no value that has been invalidated.
     async fn check_isolated(&self, node: usize) -> Result<(), String> {
-        for key in keys().iter().filter(|_| self.invalidations.tags || self.invalidations.prefixes) {
+        for key in &keys() {
             let Some(process) = self.world.process(node) else { break };
             let reply = Connection::open(process).request(self.world, &["GET", key], MS * 5).await;
             let command = reply.as_deref().and_then(value_of).and_then(|value| self.ledger.revoked_by(value));
-            if let Some(command @ ("INVALIDATE TAG" | "INVALIDATE PREFIX")) = command {
+            if let Some(command) = command.filter(|command| command.starts_with("INVALIDATE")) {
                 return Err(format!("{key} came back at the isolated node {node} after {command}"));
             }
         }
