@@ -156,15 +156,16 @@ mod mutants {
     /// a seed does. `--nocapture` prints the current ones.
     fn known_seeds(rule: Option<Rule>) -> &'static [u64] {
         match rule {
-            Some(Rule::LeaseCountsUponItsState) => &[45],
-            Some(Rule::LeaderWaitsForEarlierLeases) => &[4],
+            Some(Rule::LeaseCountsUponItsState) => &[2],
+            Some(Rule::LeaderWaitsForEarlierLeases) => &[29],
             Some(Rule::GrantsAreConfirmed) => &[5],
-            Some(Rule::VotesCarryConfirmations) => &[7],
-            Some(Rule::ServesUnderLease) => &[58],
-            Some(Rule::WritesAreHeld) => &[24],
-            Some(Rule::ReadsAreHeld) => &[34],
-            Some(Rule::WritesRunOnce) => &[54],
-            Some(Rule::InvalidationsAreCaughtUp) => &[21],
+            Some(Rule::VotesCarryConfirmations) => &[17],
+            Some(Rule::ServesUnderLease) => &[8],
+            Some(Rule::WritesAreHeld) => &[3],
+            Some(Rule::ReadsAreHeld) => &[17],
+            Some(Rule::WritesRunOnce) => &[10],
+            Some(Rule::LogicalTimesMatch) => &[31],
+            Some(Rule::InvalidationsAreCaughtUp) => &[15],
             _ => &[39, 45, 24, 11],
         }
     }
