@@ -310,7 +310,8 @@ fn failure_timeout_requires_every_node_upgraded() {
     let home = Home::for_failover();
     let mut nodes = vec![Node::start(&home, "n1", &[]), Node::start(&home, "n2", &[]), start_old(&home, "n3", &[])];
     let refused = init_with_failure_timeout(&home, &nodes[0], &nodes);
-    let why = format!("failure-timeout requires protocol level {FAILURE_TIMEOUT}, but n3 runs {OLD} at level {OLD_LEVEL}");
+    let why =
+        format!("failure-timeout requires protocol level {FAILURE_TIMEOUT}, but n3 runs {OLD} at level {OLD_LEVEL}");
     assert!(refused.code != 0 && refused.stderr.contains(&why), "{refused:?}");
     for node in &nodes {
         assert_eq!(status(&home, node)["formed"], false, "{}", node.name);
