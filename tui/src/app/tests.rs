@@ -548,5 +548,5 @@ fn direction_overrides_do_not_reach_the_terminal() {
     let mut app = app_with_a_lost_node();
     app.status.as_mut().expect("a status").nodes[0].name = "ab\u{202e}cd".into();
     let seen = frame(&app, 120, 40);
-    assert!((seen.contains("abcd") || seen.contains("ab cd")) && !seen.contains('\u{202e}'), "{seen}");
+    assert!(seen.contains("abcd") && !seen.contains('\u{202e}'), "{seen}");
 }
