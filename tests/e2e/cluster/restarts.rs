@@ -107,11 +107,17 @@ fn cluster_restart_restarts_all_nodes_without_loss() {
     let addresses: Vec<String> = local.nodes.iter().map(|node| format!("127.0.0.1:{}", node.gateway)).collect();
     let mut client = RespClient::connect(&addresses[0]);
     (0..500).for_each(|n| assert_eq!(client.request(&["SET", &format!("k{n}"), "v"]), "+OK\r\n"));
-    let before = processes();
+    let primaries = || -> Vec<serde_json::Value> {
+        let nodes = home.ok(&["node", "list", "-o", "json"]).json();
+        nodes["items"].as_array().unwrap().iter().map(|node| node["partitions"].clone()).collect()
+    };
+    let (before, served) = (processes(), primaries());
     let planned = home.ok(&["cluster", "restart", "--dry-run"]);
     assert!(planned.stderr.contains("to restart, one at a time"), "{planned:?}");
     let done = home.ok(&["cluster", "restart", "--yes", "-o", "json"]).json();
     assert_eq!((&done["state"], &done["kind"]), (&"done".into(), &"Operation".into()), "{done}");
+    assert!(served.iter().all(serde_json::Value::is_u64), "{served:?}");
+    assert_eq!(primaries(), served, "the partitions have failed back when the operation ends");
     // The nodes keep their pids, but each has a new incarnation.
     assert!(local.nodes.iter().all(|node| is_alive(node.pid)));
     let after = processes();

@@ -12,7 +12,7 @@ use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::Metadata;
 use dcache_node_io::sys::timers;
 use dcache_protocol::level::FAILBACK;
-use dcache_protocol::{NodeId, NodeState, PartitionId, Share};
+use dcache_protocol::{NodeId, NodeRecord, NodeState, PartitionId, Share};
 use futures_util::future::join_all;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -45,16 +45,10 @@ impl Cluster {
             }
             let metadata = self.metadata();
             let Some(record) = metadata.nodes.get(&me.node).filter(|_| metadata.is_formed()) else { continue };
-            let is_worked_on = record.maintenance_until_unix_ms > 0;
-            if is_worked_on {
+            if record.maintenance_until_unix_ms > 0 {
                 self.wants_failback.store(true, Ordering::Release);
             }
-            let may = is_time
-                && !is_worked_on
-                && !record.is_stopping
-                && record.share == Share::Full
-                && metadata.is_failback_enabled()
-                && metadata.level >= FAILBACK;
+            let may = is_time && may_fail_back(&metadata, record);
             if !self.wants_failback.load(Ordering::Acquire) || !may || self.unready().is_some() {
                 continue;
             }
@@ -89,6 +83,23 @@ impl Cluster {
         }
         self.shared.replication_links.flush(&self.shared.core);
     }
+}
+
+/// Returns whether partitions are about to fail back to one of `nodes`.
+pub(crate) fn is_failback_pending(metadata: &Metadata, nodes: &[NodeId]) -> bool {
+    let mut records = nodes.iter().filter_map(|node| metadata.nodes.get(node));
+    records.any(|record| {
+        let member = Member { node: record.id, incarnation: record.incarnation };
+        may_fail_back(metadata, record) && failback_candidates(metadata, member).next().is_some()
+    })
+}
+
+fn may_fail_back(metadata: &Metadata, node: &NodeRecord) -> bool {
+    node.maintenance_until_unix_ms == 0
+        && !node.is_stopping
+        && node.share == Share::Full
+        && metadata.is_failback_enabled()
+        && metadata.level >= FAILBACK
 }
 
 /// Returns the partitions that are ready to fail back to `of`: it is their preferred primary and in sync, but does not

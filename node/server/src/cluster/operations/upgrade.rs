@@ -2,12 +2,14 @@
 //!
 //! Nodes restart one at a time. The current node switches its partitions over, and the operation waits for its new
 //! process to start and for its replicas to be in sync before it moves on. The metadata leader drives the operation and
-//! goes last, so leadership changes only once.
+//! goes last, so leadership changes only once. The operation ends when the partitions have failed back, so that a plan
+//! made afterwards does not go stale.
 //!
 //! In a restart, the node re-executes the binary at its own path. In an upgrade, the operation waits for an operator or
 //! orchestrator to restart the node, because dcache does not distribute binaries.
 
 use crate::cluster::Cluster;
+use crate::cluster::failback::is_failback_pending;
 use crate::cluster::rpc::Call;
 use dcache_cluster::metadata::{Command, Metadata, OperationStep};
 use dcache_node_io::sys::process;
@@ -22,6 +24,9 @@ use std::sync::Arc;
 
 /// Time after which a rolling restart fails if the current node has not returned, in milliseconds.
 const RETURN_TIMEOUT_MS: u64 = 10 * 60_000;
+
+/// Maximum time to wait for failback after the last node, in milliseconds.
+const FAILBACK_TIMEOUT_MS: u64 = 60_000;
 
 /// Derives a plan id from `text` (FNV-1a, folded to 32 bits), so that equal plans have equal ids.
 pub(crate) fn plan_id(text: &str) -> String {
@@ -150,6 +155,7 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
     let step = match upgrade.current.and_then(|node| metadata.nodes.get(&node)) {
         None => match next(cluster.shared.id, metadata, operation, upgrade) {
             Some(next) => OperationStep::BeginNodeUpgrade(next),
+            None if idle_ms(operation) < FAILBACK_TIMEOUT_MS && is_failback_pending(metadata, &upgrade.done) => return,
             None => OperationStep::End { state: OperationState::Done, why: None },
         },
         Some(node) => match phase(metadata, upgrade, node) {
@@ -199,9 +205,14 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
 /// Returns whether `node`, whose turn it is, will not restart without an operator: either it went down before it was
 /// asked to restart, or it has not returned in time.
 fn is_stuck(operation: &Operation, node: &NodeRecord) -> bool {
-    let since = operation.notes.last().map_or(operation.started_unix_ms, |note| note.at_unix_ms);
     let was_asked = operation.held.is_some() || node.is_stopping;
-    node.state == NodeState::Down && (!was_asked || process::unix_ms().saturating_sub(since) >= RETURN_TIMEOUT_MS)
+    node.state == NodeState::Down && (!was_asked || idle_ms(operation) >= RETURN_TIMEOUT_MS)
+}
+
+/// Returns the time since the operation last made progress, in milliseconds.
+fn idle_ms(operation: &Operation) -> u64 {
+    let since = operation.notes.last().map_or(operation.started_unix_ms, |note| note.at_unix_ms);
+    process::unix_ms().saturating_sub(since)
 }
 
 /// Returns the next node to restart: planned nodes in order, then nodes that have since joined with a different
