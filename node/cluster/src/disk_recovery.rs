@@ -7,7 +7,8 @@
 //!
 //! A file is *complete* if its process wrote it after it stopped serving and was in sync until then. Such a file
 //! contains every acknowledged write, so strong namespaces survive. Without a complete file, the leader waits for the
-//! nodes that were in sync and then picks the newest file of any node.
+//! nodes that were in sync and then picks the newest file of any node. It prefers the final file of a departed member
+//! ([`Configuration::departed`]), which is complete too, but may lack the last writes of eventual namespaces.
 //!
 //! A missing or damaged file says nothing about the other nodes' files. Only a recorded flush rules out the files that
 //! are older than it. A file that cannot be read at the moment is waited for without a time limit, and so is an absent
@@ -203,16 +204,25 @@ impl Evidence<'_> {
             }
         }
         // In an eventual namespace, a replica may lack the last writes although it was in sync.
-        let complete = usable.iter().filter(|found| self.is_complete(**found));
-        if let Some((member, file)) = complete.min_by_key(|(_, file)| Reverse((file.term, file.seq, !file.is_empty))) {
-            return Some((Some((DiskRecovery { member: *member, is_complete: true }, file.age_ms)), None));
+        let complete_of = |members: &[Member]| {
+            let complete = usable.iter().filter(|found| is_final_of(members, **found));
+            let (member, file) = complete.min_by_key(|(_, file)| Reverse((file.term, file.seq, !file.is_empty)))?;
+            Some((Some((DiskRecovery { member: *member, is_complete: true }, file.age_ms)), None))
+        };
+        if let Some(choice) = complete_of(&self.config.in_sync) {
+            return Some(choice);
         }
         let returned = self.config.in_sync.iter().filter(|member| self.has_responded(member.node)).count();
         let is_slow = |node: &NodeId| self.registry.alive(*node).is_some() && !self.has_responded(*node);
-        let is_early = returned < self.config.in_sync.len() || self.config.replicas.iter().any(is_slow);
-        let is_blocked = self.holders_of(FileState::Unreadable).any(|node| self.was_in_sync(node));
+        let is_absent = |member: &Member| !self.has_responded(member.node);
+        let is_early = self.config.up_to_date().any(is_absent) || self.config.replicas.iter().any(is_slow);
+        let is_up_to_date = |node| self.config.up_to_date().any(|member| member.node == node);
+        let is_blocked = self.holders_of(FileState::Unreadable).any(is_up_to_date);
         if is_early && !self.is_over || is_blocked && !is_broken(Rule::UnreadableFilesAreAwaited) {
             return None;
+        }
+        if let Some(choice) = complete_of(&self.config.departed) {
+            return Some(choice);
         }
         // Until an in-sync node has restarted, these nodes may only be unreachable and still have all the data in
         // memory.
@@ -250,8 +260,8 @@ impl Evidence<'_> {
         }
     }
 
-    fn is_complete(&self, (member, file): Found<'_>) -> bool {
-        file.is_final && self.config.in_sync.contains(&Member { node: member.node, incarnation: file.written_by })
+    fn is_complete(&self, found: Found<'_>) -> bool {
+        is_final_of(&self.config.in_sync, found) || is_final_of(&self.config.departed, found)
     }
 
     fn is_usable(&self, (member, file): Found<'_>) -> bool {
@@ -274,6 +284,11 @@ impl Evidence<'_> {
         let nodes = self.found.iter().filter(move |(_, file)| file.state == state).map(|(member, _)| member.node);
         nodes.filter(|node| self.config.replicas.contains(node))
     }
+}
+
+/// Returns whether the entry was written at shutdown by one of `members`.
+fn is_final_of(members: &[Member], (from, file): Found<'_>) -> bool {
+    file.is_final && members.contains(&Member { node: from.node, incarnation: file.written_by })
 }
 
 #[cfg(test)]
@@ -372,6 +387,21 @@ mod tests {
         for lost in [None, Some((FileState::Damaged, 0))] {
             assert_eq!(source(&metadata, 1, &[(1, lost), (2, lost), (3, intact)]), Some(Some(NodeId(3))));
         }
+    }
+
+    #[test]
+    fn departed_member_is_awaited_and_complete() {
+        let departed = |back: &[u64]| {
+            let mut metadata = killed(back);
+            let partition = &mut metadata.table[0];
+            partition.departed = partition.in_sync.split_off(1);
+            metadata
+        };
+        let (periodic, last) = (Some((false, 9)), Some((true, 5)));
+        assert_eq!(decided(&departed(&[1, 3]), 1, &[(1, periodic), (3, None)]), None);
+        let all = departed(&[1, 2, 3]);
+        assert_eq!(decided(&all, 1, &[(1, periodic), (2, last), (3, None)]), Some(Some((NodeId(2), true))));
+        assert_eq!(decided(&all, 1, &[(1, last), (2, last), (3, None)]), Some(Some((NodeId(1), true))));
     }
 
     #[test]

@@ -109,6 +109,12 @@ pub struct Configuration {
     /// only files of the current generation are valid.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub files_from: Option<u64>,
+    /// The members that left the in-sync set without the primary's involvement, and still hold every acknowledged entry.
+    ///
+    /// The primary commits nothing until it has emptied this list, which any accepted [`Change`] does. If the primary
+    /// had already crashed, the list stays, and these members' final files count as complete.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub departed: Vec<Member>,
 }
 
 /// The process chosen to load a partition from its disk and then serve it.
@@ -144,6 +150,8 @@ pub enum Change {
     /// Makes the proposer the primary after it has loaded the partition from its disk.
     #[serde(rename = "Revive")]
     RecoverFromDisk,
+    /// Empties [`Configuration::departed`], so that commits can resume.
+    ClearDeparted,
 }
 
 /// The error for a change that was rejected because the configuration no longer matches the proposer's view.
@@ -164,6 +172,7 @@ impl Configuration {
             moving: None,
             disk_recovery: None,
             files_from: None,
+            departed: Vec::new(),
         }
     }
 
@@ -211,8 +220,10 @@ impl Configuration {
                 };
                 self.hold(to);
             }
+            Change::ClearDeparted => {}
             Change::Shrink(_) | Change::Transfer(_) => return Err(StaleProposal),
         }
+        self.departed.clear();
         self.version += 1;
         Ok(())
     }
@@ -282,6 +293,7 @@ impl Configuration {
         if let Some(place) = self.replicas.iter_mut().find(|node| **node == gone) {
             *place = by;
             self.in_sync.retain(|member| member.node != gone);
+            self.departed.retain(|member| member.node != gone);
             self.version += 1;
         }
     }
@@ -292,6 +304,7 @@ impl Configuration {
         self.moving.take_if(|moving| moving.from.contains(&gone) || moving.to.contains(&gone));
         self.replicas.retain(|node| *node != gone);
         self.in_sync.retain(|member| member.node != gone);
+        self.departed.retain(|member| member.node != gone);
         if self.replicas.is_empty() {
             self.replicas.extend(heir);
         }
@@ -311,7 +324,9 @@ impl Configuration {
         }
     }
 
+    /// Brings the member lists in line with a new replica set.
     fn order(&mut self) {
+        self.departed.retain(|member| self.replicas.contains(&member.node));
         let place = |member: &Member| self.replicas.iter().position(|node| *node == member.node);
         self.in_sync.cold_sort_by_key(place);
     }
@@ -334,6 +349,21 @@ impl Configuration {
             self.in_sync.retain(is_left);
         }
         self.version += 1;
+    }
+
+    /// Runs `change`, and lists the members that it removes from the in-sync set as departed if `is_tracked` is set.
+    pub fn track_departures(&mut self, is_tracked: bool, change: impl FnOnce(&mut Configuration)) {
+        let (generation, mut before) = (self.generation, if is_tracked { self.in_sync.clone() } else { Vec::new() });
+        change(self);
+        if self.generation == generation {
+            before.retain(|member| !self.in_sync.contains(member));
+            self.departed.append(&mut before);
+        }
+    }
+
+    /// Iterates over the members that hold every acknowledged entry, in memory or in their final files.
+    pub fn up_to_date(&self) -> impl Iterator<Item = &Member> {
+        self.in_sync.iter().chain(&self.departed)
     }
 
     /// Returns whether all in-sync nodes are down, so that the data may exist only on disk.
@@ -370,6 +400,7 @@ impl Configuration {
         self.generation += 1;
         self.term += 1;
         self.version += 1;
+        self.departed.clear();
         (self.primary, self.in_sync, self.disk_recovery, self.files_from) = (Some(member), vec![member], None, None);
     }
 

@@ -696,15 +696,9 @@ impl Metadata {
             .as_ref()
             .is_none_or(|before| before.incarnation != node.incarnation || before.state == NodeState::Down);
         if is_new {
-            let (registry, persists) = (self.registry(), self.persists());
-            for partition in self.table.iter_mut() {
-                if let Some(before) = before.as_ref().filter(|before| before.incarnation != node.incarnation) {
-                    // The new process holds the data directory's lock, so the previous process and its in-memory data
-                    // are gone.
-                    partition.expire(&[Member { node: node.id, incarnation: before.incarnation }], &registry);
-                }
-                recover(partition, &registry, persists);
-            }
+            // The new process holds the data directory's lock, so the previous process and its in-memory data are gone.
+            let previous = before.filter(|before| before.incarnation != node.incarnation);
+            self.fail_over(previous.map(|it| Member { node: node.id, incarnation: it.incarnation }).as_slice());
         }
         Ok(())
     }
@@ -718,12 +712,19 @@ impl Metadata {
         for member in &members {
             self.nodes.entry(member.node).and_modify(|record| record.state = NodeState::Down);
         }
-        let (registry, persists) = (self.registry(), self.persists());
-        for partition in self.table.iter_mut() {
-            partition.expire(&members, &registry);
-            recover(partition, &registry, persists);
-        }
+        self.fail_over(&members);
         Ok(())
+    }
+
+    /// Removes the processes in `gone` from all partitions, and chooses a primary for those that have none.
+    fn fail_over(&mut self, gone: &[Member]) {
+        let (registry, persists, is_tracked) = (self.registry(), self.persists(), self.tracks_departures());
+        for partition in self.table.iter_mut() {
+            partition.track_departures(is_tracked, |partition| {
+                partition.expire(gone, &registry);
+                recover(partition, &registry, persists);
+            });
+        }
     }
 
     fn change(&mut self, from: Member, changes: &[(PartitionId, u64, Change)]) -> Result<(), ChangeRefused> {

@@ -51,6 +51,8 @@ pub enum Rule {
     FilesOutliveInSyncNodes,
     /// A shutdown keeps the earlier shutdown records of partitions that the process did not hold.
     ShutdownRecordsAreKept,
+    /// The final file of a member that left the in-sync set is complete until the primary commits without it.
+    DeparturesAreTracked,
 }
 
 #[cfg(debug_assertions)]

@@ -307,6 +307,9 @@ pub struct Replica {
     data: ReplicaData,
     /// Whether the store has lost entries that other replicas hold.
     is_lossy: bool,
+    /// Whether the store has writes that the new primary may lack, and is kept only because this member is listed as
+    /// departed. The replica then ignores all messages, and is cleared once it is no longer listed.
+    is_diverged: bool,
     log: Log,
     /// The highest sequence number applied to the store. Chunks from a full sync may also contain later writes.
     applied: u64,
@@ -365,6 +368,7 @@ impl Replica {
             failure_timeout: FailureTimeout::DEFAULT,
             data: ReplicaData::None,
             is_lossy: false,
+            is_diverged: false,
             log: Log::default(),
             applied: 0,
             commit: 0,
@@ -634,7 +638,7 @@ impl Replica {
             self.begin_alone();
             self.keep_peers(now);
             self.advance();
-            if self.configuration.moving.is_some() {
+            if self.configuration.moving.is_some() || !self.configuration.departed.is_empty() {
                 self.propose_next(now, out);
             }
         } else if is_newer {
@@ -653,6 +657,10 @@ impl Replica {
             // is no longer the primary. Its empty store is therefore complete.
             self.data =
                 if self.configuration.in_sync.contains(&self.me) { ReplicaData::All } else { ReplicaData::None };
+        }
+        let is_departed = new.departed.contains(&self.me);
+        if self.is_diverged && !is_departed {
+            self.clear(out);
         }
         if new.term == old.term {
             return;
@@ -677,15 +685,18 @@ impl Replica {
             self.sent_through = self.applied;
         } else if self.applied > self.commit && !self.configuration.in_sync.contains(&self.me) && old.version > 0 {
             // The store contains writes that the others may never receive. An in-sync member keeps its store, because
-            // it may become primary again.
-            self.clear(out);
+            // it may become primary again. A departed member keeps it, because the new primary may have crashed.
+            match is_departed {
+                true => self.is_diverged = true,
+                false => self.clear(out),
+            }
         }
     }
 
     /// Makes a lossy primary's store authoritative once it is the only in-sync member. The log restarts at a position
     /// that no other replica has, which forces them into a full sync.
     fn begin_alone(&mut self) {
-        let is_alone = self.configuration.in_sync == [self.me] && self.pending.is_none();
+        let is_alone = self.configuration.up_to_date().eq([&self.me]) && self.pending.is_none();
         if !self.must_be_alone() || !is_alone || !self.is_primary() || !self.has_data() {
             return;
         }
@@ -704,6 +715,7 @@ impl Replica {
     fn clear(&mut self, out: &mut Vec<ReplicaOutput>) {
         self.log.begin(Position::default());
         (self.data, self.applied, self.is_lossy) = (ReplicaData::None, 0, false);
+        self.is_diverged = false;
         (self.attempt, self.awaits_sync) = (self.attempt + 1, false);
         out.push(ReplicaOutput::Clear);
     }
@@ -729,6 +741,9 @@ impl Replica {
             if !matches!(body, Body::Newer) {
                 out.push(ReplicaOutput::Send(from, self.message(Body::Newer)));
             }
+            return;
+        }
+        if self.is_diverged {
             return;
         }
         let is_primarys = self.configuration.primary == Some(from);

@@ -95,6 +95,9 @@ pub const ZONE_CHANGES: u16 = 5;
 /// The first level at which the operation history always retains the last successful snapshot.
 pub const LAST_SNAPSHOT: u16 = 5;
 
+/// The first level at which a partition's configuration lists the members that have just left its in-sync set.
+pub const DEPARTURES: u16 = 5;
+
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;
 

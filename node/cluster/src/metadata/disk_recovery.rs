@@ -6,7 +6,7 @@ use crate::events::NewEvent;
 use crate::failover::{Configuration, Registry};
 use crate::mutant::{Rule, is_broken};
 use dcache_protocol::control::{EventKind, Severity};
-use dcache_protocol::level::RECORDED_FLUSHES;
+use dcache_protocol::level::{DEPARTURES, RECORDED_FLUSHES};
 use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::size::format_duration_ms;
 use dcache_protocol::{Consistency, NamespaceSpec, NodeId, Persist};
@@ -28,6 +28,12 @@ impl Metadata {
     /// removed.
     pub(super) fn keeps_files_of_removed(&self) -> bool {
         self.level >= RECORDED_FLUSHES && self.persists() && !is_broken(Rule::FilesOutliveInSyncNodes)
+    }
+
+    /// Returns whether partitions list their departed members. That delays commits after a failover by one metadata
+    /// change, so it is done only if there are files to recover from.
+    pub(super) fn tracks_departures(&self) -> bool {
+        self.level >= DEPARTURES && self.persists() && !is_broken(Rule::DeparturesAreTracked)
     }
 
     pub(super) fn recover_from_disk(&mut self, recoveries: &[RecoveryDecision]) -> Result<(), ChangeRefused> {

@@ -230,7 +230,7 @@ impl Before {
                 Change::Shrink(member) => (EventKind::ReplicasLate, Severity::Warning, member, ""),
                 Change::Transfer(member) => (EventKind::HandedOver, Severity::Info, member, from),
                 // The operation reports completed moves, and a recovery is reported when it starts.
-                Change::Settle | Change::RecoverFromDisk => continue,
+                Change::Settle | Change::RecoverFromDisk | Change::ClearDeparted => continue,
             };
             let node = Some(name(&member.node));
             match events.iter_mut().find(|events| events.kind == kind && events.node == node) {

@@ -207,6 +207,7 @@ impl Replica {
         };
         self.commit == end
             && self.configuration.moving.is_none()
+            && self.configuration.departed.is_empty()
             && self.parked.is_none()
             && self.pending.is_none()
             && !self.is_lossy
@@ -300,6 +301,7 @@ impl Replica {
         let end = self.log.last().seq;
         let change = match (self.leaving(now), self.parked, self.pending) {
             (Some(member), ..) => Change::Shrink(member),
+            _ if !self.configuration.departed.is_empty() => Change::ClearDeparted,
             (None, Some(successor), _) if self.commit == end || broken!(self, TransferWithoutParking) => {
                 Change::Transfer(successor)
             }
@@ -606,6 +608,9 @@ impl Replica {
     }
 
     pub(super) fn advance(&mut self) {
+        if !self.configuration.departed.is_empty() {
+            return;
+        }
         let pending = self.pending.filter(|_| !broken!(self, CommitIgnoresPending));
         let everyone = self.others().chain(pending).map(|member| self.acked_by(member)).min();
         let committed = everyone.unwrap_or(u64::MAX).min(self.log.last().seq);

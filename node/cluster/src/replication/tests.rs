@@ -27,6 +27,7 @@ fn configuration(generation: u64, term: u64, version: u64, primary: Option<u64>,
         moving: None,
         disk_recovery: None,
         files_from: None,
+        departed: Vec::new(),
     }
 }
 
@@ -815,4 +816,29 @@ fn unreplicated_transfer_waits_for_successor_config() {
     // The primary missed the configuration between the end of that move and the start of the next.
     primary.commit(&on_its_way(7, 1, &[1, 2]), &[]);
     assert_eq!(unreplicated(primary.receive(2, 2, ack_with_version(7))), 1);
+}
+
+#[test]
+fn commits_wait_until_departed_members_are_cleared() {
+    let mut pair = Pair::new(&[1]);
+    pair.configure(&Configuration { departed: vec![member(2)], ..configuration(1, 1, 1, Some(1), &[1]) }, &[]);
+    assert_eq!(pair.proposed, [Change::ClearDeparted]);
+    let seq = pair.write(1, 7);
+    pair.of(1).flush(ms(0), &mut Vec::new());
+    assert!(pair.of(1).commit() < seq && !pair.of(1).is_idle());
+    pair.configure(&configuration(1, 1, 2, Some(1), &[1]), &[]);
+    assert_eq!(pair.of(1).commit(), seq);
+}
+
+#[test]
+fn departed_primary_keeps_its_store_until_cleared() {
+    let mut pair = Pair::new(&[1, 2]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
+    let (replica, store) = pair.replicas.get_mut(&member(1)).expect("a replica");
+    replica.write(ms(0), None, effect(7)).expect("serves");
+    store.push(7);
+    pair.configure(&Configuration { departed: vec![member(1)], ..configuration(1, 2, 2, Some(2), &[2]) }, &[]);
+    assert!(pair.of(1).has_data() && pair.store(1) == [7]);
+    pair.configure(&configuration(1, 2, 3, Some(2), &[2]), &[]);
+    assert!(!pair.of(1).has_data() && pair.store(1).is_empty());
 }

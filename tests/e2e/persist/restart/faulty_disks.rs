@@ -35,6 +35,17 @@ fn damaged_files_fall_back_to_other_nodes() {
 }
 
 #[test]
+fn strong_keys_survive_a_crash_before_shutdown() {
+    let home = Home::for_failover();
+    let mut nodes = trio(&home);
+    fill(&nodes[0].gateway, "s:", VALUE);
+    kill(&mut nodes[2..]);
+    nodes[..2].iter_mut().for_each(stop);
+    start_all(&home, &mut nodes);
+    assert_eq!(served(&nodes[0].gateway, "s:"), KEYS);
+}
+
+#[test]
 fn unreadable_file_is_awaited_or_discarded() {
     let home = Home::new();
     let mut node = Node::start(&home, "n1", &[]);

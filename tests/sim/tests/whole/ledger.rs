@@ -5,8 +5,8 @@
 //!
 //! | namespace | may lose | if |
 //! |---|---|---|
-//! | eventual | the changes since its files were last written | a node crashed |
-//! | strong | any key, but never reverts to an older value | a node crashed, or lost its files |
+//! | eventual | the changes since its files were last written | all nodes crashed |
+//! | strong | any key, but never reverts to an older value | all nodes crashed, or one lost its files |
 
 use std::collections::{BTreeMap, BTreeSet};
 

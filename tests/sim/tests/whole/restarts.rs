@@ -41,11 +41,20 @@ pub struct Invalidations {
 pub enum Outage {
     StopInTurn,
     StopTogether,
+    /// One node is killed, and the others are stopped before it is marked down.
+    KillThenStop,
     /// The nodes are killed while they write their final files.
     InterruptedStop,
     Kill,
     /// The disks stop in the middle of a write, and lose what was not synced.
     PowerLoss,
+}
+
+impl Outage {
+    /// Returns whether every node writes its final files.
+    fn is_graceful(self) -> bool {
+        matches!(self, Outage::StopInTurn | Outage::StopTogether)
+    }
 }
 
 /// The fault of the disks during an outage. All but `Unreadable` affect one node.
@@ -161,10 +170,11 @@ impl Scenario<'_> {
 
     fn random_plan(&self) -> Plan {
         use DiskFault::{DamagedFiles, Forgotten, MissingFiles, Replaced, StaleFiles, Unreadable};
-        use Outage::{InterruptedStop, Kill, PowerLoss, StopInTurn, StopTogether};
-        let outage = self.pick(&[StopInTurn, StopInTurn, StopTogether, InterruptedStop, Kill, Kill, PowerLoss]);
+        use Outage::{InterruptedStop, Kill, KillThenStop, PowerLoss, StopInTurn, StopTogether};
+        let outage =
+            self.pick(&[StopInTurn, StopInTurn, StopTogether, KillThenStop, InterruptedStop, Kill, Kill, PowerLoss]);
         let mut fault = self.pick(&[DiskFault::None, DiskFault::None, Unreadable]);
-        if (matches!(outage, StopInTurn | StopTogether) || self.is_periodic()) && self.chance(2) {
+        if (outage.is_graceful() || self.is_periodic() && outage != KillThenStop) && self.chance(2) {
             fault = self.pick(&[MissingFiles, MissingFiles, DamagedFiles, StaleFiles, Replaced, Forgotten]);
         }
         Plan {
@@ -180,8 +190,8 @@ impl Scenario<'_> {
 
     async fn outage(&mut self, plan: Plan) -> Result<(), String> {
         let (world, victim, Plan { outage, fault, .. }) = (self.world, self.some_node(), plan);
-        let (is_graceful, is_periodic) =
-            (matches!(outage, Outage::StopInTurn | Outage::StopTogether), self.is_periodic());
+        // One crash loses nothing, because each of the node's partitions has a replica that stops gracefully.
+        let (is_graceful, is_periodic) = (outage.is_graceful() || outage == Outage::KillThenStop, self.is_periodic());
         world.note(&format!("{plan:?}, victim {victim}"));
         let (destroys, stale) =
             (!matches!(fault, DiskFault::None | DiskFault::Unreadable), world.volume(victim).lock().contents());
@@ -200,6 +210,9 @@ impl Scenario<'_> {
         }
         self.absent = None;
 
+        if outage == Outage::KillThenStop {
+            world.crash(victim);
+        }
         self.go_down(outage).await;
         if is_graceful {
             self.ledger.save();
@@ -223,7 +236,7 @@ impl Scenario<'_> {
             world.nodes().for_each(|node| world.volume(node).lock().changes_left = Some(world.random(0..most)));
         };
         match outage {
-            Outage::StopInTurn => {
+            Outage::StopInTurn | Outage::KillThenStop => {
                 for node in self.shuffled_nodes() {
                     stop(world, node).await;
                 }
@@ -439,7 +452,14 @@ impl Scenario<'_> {
             let mut table = metadata.table.iter();
             is_up && table.all(|config| config.primary.is_some() && config.in_sync.len() == 2) && may_wipe(self.world)
         };
-        self.until("the cluster is healthy", is_healthy).await
+        // A failover that is already being proposed shows only a moment later.
+        loop {
+            self.until("the cluster is healthy", is_healthy).await?;
+            sleep(MS * 300).await;
+            if is_healthy() {
+                return Ok(());
+            }
+        }
     }
 
     async fn until(&self, what: &str, is_so: impl Fn() -> bool) -> Result<(), String> {

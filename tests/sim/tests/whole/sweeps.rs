@@ -218,6 +218,7 @@ mod mutants {
             (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Replaced, ..stop }),
             (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Forgotten, ..stop }),
             (Rule::ShutdownRecordsAreKept, Plan { has_false_start: true, ..stop }),
+            (Rule::DeparturesAreTracked, Plan { outage: Outage::KillThenStop, ..stop }),
         ] {
             break_rule(Some(rule));
             let setting =
