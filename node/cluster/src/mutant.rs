@@ -53,6 +53,8 @@ pub enum Rule {
     ShutdownRecordsAreKept,
     /// The final file of a member that left the in-sync set is complete until the primary commits without it.
     DeparturesAreTracked,
+    /// The reply to a flush or an invalidation is held until it is on disk.
+    RepliesAwaitTheDisk,
 }
 
 #[cfg(debug_assertions)]

@@ -201,6 +201,7 @@ impl Node {
         // this node.
         Reply::new(out, version).simple(&format!("{own} {}", self.members()));
         commit_waits.extend(waits.into_iter().map(|wait| CommitWait { start, end: out.len(), ..wait }));
+        commit_waits.extend(self.replication().disk_writes.wait(start..out.len()));
         Ok(())
     }
 

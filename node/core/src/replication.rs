@@ -25,6 +25,7 @@ mod apply;
 pub mod commit_wait;
 mod comparing;
 mod disk_recovery;
+pub mod disk_writes;
 pub mod effect;
 mod freshness;
 pub(crate) mod guard;
@@ -60,6 +61,7 @@ use dcache_keyspace::events::{EventClass, Events, KeyEvent};
 use dcache_protocol::level::level_first;
 use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::{NodeId, PartitionId, SLOTS, SlotRange};
+use disk_writes::{DISK, DiskWrites};
 use effect::Effect;
 use freshness::ReplicaFreshness;
 use invalidated::AwaitedDeletion;
@@ -153,6 +155,8 @@ pub struct Replication {
     proposals: Proposals,
     /// Notified when the data in partition files becomes invalid.
     persistence_hook: PersistenceHookSlot,
+    /// The writes that the persistence hook has queued.
+    pub disk_writes: DiskWrites,
     /// The generation of each partition file found at startup.
     files: Mutex<BTreeMap<PartitionId, u64>>,
     chunks: Mutex<VecDeque<WantedChunk>>,
@@ -443,6 +447,7 @@ impl Replication {
             has_changed: AtomicBool::new(false),
             proposals: Proposals::default(),
             persistence_hook: PersistenceHookSlot::default(),
+            disk_writes: DiskWrites::default(),
             files: Mutex::default(),
             chunks: Mutex::default(),
             unreplicated: Mutex::default(),
@@ -745,6 +750,9 @@ impl Replication {
 
     /// Returns the state of the log entry that `wait` refers to.
     pub fn commit_state(&self, wait: &CommitWait) -> CommitState {
+        if wait.partition == DISK {
+            return self.disk_writes.state(wait.seq);
+        }
         let Some(partition) = self.of(wait.partition) else { return CommitState::Lost };
         if is_broken(Rule::WritesAreHeld) {
             return CommitState::Ready;
@@ -767,6 +775,9 @@ impl Replication {
 
     /// Calls `wake` when `wait` is committed or lost, or immediately if it already is.
     pub fn wait_for(&self, wait: &CommitWait, wake: Wake) {
+        if wait.partition == DISK {
+            return self.disk_writes.wait_for(wait.seq, wake);
+        }
         if let Some(partition) = self.of(wait.partition) {
             let mut state = partition.state.lock();
             let waits = state.replica.as_ref().is_some_and(|replica| {

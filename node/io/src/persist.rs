@@ -10,13 +10,14 @@
 //! Files are written in the background, and client requests never wait for them. The metadata log shares the disk, so
 //! partition files are deleted when free space runs low. `file.rs` defines the file format and `dir.rs` manages the
 //! files, through the trait in `disk.rs`. `replication/saving.rs` in `dcache-core` serializes a partition while it is
-//! taking writes. A file that cannot be read is never treated as missing; see `unreadable.rs`.
+//! taking writes. `journal.rs` records flushes and invalidations. A file that cannot be read is never treated as missing; see `unreadable.rs`.
 
 pub mod dir;
 pub mod disk;
 mod empty;
 mod file;
 mod invalidation_log;
+mod journal;
 mod key;
 mod last;
 mod reading;
@@ -27,6 +28,7 @@ mod standalone;
 mod unreadable;
 mod writing;
 
+pub use journal::run_journal;
 pub use key::KeySource;
 pub use standalone::recover_standalone;
 
@@ -34,21 +36,21 @@ use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_core::Node;
-use dcache_core::replication::persistence_hook::PersistenceHook;
 use dcache_protocol::control::DiskStats;
 use dcache_protocol::{LEVEL, NodeId, PartitionId};
 use dir::StoreDir;
 use disk::{Disk, LocalDisk};
 use empty::EmptyRecords;
 use invalidation_log::InvalidationLog;
+use journal::{Journal, StoreHook};
 use last::{Last, LastPartition};
 use parking_lot::Mutex;
 use rules::DiskRules;
 use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, Weak};
 use std::time::Duration;
 use unreadable::Unlocked;
 use writing::WrittenFiles;
@@ -72,6 +74,7 @@ pub struct Store {
     dir: StoreDir,
     empty: EmptyRecords,
     invalidations: InvalidationLog,
+    journal: Journal,
     /// The reason why the data key, or a file that all partitions need, could not be read at startup. No partitions are
     /// then loaded or written.
     locked: Option<String>,
@@ -99,33 +102,6 @@ struct DiskCounts {
     errors: AtomicU64,
 }
 
-/// The hook through which `dcache-core` reports discarded partitions and invalidations to the store.
-struct StoreHook(Weak<Store>);
-
-impl PersistenceHook for StoreHook {
-    fn discard(&self, partition: Option<PartitionId>) {
-        let Some(store) = self.0.upgrade() else { return };
-        if partition.is_none() {
-            let view = store.core.view();
-            if view.metadata.persists() {
-                store.record_flush(&view.metadata);
-            }
-        }
-        if !store.dir.is_empty() || store.writing.is_locked() {
-            partition.map_or_else(|| store.dir.discard_all(), |partition| store.dir.discard(partition));
-        }
-    }
-
-    fn record_invalidation(&self, record: &[u8]) {
-        match self.0.upgrade() {
-            // A locked store cannot append to the log, and a log that lacks a record must not be loaded.
-            Some(store) if store.locked.is_some() => store.invalidations.end(),
-            Some(store) => store.invalidations.add(record),
-            None => {}
-        }
-    }
-}
-
 impl Store {
     /// Opens the store in `data_dir`. `owner` is the cluster ID, or the node ID of a standalone node; files with
     /// another owner are set aside.
@@ -145,7 +121,7 @@ impl Store {
         let dir = StoreDir::open(disk.clone(), data_dir, |head| owners.contains(&head.cluster) && head.level <= LEVEL)?;
         // The node's files from before it joined a cluster are obsolete.
         let obsolete = dir.files().into_values().filter(|known| known.head.cluster != owner);
-        obsolete.for_each(|known| dir.discard(known.head.partition));
+        obsolete.for_each(|known| dir.discard(Some(known.head.partition)));
         let empty = EmptyRecords::new(disk.clone(), data_dir);
         let unlocked = unreadable::unlock(&disk, data_dir, &dir, &empty, keys);
         let locked = unlocked.as_ref().err().cloned();
@@ -175,6 +151,7 @@ impl Store {
             dir: dir.with_key(key),
             empty,
             invalidations,
+            journal: Journal::default(),
             locked,
             is_unlockable: AtomicBool::new(false),
             keys: keys.to_vec(),

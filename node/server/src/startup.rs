@@ -14,6 +14,7 @@
 //! audit         writes the audit log
 //! otlp          exports metrics and spans, if a collector is configured
 //! disk          writes keys to disk, and loads them after a restart
+//! journal       writes flushes and invalidations to disk
 //! snapshot      writes or probes one snapshot directory; started on demand
 //! ```
 
@@ -355,6 +356,8 @@ fn start_memory(shared: &Arc<Shared>) -> std::io::Result<()> {
 }
 
 fn start_disk(cluster: &Arc<Cluster>) -> std::io::Result<()> {
+    let store = cluster.shared.store.clone();
+    threads::spawn("journal", move || persist::run_journal(&store))?;
     let cluster = BlockingCluster(cluster.clone());
     threads::spawn_beside("disk", move || persist::run(&cluster.0.shared.store, &cluster)).map(drop)
 }

@@ -52,6 +52,8 @@ impl InternalFlags {
     pub const OF_TAGS: InternalFlags = InternalFlags(1 << 18);
     /// The command reveals keys of all namespaces, so it is denied to users that are restricted to some of them.
     pub const REVEALS_ALL_KEYS: InternalFlags = InternalFlags(1 << 19);
+    /// The command discards the partition files, so its reply waits for the disk.
+    pub const FLUSHES: InternalFlags = InternalFlags(1 << 20);
 
     /// Returns the union of the two sets.
     pub const fn or(self, other: InternalFlags) -> InternalFlags {

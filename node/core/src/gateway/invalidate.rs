@@ -222,6 +222,10 @@ impl InvalidationRounds {
             true => node.record_invalidations(view, &self.targets, self.highest, true)?,
             false => node.record_new_invalidations(view, &self.targets, start)?,
         };
+        if self.id.is_some() {
+            // Other nodes answer a retry once they have the ID, so this node's disk must have the records before that.
+            self.own_waits.extend(node.replication().disk_writes.wait(0..0));
+        }
         (self.stage, self.highest, self.members) = (Stage::Recording { is_last }, self.logical_time, members_of(view));
         self.confirmed.clear();
         Ok(true)
@@ -275,6 +279,7 @@ impl InvalidationRounds {
             let missing = self.queried.iter().filter_map(|id| view.node(*id)).map(|node| node.name.as_str());
             let by = match missing.collect::<Vec<_>>().join(", ") {
                 names if !names.is_empty() => names,
+                _ if node.replication().disk_writes.wait(0..0).is_some() => "this node's disk".to_owned(),
                 _ if !node.has_voter_majority(view) => "a majority of the voters".to_owned(),
                 _ => "all nodes, because cluster membership changed".to_owned(),
             };
@@ -376,7 +381,9 @@ impl CompletedFanout<'_> {
             }
         };
         if next.is_none() {
+            let start = out.len();
             Reply::new(out, self.origin.version).ok();
+            commit_waits.extend(self.node.replication().disk_writes.wait(start..out.len()));
         }
         Ok(next.map(|fanout| Fanout { commit_waits: std::mem::take(commit_waits), ..fanout }))
     }

@@ -6,7 +6,7 @@
 
 use super::Context;
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, Run};
+use crate::command::{Command, InternalFlags, Run};
 use crate::handlers::ClientState;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
@@ -47,10 +47,15 @@ impl Invocation<'_> {
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<(), WireError> {
-        match self.view.has_replicas() || self.node.is_isolated() {
+        match self.view.has_replicas() || self.node.is_isolated() || self.flushes() {
             false => self.run_unguarded(client, out),
             true => self.run_guarded(client, out, commit_waits),
         }
+    }
+
+    #[inline]
+    fn flushes(&self) -> bool {
+        self.command.internal_flags.has(InternalFlags::FLUSHES)
     }
 
     fn run_guarded(
@@ -67,6 +72,8 @@ impl Invocation<'_> {
         let ended = guarded.end(&begun, result, start..out.len(), commit_waits);
         if ended.is_err() {
             out.truncate(start);
+        } else if self.flushes() {
+            commit_waits.extend(node.replication().disk_writes.wait(start..out.len()));
         }
         ended
     }

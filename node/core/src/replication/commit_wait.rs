@@ -2,6 +2,7 @@
 //! failover could undo.
 
 use super::Replication;
+use super::disk_writes::DISK;
 use crate::clients::Wake;
 use crate::monitoring::held::HeldRequest;
 use dcache_protocol::PartitionId;
@@ -41,6 +42,9 @@ pub const NOT_CONFIRMED: &[u8] =
 /// The error that replaces a read's reply if the value cannot be confirmed.
 pub const NOT_CONFIRMED_READ: &[u8] =
     b"-TIMEOUT the value is not confirmed by all in-sync replicas: nothing was changed, retry the read\r\n";
+/// The error that replaces the reply to a flush or an invalidation if the disk does not respond.
+const NOT_ON_DISK: &[u8] =
+    b"-TIMEOUT a node's disk is not responding: the command took effect in memory, but a restart may undo it\r\n";
 
 /// A buffer of replies, in request order, that is held until their log entries are committed.
 pub struct HeldReplies {
@@ -115,7 +119,11 @@ impl HeldReplies {
     }
 
     fn replace(&mut self, wait: CommitWait) {
-        let text = if wait.is_read { NOT_CONFIRMED_READ } else { NOT_CONFIRMED };
+        let text = match wait {
+            CommitWait { partition: DISK, .. } => NOT_ON_DISK,
+            CommitWait { is_read: true, .. } => NOT_CONFIRMED_READ,
+            CommitWait { .. } => NOT_CONFIRMED,
+        };
         self.bytes.splice(wait.start..wait.end, text.iter().copied());
         let shift = |at: usize| (at + text.len()).wrapping_sub(wait.end - wait.start);
         for request in self.requests.iter_mut().filter(|request| request.replies.end > wait.start) {

@@ -10,6 +10,9 @@ use std::sync::OnceLock;
 
 /// Receives flushes and invalidations as they happen, so that the affected keys do not reappear from disk after a
 /// restart.
+///
+/// The methods are called on worker threads and must not block. They queue their I/O, and report its progress to
+/// [`Replication::disk_writes`].
 pub trait PersistenceHook: Send + Sync {
     /// Marks the file of one partition as invalid, or all files if `partition` is `None`.
     fn discard(&self, partition: Option<PartitionId>);

@@ -292,6 +292,7 @@ impl Request<'_> {
             let fanout = Fanout::invalidate(self.node, self.view, self.origin(command, state), invalidates)?;
             if fanout.is_none() {
                 out.extend_from_slice(&reply);
+                commit_waits.extend(self.node.replication().disk_writes.wait(start..out.len()));
             }
             return Ok(fanout);
         }

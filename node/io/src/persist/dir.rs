@@ -13,7 +13,7 @@ use super::last::{LAST_FILE, Last};
 use super::seal::{KEYS_FILE, SecretKey};
 use dcache_cluster::replication::Position;
 use dcache_protocol::PartitionId;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
@@ -65,7 +65,10 @@ pub struct StoreDir {
     dir: PathBuf,
     /// The data key, if files are encrypted at rest.
     key: Option<SecretKey>,
+    /// LOCK: never held during I/O, because workers take it.
     state: Mutex<StoreDirState>,
+    /// LOCK: held while files are renamed or removed; taken before `state`.
+    names: Mutex<VoidDirs>,
     /// Whether files were added or removed since the directory was last synced.
     is_unsynced: AtomicBool,
 }
@@ -81,7 +84,17 @@ struct StoreDirState {
     /// invalidates any draft in progress.
     discards: BTreeMap<PartitionId, u64>,
     discards_of_all: u64,
+    /// The files that have left the index and must be deleted. `None` stands for the whole directory.
+    forgotten: BTreeSet<Option<PartitionId>>,
     last: Option<Last>,
+}
+
+/// The former directories that were renamed to discard all their files.
+#[derive(Debug, Default)]
+struct VoidDirs {
+    count: u64,
+    /// The directories that have not been deleted yet.
+    paths: Vec<PathBuf>,
 }
 
 /// A partition file that is still being written under a temporary name.
@@ -101,8 +114,8 @@ impl StoreDir {
                 disk.remove_dir_all(&path)?;
             }
         }
-        let (state, is_unsynced) = Default::default();
-        let store = StoreDir { disk, dir: data_dir.join("store"), key: None, state, is_unsynced };
+        let (state, names, is_unsynced) = Default::default();
+        let store = StoreDir { disk, dir: data_dir.join("store"), key: None, state, names, is_unsynced };
         for path in unless_missing(store.disk.list(&store.dir))?.into_iter().flatten() {
             let extension = path.extension().unwrap_or_default();
             let number = path.file_stem().and_then(|stem| stem.to_str()?.parse().ok()).map(PartitionId);
@@ -169,12 +182,14 @@ impl StoreDir {
         state.unreadable.remove(&partition);
         if is_corrupt(error) {
             state.damaged.insert(partition);
+            drop(state);
             tracing::error!("cannot use {} ({error}); renaming it to *.bad", path.display());
             if let Err(error) = self.disk.rename(&path, &path.with_extension("bad")) {
                 tracing::error!("cannot rename {}: {error}", path.display());
             }
         } else if error.kind() != io::ErrorKind::NotFound {
             state.unreadable.insert(partition, format!("{}: {error}", path.display()));
+            drop(state);
             if !is_known {
                 tracing::error!("cannot read {}: {error}; keeping it and retrying", path.display());
             }
@@ -190,7 +205,7 @@ impl StoreDir {
         self.state.lock().files.clone()
     }
 
-    /// Returns `true` if there are no partition files and no `last.json`.
+    /// Returns `true` if the index has no partition files and no `last.json`.
     pub fn is_empty(&self) -> bool {
         let state = self.state.lock();
         state.files.is_empty() && state.unreadable.is_empty() && state.last.is_none()
@@ -231,7 +246,7 @@ impl StoreDir {
             && let Some(oldest) = self.files().into_values().min_by_key(|known| known.head.written_unix_ms)
         {
             tracing::warn!("the disk is nearly full: deleting the file of partition {}", oldest.head.partition.0);
-            self.discard(oldest.head.partition);
+            self.discard(Some(oldest.head.partition));
         }
     }
 
@@ -239,6 +254,7 @@ impl StoreDir {
     pub fn create(&self, head: FileHead) -> io::Result<DraftFile> {
         let head = FileHead { salt: self.key.as_ref().map(|_| SecretKey::salt()), ..head };
         let discards = self.state.lock().discards_of(head.partition);
+        self.remove_forgotten();
         self.disk.create_dir_all(&self.dir)?;
         let file = self.disk.create(&self.path(head.partition).with_extension("tmp"))?;
         let writer = PartitionWriter::new(file, &head, self.key.as_ref())?;
@@ -251,16 +267,20 @@ impl StoreDir {
         let DraftFile { writer, head, discards } = draft;
         let (path, bytes) = (self.path(head.partition), writer.bytes());
         writer.finish(position)?;
-        let mut state = self.state.lock();
-        if state.discards_of(head.partition) != discards {
-            drop(state);
+        let _names = self.lock_names();
+        if self.state.lock().discards_of(head.partition) != discards {
             self.give_up(head.partition);
             return Ok(false);
         }
         self.disk.rename(&path.with_extension("tmp"), &path)?;
-        state.forget(head.partition);
-        state.files.insert(head.partition, FileSummary { head, position, bytes });
         self.is_unsynced.store(true, Relaxed);
+        let mut state = self.state.lock();
+        // If the partition was forgotten during the rename, the removal of its file is still pending.
+        if state.discards_of(head.partition) != discards {
+            return Ok(false);
+        }
+        state.unlist(head.partition);
+        state.files.insert(head.partition, FileSummary { head, position, bytes });
         Ok(true)
     }
 
@@ -287,36 +307,69 @@ impl StoreDir {
         read.inspect_err(|error| self.note_failure(partition, error))
     }
 
-    /// Deletes the partition's file and invalidates any draft of it. Logs a failure.
-    pub fn discard(&self, partition: PartitionId) {
-        self.try_discard(partition).unwrap_or_else(|error| log_leftover(&self.path(partition), &error));
+    /// Removes the file of one partition, or all files if `partition` is `None`, from the index, and invalidates their
+    /// drafts. Does no I/O: [`StoreDir::remove_forgotten`] deletes the files.
+    pub fn forget(&self, partition: Option<PartitionId>) {
+        let mut state = self.state.lock();
+        match partition {
+            Some(partition) => {
+                *state.discards.entry(partition).or_default() += 1;
+                state.unlist(partition);
+            }
+            None => {
+                let (discards, discards_of_all) = (std::mem::take(&mut state.discards), state.discards_of_all + 1);
+                *state = StoreDirState { discards, discards_of_all, ..StoreDirState::default() };
+            }
+        }
+        state.forgotten.insert(partition);
+    }
+
+    /// Deletes the files that were forgotten. Logs a failure.
+    pub fn remove_forgotten(&self) {
+        drop(self.lock_names());
+    }
+
+    /// Forgets and deletes the file of one partition, or all files. Logs a failure.
+    pub fn discard(&self, partition: Option<PartitionId>) {
+        self.forget(partition);
+        self.remove_forgotten();
     }
 
     /// Behaves like [`StoreDir::discard`], but returns a failure.
-    pub fn try_discard(&self, partition: PartitionId) -> io::Result<()> {
-        let mut state = self.state.lock();
-        *state.discards.entry(partition).or_default() += 1;
-        self.is_unsynced.store(true, Relaxed);
-        match state.forget(partition) {
-            true => unless_missing(self.disk.remove_file(&self.path(partition))).map(drop),
-            false => Ok(()),
+    pub fn try_discard(&self, partition: Option<PartitionId>) -> io::Result<()> {
+        let mut names = self.lock_names();
+        self.forget(partition);
+        self.remove(&mut names)
+    }
+
+    /// Locks the directory's entries. Deletes the forgotten files first, so that their removal cannot hit a later file.
+    fn lock_names(&self) -> MutexGuard<'_, VoidDirs> {
+        let mut names = self.names.lock();
+        if let Err(error) = self.remove(&mut names) {
+            tracing::error!(
+                "cannot remove files from {}: {error}; keys may reappear after a restart",
+                self.dir.display()
+            );
         }
+        names
     }
 
-    /// Discards the files and drafts of all partitions by renaming the directory. [`StoreDir::sweep`] deletes them
-    /// later. Logs a failure.
-    pub fn discard_all(&self) {
-        self.try_discard_all().unwrap_or_else(|error| log_leftover(&self.dir, &error));
-    }
-
-    /// Behaves like [`StoreDir::discard_all`], but returns a failure.
-    pub fn try_discard_all(&self) -> io::Result<()> {
-        let mut state = self.state.lock();
-        let (discards, discards_of_all) = (std::mem::take(&mut state.discards), state.discards_of_all + 1);
-        *state = StoreDirState { discards, discards_of_all, ..StoreDirState::default() };
-        self.is_unsynced.store(true, Relaxed);
-        let aside = self.dir.with_extension(format!("void-{discards_of_all}"));
-        unless_missing(self.disk.rename(&self.dir, &aside)).map(drop)
+    fn remove(&self, void: &mut VoidDirs) -> io::Result<()> {
+        let forgotten = std::mem::take(&mut self.state.lock().forgotten);
+        let mut result = Ok(());
+        for partition in forgotten {
+            let removed = match partition {
+                Some(partition) => self.disk.remove_file(&self.path(partition)),
+                None => {
+                    void.count += 1;
+                    let aside = self.dir.with_extension(format!("void-{}", void.count));
+                    self.disk.rename(&self.dir, &aside).map(|()| void.paths.push(aside))
+                }
+            };
+            self.is_unsynced.fetch_or(removed.is_ok(), Relaxed);
+            result = result.and(unless_missing(removed).map(drop));
+        }
+        result
     }
 
     /// Syncs pending directory changes to disk and deletes discarded directories.
@@ -325,16 +378,8 @@ impl StoreDir {
             return Ok(());
         }
         self.sync()?;
-        let count = self.state.lock().discards_of_all;
-        for aside in (1..=count).rev().map(|number| self.dir.with_extension(format!("void-{number}"))) {
-            match self.disk.remove_dir_all(&aside) {
-                Ok(()) => {}
-                // Older directories were deleted by an earlier sweep.
-                Err(error) if error.kind() == io::ErrorKind::NotFound => break,
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(())
+        let void = std::mem::take(&mut self.names.lock().paths);
+        void.iter().try_for_each(|aside| self.disk.remove_dir_all(aside))
     }
 }
 
@@ -345,10 +390,11 @@ impl StoreDirState {
         !self.files.contains_key(&partition) && entries.any(|(_, last)| last.partition == partition && last.is_empty)
     }
 
-    /// Removes the partition from the index. Returns whether it has a file.
-    fn forget(&mut self, partition: PartitionId) -> bool {
+    /// Removes the partition from the index.
+    fn unlist(&mut self, partition: PartitionId) {
         self.damaged.remove(&partition);
-        self.files.remove(&partition).is_some() | self.unreadable.remove(&partition).is_some()
+        self.files.remove(&partition);
+        self.unreadable.remove(&partition);
     }
 
     fn discards_of(&self, partition: PartitionId) -> u64 {
@@ -356,118 +402,5 @@ impl StoreDirState {
     }
 }
 
-fn log_leftover(path: &Path, error: &io::Error) {
-    tracing::error!("cannot remove {}: {error}; its keys may reappear after a restart", path.display());
-}
-
 #[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::persist::last::LastPartition;
-    use dcache_protocol::{Incarnation, NodeId};
-    use std::fs;
-
-    #[test]
-    fn disk_reserve_is_capped_at_one_gib() {
-        assert_eq!(kept_free(4 << 40), 1 << 30);
-        assert_eq!(kept_free(252 << 30), 1 << 30);
-        assert_eq!(kept_free(2_000_000_000), 100_000_000);
-    }
-
-    fn head(partition: u16) -> FileHead {
-        FileHead {
-            cluster: NodeId(7),
-            partition: PartitionId(partition),
-            partitions: 16,
-            generation: 1,
-            written_by: Incarnation(9),
-            written_unix_ms: 1,
-            is_final: false,
-            logical_time: 1,
-            level: 3,
-            rules: 5,
-            salt: None,
-        }
-    }
-
-    fn write(dir: &StoreDir, partition: u16) {
-        let mut draft = dir.create(head(partition)).expect("created");
-        draft.writer.add(b"frame").expect("written");
-        assert!(dir.finish(draft, Position { term: 1, seq: 2 }).expect("renamed"));
-    }
-
-    fn names(dir: &StoreDir) -> Vec<u16> {
-        dir.files().keys().map(|partition| partition.0).collect()
-    }
-
-    #[test]
-    fn reopening_finds_only_complete_files() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let directory = StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened");
-        assert!(directory.is_empty());
-        (1..=4).for_each(|partition| write(&directory, partition));
-        let mut half = directory.create(head(5)).expect("created");
-        half.writer.add(b"frame").expect("written");
-        drop(half);
-        let damaged = dir.path().join("store/00004.part");
-        let bytes = fs::read(&damaged).expect("there");
-        fs::write(&damaged, &bytes[..bytes.len() - 3]).expect("written");
-        directory.discard(PartitionId(1));
-        let last = Last {
-            written_by: Incarnation(9),
-            written_unix_ms: 1,
-            partitions: vec![LastPartition {
-                partition: PartitionId(7),
-                generation: 1,
-                term: 1,
-                seq: 2,
-                is_empty: true,
-            }],
-            earlier: Vec::new(),
-        };
-        directory.write_last(&last).expect("written");
-        directory.sync().expect("synced");
-        let again = StoreDir::open(Arc::new(LocalDisk), dir.path(), |head| head.partition.0 != 2).expect("opened");
-        again.load_last().expect("readable");
-        assert_eq!(names(&again), [3]);
-        let left: usize = fs::read_dir(dir.path().join("store")).expect("there").count();
-        assert_eq!(left, 4, "the valid, the foreign and the damaged file, and last.json");
-        assert_eq!(again.last(), Some(last));
-        again.read(PartitionId(7), |_, _| panic!("an empty partition has no frames")).expect("recorded as empty");
-        assert!(again.read(PartitionId(8), |_, _| ()).is_err());
-        assert!(dir.path().join("store/00004.bad").exists());
-    }
-
-    #[test]
-    fn unreadable_file_is_kept_until_readable() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let open = || StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened");
-        write(&open(), 1);
-        // Reading a directory fails even for root.
-        let (path, aside) = (dir.path().join("store/00001.part"), dir.path().join("aside"));
-        fs::rename(&path, &aside).and_then(|()| fs::create_dir(&path)).expect("replaced");
-        let directory = open();
-        assert!(directory.retry(PartitionId(1)).is_none() && path.exists());
-        assert_eq!((directory.unreadable().len(), directory.damaged().len()), (1, 0));
-        fs::remove_dir(&path).and_then(|()| fs::rename(&aside, &path)).expect("restored");
-        assert!(directory.retry(PartitionId(1)).is_some() && directory.unreadable().is_empty());
-        assert_eq!(names(&directory), [1]);
-    }
-
-    #[test]
-    fn discard_removes_files_and_unfinished_drafts() {
-        let dir = tempfile::tempdir().expect("a folder");
-        let directory = StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened");
-        write(&directory, 1);
-        let drafts = [2, 3].map(|partition| directory.create(head(partition)).expect("created"));
-        directory.discard(PartitionId(2));
-        let [second, third] = drafts;
-        assert!(!directory.finish(second, Position::default()).expect("discarded"));
-        directory.discard_all();
-        assert!(directory.is_empty() && !directory.finish(third, Position::default()).expect("discarded"));
-        write(&directory, 4);
-        directory.sweep().expect("swept");
-        assert_eq!(fs::read_dir(dir.path()).expect("there").count(), 1);
-        assert_eq!(names(&StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened")), [4]);
-    }
-}
+mod tests;

@@ -42,20 +42,23 @@ impl EmptyRecord {
 pub struct EmptyRecords {
     disk: Arc<dyn Disk>,
     path: PathBuf,
+    /// LOCK: never held during I/O.
     state: Mutex<EmptyState>,
+    /// The file, if it was written but not synced yet. LOCK: held while writing; taken before `state`.
+    unsynced: Mutex<Option<FileWriter>>,
 }
 
 #[derive(Debug, Default)]
 struct EmptyState {
     records: BTreeMap<PartitionId, EmptyRecord>,
-    /// The file, if it was written but not synced yet.
-    unsynced: Option<FileWriter>,
+    /// Whether the records have changed since the file was written.
+    is_dirty: bool,
 }
 
 impl EmptyRecords {
     /// Creates an empty set of records. Call [`EmptyRecords::load`] to read the file.
     pub fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> EmptyRecords {
-        EmptyRecords { disk, path: data_dir.join(EMPTY_FILE), state: Mutex::default() }
+        EmptyRecords { disk, path: data_dir.join(EMPTY_FILE), state: Mutex::default(), unsynced: Mutex::default() }
     }
 
     /// Reads the file. A corrupt file is logged and ignored. The error is a message for the operator.
@@ -72,9 +75,7 @@ impl EmptyRecords {
         Ok(())
     }
 
-    /// Adds `records`, marks the partitions in `refilled` as having keys, and writes the file if anything changed.
-    ///
-    /// A flush calls this before its reply, so the file is not synced here. See [`EmptyRecords::sync`].
+    /// Adds `records`, and marks the partitions in `refilled` as having keys. Does no I/O.
     pub fn update(&self, records: &[EmptyRecord], refilled: &[PartitionId]) {
         let mut state = self.state.lock();
         let mut has_changed = false;
@@ -86,9 +87,18 @@ impl EmptyRecords {
                 has_changed |= !std::mem::replace(&mut record.is_refilled, true);
             }
         }
-        if has_changed {
-            match self.write(&state.records) {
-                Ok(file) => state.unsynced = Some(file),
+        state.is_dirty |= has_changed;
+    }
+
+    /// Writes the file if the records have changed. A flush waits for this, so the file is not synced here.
+    pub fn write(&self) {
+        let mut unsynced = self.unsynced.lock();
+        let mut state = self.state.lock();
+        if std::mem::take(&mut state.is_dirty) {
+            let records: Vec<EmptyRecord> = state.records.values().copied().collect();
+            drop(state);
+            match self.replace(&records) {
+                Ok(file) => *unsynced = Some(file),
                 Err(error) => tracing::error!(
                     "cannot write {}: {error}; flushed keys may reappear from other nodes' files after a crash",
                     self.path.display()
@@ -97,17 +107,18 @@ impl EmptyRecords {
         }
     }
 
-    fn write(&self, records: &BTreeMap<PartitionId, EmptyRecord>) -> io::Result<FileWriter> {
+    fn replace(&self, records: &[EmptyRecord]) -> io::Result<FileWriter> {
         let fresh = self.path.with_extension("tmp");
         let mut file = self.disk.create(&fresh)?;
-        file.write_all(&serde_json::to_vec(&records.values().collect::<Vec<_>>())?)?;
+        file.write_all(&serde_json::to_vec(records)?)?;
         self.disk.rename(&fresh, &self.path)?;
         Ok(file)
     }
 
-    /// Makes the last update durable.
+    /// Makes all updates durable.
     pub fn sync(&self) -> io::Result<()> {
-        let Some(file) = self.state.lock().unsynced.take() else { return Ok(()) };
+        self.write();
+        let Some(file) = self.unsynced.lock().take() else { return Ok(()) };
         file.sync()?;
         self.path.parent().map_or(Ok(()), |dir| self.disk.sync_dir(dir))
     }

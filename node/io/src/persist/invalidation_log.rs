@@ -88,7 +88,7 @@ impl InvalidationLog {
 
     /// Replaces the log with one record of all current invalidations. `all` encodes that record.
     ///
-    /// Workers keep appending while the new file is written and synced.
+    /// Records can be appended while the new file is written and synced.
     pub fn begin(&self, all: impl FnOnce() -> Vec<u8>) -> io::Result<()> {
         *self.tail.lock() = Some(Vec::new());
         let result = self.rewrite(&all());
@@ -103,7 +103,9 @@ impl InvalidationLog {
         let mut bytes = self.write(&mut file, all)?;
         file.sync()?;
         let mut open = self.open.lock();
-        for record in self.tail.lock().take().into_iter().flatten() {
+        // The log was ended during the rewrite, so the new file may lack records.
+        let Some(tail) = self.tail.lock().take() else { return self.disk.remove_file(&fresh) };
+        for record in tail {
             bytes += self.write(&mut file, &record)?;
             self.is_unsynced.store(true, Relaxed);
         }
@@ -149,9 +151,10 @@ impl InvalidationLog {
         }
     }
 
-    /// Closes and removes the log. Called when the node stops persisting keys.
+    /// Closes and removes the log, and cancels a rewrite. Called when a record is dropped or persistence is turned off.
     pub fn end(&self) {
-        *self.open.lock() = None;
+        let mut open = self.open.lock();
+        (*open, *self.tail.lock()) = (None, None);
         self.remove();
     }
 
@@ -193,5 +196,17 @@ mod tests {
         assert!(read().is_none());
         log.end();
         assert!(!path.exists() && !log.is_open());
+    }
+
+    #[test]
+    fn ending_the_log_cancels_a_rewrite() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let log = InvalidationLog::new(Arc::new(LocalDisk), dir.path(), None);
+        let all = || {
+            log.end();
+            b"all".to_vec()
+        };
+        log.begin(all).expect("cancelled");
+        assert!(!log.is_open() && log.read().expect("readable").is_none());
     }
 }

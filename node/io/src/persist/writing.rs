@@ -74,7 +74,8 @@ impl Store {
             if !self.dir.is_empty() {
                 // Flushes are not recorded while persistence is off, so rule out the files of absent nodes now.
                 self.record_flush(metadata);
-                self.dir.discard_all();
+                self.empty.write();
+                self.dir.discard(None);
             }
             return;
         };
@@ -90,7 +91,7 @@ impl Store {
                 // With periodic writes, a file written under old rules is kept until a new one replaces it.
                 && (head.rules == rules.sum || rules.every_ms.is_some() || !is_served);
             if !is_needed {
-                self.dir.discard(head.partition);
+                self.dir.discard(Some(head.partition));
             }
         }
         // An unreadable file is obsolete once its partition is served, and this node is in sync or not needed.
@@ -100,7 +101,7 @@ impl Store {
         };
         for partition in self.dir.unreadable().into_keys() {
             if metadata.table.get(partition.index()).is_some_and(is_obsolete) {
-                self.dir.discard(partition);
+                self.dir.discard(Some(partition));
             }
         }
     }
@@ -139,6 +140,7 @@ impl Store {
             }
         }
         self.empty.update(&records, &refilled);
+        self.empty.write();
     }
 
     /// Writes the changed partitions whose files are too old, and those whose rules have changed.
@@ -265,7 +267,7 @@ impl Store {
     /// Deletes all partition files and stops writing. Called when the node has been removed from its cluster.
     pub fn drop_all(&self) {
         self.is_ending.store(true, Relaxed);
-        self.dir.discard_all();
+        self.dir.discard(None);
         self.sweep();
     }
 
@@ -273,6 +275,7 @@ impl Store {
     /// within `timeout` keeps its previous file.
     pub fn write_last(&self, metadata: &Metadata, timeout: Duration) {
         self.is_ending.store(true, Relaxed);
+        self.write_journal();
         let mut written = self.writing.lock();
         let rules = self.rules(metadata).filter(|_| !timeout.is_zero() && self.locked.is_none());
         let Some(rules) = rules else { return };
@@ -297,7 +300,7 @@ impl Store {
                 if let Some(Position { term, seq }) = position.filter(|_| is_empty || known.is_some_and(is_same)) {
                     let partition = *partition;
                     if is_empty {
-                        self.dir.discard(partition);
+                        self.dir.discard(Some(partition));
                     }
                     as_before.lock().push(LastPartition { partition, generation, term, seq, is_empty });
                     continue;

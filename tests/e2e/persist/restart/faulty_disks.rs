@@ -46,6 +46,32 @@ fn strong_keys_survive_a_crash_before_shutdown() {
 }
 
 #[test]
+fn hung_disk_delays_only_the_flush() {
+    let home = Home::for_failover();
+    let nodes = trio(&home);
+    fill(&nodes[0].gateway, "e:", VALUE);
+    // Once every partition has a file, only a flush writes `empty.json` again.
+    wait_until("the files are written", || {
+        (nodes.iter().map(|node| files(&home, &node.name).len()).sum::<usize>() == 128).then_some(())
+    });
+    // Opening a FIFO for writing blocks until it has a reader.
+    let fifo = files(&home, "n1")[0].parent().unwrap().with_file_name("empty.tmp");
+    assert!(home.program("mkfifo").arg(&fifo).status().unwrap().success());
+
+    let (mut flusher, mut client) = (RespClient::connect(&nodes[0].gateway), RespClient::connect(&nodes[0].gateway));
+    flusher.be_patient_for(std::time::Duration::from_secs(60));
+    let reply = flusher.request(&["FLUSHALL"]);
+    assert!(reply.starts_with("-TIMEOUT a node's disk is not responding"), "{reply}");
+    fill(&nodes[0].gateway, "s:", VALUE);
+    assert_eq!([count(&nodes[0].gateway, "e:"), count(&nodes[0].gateway, "s:")], [Some(0), Some(KEYS)]);
+    nodes[0].ok(&home, &["cluster", "status", "--check"]);
+
+    let mut reader = std::fs::File::open(&fifo).unwrap();
+    std::thread::spawn(move || std::io::copy(&mut reader, &mut std::io::sink()));
+    assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
+}
+
+#[test]
 fn unreadable_file_is_awaited_or_discarded() {
     let home = Home::new();
     let mut node = Node::start(&home, "n1", &[]);

@@ -1,4 +1,4 @@
-//! The tasks of a process that persists keys: its disk thread, the leader's recovery decisions, and graceful shutdown.
+//! The tasks of a process that persists keys: its disk and journal threads, the leader's recovery decisions, and graceful shutdown.
 //! The store and the decisions are production code.
 
 use crate::net::{self, MS, now};
@@ -10,7 +10,9 @@ use dcache_cluster::metadata::Command;
 use dcache_protocol::NodeState;
 use futures_util::future::join_all;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::Notify;
 use tokio::time::{sleep, timeout};
 
 /// Runs the disk thread.
@@ -24,6 +26,20 @@ pub async fn run_disk(process: Rc<Process>, world: Rc<World>) {
         if let Some(command) = command {
             process.propose(&world, command).await;
         }
+    }
+}
+
+/// Runs the journal thread, on a disk that is often slower than the network.
+pub async fn run_journal(process: Rc<Process>, world: Rc<World>) {
+    let Some(store) = &process.store else { return };
+    let has_work = Arc::new(Notify::new());
+    let notify = has_work.clone();
+    store.on_journal_work(Arc::new(move || notify.notify_one()));
+    loop {
+        world.net.awake(process.index).await;
+        process.with(|_| store.write_journal());
+        has_work.notified().await;
+        sleep(MS * world.random(0..20) as u32).await;
     }
 }
 

@@ -8,7 +8,7 @@
 
 use crate::disk::SimDisk;
 use crate::net::{self, MS, NodeClock, now};
-use crate::persistence::{decide_recoveries, run_disk};
+use crate::persistence::{decide_recoveries, run_disk, run_journal};
 use crate::volume::{DATA_DIR, Mount};
 use crate::world::{CLUSTER_ID, World};
 use dcache_cluster::control::{ControlInput, ControlMachine, ControlOutput};
@@ -170,6 +170,7 @@ impl Process {
         process.task(operate);
         if process.store.is_some() {
             process.task(run_disk);
+            process.task(run_journal);
             process.task(decide_recoveries);
         }
         for other in world.nodes().filter(|other| *other != index) {

@@ -96,7 +96,7 @@ pub(super) const ROWS: &[Command] = &[
         ..command("dbsize", 1, Flags::READONLY.or(Flags::FAST), Categories::KEYSPACE, Run::Node(server::dbsize))
     },
     Command {
-        internal_flags: InternalFlags::OF_DATABASE.or(InternalFlags::AUDITED),
+        internal_flags: InternalFlags::OF_DATABASE.or(InternalFlags::AUDITED).or(InternalFlags::FLUSHES),
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         gateway: Gateway::Everywhere(Gather::Ok),
         docs: docs(
@@ -119,7 +119,7 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        internal_flags: InternalFlags::AUDITED,
+        internal_flags: InternalFlags::AUDITED.or(InternalFlags::FLUSHES),
         tips: &["request_policy:all_shards", "response_policy:all_succeeded"],
         gateway: Gateway::Everywhere(Gather::Ok),
         docs: docs(

@@ -1,0 +1,119 @@
+//! Tests of the partition file directory on a real file system.
+
+use super::*;
+use crate::persist::last::LastPartition;
+use dcache_protocol::{Incarnation, NodeId};
+use std::fs;
+
+#[test]
+fn disk_reserve_is_capped_at_one_gib() {
+    assert_eq!(kept_free(4 << 40), 1 << 30);
+    assert_eq!(kept_free(252 << 30), 1 << 30);
+    assert_eq!(kept_free(2_000_000_000), 100_000_000);
+}
+
+fn head(partition: u16) -> FileHead {
+    FileHead {
+        cluster: NodeId(7),
+        partition: PartitionId(partition),
+        partitions: 16,
+        generation: 1,
+        written_by: Incarnation(9),
+        written_unix_ms: 1,
+        is_final: false,
+        logical_time: 1,
+        level: 3,
+        rules: 5,
+        salt: None,
+    }
+}
+
+fn write(dir: &StoreDir, partition: u16) {
+    let mut draft = dir.create(head(partition)).expect("created");
+    draft.writer.add(b"frame").expect("written");
+    assert!(dir.finish(draft, Position { term: 1, seq: 2 }).expect("renamed"));
+}
+
+fn names(dir: &StoreDir) -> Vec<u16> {
+    dir.files().keys().map(|partition| partition.0).collect()
+}
+
+#[test]
+fn reopening_finds_only_complete_files() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let directory = StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened");
+    assert!(directory.is_empty());
+    (1..=4).for_each(|partition| write(&directory, partition));
+    let mut half = directory.create(head(5)).expect("created");
+    half.writer.add(b"frame").expect("written");
+    drop(half);
+    let damaged = dir.path().join("store/00004.part");
+    let bytes = fs::read(&damaged).expect("there");
+    fs::write(&damaged, &bytes[..bytes.len() - 3]).expect("written");
+    directory.discard(Some(PartitionId(1)));
+    let last = Last {
+        written_by: Incarnation(9),
+        written_unix_ms: 1,
+        partitions: vec![LastPartition { partition: PartitionId(7), generation: 1, term: 1, seq: 2, is_empty: true }],
+        earlier: Vec::new(),
+    };
+    directory.write_last(&last).expect("written");
+    directory.sync().expect("synced");
+    let again = StoreDir::open(Arc::new(LocalDisk), dir.path(), |head| head.partition.0 != 2).expect("opened");
+    again.load_last().expect("readable");
+    assert_eq!(names(&again), [3]);
+    let left: usize = fs::read_dir(dir.path().join("store")).expect("there").count();
+    assert_eq!(left, 4, "the valid, the foreign and the damaged file, and last.json");
+    assert_eq!(again.last(), Some(last));
+    again.read(PartitionId(7), |_, _| panic!("an empty partition has no frames")).expect("recorded as empty");
+    assert!(again.read(PartitionId(8), |_, _| ()).is_err());
+    assert!(dir.path().join("store/00004.bad").exists());
+}
+
+#[test]
+fn unreadable_file_is_kept_until_readable() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let open = || StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened");
+    write(&open(), 1);
+    // Reading a directory fails even for root.
+    let (path, aside) = (dir.path().join("store/00001.part"), dir.path().join("aside"));
+    fs::rename(&path, &aside).and_then(|()| fs::create_dir(&path)).expect("replaced");
+    let directory = open();
+    assert!(directory.retry(PartitionId(1)).is_none() && path.exists());
+    assert_eq!((directory.unreadable().len(), directory.damaged().len()), (1, 0));
+    fs::remove_dir(&path).and_then(|()| fs::rename(&aside, &path)).expect("restored");
+    assert!(directory.retry(PartitionId(1)).is_some() && directory.unreadable().is_empty());
+    assert_eq!(names(&directory), [1]);
+}
+
+#[test]
+fn discard_removes_files_and_unfinished_drafts() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let directory = StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened");
+    write(&directory, 1);
+    let drafts = [2, 3].map(|partition| directory.create(head(partition)).expect("created"));
+    directory.discard(Some(PartitionId(2)));
+    let [second, third] = drafts;
+    assert!(!directory.finish(second, Position::default()).expect("discarded"));
+    directory.discard(None);
+    assert!(directory.is_empty() && !directory.finish(third, Position::default()).expect("discarded"));
+    write(&directory, 4);
+    directory.sweep().expect("swept");
+    assert_eq!(fs::read_dir(dir.path()).expect("there").count(), 1);
+    assert_eq!(names(&StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened")), [4]);
+}
+
+#[test]
+fn deferred_removal_spares_a_later_file() {
+    for forgotten in [Some(PartitionId(1)), None] {
+        let dir = tempfile::tempdir().expect("a directory");
+        let open = || StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened");
+        let directory = open();
+        write(&directory, 1);
+        directory.forget(forgotten);
+        assert!(directory.is_empty() && dir.path().join("store/00001.part").exists());
+        write(&directory, 1);
+        directory.remove_forgotten();
+        assert_eq!(names(&open()), [1]);
+    }
+}

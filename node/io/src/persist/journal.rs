@@ -1,0 +1,141 @@
+//! The `journal` thread, which puts flushes and invalidations on disk.
+//!
+//! ```text
+//! worker:  update the index in memory ─► queue the I/O ─► hold the reply ········► send it
+//! journal:                               write `empty.json`, remove files, append to `marks.log` ─┘
+//! ```
+//!
+//! Workers never wait for the disk, and take no lock that is held during I/O. A disk that hangs therefore delays only
+//! the replies to flushes and invalidations. The thread is separate from the `disk` thread, which spends seconds on a
+//! large file.
+
+use super::Store;
+use dcache_core::clients::Wake;
+use dcache_core::replication::persistence_hook::PersistenceHook;
+use dcache_protocol::PartitionId;
+use parking_lot::Mutex;
+use std::sync::{Arc, OnceLock, Weak};
+
+/// Maximum size of the queued invalidation records. Beyond it, the log is removed and later rewritten from memory.
+const QUEUE_BYTES_MAX: usize = 16 << 20;
+
+/// The work that is waiting for the journal thread.
+#[derive(Default)]
+pub(super) struct Journal {
+    queue: Mutex<Queue>,
+    /// Held while queued work is carried out, so that it completes in order.
+    writing: Mutex<()>,
+    wake: OnceLock<Wake>,
+}
+
+impl std::fmt::Debug for Journal {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Journal").finish_non_exhaustive()
+    }
+}
+
+/// The queued invalidation records. Discarded files are tracked by the directory itself.
+#[derive(Debug, Default)]
+struct Queue {
+    /// The number of the newest write, or 0 if the queue is empty.
+    newest: u64,
+    /// Whether a record was dropped. A log that lacks a record must not be loaded, so it is removed.
+    has_gap: bool,
+    records: Vec<Vec<u8>>,
+    bytes: usize,
+}
+
+impl Queue {
+    fn push(&mut self, record: &[u8]) {
+        self.bytes += record.len() + size_of::<Vec<u8>>();
+        self.has_gap |= self.bytes > QUEUE_BYTES_MAX && !self.records.is_empty();
+        match self.has_gap {
+            true => self.records = Vec::new(),
+            false => self.records.push(record.to_vec()),
+        }
+    }
+}
+
+/// The hook through which `dcache-core` reports discarded partitions and invalidations to the store.
+pub(super) struct StoreHook(pub Weak<Store>);
+
+impl PersistenceHook for StoreHook {
+    fn discard(&self, partition: Option<PartitionId>) {
+        let Some(store) = self.0.upgrade() else { return };
+        let view = store.core.view();
+        let is_recorded = partition.is_none() && view.metadata.persists();
+        if is_recorded {
+            store.record_flush(&view.metadata);
+        }
+        let has_files = !store.dir.is_empty() || store.writing.is_locked();
+        if has_files {
+            store.dir.forget(partition);
+        }
+        if is_recorded || has_files {
+            store.enqueue(|_| {});
+        }
+    }
+
+    fn record_invalidation(&self, record: &[u8]) {
+        match self.0.upgrade() {
+            // A locked store cannot append to the log.
+            Some(store) if store.locked.is_some() => store.enqueue(|queue| queue.has_gap = true),
+            Some(store) => store.enqueue(|queue| queue.push(record)),
+            None => {}
+        }
+    }
+}
+
+impl Store {
+    fn enqueue(&self, add: impl FnOnce(&mut Queue)) {
+        let mut queue = self.journal.queue.lock();
+        add(&mut queue);
+        let was_empty = std::mem::replace(&mut queue.newest, self.core.replication().disk_writes.queue()) == 0;
+        drop(queue);
+        if let Some(wake) = self.journal.wake.get().filter(|_| was_empty) {
+            wake();
+        }
+    }
+
+    /// Registers `wake` to be called when [`Store::write_journal`] has work. Only the first call takes effect.
+    pub fn on_journal_work(&self, wake: Wake) {
+        self.journal.wake.get_or_init(|| wake);
+    }
+
+    /// Carries out the queued I/O, and releases the replies that wait for it. Failures are logged.
+    pub fn write_journal(&self) {
+        let _in_order = self.journal.writing.lock();
+        let Queue { newest, has_gap, records, .. } = std::mem::take(&mut *self.journal.queue.lock());
+        self.empty.write();
+        self.dir.remove_forgotten();
+        if has_gap {
+            self.invalidations.end();
+        }
+        records.iter().for_each(|record| self.invalidations.add(record));
+        self.core.replication().disk_writes.complete(newest);
+    }
+}
+
+/// Runs the journal thread until the process ends.
+pub fn run_journal(store: &Store) {
+    let thread = std::thread::current();
+    store.on_journal_work(Arc::new(move || thread.unpark()));
+    loop {
+        store.write_journal();
+        std::thread::park();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn overflowing_queue_is_replaced_by_a_gap() {
+        let mut queue = Queue::default();
+        queue.push(&vec![0; QUEUE_BYTES_MAX]);
+        assert_eq!((queue.has_gap, queue.records.len()), (false, 1));
+        (0..2).for_each(|_| queue.push(b"record"));
+        assert_eq!((queue.has_gap, queue.records.len()), (true, 0));
+    }
+}
