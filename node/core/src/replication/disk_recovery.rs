@@ -64,7 +64,7 @@ impl Node {
                     continue;
                 }
             }
-            match applier.apply_saved((tags, effect), logical_time) {
+            match applier.apply_saved((tags, effect), logical_time, !is_complete) {
                 Loaded::NoMemory if effect.ends_value() => self.lost_keys().add(LossCause::NoMemory, 1),
                 Loaded::Unverified if effect.ends_value() => self.lost_keys().add(LossCause::Unverified, 1),
                 _ => {}

@@ -3,6 +3,10 @@
 //! A key is invalidated by deleting it on its primary. The primary then waits until its replicas have the deletion, so
 //! that a failover cannot undo it. Until a replica has applied the deletion, it serves no reads of that partition, and
 //! dates its files before the key's record.
+//!
+//! The record drops the key from a file with an earlier date, even if the key has been written again. It is therefore
+//! applied only to a file that may lack the deletion: not to a complete file, and not to a replica's file, which is
+//! brought up to date by the primary.
 
 use super::apply::Applier;
 use super::commit_wait::CommitWait;
@@ -29,8 +33,13 @@ pub(super) struct AwaitedDeletion {
 }
 
 impl PartitionState {
+    /// Notes that the store was loaded from a file with the invalidation time `saved_at`, without applying key records.
+    pub(super) fn await_deletions_after(&mut self, saved_at: u64) {
+        self.deletions.push(AwaitedDeletion { seq: UNKNOWN_SEQ, logical_time: saved_at + 1 });
+    }
+
     /// Forgets the deletions that have been applied. Returns the end of the log if this node is in sync.
-    fn review_deletions(&mut self, me: Member) -> Option<u64> {
+    pub(super) fn review_deletions(&mut self, me: Member) -> Option<u64> {
         let replica = self.replica.as_ref();
         let replica = replica.filter(|replica| replica.has_data() && replica.configuration().in_sync.contains(&me))?;
         let (applied, last) = (replica.applied().seq, replica.last().seq);
@@ -126,15 +135,21 @@ pub(super) enum Loaded {
 }
 
 impl Applier<'_> {
-    /// Applies an effect from a file that was started at the invalidation time `saved_at`.
-    pub(super) fn apply_saved(&mut self, (tags, effect): (Tags<'_>, Effect<'_>), saved_at: u64) -> Loaded {
+    /// Applies an effect from a file that was started at the invalidation time `saved_at`. Key records apply only if
+    /// `may_lack_deletions` is set.
+    pub(super) fn apply_saved(
+        &mut self,
+        (tags, effect): (Tags<'_>, Effect<'_>),
+        saved_at: u64,
+        may_lack_deletions: bool,
+    ) -> Loaded {
         let is_value =
             matches!(effect, Effect::Set { .. } | Effect::Block { .. } | Effect::Elements { .. } | Effect::Part { .. });
         let place = effect.place().filter(|(_, slot, _)| self.partition.slots().contains(slot));
         let Some((database, slot, key)) = place.filter(|_| is_value && self.engine.invalidations().are_used()) else {
             return if self.apply((tags, effect)) { Loaded::Done } else { Loaded::NoMemory };
         };
-        let checked = self.engine.lock(slot).check_saved(database, key, tags, saved_at);
+        let checked = self.engine.lock(slot).check_saved(database, key, tags, saved_at, may_lack_deletions);
         if let SavedEntry::Valid(tags) = &checked {
             return if self.apply((Tags::of_entry(tags), effect)) { Loaded::Done } else { Loaded::NoMemory };
         }

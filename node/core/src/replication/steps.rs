@@ -277,6 +277,9 @@ impl Node {
         self.replication.trim(partition, Some(replica));
         let role = if is_primary { PRIMARY } else { BACKUP };
         let is_new_role = partition.role.load(Relaxed) != role;
+        if changes.is_empty() && !state.deletions.is_empty() {
+            state.review_deletions(self.config.member());
+        }
         if changes.is_empty() && !is_new_role && (!serves || partition.serving.load(Relaxed) == term) {
             fresh_at.into_iter().for_each(|requested_at| partition.note_fresh(requested_at));
             return Some(result);
@@ -316,6 +319,9 @@ impl Node {
         let mut state = partition.state.lock();
         partition.is_applying.store(false, Relaxed);
         state.comparing.inventory = inventory;
+        if !state.deletions.is_empty() {
+            state.review_deletions(self.config.member());
+        }
         if let Some(replica) = state.replica.as_mut() {
             match lossy {
                 true => replica.note_lossy(),

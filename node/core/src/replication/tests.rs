@@ -595,7 +595,7 @@ fn differential_sync_reproduces_source() {
             &|_| true,
             &mut |is_dead, (tags, effect)| {
                 let Some((database, slot, key)) = effect.place().filter(|_| !is_dead) else { return };
-                let saved = target.engine.lock(slot).check_saved(database, key, tags, logical_time);
+                let saved = target.engine.lock(slot).check_saved(database, key, tags, logical_time, false);
                 let dcache_engine::SavedEntry::Valid(tags) = saved else { panic!("{saved:?}") };
                 assert!(target.receive((Tags::of_entry(&tags), effect)));
             },

@@ -113,7 +113,7 @@ impl Node {
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
         effect::decode_chunk(chunk).all(|tagged| {
-            let loaded = applier.apply_saved(tagged, logical_time);
+            let loaded = applier.apply_saved(tagged, logical_time, false);
             if loaded == Loaded::Unverified
                 && let Some(awaited) = partition.awaited.lock().as_mut()
             {
@@ -150,6 +150,7 @@ impl Node {
                 partition.serving.store(0, Release);
                 let mut state = partition.state.lock();
                 (state.replica, state.comparing.inventory) = (Some(replica), inventory);
+                logical_time.into_iter().for_each(|saved_at| state.await_deletions_after(saved_at));
                 drop(state);
                 self.set_role(partition, BACKUP);
             }

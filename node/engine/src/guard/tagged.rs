@@ -58,9 +58,19 @@ impl Guard<'_> {
     }
 
     /// Checks an entry from a partition file that was started at the invalidation time `saved_at`.
-    pub fn check_saved(&self, database: u16, key: &[u8], tags: Tags<'_>, saved_at: u64) -> SavedEntry {
+    ///
+    /// A key record cannot distinguish the invalidated value from one that was written just afterwards, so key records
+    /// apply only if `may_lack_deletions` is set.
+    pub fn check_saved(
+        &self,
+        database: u16,
+        key: &[u8],
+        tags: Tags<'_>,
+        saved_at: u64,
+        may_lack_deletions: bool,
+    ) -> SavedEntry {
         let named = self.stripe.named_tags(database, key);
-        self.stripe.invalidations().check_saved((self.slot, database, key), tags, &named, saved_at)
+        self.stripe.invalidations().check_saved((self.slot, database, key), tags, &named, saved_at, may_lack_deletions)
     }
 
     /// Returns the encoded tags and invalidation time for a value that is about to replace `found`.

@@ -90,6 +90,7 @@ impl Invalidations {
                 None => self.archive(target, *logical_time),
             }
             merged.added.extend(is_missed.then(|| (target.clone(), *logical_time)));
+            forgetting.unsettled.settle(target, *logical_time);
         }
 
         // Newest first, so that full tables leave out the oldest records.

@@ -20,13 +20,14 @@ pub enum SavedEntry {
 
 impl Invalidations {
     /// Checks an entry from a file that was started at the invalidation time `saved_at`. `named` holds the tags derived
-    /// from the key's name.
+    /// from the key's name. Key records apply only if `may_lack_deletions` is set.
     pub(crate) fn check_saved(
         &self,
         (slot, database, key): (u16, u16, &[u8]),
         tags: Tags<'_>,
         named: &[TagHash],
         saved_at: u64,
+        may_lack_deletions: bool,
     ) -> SavedEntry {
         let own = tags.logical_time().unwrap_or(saved_at);
         let valid_at = own.max(saved_at);
@@ -39,7 +40,7 @@ impl Invalidations {
         let archive = self.archive.read();
         if by_tags.max(by_prefixes) == Validity::Dead
             || archive.has_prefix_of(database, key, valid_at)
-            || archive.has_key(|| KeyHash::of(slot, database, key), saved_at)
+            || may_lack_deletions && archive.has_key(|| KeyHash::of(slot, database, key), saved_at)
         {
             return SavedEntry::Invalidated;
         }

@@ -23,7 +23,7 @@ fn receive(engine: &Engine, key: &str, tags: Tags<'_>) {
 }
 
 fn check_saved(engine: &Engine, key: &str, tags: &[u8], saved_at: u64) -> SavedEntry {
-    engine.lock(slot_of(key.as_bytes())).check_saved(0, key.as_bytes(), Tags::of_entry(tags), saved_at)
+    engine.lock(slot_of(key.as_bytes())).check_saved(0, key.as_bytes(), Tags::of_entry(tags), saved_at, true)
 }
 
 /// Invalidates enough tags to discard all earlier records.

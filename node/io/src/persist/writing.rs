@@ -40,6 +40,9 @@ const DELAY_AFTER_DISCARD: Duration = Duration::from_secs(30);
 pub struct WrittenFiles {
     /// Each partition's request count at its last write. It detects changes in partitions that have no replication log.
     ops: BTreeMap<PartitionId, u64>,
+    /// The partitions whose files are dated before invalidations that they may already reflect. Loading such a file
+    /// would drop a key that was written again after its invalidation, so it is replaced even if nothing changes.
+    backdated: BTreeSet<PartitionId>,
     /// Monotonic time before which no file is written.
     not_before: Duration,
     /// Whether the last write failed. Only the first of consecutive failures is logged.
@@ -49,6 +52,13 @@ pub struct WrittenFiles {
 }
 
 impl Store {
+    /// Returns whether a file must be replaced because of its invalidation time, although its partition is unchanged.
+    fn needs_new_date(&self, written: &WrittenFiles, head: &FileHead) -> bool {
+        self.core.is_file_expiring(head.partition, head.logical_time)
+            || written.backdated.contains(&head.partition)
+                && head.logical_time < self.core.file_invalidation_time(head.partition)
+    }
+
     /// Builds the header for a new partition file. `rules` is the checksum of the persistence rules that select its
     /// keys.
     pub(super) fn head_of(&self, metadata: &Metadata, partition: PartitionId, rules: u32, is_final: bool) -> FileHead {
@@ -170,13 +180,19 @@ impl Store {
                 let has_log = position.seq > 0 && !rules.has_unlogged;
                 let is_same = position == known.position && (has_log || written.ops.get(&partition) == Some(&ops));
                 let is_expiring = self.core.is_file_expiring(partition, known.head.logical_time);
-                known.head.rules != rules.sum || is_old && !is_same || is_expiring
+                let is_outdated = !is_same || self.needs_new_date(&written, &known.head);
+                known.head.rules != rules.sum || is_old && is_outdated || is_expiring
             });
             if !is_due || self.is_ending.load(Relaxed) {
                 continue;
             }
+            let dated = self.core.file_invalidation_time(partition);
             match self.write(metadata, partition, bytes, rules, None) {
                 Ok(true) => {
+                    match dated < self.core.engine().invalidations().clock() {
+                        true => written.backdated.insert(partition),
+                        false => written.backdated.remove(&partition),
+                    };
                     written.ops.insert(partition, ops);
                     written.is_failing = false;
                 }
@@ -293,7 +309,7 @@ impl Store {
                         && Some(known.position) == position
                         && is_by_rules
                         && has_log
-                        && !self.core.is_file_expiring(*partition, known.head.logical_time)
+                        && !self.needs_new_date(&written, &known.head)
                 };
                 // A replica is not empty if its log has entries that are not applied yet. Those are written too.
                 let is_empty = *items == 0 && position.is_some_and(|position| position.seq == done.seq);
