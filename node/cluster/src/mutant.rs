@@ -55,6 +55,24 @@ pub enum Rule {
     DeparturesAreTracked,
     /// The reply to a flush or an invalidation is held until it is on disk.
     RepliesAwaitTheDisk,
+    /// Invalidation records are written to disk.
+    InvalidationsArePersisted,
+    /// Key records apply to a file that may lack the key's deletion.
+    KeyRecordsApplyToFiles,
+    /// Retired prefixes and key records are included in a catch-up and in a rewritten invalidation log.
+    ArchivedRecordsAreKept,
+    /// A record that a node has missed keeps its invalidation time.
+    RecordsKeepTheirTime,
+    /// The invalidation of a key waits until the replicas have its deletion.
+    DeletionsAreReplicated,
+    /// A node stops serving reads shortly after it has lost its lease.
+    IsolatedNodesStopServing,
+    /// An invalidation by prefix or key waits until isolated nodes have stopped serving.
+    InvalidationsAwaitIsolatedNodes,
+    /// The invalidation clock skips past every time that a failed node can have reached.
+    ClockPassesFailedNodes,
+    /// An invalidation completes only if a majority of the voters has its records.
+    InvalidationsNeedVoterMajority,
 }
 
 #[cfg(debug_assertions)]

@@ -38,6 +38,7 @@ use crate::replication::commit_wait::CommitWait;
 use crate::sub_request::ForwardError;
 use crate::view::View;
 use catch_up::CatchUp;
+use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_engine::{InvalidationTarget, InvalidationsFull};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
@@ -129,7 +130,7 @@ impl Node {
     pub(crate) fn has_voter_majority(&self, view: &View) -> bool {
         let voters = self.voters(view);
         let up = voters.iter().filter(|id| view.node(**id).is_some_and(|node| node.is_up)).count();
-        voters.is_empty() || up * 2 > voters.len()
+        voters.is_empty() || up * 2 > voters.len() || is_broken(Rule::InvalidationsNeedVoterMajority)
     }
 
     /// Runs the periodic work on invalidations.
@@ -234,7 +235,7 @@ impl Node {
     }
 
     fn persist_targets(&self, targets: &[InvalidationTarget], logical_time: u64) {
-        if self.invalidations.are_persisted.load(Acquire) {
+        if self.invalidations.are_persisted.load(Acquire) && !is_broken(Rule::InvalidationsArePersisted) {
             self.append_to_log(targets.iter().map(|target| (target.clone(), logical_time)).collect(), false);
         }
     }

@@ -8,6 +8,7 @@
 
 use super::{ChangeRefused, Command, Metadata};
 use crate::failover::Member;
+use crate::mutant::{Rule, is_broken};
 use dcache_protocol::level::INVALIDATION_CLOCK;
 use dcache_protocol::{Epoch, NodeId, NodeState};
 use serde::{Deserialize, Serialize};
@@ -61,7 +62,7 @@ impl Metadata {
         }
         let up = self.processes_up();
         let Some(clock) = self.invalidation_clock.as_mut().filter(|_| up != before) else { return };
-        if before.iter().any(|process| !up.contains(process)) {
+        if before.iter().any(|process| !up.contains(process)) && !is_broken(Rule::ClockPassesFailedNodes) {
             (clock.start, clock.end) = (clock.end, clock.end + RANGE);
         }
         let has_returned = |process: &&Member| before.iter().all(|other| other.node != process.node);

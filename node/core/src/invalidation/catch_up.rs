@@ -181,8 +181,11 @@ impl Node {
         }
         let options = MergeOptions {
             holds_entries: self.invalidations.has_begun.load(Acquire),
-            advances_records: view.metadata.invalidation_clock.is_none(),
+            advances_records: view.metadata.invalidation_clock.is_none() || is_broken(Rule::RecordsKeepTheirTime),
         };
+        if is_broken(Rule::RecordsKeepTheirTime) {
+            self.engine().invalidations().set_complete_until(theirs.records.known.logical_time);
+        }
         let merged = self.engine().invalidations().merge(&theirs.records.known, options, self.unix_ms());
         if merged.has_unverified {
             self.replication().resync_replicas();
@@ -264,6 +267,9 @@ impl Node {
         let mut records = Records { known: self.engine().invalidations().all(), completeness: Some(completeness) };
         if args.get(1) != Some(WITH_ARCHIVE) {
             records.keep_for_release_0_1();
+        }
+        if is_broken(Rule::ArchivedRecordsAreKept) {
+            records.known.archived.clear();
         }
         let reply = CatchUpReply {
             epoch,

@@ -12,6 +12,7 @@
 use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::lease::DRIFT_PER_MILLE;
+use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::{NodeId, NodeState};
 use parking_lot::Mutex;
 use std::collections::BTreeSet;
@@ -56,7 +57,9 @@ impl Node {
     /// Returns `true` if this node must refuse requests for keys, because it may have missed an invalidation.
     #[inline]
     pub(crate) fn is_isolated(&self) -> bool {
-        self.engine().invalidations().hides() && self.has_stopped_serving()
+        self.engine().invalidations().hides()
+            && self.has_stopped_serving()
+            && !is_broken(Rule::IsolatedNodesStopServing)
     }
 
     #[cold]
@@ -97,7 +100,7 @@ impl Node {
     /// Returns the time after which no node that is marked down serves reads.
     pub(crate) fn isolated_reads_end(&self) -> Duration {
         let (others, reads) = (self.invalidations.isolation.others.lock(), self.failure_timeout().isolated_reads());
-        match others.nodes.is_empty() {
+        match others.nodes.is_empty() || is_broken(Rule::InvalidationsAwaitIsolatedNodes) {
             true => Duration::ZERO,
             false => others.since + reads + reads * DRIFT_PER_MILLE * 5 / 2 / 1000,
         }

@@ -8,6 +8,7 @@
 use super::catch_up::Completeness;
 use super::wire::Records;
 use crate::node::Node;
+use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_engine::{InvalidationTarget, KnownInvalidations, MergeOptions};
 use dcache_protocol::level::INVALIDATION_CLOCK;
 use std::sync::atomic::Ordering::{Acquire, Release};
@@ -18,6 +19,7 @@ impl Node {
         // Read both before the records, so that neither claims a record that is not included.
         let (completeness, settled) = (self.completeness(), self.engine().invalidations().settled_clock());
         let KnownInvalidations { invalidations, archived, .. } = self.engine().invalidations().all();
+        let archived = if is_broken(Rule::ArchivedRecordsAreKept) { Vec::new() } else { archived };
         self.encode_log_entry([invalidations, archived].concat(), settled, Some(completeness))
     }
 

@@ -15,6 +15,7 @@ use super::{BACKUP, PRIMARY, PartitionState, Replication};
 use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::failover::Member;
+use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_engine::{InvalidationTarget, SavedEntry, Tags};
 use dcache_protocol::error::WireError;
 use dcache_protocol::{PartitionId, Slot};
@@ -73,6 +74,9 @@ impl Node {
             let seq = self.replication.confirm(partition, term)?;
             Some(CommitWait { partition, term, seq, start: 0, end: 0, is_read: false })
         };
+        if is_broken(Rule::DeletionsAreReplicated) {
+            return Ok(Vec::new());
+        }
         numbers.into_iter().filter(is_primary).map(|number| wait(number).ok_or(WireError::NotServing)).collect()
     }
 
@@ -149,6 +153,7 @@ impl Applier<'_> {
         let Some((database, slot, key)) = place.filter(|_| is_value && self.engine.invalidations().are_used()) else {
             return if self.apply((tags, effect)) { Loaded::Done } else { Loaded::NoMemory };
         };
+        let may_lack_deletions = may_lack_deletions && !is_broken(Rule::KeyRecordsApplyToFiles);
         let checked = self.engine.lock(slot).check_saved(database, key, tags, saved_at, may_lack_deletions);
         if let SavedEntry::Valid(tags) = &checked {
             return if self.apply((Tags::of_entry(tags), effect)) { Loaded::Done } else { Loaded::NoMemory };

@@ -1,7 +1,7 @@
 //! The restart scenario: nodes persist their keys, and are stopped, killed and restarted with faulty disks.
 //!
 //! A run consists of a few episodes. In an *absence*, one node misses some changes. In an *outage*, all nodes go down
-//! and start again at different times. After each episode the cluster must become healthy, and every key is compared
+//! and start again at different times. In a *kill*, nodes die just as an invalidation is acknowledged. After each episode the cluster must become healthy, and every key is compared
 //! with the [`Ledger`]. There is one client, and it is idle when a fault begins, so the expected values are exact.
 
 use crate::client::Connection;
@@ -11,7 +11,7 @@ use crate::persistence::stop;
 use crate::volume::Contents;
 use crate::world::{World, may_wipe};
 use dcache_cluster::metadata::{Command, Metadata};
-use dcache_protocol::{NodeState, Persist};
+use dcache_protocol::{NodeState, Persist, slot_of};
 use dcache_sim::random::Random;
 use futures_util::future::join_all;
 use std::rc::Rc;
@@ -73,6 +73,14 @@ pub enum DiskFault {
     Forgotten,
 }
 
+/// One episode of a run.
+#[derive(Clone, Copy, Debug)]
+pub enum Episode {
+    Absence,
+    Outage(Plan),
+    KillAfterInvalidation,
+}
+
 /// The course of one outage.
 #[derive(Clone, Copy, Debug)]
 pub struct Plan {
@@ -129,10 +137,15 @@ impl Scenario<'_> {
         self.save().await;
         for _ in 0..EPISODES {
             self.world.count_fault();
-            match self.world.setting.outage {
-                Some(plan) => self.outage(plan).await?,
-                None if self.chance(4) => self.absence().await?,
-                None => self.outage(self.random_plan()).await?,
+            let random = || match self.world.random(0..8) {
+                0 | 1 => Episode::Absence,
+                2 if self.invalidations.keys => Episode::KillAfterInvalidation,
+                _ => Episode::Outage(self.random_plan()),
+            };
+            match self.world.setting.episode.unwrap_or_else(random) {
+                Episode::Absence => self.absence().await?,
+                Episode::Outage(plan) => self.outage(plan).await?,
+                Episode::KillAfterInvalidation => self.kill_after_invalidation().await?,
             }
             self.until_healthy().await?;
             self.verify().await?;
@@ -165,6 +178,39 @@ impl Scenario<'_> {
             world.start(node).await;
         }
         self.absent = None;
+        Ok(())
+    }
+
+    /// Invalidates a saved key while its replica may lag, and immediately kills its primary or all nodes.
+    async fn kill_after_invalidation(&mut self) -> Result<(), String> {
+        let (world, key) = (self.world, format!("e:p0:{}", self.world.random(0..KEYS_PER_GROUP)));
+        self.set(&key).await?;
+        sleep(MS * 100).await;
+        self.save().await;
+        let config = self.metadata().ok_or("no node is running")?.of_slot(slot_of(key.as_bytes())).clone();
+        let Some(primary) = config.primary.and_then(|primary| world.index_of(primary.node)) else { return Ok(()) };
+        let kills_all = self.chance(2);
+        world.note(&format!("kill after invalidating {key}: primary {primary}, all {kills_all}"));
+        if !kills_all {
+            let backups = config.backups().filter_map(|node| world.index_of(node));
+            world.net.cuts.borrow_mut().extend(backups.map(|backup| (primary, backup)));
+            let world = world.clone();
+            tokio::task::spawn_local(async move {
+                sleep(MS * 150).await;
+                world.net.cuts.borrow_mut().clear();
+            });
+        }
+        self.request(&["INVALIDATE", "KEY", &key]).await?;
+        self.ledger.revoke("INVALIDATE KEY", |name, _| name == key);
+        let killed: Vec<usize> = world.nodes().filter(|node| kills_all || *node == primary).collect();
+        killed.iter().for_each(|node| world.crash(*node));
+        if kills_all {
+            self.ledger.permit_incomplete_recovery(self.is_periodic());
+        }
+        sleep(MS * 200).await;
+        for node in killed {
+            world.start(node).await;
+        }
         Ok(())
     }
 

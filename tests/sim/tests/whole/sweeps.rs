@@ -150,7 +150,17 @@ fn same_seed_produces_the_same_trace() {
 #[cfg(debug_assertions)]
 mod mutants {
     use super::*;
+    use crate::restarts::{DiskFault, Episode, Outage, Plan};
     use dcache_cluster::mutant::{Rule, break_rule};
+
+    const STOP: Plan = Plan {
+        outage: Outage::StopInTurn,
+        fault: DiskFault::None,
+        is_victim_behind: false,
+        flushes: false,
+        has_false_start: false,
+        has_late_node: false,
+    };
 
     /// Returns seeds that caught `rule` before. Trying them first only saves time: a change to the nodes can alter what
     /// a seed does. `--nocapture` prints the current ones.
@@ -165,7 +175,9 @@ mod mutants {
             Some(Rule::ReadsAreHeld) => &[17],
             Some(Rule::WritesRunOnce) => &[10],
             Some(Rule::LogicalTimesMatch) => &[31],
-            Some(Rule::InvalidationsAreCaughtUp) => &[15],
+            Some(Rule::InvalidationsAreCaughtUp | Rule::InvalidationsAwaitIsolatedNodes) => &[15],
+            Some(Rule::IsolatedNodesStopServing) => &[34],
+            Some(Rule::RecordsKeepTheirTime) => &[6],
             _ => &[39, 45, 24, 11],
         }
     }
@@ -201,31 +213,47 @@ mod mutants {
     /// Each rule is broken in the kind of outage that it exists for, which random plans would take many seeds to hit.
     #[test]
     fn restarts_catch_recovery_mutants() {
-        use crate::restarts::{DiskFault, Outage, Plan};
-        let stop = Plan {
-            outage: Outage::StopInTurn,
-            fault: DiskFault::None,
-            is_victim_behind: false,
-            flushes: false,
-            has_false_start: false,
-            has_late_node: false,
-        };
         for (rule, plan) in [
-            (Rule::FlushesAreRecorded, Plan { outage: Outage::Kill, is_victim_behind: true, flushes: true, ..stop }),
-            (Rule::MissingFilesAreNotFlushes, Plan { fault: DiskFault::DamagedFiles, ..stop }),
-            (Rule::UnreadableFilesAreAwaited, Plan { fault: DiskFault::Unreadable, ..stop }),
-            (Rule::AllDisksAreAwaited, Plan { fault: DiskFault::MissingFiles, has_late_node: true, ..stop }),
-            (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Replaced, ..stop }),
-            (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Forgotten, ..stop }),
-            (Rule::ShutdownRecordsAreKept, Plan { has_false_start: true, ..stop }),
-            (Rule::DeparturesAreTracked, Plan { outage: Outage::KillThenStop, ..stop }),
+            (Rule::FlushesAreRecorded, Plan { outage: Outage::Kill, is_victim_behind: true, flushes: true, ..STOP }),
+            (Rule::MissingFilesAreNotFlushes, Plan { fault: DiskFault::DamagedFiles, ..STOP }),
+            (Rule::UnreadableFilesAreAwaited, Plan { fault: DiskFault::Unreadable, ..STOP }),
+            (Rule::AllDisksAreAwaited, Plan { fault: DiskFault::MissingFiles, has_late_node: true, ..STOP }),
+            (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Replaced, ..STOP }),
+            (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Forgotten, ..STOP }),
+            (Rule::ShutdownRecordsAreKept, Plan { has_false_start: true, ..STOP }),
+            (Rule::DeparturesAreTracked, Plan { outage: Outage::KillThenStop, ..STOP }),
         ] {
             break_rule(Some(rule));
-            let setting =
-                Setting { restarts: Some(Invalidations::default()), outage: Some(plan), ..Setting::default() };
+            let setting = Setting {
+                restarts: Some(Invalidations::default()),
+                episode: Some(Episode::Outage(plan)),
+                ..Setting::default()
+            };
             let seen = caught(Some(rule), setting);
             eprintln!("{rule:?}: {seen:?}");
             let symptom = if rule == Rule::FlushesAreRecorded { "came back" } else { "lost its value" };
+            assert!(seen.is_some_and(|(_, what)| what.contains(symptom)), "not caught: {rule:?}");
+        }
+    }
+
+    #[test]
+    fn restarts_catch_invalidation_mutants() {
+        let (absence, kill) = (Some(Episode::Absence), Some(Episode::KillAfterInvalidation));
+        // The first start rewrites the invalidation log, and the second one depends on it.
+        let second_start = Some(Episode::Outage(Plan { outage: Outage::Kill, has_false_start: true, ..STOP }));
+        for (rule, episode, symptom) in [
+            (Rule::InvalidationsArePersisted, kill, "came back"),
+            (Rule::RepliesAwaitTheDisk, kill, "came back"),
+            (Rule::KeyRecordsApplyToFiles, kill, "came back"),
+            (Rule::DeletionsAreReplicated, kill, "came back"),
+            (Rule::IsolatedNodesStopServing, absence, "at the isolated node"),
+            (Rule::InvalidationsAwaitIsolatedNodes, absence, "at the isolated node"),
+            (Rule::ArchivedRecordsAreKept, second_start, "came back"),
+            (Rule::RecordsKeepTheirTime, None, "lost its value"),
+        ] {
+            break_rule(Some(rule));
+            let seen = caught(Some(rule), Setting { restarts: Some(INVALIDATIONS), episode, ..Setting::default() });
+            eprintln!("{rule:?}: {seen:?}");
             assert!(seen.is_some_and(|(_, what)| what.contains(symptom)), "not caught: {rule:?}");
         }
     }

@@ -7,7 +7,7 @@ use crate::invalidation_faults;
 use crate::net::{self, MS, Net, NodeClock, now};
 use crate::operator;
 use crate::process::Process;
-use crate::restarts::{self, Invalidations, Plan};
+use crate::restarts::{self, Episode, Invalidations};
 use crate::staleness::Staleness;
 use crate::tags::{self, Invalidated};
 use crate::volume::Volume;
@@ -66,8 +66,8 @@ pub struct Setting {
     pub targets_invalidation: bool,
     /// If set, runs only the scenario of `restarts.rs`, with these kinds of invalidation.
     pub restarts: Option<Invalidations>,
-    /// If set, every episode of that scenario is this outage.
-    pub outage: Option<Plan>,
+    /// If set, every episode of that scenario is this one.
+    pub episode: Option<Episode>,
 }
 
 /// The result of a run.

@@ -248,3 +248,18 @@ fn joining_node_replies_with_a_retryable_error() {
     let reply = cluster.client(0, ListenerKind::Gateway).run("INVALIDATE TAG t");
     assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
 }
+
+/// The simulator's random faults rarely reach these rules.
+#[cfg(debug_assertions)]
+#[test]
+fn directed_tests_catch_mutants() {
+    use dcache_cluster::mutant::{Rule, break_rule};
+    let cases: [(Rule, fn()); 2] = [
+        (Rule::ClockPassesFailedNodes, record_skips_the_clock_of_a_down_node),
+        (Rule::InvalidationsNeedVoterMajority, invalidation_needs_a_majority_of_the_voters),
+    ];
+    for (rule, test) in cases {
+        break_rule(Some(rule));
+        assert!(std::panic::catch_unwind(test).is_err(), "not caught: {rule:?}");
+    }
+}
