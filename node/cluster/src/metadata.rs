@@ -11,6 +11,7 @@ mod events;
 mod invalidation_clock;
 pub mod join_tokens;
 pub mod libraries;
+mod lost_partitions;
 mod operations;
 mod placement_inputs;
 pub mod settings;
@@ -18,6 +19,7 @@ mod table;
 pub mod users;
 
 pub use invalidation_clock::InvalidationClock;
+pub use lost_partitions::LostPartitions;
 pub use operations::{OPERATIONS_MAX, OperationStep, Start};
 pub use table::Configurations;
 
@@ -108,6 +110,9 @@ pub struct Metadata {
     /// The state of the invalidation clock. It is `None` until all nodes support it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invalidation_clock: Option<InvalidationClock>,
+    /// The partitions that have restarted empty, if any have.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lost_partitions: Option<LostPartitions>,
 }
 
 /// A change to the metadata, replicated through the metadata log.
@@ -436,6 +441,7 @@ impl Metadata {
             operations: BTreeMap::new(),
             last_operation: 0,
             invalidation_clock: None,
+            lost_partitions: None,
         }
     }
 
@@ -462,6 +468,7 @@ impl Metadata {
             operations: BTreeMap::new(),
             last_operation: 0,
             invalidation_clock: None,
+            lost_partitions: None,
         }
     }
 
@@ -559,6 +566,7 @@ impl Metadata {
     pub fn apply(&mut self, command: &Command, at_unix_ms: u64) -> Result<Epoch, ChangeRefused> {
         self.check_level(command)?;
         let (before, processes) = (Before::of(self, command), self.processes_up());
+        let generations = self.generations_before(command);
         match command {
             Command::Form { cluster_id, spec, nodes, table, namespaces, users } => {
                 self.form(*cluster_id, spec, nodes, table, namespaces)?;
@@ -608,6 +616,7 @@ impl Metadata {
         for event in before.events(self, command) {
             self.events.record(at_unix_ms, event);
         }
+        self.count_lost_partitions(command, generations, at_unix_ms);
         Ok(self.epoch)
     }
 

@@ -252,6 +252,8 @@ struct Partition {
     is_changed: AtomicBool,
     /// Set if the state machine may have work to do on the next tick.
     is_busy: AtomicBool,
+    /// Number of unreplicated keys that arrived with a move and did not fit, and are not counted as lost yet.
+    refused_keys: AtomicU64,
     /// This partition's contribution to [`Replication::log_bytes`].
     log_bytes: AtomicU64,
     /// The sweep of stale entries in progress, if any. LOCK: taken before the stripe locks.
@@ -820,6 +822,7 @@ impl Partition {
             is_changed: AtomicBool::new(false),
             is_busy: AtomicBool::new(false),
             committed_by: AtomicU64::new(0),
+            refused_keys: AtomicU64::new(0),
             log_bytes: AtomicU64::new(0),
             stale: Mutex::default(),
             has_stale: AtomicBool::new(false),

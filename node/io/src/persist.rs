@@ -12,6 +12,7 @@
 //! files, through the trait in `disk.rs`. `replication/saving.rs` in `dcache-core` serializes a partition while it is
 //! taking writes. `journal.rs` records flushes and invalidations. A file that cannot be read is never treated as missing; see `unreadable.rs`.
 
+mod damaged;
 pub mod dir;
 pub mod disk;
 mod empty;
@@ -32,6 +33,7 @@ pub use journal::run_journal;
 pub use key::KeySource;
 pub use standalone::recover_standalone;
 
+use damaged::DamagedFile;
 use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::failover::{Change, Configuration};
 use dcache_cluster::metadata::{Command, Metadata};
@@ -90,6 +92,8 @@ pub struct Store {
     is_ending: AtomicBool,
     /// Held while a partition file is written.
     writing: Mutex<WrittenFiles>,
+    /// The corrupt files whose keys may still turn out to be lost.
+    damaged: Mutex<Vec<DamagedFile>>,
     counts: DiskCounts,
 }
 
@@ -158,6 +162,7 @@ impl Store {
             retry_at: Mutex::default(),
             is_ending: AtomicBool::new(false),
             writing: Mutex::default(),
+            damaged: Mutex::default(),
         });
         store.core.replication().keep(Box::new(StoreHook(Arc::downgrade(&store))));
         Ok(store)
@@ -219,6 +224,7 @@ impl Store {
         if self.is_registered(metadata) {
             self.return_due(metadata);
             self.read_due(metadata);
+            self.count_damaged_files(metadata);
             command = self.serve_recovered(metadata);
             if self.locked.is_none() {
                 self.persist_invalidations(metadata.persists());

@@ -173,6 +173,14 @@ pub const CHECKS: &[Check] = &[
                   were unreadable. Restore a snapshot if the application cannot recompute them.",
     },
     Check {
+        id: "DATA-02",
+        level: Warning,
+        finds: "partitions restarted empty in the last 24 hours",
+        why: "no node had their keys in memory or on disk any more",
+        runbook: "`dcache events` shows when and why. To prevent this, use replicas, restart nodes one at a time, and \
+                  persist the namespaces that matter. The finding is only a note if no namespace is persisted.",
+    },
+    Check {
         id: "JOB-01",
         level: Warning,
         finds: "a background job is failing",

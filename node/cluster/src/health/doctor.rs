@@ -1,8 +1,11 @@
 //! Additional checks for `dcache doctor`. They flag unusual metrics, which do not always indicate a problem.
 
+use crate::metadata::Metadata;
 use dcache_protocol::Share;
 use dcache_protocol::checks;
-use dcache_protocol::control::{ClusterStatus, Finding, Job, LossCause, NodeReport, NodeStatus, PartitionTable};
+use dcache_protocol::control::{
+    ClusterStatus, Finding, Job, LossCause, NodeReport, NodeStatus, PartitionTable, Severity,
+};
 use dcache_protocol::misses::{Misses, NamespaceMisses};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::sort::ColdSort;
@@ -49,6 +52,8 @@ const LOSS_REPORTED_MS: u64 = 24 * 3_600_000;
 pub struct Evidence<'a> {
     /// The cluster status, including each node's report.
     pub status: &'a ClusterStatus,
+    /// The cluster metadata.
+    pub metadata: &'a Metadata,
     /// The partition table, with request rates.
     pub partitions: &'a PartitionTable,
     /// The most frequently requested keys.
@@ -97,6 +102,7 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
         let (name, hint) = (&node.name, format!("assign partitions to it: dcache cluster add {}", node.name));
         finding("NODE-03", Some(name), format!("{name} has joined but holds no partitions"), &hint)
     }));
+    findings.extend(lost_partitions(evidence.metadata, evidence.status.at_unix_ms));
     findings.extend(hot_partition(evidence.partitions));
     findings.extend(hot_keys(evidence.hot, evidence.largest));
     findings.extend(evidence.misses.items.iter().filter_map(evicted_too_soon));
@@ -118,6 +124,16 @@ fn lost_keys(report: &NodeReport) -> Option<Finding> {
             counts.filter(|(keys, _)| *keys > 0).map(|(keys, why)| format!("{keys} ({why})")).collect();
         let message = format!("{} has lost keys since it started: {}", report.name, causes.join(", "));
         finding("DATA-01", Some(&report.name), message, "see when they were lost: dcache events --level warning")
+    })
+}
+
+fn lost_partitions(metadata: &Metadata, now_ms: u64) -> Option<Finding> {
+    let age_ms = now_ms.saturating_sub(metadata.lost_partitions?.last_unix_ms);
+    (age_ms <= LOSS_REPORTED_MS).then(|| {
+        let message = format!("partitions restarted empty {} ago", format_duration_ms(age_ms / 1000 * 1000));
+        let found = finding("DATA-02", None, message, "see how many and why: dcache events --level warning");
+        // Without persistence, this is the expected result of a full restart.
+        if metadata.persists() { found } else { Finding { level: Severity::Info, ..found } }
     })
 }
 

@@ -53,9 +53,11 @@ impl Applier<'_> {
         let (addressee, bytes) = effect::addressed(bytes);
         match effect::decode_tagged(bytes) {
             Some(tagged) if addressee.is_none() => self.apply(tagged),
-            // This key is unreplicated, so if it does not fit, it can be treated as evicted.
+            // This key is unreplicated, so the replica is still complete if it does not fit.
             Some(tagged) if addressee == Some(self.me) => {
-                self.apply(tagged);
+                if !self.apply(tagged) && tagged.1.ends_value() {
+                    self.partition.refused_keys.fetch_add(1, Relaxed);
+                }
                 true
             }
             _ => true,

@@ -17,6 +17,7 @@ use crate::view::View;
 use dcache_cluster::failover::{Configuration, Member, Registry};
 use dcache_cluster::replication::{Body, Replica, ReplicaOutput};
 use dcache_engine::{NamespaceId, SlotRole, Tags};
+use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::{Consistency, NodeId, PartitionId, Persist, Share, Slot};
@@ -277,10 +278,8 @@ impl Node {
         self.replication.trim(partition, Some(replica));
         let role = if is_primary { PRIMARY } else { BACKUP };
         let is_new_role = partition.role.load(Relaxed) != role;
-        if changes.is_empty() && !state.deletions.is_empty() {
-            state.review_deletions(self.config.member());
-        }
         if changes.is_empty() && !is_new_role && (!serves || partition.serving.load(Relaxed) == term) {
+            state.review_deletions(self.config.member());
             fresh_at.into_iter().for_each(|requested_at| partition.note_fresh(requested_at));
             return Some(result);
         }
@@ -302,6 +301,9 @@ impl Node {
                 .filter_map(|change| if let ReplicaOutput::Apply(effects) = change { Some(effects) } else { None });
             let clears = applied.flatten().any(|effect| super::effect::is_clear(effect));
             lossy = !self.carry_out(partition, changes, after, &mut inventory) || keeps_loss;
+            if partition.refused_keys.load(Relaxed) > 0 {
+                self.lost_keys().add(LossCause::NoMemory, partition.refused_keys.swap(0, Relaxed));
+            }
             if clears {
                 // A save may have started since the flush entry arrived.
                 self.replication.discard(Some(number));
@@ -319,9 +321,7 @@ impl Node {
         let mut state = partition.state.lock();
         partition.is_applying.store(false, Relaxed);
         state.comparing.inventory = inventory;
-        if !state.deletions.is_empty() {
-            state.review_deletions(self.config.member());
-        }
+        state.review_deletions(self.config.member());
         if let Some(replica) = state.replica.as_mut() {
             match lossy {
                 true => replica.note_lossy(),

@@ -8,7 +8,7 @@
 //! as unreadable until it can be read or is discarded.
 
 use super::disk::{Disk, LocalDisk, unless_missing};
-use super::file::{FileHead, FileSummary, PartitionWriter, inspect, is_corrupt, read_from};
+use super::file::{FileHead, FileSummary, PartitionWriter, inspect, inspect_head, is_corrupt, read_from};
 use super::last::{LAST_FILE, Last};
 use super::seal::{KEYS_FILE, SecretKey};
 use dcache_cluster::replication::Position;
@@ -80,6 +80,8 @@ struct StoreDirState {
     unreadable: BTreeMap<PartitionId, String>,
     /// The partitions whose files were found corrupt, and have not been replaced since.
     damaged: BTreeSet<PartitionId>,
+    /// The corrupt files that [`StoreDir::take_casualties`] has not returned yet, each with its header if intact.
+    casualties: Vec<(PartitionId, Option<FileHead>)>,
     /// The number of times that each partition's file, and the whole directory, has been discarded. A change
     /// invalidates any draft in progress.
     discards: BTreeMap<PartitionId, u64>,
@@ -161,6 +163,11 @@ impl StoreDir {
         self.state.lock().damaged.clone()
     }
 
+    /// Returns the files that were found corrupt since the last call, each with its header if that is intact.
+    pub fn take_casualties(&self) -> Vec<(PartitionId, Option<FileHead>)> {
+        std::mem::take(&mut self.state.lock().casualties)
+    }
+
     /// Reads an unreadable file in full. If that succeeds, lists the file as intact and returns its summary.
     pub fn retry(&self, partition: PartitionId) -> Option<FileSummary> {
         let path = self.path(partition);
@@ -183,6 +190,8 @@ impl StoreDir {
         if is_corrupt(error) {
             state.damaged.insert(partition);
             drop(state);
+            let head = inspect_head(&*self.disk, &path).ok();
+            self.state.lock().casualties.push((partition, head));
             tracing::error!("cannot use {} ({error}); renaming it to *.bad", path.display());
             if let Err(error) = self.disk.rename(&path, &path.with_extension("bad")) {
                 tracing::error!("cannot rename {}: {error}", path.display());

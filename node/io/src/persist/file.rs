@@ -54,9 +54,16 @@ pub struct FileHead {
     pub level: u16,
     /// Checksum of the persistence rules that selected the file's keys.
     pub rules: u32,
+    /// The number of keys in the partition when the file was started, or 0 if unknown. Used only to report a loss.
+    #[serde(default, skip_serializing_if = "is_zero")]
+    pub keys: u64,
     /// Salt for deriving the file's encryption key, or `None` if the file is unencrypted.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub salt: Option<String>,
+}
+
+fn is_zero(count: &u64) -> bool {
+    *count == 0
 }
 
 /// The information in the header and footer of a complete file.
@@ -232,6 +239,11 @@ fn read_head(file: &mut impl Read) -> io::Result<(FileHead, Vec<u8>)> {
     Ok((serde_json::from_slice(&head)?, head))
 }
 
+/// Reads only the header of a file, which may be damaged elsewhere.
+pub fn inspect_head(disk: &dyn Disk, path: &Path) -> io::Result<FileHead> {
+    Ok(read_head(&mut disk.open(path)?)?.0)
+}
+
 /// Reads and validates a file's header and footer, without reading its frames.
 pub fn inspect(disk: &dyn Disk, path: &Path) -> io::Result<FileSummary> {
     let mut file = disk.open(path)?;
@@ -305,6 +317,7 @@ mod tests {
             logical_time: 4,
             level: 3,
             rules: 5,
+            keys: 0,
             salt: None,
         }
     }

@@ -74,6 +74,7 @@ impl Store {
             logical_time: self.core.file_invalidation_time(partition),
             level: metadata.level,
             rules,
+            keys: 0,
             salt: None,
         }
     }
@@ -173,7 +174,7 @@ impl Store {
         let Some(every_ms) = rules.every_ms else { return };
         let (files, stats, now_ms) = (self.dir.files(), self.core.partition_stats(), self.unix_ms());
         let mut is_complete = true;
-        for Savable { partition, position, items, bytes } in all {
+        for held @ Savable { partition, position, items, .. } in all {
             let ops = stats.ops.get(partition.index()).copied().unwrap_or(0);
             let is_due = files.get(&partition).map_or(items > 0, |known| {
                 let is_old = now_ms.saturating_sub(known.head.written_unix_ms) >= every_ms;
@@ -187,7 +188,7 @@ impl Store {
                 continue;
             }
             let dated = self.core.file_invalidation_time(partition);
-            match self.write(metadata, partition, bytes, rules, None) {
+            match self.write(metadata, held, rules, None) {
                 Ok(true) => {
                     match dated < self.core.engine().invalidations().clock() {
                         true => written.backdated.insert(partition),
@@ -223,15 +224,14 @@ impl Store {
     fn write(
         &self,
         metadata: &Metadata,
-        partition: PartitionId,
-        bytes: u64,
+        Savable { partition, items, bytes, .. }: Savable,
         rules: &DiskRules,
         last_until: Option<Instant>,
     ) -> io::Result<bool> {
         self.dir.require_free_space(bytes)?;
         let is_final = last_until.is_some();
         // The header comes first, so that its invalidation time precedes every change in the file.
-        let head = self.head_of(metadata, partition, rules.sum, is_final);
+        let head = FileHead { keys: items, ..self.head_of(metadata, partition, rules.sum, is_final) };
         let Some(mut saving) = self.core.begin_saving(partition, is_final) else { return Ok(false) };
         let written = self.dir.create(head).and_then(|draft| {
             let written = self.fill(draft, &mut saving, last_until);
@@ -299,7 +299,9 @@ impl Store {
         self.record_empty(metadata, &rules, &all, &mut written);
         let (files, as_before, failed) = (self.dir.files(), Mutex::new(Vec::new()), AtomicUsize::new(0));
         self.in_parallel(all.len(), || {
-            while let Some(Savable { partition, position: done, items, bytes }) = all.get(next.fetch_add(1, Relaxed)) {
+            while let Some(held @ Savable { partition, position: done, items, .. }) =
+                all.get(next.fetch_add(1, Relaxed))
+            {
                 let (known, position) = (files.get(partition), self.core.last_position(*partition));
                 let generation = metadata.table[partition.index()].generation;
                 let is_same = |known: &FileSummary| {
@@ -321,7 +323,7 @@ impl Store {
                     as_before.lock().push(LastPartition { partition, generation, term, seq, is_empty });
                     continue;
                 }
-                let written = self.write(metadata, *partition, *bytes, &rules, Some(begun + timeout));
+                let written = self.write(metadata, *held, &rules, Some(begun + timeout));
                 let is_written = written.unwrap_or_else(|error| {
                     tracing::error!("cannot write partition {} to disk: {error}", partition.0);
                     false

@@ -56,6 +56,7 @@ pub async fn all(cluster: &Arc<Cluster>) -> Metrics {
     namespace_metrics(&mut metrics, &report, &cluster.shared.core.misses());
     replication_metrics(&mut metrics, &report.replication);
     failures::node_metrics(&mut metrics, &report);
+    failures::lost_partition_metrics(&mut metrics, &cluster.metadata());
     span_metrics(&mut metrics, cluster);
     change_event_metrics(&mut metrics);
     process_metrics(&mut metrics);

@@ -35,6 +35,25 @@ fn damaged_files_fall_back_to_other_nodes() {
 }
 
 #[test]
+fn keys_of_damaged_files_are_reported_as_lost() {
+    let home = Home::for_failover();
+    let spec = "partitions: 16\ncopies: 0\nnamespaces:\n  - {name: default, persist: stop}\n";
+    let mut nodes = formed_of(&home, vec![Node::start(&home, "n1", &[])], spec);
+    fill(&nodes[0].gateway, "e:", VALUE);
+    stop(&mut nodes[0]);
+    let file = files(&home, "n1").remove(0);
+    let (bytes, in_file) = (std::fs::read(&file).unwrap(), keys_in(&file, "e:", VALUE));
+    std::fs::write(&file, &bytes[..bytes.len() / 2]).unwrap();
+    start_all(&home, &mut nodes);
+    assert_eq!(served(&nodes[0].gateway, "e:"), KEYS - in_file);
+    wait_until("the loss is reported", || {
+        let report = String::from_utf8(nodes[0].run(&home, &["doctor"]).stdout).unwrap();
+        (report.contains("DATA-02") && report.contains(&format!("{in_file} (the data could not be decoded)")))
+            .then_some(())
+    });
+}
+
+#[test]
 fn strong_keys_survive_a_crash_before_shutdown() {
     let home = Home::for_failover();
     let mut nodes = trio(&home);

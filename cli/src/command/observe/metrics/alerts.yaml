@@ -59,6 +59,13 @@ groups:
         annotations:
           summary: "dcache {{ $labels.cluster }}: {{ $labels.instance }} lost keys, cause {{ $labels.cause }}"
           description: "For details and a fix, run: dcache doctor DATA-01"
+      - alert: DcacheLostPartitions
+        expr: time() - max by (cluster) (dcache_last_partition_loss_timestamp_seconds > 0) < 900
+        labels:
+          severity: critical
+        annotations:
+          summary: "dcache {{ $labels.cluster }}: partitions lost their data and restarted empty"
+          description: "For details and a fix, run: dcache doctor DATA-02"
       - alert: DcacheSnapshotOverdue
         expr: max by (cluster) (time() - dcache_snapshot_last_success_timestamp_seconds > 2 * (dcache_snapshot_interval_seconds > 0))
         for: 30m

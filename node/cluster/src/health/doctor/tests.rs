@@ -70,7 +70,9 @@ fn found(change: impl FnOnce(&mut Vec<NodeReport>, &mut PartitionTable, &mut Usa
     change(&mut reports, &mut table, &mut hot, &mut largest);
     let status = status(reports);
     let misses = Misses::default();
-    let evidence = Evidence { status: &status, partitions: &table, hot: &hot, largest: &largest, misses: &misses };
+    let metadata = &Metadata::empty();
+    let evidence =
+        Evidence { status: &status, metadata, partitions: &table, hot: &hot, largest: &largest, misses: &misses };
     let findings = diagnose(evidence);
     findings.into_iter().map(|finding| finding.check).collect()
 }
@@ -112,6 +114,16 @@ fn lost_keys_are_reported_for_a_day() {
     };
     assert_eq!(after(23), ["DATA-01"]);
     assert!(after(25).is_empty());
+}
+
+#[test]
+fn lost_partitions_are_reported_for_a_day() {
+    let mut metadata = Metadata::empty();
+    metadata.lost_partitions = Some(crate::metadata::LostPartitions { count: 3, last_unix_ms: 0 });
+    let level = |metadata: &Metadata, hours: u64| lost_partitions(metadata, hours * 3_600_000).map(|found| found.level);
+    assert_eq!([level(&metadata, 23), level(&metadata, 25)], [Some(Severity::Info), None]);
+    metadata.namespaces.values_mut().for_each(|spec| spec.persist = Some(dcache_protocol::Persist::Stop));
+    assert_eq!(level(&metadata, 23), Some(Severity::Warning));
 }
 
 #[test]

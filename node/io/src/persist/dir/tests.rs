@@ -24,6 +24,7 @@ fn head(partition: u16) -> FileHead {
         logical_time: 1,
         level: 3,
         rules: 5,
+        keys: 0,
         salt: None,
     }
 }

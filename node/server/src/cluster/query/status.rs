@@ -192,8 +192,15 @@ impl Cluster {
         let (hot, largest) = (self.usage(question), self.largest_keys(KEYS_INSPECTED, None));
         let calls = join5(self.status(), self.partition_table(), hot, largest, self.misses());
         let (status, partitions, hot, largest, misses) = calls.await;
-        let evidence =
-            Evidence { status: &status, partitions: &partitions, hot: &hot, largest: &largest, misses: &misses };
+        let metadata = &self.metadata();
+        let evidence = Evidence {
+            status: &status,
+            metadata,
+            partitions: &partitions,
+            hot: &hot,
+            largest: &largest,
+            misses: &misses,
+        };
         let missing = status.nodes.iter().filter(|node| node.report.is_none()).map(|node| node.name.clone());
         Checkup {
             cluster: status.name.clone(),

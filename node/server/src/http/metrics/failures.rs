@@ -25,6 +25,22 @@ pub fn node_metrics(metrics: &mut Metrics, report: &NodeReport) {
     }
 }
 
+/// Adds the number of lost partitions. Every node exports it, so that a change of leader does not hide an increase.
+pub fn lost_partition_metrics(metrics: &mut Metrics, metadata: &Metadata) {
+    metrics.one(
+        "dcache_lost_partitions_total",
+        Counter,
+        "Times that a partition of the cluster restarted empty because no node had its data.",
+        metadata.lost_partitions.map_or(0, |lost| lost.count),
+    );
+    metrics.one(
+        "dcache_last_partition_loss_timestamp_seconds",
+        Gauge,
+        "Time at which a partition last restarted empty, in seconds since the Unix epoch; 0 if none has.",
+        metadata.lost_partitions.map_or(0, |lost| lost.last_unix_ms / 1000),
+    );
+}
+
 /// Adds the cluster's snapshot metrics. Called on the leader.
 pub fn snapshot_metrics(metrics: &mut Metrics, metadata: &Metadata) {
     metrics.one(
