@@ -9,7 +9,10 @@ use dcache_node_io::net::tls::links::LinkTls;
 use dcache_node_io::net::tls::token::JoinSecret;
 use dcache_node_io::persist::KeySource;
 use dcache_node_io::sys::paths::check_writable;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+
+/// The files and subdirectories of the data directory that a start opens, besides those that the check parses.
+const STATE_FILES: [&str; 7] = ["raft", "store", "marks.log", "empty.json", "unserved.json", "audit.log", "lock"];
 
 /// Result of `node start --check`.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -43,12 +46,29 @@ pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
     })?;
     if let Some(state) = &state {
         LinkTls::open(dir, state.id)?;
+        STATE_FILES.iter().try_for_each(|name| open_all(&dir.join(name), 1))?;
     }
     // A node that is already in a cluster does not read its join token.
     if let Some(path) = config.token_file.filter(|_| state.is_none_or(|state| state.cluster.is_none())) {
         JoinSecret::from_file(path)?;
     }
     Ok(CheckReport { file: options.file.clone(), warnings })
+}
+
+/// Opens the file at `path`, or the files up to `depth` levels below it. A missing file is not an error, because a
+/// running node may have just removed it.
+fn open_all(path: &Path, depth: u8) -> Result<(), ConfigError> {
+    let entries = match depth > 0 && path.is_dir() {
+        true => std::fs::read_dir(path).and_then(|entries| entries.map(|entry| Ok(entry?.path())).collect()),
+        false => std::fs::File::open(path).map(|_| Vec::new()),
+    };
+    match entries {
+        Ok(entries) => entries.iter().try_for_each(|entry| open_all(entry, depth - 1)),
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => Ok(()),
+        Err(error) => Err(ConfigError::failed(format!("cannot open {}", path.display()))
+            .why(error.to_string())
+            .hint("run the check as the node's user, and make that user the owner of the data directory")),
+    }
 }
 
 #[cfg(test)]
@@ -68,6 +88,14 @@ mod tests {
         let persist_key = vec![format!("file:{}", path("missing.key").display())];
         assert!(failure(StartOptions { persist_key, ..valid.clone() }).contains("missing.key"));
         drop(Identity::open(&path("data"), None).expect("created"));
+        for name in ["raft/log", "store/00001.part", "marks.log"] {
+            // A link to itself cannot be opened, even by root.
+            let file = path("data").join(name);
+            std::fs::create_dir_all(file.parent().expect("a parent")).expect("created");
+            std::os::unix::fs::symlink(&file, &file).expect("linked");
+            assert!(failure(valid.clone()).contains(name));
+            std::fs::remove_file(file).expect("removed");
+        }
         std::fs::write(path("data/keys.json"), "{").expect("written");
         assert!(failure(valid.clone()).contains("keys.json"));
         std::fs::write(path("data/node.json"), "{").expect("written");
