@@ -21,6 +21,9 @@ impl<'a> Item<'a> {
             Some(_) => self.reserve_and_lock(0)?,
             None => self.lock(),
         };
+        if let Some(expires_at_ms) = expiry.filter(|_| !self.is_there(&mut guard)) {
+            self.expire_stale(&mut guard, expires_at_ms)?;
+        }
         let turn = self.should_refresh_stale(&mut guard);
         let mut found = match turn {
             Some(_) => self.find_as(&mut guard, Lookup::Old)?,

@@ -110,6 +110,7 @@ fn commands_that_delete_also_remove_stale_values() {
         (string, "md p:k|"),
         (string, "touch p:k -1|"),
         (string, "gat -1 p:k|"),
+        (string, "mg p:k T-1|"),
         ("HSET p:k f old", "HDEL p:k f"),
         ("HSET p:k f old", "HEXPIRE p:k 0 FIELDS 1 f"),
         ("RPUSH p:k old", "LPOP p:k"),
