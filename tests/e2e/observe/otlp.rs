@@ -256,6 +256,21 @@ fn exporter_follows_retry_after_and_resource_variables() {
 }
 
 #[test]
+fn any_successful_status_counts_as_accepted() {
+    for status in ["202 Accepted", "204 No Content"] {
+        let home = Home::new();
+        let (collector, url) = Collector::start(true);
+        *collector.response.lock().unwrap() = Some(status);
+        let mut node = Node::start(&home, "n1", &["--otlp-endpoint", &url]);
+        traced(&mut RespClient::connect(&node.gateway), &["PING"]);
+        wait_until("the span is exported", || (!collector.spans().is_empty()).then_some(()));
+        send("TERM", node.process.id());
+        assert_eq!(node.process.wait(), 0);
+        assert!(!node.log().contains("cannot export"), "{status}: {}", node.log());
+    }
+}
+
+#[test]
 fn missing_ca_certificates_do_not_stop_the_node() {
     let home = Home::new();
     let mut command = home.dcache();

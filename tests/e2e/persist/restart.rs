@@ -405,6 +405,9 @@ fn cluster_crash_restores_eventual_but_not_strong_keys() {
     for expected in ["restarted; it may have keys on disk", "partitions from disk, with data up to"] {
         assert!(events.text().contains(expected), "{events:?}");
     }
+    wait_until("the strong keys are reported as lost", || {
+        nodes[0].ok(&home, &["events"]).text().contains("their partition's data was abandoned").then_some(())
+    });
 
     wait_until_healthy(&home, &nodes[0]);
     // Partitions that are failing back reject `FLUSHALL` briefly.
