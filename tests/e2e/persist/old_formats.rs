@@ -51,7 +51,7 @@ fn every_data_directory_format_opens_intact() {
             assert_eq!(client.request(&["GET", "orders:1"]), "$-1\r\n");
             assert!(client.request(&["GET", "others:1"]).starts_with("-NOPERM"));
         }
-        if has("disk") || has("disk-sealed") || has("level-5") {
+        if has("disk") || has("disk-sealed") || has("level-5") || has("key-counts") {
             let mut client = RespClient::connect(&node.gateway);
             for key in ["disk:1", "s:1"] {
                 assert_eq!(client.request(&["GET", key]), "$4\r\nkept\r\n", "{key}");
