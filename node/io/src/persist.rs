@@ -10,7 +10,8 @@
 //! Files are written in the background, and client requests never wait for them. The metadata log shares the disk, so
 //! partition files are deleted when free space runs low. `file.rs` defines the file format and `dir.rs` manages the
 //! files, through the trait in `disk.rs`. `replication/saving.rs` in `dcache-core` serializes a partition while it is
-//! taking writes. `journal.rs` records flushes and invalidations. A file that cannot be read is never treated as missing; see `unreadable.rs`.
+//! taking writes. `journal.rs` records flushes and invalidations. A file that cannot be read is never treated as
+//! missing; see `unreadable.rs`.
 
 mod damaged;
 pub mod dir;

@@ -1,5 +1,5 @@
-//! The tasks of a process that persists keys: its disk and journal threads, the leader's recovery decisions, and graceful shutdown.
-//! The store and the decisions are production code.
+//! The tasks of a process that persists keys: its disk and journal threads, the leader's recovery decisions, and
+//! graceful shutdown. The store and the decisions are production code.
 
 use crate::net::{self, MS, now};
 use crate::process::Process;

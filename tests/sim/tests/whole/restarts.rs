@@ -1,8 +1,9 @@
 //! The restart scenario: nodes persist their keys, and are stopped, killed and restarted with faulty disks.
 //!
 //! A run consists of a few episodes. In an *absence*, one node misses some changes. In an *outage*, all nodes go down
-//! and start again at different times. In a *kill*, nodes die just as an invalidation is acknowledged. After each episode the cluster must become healthy, and every key is compared
-//! with the [`Ledger`]. There is one client, and it is idle when a fault begins, so the expected values are exact.
+//! and start again at different times. In a *kill*, nodes die just as an invalidation is acknowledged. After each
+//! episode the cluster must become healthy, and every key is compared with the [`Ledger`]. There is one client, and it
+//! is idle when a fault begins, so the expected values are exact.
 
 use crate::client::Connection;
 use crate::ledger::Ledger;
