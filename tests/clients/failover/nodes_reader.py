@@ -124,7 +124,8 @@ class Reader:
         return self.run(key, "SET", key, value)
 
     def run(self, key, *words):
-        slot = crc_hqx(key.encode(), 0) % 16384
+        hash_tag = key[key.index("{") + 1 : key.index("}")]
+        slot = crc_hqx(hash_tag.encode(), 0) % 16384
         backoff, redirects, target, give_up = 0.001, 5, None, time.monotonic() + 60
         while True:
             address = target or self.slots[slot]
