@@ -55,6 +55,10 @@ pub enum Rule {
     DeparturesAreTracked,
     /// The reply to a flush or an invalidation is held until it is on disk.
     RepliesAwaitTheDisk,
+    /// A flush or an invalidation fails if it cannot be written to enough disks.
+    DiskErrorsAreReported,
+    /// At shutdown, the file of a partition that has become empty is replaced, not deleted.
+    EmptiedFilesAreReplaced,
     /// Invalidation records are written to disk.
     InvalidationsArePersisted,
     /// Key records apply to a file that may lack the key's deletion.

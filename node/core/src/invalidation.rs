@@ -18,7 +18,8 @@
 //! - Each node reports which processes it considers up. If that set changes during an invalidation, all nodes are asked
 //!   again.
 //! - A node that was down fetches the records that it missed before it serves again (`catch_up.rs`). Nodes that persist
-//!   keys also persist their records (`persisted.rs`).
+//!   keys also persist their records (`persisted.rs`). If too many disks fail for a majority of the voters to do so,
+//!   the invalidation still completes in memory, and the client gets an error.
 //!
 //! Valid entries survive because a record has the same time on every node, however it gets there.
 
@@ -35,6 +36,7 @@ pub(crate) use wire::to_args;
 
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::replication::disk_writes::Until;
 use crate::sub_request::ForwardError;
 use crate::view::View;
 use catch_up::CatchUp;
@@ -58,6 +60,9 @@ use std::time::Duration;
 ///
 /// [`PeerCommand::Invalidate`]: dcache_protocol::peer::PeerCommand::Invalidate
 pub(crate) const AWAIT_REPLICAS: &[u8] = b"w";
+
+/// The last word of a node's confirmation if it has the records only in memory, because its disk is failing.
+pub(crate) const UNSAVED: &str = " unsaved";
 
 /// The state that a node needs to keep its invalidation records consistent with the cluster.
 #[derive(Debug, Default)]
@@ -133,6 +138,13 @@ impl Node {
         voters.is_empty() || up * 2 > voters.len() || is_broken(Rule::InvalidationsNeedVoterMajority)
     }
 
+    /// Returns `true` if a majority of the voters is up and satisfies `has_saved`. A standalone node is its own voter.
+    pub(crate) fn is_saved_by_majority(&self, view: &View, has_saved: impl Fn(NodeId) -> bool) -> bool {
+        let voters = self.voters(view);
+        let saved = voters.iter().filter(|id| has_saved(**id) && view.node(**id).is_some_and(|node| node.is_up));
+        if voters.is_empty() { has_saved(view.me) } else { saved.count() * 2 > voters.len() }
+    }
+
     /// Runs the periodic work on invalidations.
     pub(crate) fn maintain_invalidations(&self, now: Duration) {
         self.continue_catch_up(now);
@@ -197,12 +209,13 @@ impl Node {
         let targets = targets.collect::<Option<Vec<_>>>().ok_or(WireError::Syntax)?.concat();
         let waits = if awaits_replicas { self.await_deletions(view, &targets)? } else { Vec::new() };
         let own = self.record_invalidations(view, &targets, logical_time, is_last)?;
-        let start = out.len();
+        let (start, disk_writes) = (out.len(), &self.replication().disk_writes);
+        let (suffix, until) = if disk_writes.is_failing() { (UNSAVED, Until::Attempted) } else { ("", Until::Written) };
         // Read the membership after storing the record, so that any node that comes up later fetches the record from
         // this node.
-        Reply::new(out, version).simple(&format!("{own} {}", self.members()));
+        Reply::new(out, version).simple(&format!("{own} {}{suffix}", self.members()));
         commit_waits.extend(waits.into_iter().map(|wait| CommitWait { start, end: out.len(), ..wait }));
-        commit_waits.extend(self.replication().disk_writes.wait(start..out.len()));
+        commit_waits.extend(disk_writes.wait(until, start..out.len()));
         Ok(())
     }
 

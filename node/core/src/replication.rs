@@ -753,7 +753,7 @@ impl Replication {
     /// Returns the state of the log entry that `wait` refers to.
     pub fn commit_state(&self, wait: &CommitWait) -> CommitState {
         if wait.partition == DISK {
-            return self.disk_writes.state(wait.seq);
+            return self.disk_writes.state(wait);
         }
         let Some(partition) = self.of(wait.partition) else { return CommitState::Lost };
         if is_broken(Rule::WritesAreHeld) {
@@ -778,7 +778,7 @@ impl Replication {
     /// Calls `wake` when `wait` is committed or lost, or immediately if it already is.
     pub fn wait_for(&self, wait: &CommitWait, wake: Wake) {
         if wait.partition == DISK {
-            return self.disk_writes.wait_for(wait.seq, wake);
+            return self.disk_writes.wait_for(wait, wake);
         }
         if let Some(partition) = self.of(wait.partition) {
             let mut state = partition.state.lock();

@@ -126,7 +126,7 @@ impl Store {
         let dir = StoreDir::open(disk.clone(), data_dir, |head| owners.contains(&head.cluster) && head.level <= LEVEL)?;
         // The node's files from before it joined a cluster are obsolete.
         let obsolete = dir.files().into_values().filter(|known| known.head.cluster != owner);
-        obsolete.for_each(|known| dir.discard(Some(known.head.partition)));
+        obsolete.for_each(|known| dir.forget(Some(known.head.partition)));
         let empty = EmptyRecords::new(disk.clone(), data_dir);
         let unlocked = unreadable::unlock(&disk, data_dir, &dir, &empty, keys);
         let locked = unlocked.as_ref().err().cloned();
@@ -291,12 +291,11 @@ impl Store {
         DiskRules::of(metadata).map(|rules| DiskRules { sum: rules.sum ^ self.key_sum, ..rules })
     }
 
+    /// Completes pending removals and journal writes, including those that failed earlier.
     fn sweep(&self) {
+        self.write_journal();
         if let Err(error) = self.dir.sweep() {
             tracing::warn!("cannot remove discarded partition files: {error}");
-        }
-        if let Err(error) = self.empty.sync() {
-            tracing::warn!("cannot sync the record of flushed partitions: {error}");
         }
     }
 
@@ -311,17 +310,21 @@ impl Store {
     /// Keeps the invalidation log complete and synced if `persists` is set, and removes it otherwise.
     fn persist_invalidations(&self, persists: bool) {
         if !persists {
-            if self.invalidations.is_open() {
+            if self.invalidations.is_open() || self.invalidations.check().is_err() {
                 self.core.set_invalidations_persisted(false);
-                self.invalidations.end();
+                // The journal reports a failure, and the next call tries again.
+                let _ = self.invalidations.end();
             }
             return;
         }
         if !self.invalidations.is_open() || self.invalidations.is_due() {
             // Enable logging before listing the existing invalidations, so that none is missed in between.
             self.core.set_invalidations_persisted(true);
-            if let Err(error) = self.invalidations.begin(|| self.core.encode_all_invalidations()) {
-                tracing::error!("cannot write the invalidation log: {error}");
+            // The journal reports a failure that leaves the node without a log.
+            if let Err(error) = self.invalidations.begin(|| self.core.encode_all_invalidations())
+                && self.invalidations.is_open()
+            {
+                tracing::warn!("cannot compact the invalidation log: {error}");
             }
         }
         self.invalidations.sync();

@@ -13,9 +13,10 @@ mod keys;
 
 use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin};
 use crate::handlers::invalidate::Invalidates;
-use crate::invalidation::{AWAIT_REPLICAS, members_of, to_args};
+use crate::invalidation::{AWAIT_REPLICAS, UNSAVED, members_of, to_args};
 use crate::node::Node;
 use crate::replication::commit_wait::{CommitState, CommitWait};
+use crate::replication::disk_writes::{NOT_ON_DISK, Until};
 use crate::sub_request::SubRequest;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -55,6 +56,8 @@ pub(super) struct InvalidationRounds {
     /// Fingerprint of the set of processes that were up when this round began.
     members: u64,
     confirmed: BTreeSet<NodeId>,
+    /// The nodes that could not write the records to disk.
+    unsaved: BTreeSet<NodeId>,
     /// The log entries that confirm this round on this node, once they are committed.
     own_waits: Vec<CommitWait>,
     /// The target node of each sub-request, in order.
@@ -131,6 +134,11 @@ fn lacks_lease(node: &Node, view: &View) -> bool {
     view.nodes().iter().any(|other| other.id != view.me) && !node.has_lease(node.now())
 }
 
+/// Converts an encoded error reply.
+fn error_of(reply: &[u8]) -> WireError {
+    WireError::Other(String::from_utf8_lossy(&reply[1..]).trim_end().to_owned())
+}
+
 impl InvalidationRounds {
     fn new(node: &Node, targets: Vec<InvalidationTarget>, id: Option<Box<[u8]>>, keys: Option<NamedKeys>) -> Self {
         InvalidationRounds {
@@ -142,6 +150,7 @@ impl InvalidationRounds {
             highest: 0,
             members: 0,
             confirmed: BTreeSet::new(),
+            unsaved: BTreeSet::new(),
             own_waits: Vec::new(),
             queried: Vec::new(),
             via: BTreeMap::new(),
@@ -224,7 +233,7 @@ impl InvalidationRounds {
         };
         if self.id.is_some() {
             // Other nodes answer a retry once they have the ID, so this node's disk must have the records before that.
-            self.own_waits.extend(node.replication().disk_writes.wait(0..0));
+            self.own_waits.extend(node.replication().disk_writes.wait(Until::Attempted, 0..0));
         }
         (self.stage, self.highest, self.members) = (Stage::Recording { is_last }, self.logical_time, members_of(view));
         self.confirmed.clear();
@@ -279,7 +288,9 @@ impl InvalidationRounds {
             let missing = self.queried.iter().filter_map(|id| view.node(*id)).map(|node| node.name.as_str());
             let by = match missing.collect::<Vec<_>>().join(", ") {
                 names if !names.is_empty() => names,
-                _ if node.replication().disk_writes.wait(0..0).is_some() => "this node's disk".to_owned(),
+                _ if node.replication().disk_writes.wait(Until::Attempted, 0..0).is_some() => {
+                    "this node's disk".to_owned()
+                }
                 _ if !node.has_voter_majority(view) => "a majority of the voters".to_owned(),
                 _ => "all nodes, because cluster membership changed".to_owned(),
             };
@@ -304,12 +315,22 @@ impl InvalidationRounds {
             self.until = now + node.failure_timeout().invalidation();
             return Ok(Some(self.into_fanout(origin, Vec::new(), remaining.min(AGAIN_AFTER_MAX))));
         }
+        self.unsaved.extend(node.replication().disk_writes.is_failing().then_some(view.me));
+        if !self.unsaved.is_empty() && !node.is_saved_by_majority(view, |id| !self.unsaved.contains(&id)) {
+            return Err(error_of(NOT_ON_DISK));
+        }
         let Some(id) = &self.id else { return Ok(None) };
         node.note_done(id);
         self.stage = Stage::SendingId;
         self.confirmed.clear();
         let sub_requests = self.sub_requests(view, origin);
         Ok((!sub_requests.is_empty()).then(|| self.into_fanout(origin, sub_requests, Duration::ZERO)))
+    }
+
+    /// Returns the outcome that the reply needs from this node's own disk.
+    fn own_disk(&self, node: &Node, view: &View) -> Until {
+        let is_saved_elsewhere = node.is_saved_by_majority(view, |id| id != view.me && !self.unsaved.contains(&id));
+        if is_saved_elsewhere { Until::Attempted } else { Until::Written }
     }
 
     fn into_fanout(self, origin: Origin, sub_requests: Vec<SubRequest>, delay: Duration) -> Fanout {
@@ -329,9 +350,14 @@ impl InvalidationRounds {
                 unreached.extend((sub_request.to == id).then_some(id));
                 continue;
             };
-            if let Some(error) = reply.strip_prefix(b"-") {
-                return Err(WireError::Other(String::from_utf8_lossy(error).trim_end().to_owned()));
+            if reply == NOT_ON_DISK {
+                // The node's clock is still needed. Now that it knows of the failure, it confirms a retry as unsaved.
+                continue;
             }
+            if reply.starts_with(b"-") {
+                return Err(error_of(reply));
+            }
+            self.unsaved.extend(reply.trim_ascii_end().ends_with(UNSAVED.as_bytes()).then_some(id));
             let mut numbers = reply.strip_prefix(b"+").unwrap_or_default().trim_ascii_end().split(|byte| *byte == b' ');
             let mut number = || numbers.next().and_then(dcache_keyspace::key::parse_cursor);
             let (Some(logical_time), Some(members)) = (number(), number()) else { continue };
@@ -359,8 +385,9 @@ impl CompletedFanout<'_> {
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
-        let next = match std::mem::replace(&mut rounds.stage, Stage::Starting { is_last: false }) {
-            Stage::SendingId => None,
+        let is_complete = matches!(rounds.stage, Stage::SendingId);
+        match std::mem::replace(&mut rounds.stage, Stage::Starting { is_last: false }) {
+            Stage::SendingId => {}
             Stage::Deleting(plan) => {
                 let FanoutPlan::Split { merge, fragments } = *plan else { return Err(WireError::Syntax) };
                 let mut reply = Vec::new();
@@ -372,18 +399,18 @@ impl CompletedFanout<'_> {
                     return Ok(None);
                 }
                 rounds.until = self.node.now() + self.node.failure_timeout().invalidation();
-                rounds.advance(self.node, self.view, self.retried())?
             }
             stage => {
                 rounds.stage = stage;
                 rounds.receive(self.sub_requests, &replies)?;
-                rounds.advance(self.node, self.view, self.retried())?
             }
-        };
+        }
+        let until = rounds.own_disk(self.node, self.view);
+        let next = if is_complete { None } else { rounds.advance(self.node, self.view, self.retried())? };
         if next.is_none() {
             let start = out.len();
             Reply::new(out, self.origin.version).ok();
-            commit_waits.extend(self.node.replication().disk_writes.wait(start..out.len()));
+            commit_waits.extend(self.node.replication().disk_writes.wait(until, start..out.len()));
         }
         Ok(next.map(|fanout| Fanout { commit_waits: std::mem::take(commit_waits), ..fanout }))
     }

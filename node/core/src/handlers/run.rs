@@ -10,6 +10,7 @@ use crate::command::{Command, InternalFlags, Run};
 use crate::handlers::ClientState;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::replication::disk_writes::Until;
 use crate::replication::guard;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
@@ -73,7 +74,7 @@ impl Invocation<'_> {
         if ended.is_err() {
             out.truncate(start);
         } else if self.flushes() {
-            commit_waits.extend(node.replication().disk_writes.wait(start..out.len()));
+            commit_waits.extend(node.replication().disk_writes.wait(Until::Written, start..out.len()));
         }
         ended
     }

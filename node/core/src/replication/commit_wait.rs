@@ -2,7 +2,7 @@
 //! failover could undo.
 
 use super::Replication;
-use super::disk_writes::DISK;
+use super::disk_writes::{DISK, NOT_ON_DISK};
 use crate::clients::Wake;
 use crate::monitoring::held::HeldRequest;
 use dcache_protocol::PartitionId;
@@ -42,9 +42,6 @@ pub const NOT_CONFIRMED: &[u8] =
 /// The error that replaces a read's reply if the value cannot be confirmed.
 pub const NOT_CONFIRMED_READ: &[u8] =
     b"-TIMEOUT the value is not confirmed by all in-sync replicas: nothing was changed, retry the read\r\n";
-/// The error that replaces the reply to a flush or an invalidation if the disk does not respond.
-const NOT_ON_DISK: &[u8] =
-    b"-TIMEOUT a node's disk is not responding: the command took effect in memory, but a restart may undo it\r\n";
 
 /// A buffer of replies, in request order, that is held until their log entries are committed.
 pub struct HeldReplies {

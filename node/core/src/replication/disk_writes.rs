@@ -2,6 +2,7 @@
 //!
 //! The persistence hook only queues its writes, so that a slow disk never blocks a worker. The writes are numbered and
 //! complete in order. A reply waits for them like for a log entry, with a [`CommitWait`] on the partition [`DISK`].
+//! A write that fails is retried, and no later write completes before it.
 
 use super::commit_wait::{CommitState, CommitWait};
 use super::wake_committed;
@@ -11,15 +12,30 @@ use dcache_protocol::PartitionId;
 use parking_lot::Mutex;
 use std::ops::Range;
 use std::sync::atomic::AtomicU64;
-use std::sync::atomic::Ordering::{AcqRel, Acquire};
+use std::sync::atomic::Ordering::{AcqRel, Acquire, Release};
 
 /// The partition ID in a wait for the disk. No real partition has it.
 pub(super) const DISK: PartitionId = PartitionId(u16::MAX);
+
+/// The error that replaces the reply to a flush or an invalidation that is not on disk.
+pub(crate) const NOT_ON_DISK: &[u8] =
+    b"-TIMEOUT a node's disk is not responding or cannot be written: the command took effect in memory, but a restart \
+      may undo it\r\n";
+
+/// The outcome of a write that releases a reply. A wait for the disk stores it in place of a term.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Until {
+    /// The write has succeeded. If it fails, the reply becomes [`NOT_ON_DISK`].
+    Written,
+    /// The write has succeeded or failed.
+    Attempted,
+}
 
 /// The progress of the writes that the persistence hook has queued.
 #[derive(Default)]
 pub struct DiskWrites {
     queued: AtomicU64,
+    attempted: AtomicU64,
     completed: AtomicU64,
     /// LOCK: a leaf lock.
     waiters: Mutex<Vec<(u64, Wake)>>,
@@ -37,29 +53,47 @@ impl DiskWrites {
         self.queued.fetch_add(1, AcqRel) + 1
     }
 
-    /// Releases the replies that wait for the writes up to `number`.
-    pub fn complete(&self, number: u64) {
+    /// Releases the replies that wait for the writes up to `number`. `is_written` means that those writes, and all
+    /// that failed earlier, are on disk.
+    pub fn finish(&self, number: u64, is_written: bool) {
         let mut waiters = self.waiters.lock();
-        self.completed.fetch_max(number, AcqRel);
+        let number = number.max(self.attempted.load(Acquire));
+        // Readers load `attempted` first, so a successful write never looks like a failed one.
+        if is_written || is_broken(Rule::DiskErrorsAreReported) {
+            self.completed.store(number, Release);
+        }
+        self.attempted.store(number, Release);
         wake_committed(&mut waiters, number);
     }
 
-    /// Returns a wait for all writes that are queued now, for the reply at `range`. Returns `None` if there are none.
-    pub(crate) fn wait(&self, Range { start, end }: Range<usize>) -> Option<CommitWait> {
-        let seq = self.queued.load(Acquire);
-        let is_pending = self.state(seq) != CommitState::Ready && !is_broken(Rule::RepliesAwaitTheDisk);
-        is_pending.then_some(CommitWait { partition: DISK, term: 0, seq, start, end, is_read: false })
+    /// Returns `true` if a write has failed and no retry has succeeded yet.
+    pub(crate) fn is_failing(&self) -> bool {
+        self.attempted.load(Acquire) > self.completed.load(Acquire)
     }
 
-    pub(super) fn state(&self, number: u64) -> CommitState {
-        if self.completed.load(Acquire) >= number { CommitState::Ready } else { CommitState::Waiting(number) }
+    /// Returns a wait for all writes that are queued now, for the reply at `range`. Returns `None` if the reply can be
+    /// sent.
+    pub(crate) fn wait(&self, until: Until, Range { start, end }: Range<usize>) -> Option<CommitWait> {
+        let (term, seq) = (until as u64, self.queued.load(Acquire));
+        let wait = CommitWait { partition: DISK, term, seq, start, end, is_read: false };
+        (self.state(&wait) != CommitState::Ready && !is_broken(Rule::RepliesAwaitTheDisk)).then_some(wait)
     }
 
-    /// Calls `wake` when the write `number` is complete, or immediately if it already is.
-    pub(super) fn wait_for(&self, number: u64, wake: Wake) {
+    pub(super) fn state(&self, wait: &CommitWait) -> CommitState {
+        if self.attempted.load(Acquire) < wait.seq {
+            CommitState::Waiting(wait.seq)
+        } else if self.completed.load(Acquire) >= wait.seq || wait.term == Until::Attempted as u64 {
+            CommitState::Ready
+        } else {
+            CommitState::Lost
+        }
+    }
+
+    /// Calls `wake` when the writes of `wait` have been attempted, or immediately if they already have.
+    pub(super) fn wait_for(&self, wait: &CommitWait, wake: Wake) {
         let mut waiters = self.waiters.lock();
-        match self.state(number) {
-            CommitState::Waiting(_) => waiters.push((number, wake)),
+        match self.state(wait) {
+            CommitState::Waiting(number) => waiters.push((number, wake)),
             CommitState::Ready | CommitState::Lost => wake(),
         }
     }

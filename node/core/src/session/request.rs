@@ -15,6 +15,7 @@ use crate::handlers::run::Invocation;
 use crate::monitoring::stats::{CommandOutcome, WorkerStats};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::replication::disk_writes::Until;
 use crate::replication::written::WrittenPartitions;
 use crate::route::{self, Route};
 use crate::session::batch::Ahead;
@@ -292,7 +293,7 @@ impl Request<'_> {
             let fanout = Fanout::invalidate(self.node, self.view, self.origin(command, state), invalidates)?;
             if fanout.is_none() {
                 out.extend_from_slice(&reply);
-                commit_waits.extend(self.node.replication().disk_writes.wait(start..out.len()));
+                commit_waits.extend(self.node.replication().disk_writes.wait(Until::Written, start..out.len()));
             }
             return Ok(fanout);
         }

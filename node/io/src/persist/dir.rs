@@ -248,14 +248,14 @@ impl StoreDir {
         Some((self.key.as_ref()?, self.dir.with_file_name(KEYS_FILE)))
     }
 
-    /// Deletes the oldest partition file if free space is below half the reserve. The node cannot vote unless the
+    /// Forgets the oldest partition file if free space is below half the reserve. The node cannot vote unless the
     /// metadata log has space.
     pub fn evict_oldest(&self) {
         if self.free().is_some_and(|(free, wanted)| free < wanted / 2)
             && let Some(oldest) = self.files().into_values().min_by_key(|known| known.head.written_unix_ms)
         {
             tracing::warn!("the disk is nearly full: deleting the file of partition {}", oldest.head.partition.0);
-            self.discard(Some(oldest.head.partition));
+            self.forget(Some(oldest.head.partition));
         }
     }
 
@@ -263,7 +263,7 @@ impl StoreDir {
     pub fn create(&self, head: FileHead) -> io::Result<DraftFile> {
         let head = FileHead { salt: self.key.as_ref().map(|_| SecretKey::salt()), ..head };
         let discards = self.state.lock().discards_of(head.partition);
-        self.remove_forgotten();
+        drop(self.lock_names(head.partition)?);
         self.disk.create_dir_all(&self.dir)?;
         let file = self.disk.create(&self.path(head.partition).with_extension("tmp"))?;
         let writer = PartitionWriter::new(file, &head, self.key.as_ref())?;
@@ -276,7 +276,7 @@ impl StoreDir {
         let DraftFile { writer, head, discards } = draft;
         let (path, bytes) = (self.path(head.partition), writer.bytes());
         writer.finish(position)?;
-        let _names = self.lock_names();
+        let _names = self.lock_names(head.partition)?;
         if self.state.lock().discards_of(head.partition) != discards {
             self.give_up(head.partition);
             return Ok(false);
@@ -333,34 +333,20 @@ impl StoreDir {
         state.forgotten.insert(partition);
     }
 
-    /// Deletes the files that were forgotten. Logs a failure.
-    pub fn remove_forgotten(&self) {
-        drop(self.lock_names());
+    /// Deletes the files that were forgotten. If one cannot be deleted, the next call tries again.
+    pub fn remove_forgotten(&self) -> io::Result<()> {
+        self.remove(&mut self.names.lock())
     }
 
-    /// Forgets and deletes the file of one partition, or all files. Logs a failure.
-    pub fn discard(&self, partition: Option<PartitionId>) {
-        self.forget(partition);
-        self.remove_forgotten();
-    }
-
-    /// Behaves like [`StoreDir::discard`], but returns a failure.
-    pub fn try_discard(&self, partition: Option<PartitionId>) -> io::Result<()> {
-        let mut names = self.lock_names();
-        self.forget(partition);
-        self.remove(&mut names)
-    }
-
-    /// Locks the directory's entries. Deletes the forgotten files first, so that their removal cannot hit a later file.
-    fn lock_names(&self) -> MutexGuard<'_, VoidDirs> {
+    /// Locks the directory's entries before the partition's file is replaced. Deletes the forgotten files first, so
+    /// that their removal cannot hit the new file.
+    fn lock_names(&self, partition: PartitionId) -> io::Result<MutexGuard<'_, VoidDirs>> {
         let mut names = self.names.lock();
-        if let Err(error) = self.remove(&mut names) {
-            tracing::error!(
-                "cannot remove files from {}: {error}; keys may reappear after a restart",
-                self.dir.display()
-            );
+        let is_pending = |entry| self.state.lock().forgotten.contains(&entry);
+        match self.remove(&mut names) {
+            Err(error) if is_pending(None) || is_pending(Some(partition)) => Err(error),
+            _ => Ok(names),
         }
-        names
     }
 
     fn remove(&self, void: &mut VoidDirs) -> io::Result<()> {
@@ -370,13 +356,18 @@ impl StoreDir {
             let removed = match partition {
                 Some(partition) => self.disk.remove_file(&self.path(partition)),
                 None => {
-                    void.count += 1;
                     let aside = self.dir.with_extension(format!("void-{}", void.count));
-                    self.disk.rename(&self.dir, &aside).map(|()| void.paths.push(aside))
+                    self.disk.rename(&self.dir, &aside).map(|()| {
+                        void.count += 1;
+                        void.paths.push(aside);
+                    })
                 }
             };
             self.is_unsynced.fetch_or(removed.is_ok(), Relaxed);
-            result = result.and(unless_missing(removed).map(drop));
+            if let Err(error) = unless_missing(removed) {
+                self.state.lock().forgotten.insert(partition);
+                result = Err(error);
+            }
         }
         result
     }

@@ -4,14 +4,14 @@
 //! they keep the older files of other nodes from bringing flushed keys back. The file is outside `store/`, which a
 //! flush removes.
 
-use super::disk::{Disk, FileWriter};
+use super::disk::Disk;
 use dcache_cluster::disk_recovery::{FileState, StoredPartition};
 use dcache_cluster::replication::Position;
 use dcache_protocol::PartitionId;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
-use std::io::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -44,8 +44,6 @@ pub struct EmptyRecords {
     path: PathBuf,
     /// LOCK: never held during I/O.
     state: Mutex<EmptyState>,
-    /// The file, if it was written but not synced yet. LOCK: held while writing; taken before `state`.
-    unsynced: Mutex<Option<FileWriter>>,
 }
 
 #[derive(Debug, Default)]
@@ -58,7 +56,7 @@ struct EmptyState {
 impl EmptyRecords {
     /// Creates an empty set of records. Call [`EmptyRecords::load`] to read the file.
     pub fn new(disk: Arc<dyn Disk>, data_dir: &Path) -> EmptyRecords {
-        EmptyRecords { disk, path: data_dir.join(EMPTY_FILE), state: Mutex::default(), unsynced: Mutex::default() }
+        EmptyRecords { disk, path: data_dir.join(EMPTY_FILE), state: Mutex::default() }
     }
 
     /// Reads the file. A corrupt file is logged and ignored. The error is a message for the operator.
@@ -90,37 +88,16 @@ impl EmptyRecords {
         state.is_dirty |= has_changed;
     }
 
-    /// Writes the file if the records have changed. A flush waits for this, so the file is not synced here.
-    pub fn write(&self) {
-        let mut unsynced = self.unsynced.lock();
+    /// Replaces the file durably if the records have changed, or if the last call failed. Calls must not overlap.
+    pub fn write(&self) -> io::Result<()> {
         let mut state = self.state.lock();
-        if std::mem::take(&mut state.is_dirty) {
-            let records: Vec<EmptyRecord> = state.records.values().copied().collect();
-            drop(state);
-            match self.replace(&records) {
-                Ok(file) => *unsynced = Some(file),
-                Err(error) => tracing::error!(
-                    "cannot write {}: {error}; flushed keys may reappear from other nodes' files after a crash",
-                    self.path.display()
-                ),
-            }
+        if !std::mem::take(&mut state.is_dirty) {
+            return Ok(());
         }
-    }
-
-    fn replace(&self, records: &[EmptyRecord]) -> io::Result<FileWriter> {
-        let fresh = self.path.with_extension("tmp");
-        let mut file = self.disk.create(&fresh)?;
-        file.write_all(&serde_json::to_vec(records)?)?;
-        self.disk.rename(&fresh, &self.path)?;
-        Ok(file)
-    }
-
-    /// Makes all updates durable.
-    pub fn sync(&self) -> io::Result<()> {
-        self.write();
-        let Some(file) = self.unsynced.lock().take() else { return Ok(()) };
-        file.sync()?;
-        self.path.parent().map_or(Ok(()), |dir| self.disk.sync_dir(dir))
+        let records: Vec<EmptyRecord> = state.records.values().copied().collect();
+        drop(state);
+        let written = self.disk.replace(&self.path, "tmp", &serde_json::to_vec(&records)?);
+        written.inspect_err(|_| self.state.lock().is_dirty = true)
     }
 
     /// Returns the records in the form that is reported to the leader.

@@ -36,6 +36,8 @@ pub struct InvalidationLog {
     open: Mutex<Option<InvalidationFile>>,
     /// The records that were added since a rewrite began, or `None` if none is in progress. LOCK: taken after `open`.
     tail: Mutex<Option<Vec<Vec<u8>>>>,
+    /// The reason why the disk lacks a record, until the log is rewritten or ended. LOCK: taken after `open`.
+    failure: Mutex<Option<String>>,
     is_unsynced: AtomicBool,
 }
 
@@ -49,8 +51,8 @@ struct InvalidationFile {
 
 impl InvalidationLog {
     pub fn new(disk: Arc<dyn Disk>, data_dir: &Path, key: Option<SecretKey>) -> InvalidationLog {
-        let (open, tail, is_unsynced) = Default::default();
-        InvalidationLog { disk, path: data_dir.join("marks.log"), key, open, tail, is_unsynced }
+        let (open, tail, failure, is_unsynced) = Default::default();
+        InvalidationLog { disk, path: data_dir.join("marks.log"), key, open, tail, failure, is_unsynced }
     }
 
     /// Returns all records, or `None` if the file is missing, empty or corrupt. Fails if it cannot be read.
@@ -82,6 +84,11 @@ impl InvalidationLog {
         self.open.lock().is_some()
     }
 
+    /// Fails if the disk lacks a record that was added.
+    pub fn check(&self) -> Result<(), String> {
+        self.failure.lock().as_ref().map_or(Ok(()), |why| Err(format!("{}: {why}", self.path.display())))
+    }
+
     pub fn is_due(&self) -> bool {
         self.open.lock().as_ref().is_some_and(|open| open.bytes > open.bytes_max)
     }
@@ -93,6 +100,11 @@ impl InvalidationLog {
         *self.tail.lock() = Some(Vec::new());
         let result = self.rewrite(&all());
         *self.tail.lock() = None;
+        if let Err(error) = &result
+            && !self.is_open()
+        {
+            *self.failure.lock() = Some(error.to_string());
+        }
         result
     }
 
@@ -111,7 +123,14 @@ impl InvalidationLog {
         }
         self.disk.rename(&fresh, &self.path)?;
         *open = Some(InvalidationFile { file, bytes, bytes_max: bytes * 2 + BYTES_MAX });
-        Ok(())
+        *self.failure.lock() = None;
+        drop(open);
+        self.sync_dir()
+    }
+
+    /// Keeps a power loss from bringing back a log that was replaced or removed, which lacks the later records.
+    fn sync_dir(&self) -> io::Result<()> {
+        self.path.parent().map_or(Ok(()), |dir| self.disk.sync_dir(dir))
     }
 
     pub fn add(&self, record: &[u8]) {
@@ -124,9 +143,8 @@ impl InvalidationLog {
                 self.is_unsynced.store(true, Relaxed);
             }
             Err(error) => {
-                tracing::error!("cannot write {}: {error}; removing it until it can be rewritten", self.path.display());
-                *open = None;
-                self.remove();
+                drop(open);
+                self.abandon(&error.to_string());
             }
         }
     }
@@ -151,20 +169,23 @@ impl InvalidationLog {
         }
     }
 
-    /// Closes and removes the log, and cancels a rewrite. Called when a record is dropped or persistence is turned off.
-    pub fn end(&self) {
-        let mut open = self.open.lock();
-        (*open, *self.tail.lock()) = (None, None);
-        self.remove();
+    /// Closes and removes a log that is no longer needed, and cancels a rewrite.
+    pub fn end(&self) -> io::Result<()> {
+        self.remove(None)
     }
 
-    fn remove(&self) {
-        match self.disk.remove_file(&self.path) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                tracing::error!("cannot remove {}: {error}", self.path.display());
-            }
-            _ => {}
-        }
+    /// Closes and removes a log that lacks a record. [`InvalidationLog::check`] fails until it is rewritten.
+    pub fn abandon(&self, why: &str) {
+        // The check also fails if the file cannot be removed.
+        let _ = self.remove(Some(why.into()));
+    }
+
+    fn remove(&self, failure: Option<String>) -> io::Result<()> {
+        let mut open = self.open.lock();
+        (*open, *self.tail.lock()) = (None, None);
+        let removed = unless_missing(self.disk.remove_file(&self.path).and_then(|()| self.sync_dir()));
+        *self.failure.lock() = failure.or(removed.as_ref().err().map(io::Error::to_string));
+        removed.map(drop)
     }
 }
 
@@ -176,7 +197,7 @@ mod tests {
 
     #[test]
     fn read_skips_truncated_record_and_rejects_corruption() {
-        let dir = tempfile::tempdir().expect("a folder");
+        let dir = tempfile::tempdir().expect("a directory");
         let log = InvalidationLog::new(Arc::new(LocalDisk), dir.path(), None);
         let read = || log.read().expect("readable");
         assert!(read().is_none() && !log.is_open());
@@ -194,7 +215,7 @@ mod tests {
         flipped[FIRST.len() + 9] ^= 1;
         fs::write(&path, &flipped).expect("written");
         assert!(read().is_none());
-        log.end();
+        log.end().expect("removed");
         assert!(!path.exists() && !log.is_open());
     }
 
@@ -203,7 +224,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a directory");
         let log = InvalidationLog::new(Arc::new(LocalDisk), dir.path(), None);
         let all = || {
-            log.end();
+            log.end().expect("removed");
             b"all".to_vec()
         };
         log.begin(all).expect("cancelled");

@@ -8,12 +8,17 @@
 //! Workers never wait for the disk, and take no lock that is held during I/O. A disk that hangs therefore delays only
 //! the replies to flushes and invalidations. The thread is separate from the `disk` thread, which spends seconds on a
 //! large file.
+//!
+//! If a write fails, the replies that depend on it become errors. The `disk` thread retries until the disk has caught
+//! up with memory.
 
 use super::Store;
+use super::empty::EMPTY_FILE;
 use dcache_core::clients::Wake;
 use dcache_core::replication::persistence_hook::PersistenceHook;
 use dcache_protocol::PartitionId;
 use parking_lot::Mutex;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, OnceLock, Weak};
 
 /// Maximum size of the queued invalidation records. Beyond it, the log is removed and later rewritten from memory.
@@ -23,8 +28,8 @@ const QUEUE_BYTES_MAX: usize = 16 << 20;
 #[derive(Default)]
 pub(super) struct Journal {
     queue: Mutex<Queue>,
-    /// Held while queued work is carried out, so that it completes in order.
-    writing: Mutex<()>,
+    /// Whether the last attempt failed. LOCK: held while queued work is carried out, so that it completes in order.
+    is_failing: Mutex<bool>,
     wake: OnceLock<Wake>,
 }
 
@@ -102,17 +107,28 @@ impl Store {
         self.journal.wake.get_or_init(|| wake);
     }
 
-    /// Carries out the queued I/O, and releases the replies that wait for it. Failures are logged.
+    /// Carries out the queued I/O and any that failed earlier, and releases the replies that wait for it.
     pub fn write_journal(&self) {
-        let _in_order = self.journal.writing.lock();
+        let mut is_failing = self.journal.is_failing.lock();
         let Queue { newest, has_gap, records, .. } = std::mem::take(&mut *self.journal.queue.lock());
-        self.empty.write();
-        self.dir.remove_forgotten();
-        if has_gap {
-            self.invalidations.end();
+        let recorded = self.empty.write().map_err(|error| format!("{EMPTY_FILE}: {error}"));
+        let removed = self.dir.remove_forgotten().map_err(|error| format!("removing partition files: {error}"));
+        match (has_gap, &self.locked) {
+            // `check` reports a failure.
+            (true, Some(_)) => _ = self.invalidations.end(),
+            (true, None) => self.invalidations.abandon("the disk is too slow"),
+            (false, _) => records.iter().for_each(|record| self.invalidations.add(record)),
         }
-        records.iter().for_each(|record| self.invalidations.add(record));
-        self.core.replication().disk_writes.complete(newest);
+        let result = recorded.and(removed).and(self.invalidations.check());
+        self.core.replication().disk_writes.finish(newest, result.is_ok());
+        match (std::mem::replace(&mut *is_failing, result.is_err()), result) {
+            (false, Err(why)) => {
+                self.counts.errors.fetch_add(1, Relaxed);
+                tracing::error!("cannot record flushes and invalidations on disk ({why}); retrying");
+            }
+            (true, Ok(())) => tracing::info!("flushes and invalidations are recorded on disk again"),
+            _ => {}
+        }
     }
 }
 

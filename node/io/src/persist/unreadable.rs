@@ -121,14 +121,16 @@ impl Store {
     pub fn discard_unreadable(&self) -> io::Result<usize> {
         let partitions = self.unreadable_partitions();
         if self.locked.is_some() {
-            self.dir.try_discard(None)?;
-            self.invalidations.end();
+            self.dir.forget(None);
+            self.dir.remove_forgotten()?;
+            self.invalidations.end()?;
             let is_empty_unreadable = self.empty.load().is_err();
             for name in [KEYS_FILE].into_iter().chain(is_empty_unreadable.then_some(EMPTY_FILE)) {
                 unless_missing(self.disk.remove_file(&self.data_dir.join(name)))?;
             }
         } else {
-            partitions.iter().try_for_each(|partition| self.dir.try_discard(Some(*partition)))?;
+            partitions.iter().for_each(|partition| self.dir.forget(Some(*partition)));
+            self.dir.remove_forgotten()?;
         }
         tracing::warn!(partitions = partitions.len(), "discarded the unreadable files at an operator's request");
         Ok(partitions.len())

@@ -79,14 +79,13 @@ impl Store {
         }
     }
 
-    /// Deletes files that no restart could use, and files with keys that are no longer meant to be persisted.
+    /// Forgets files that no restart could use, and files with keys that are no longer meant to be persisted.
     fn drop_useless(&self, metadata: &Metadata, rules: Option<&DiskRules>) {
         let Some(rules) = rules else {
             if !self.dir.is_empty() {
                 // Flushes are not recorded while persistence is off, so rule out the files of absent nodes now.
                 self.record_flush(metadata);
-                self.empty.write();
-                self.dir.discard(None);
+                self.dir.forget(None);
             }
             return;
         };
@@ -102,7 +101,7 @@ impl Store {
                 // With periodic writes, a file written under old rules is kept until a new one replaces it.
                 && (head.rules == rules.sum || rules.every_ms.is_some() || !is_served);
             if !is_needed {
-                self.dir.discard(Some(head.partition));
+                self.dir.forget(Some(head.partition));
             }
         }
         // An unreadable file is obsolete once its partition is served, and this node is in sync or not needed.
@@ -112,7 +111,7 @@ impl Store {
         };
         for partition in self.dir.unreadable().into_keys() {
             if metadata.table.get(partition.index()).is_some_and(is_obsolete) {
-                self.dir.discard(Some(partition));
+                self.dir.forget(Some(partition));
             }
         }
     }
@@ -151,7 +150,7 @@ impl Store {
             }
         }
         self.empty.update(&records, &refilled);
-        self.empty.write();
+        self.write_journal();
     }
 
     /// Writes the changed partitions whose files are too old, and those whose rules have changed.
@@ -283,7 +282,7 @@ impl Store {
     /// Deletes all partition files and stops writing. Called when the node has been removed from its cluster.
     pub fn drop_all(&self) {
         self.is_ending.store(true, Relaxed);
-        self.dir.discard(None);
+        self.dir.forget(None);
         self.sweep();
     }
 
@@ -303,7 +302,8 @@ impl Store {
                 all.get(next.fetch_add(1, Relaxed))
             {
                 let (known, position) = (files.get(partition), self.core.last_position(*partition));
-                let generation = metadata.table[partition.index()].generation;
+                let config = &metadata.table[partition.index()];
+                let generation = config.generation;
                 let is_same = |known: &FileSummary| {
                     let is_by_rules = known.head.rules == rules.sum && (known.head.is_final || !rules.has_stop);
                     let has_log = position.is_some_and(|position| position.seq > 0) && !rules.has_unlogged;
@@ -314,11 +314,15 @@ impl Store {
                         && !self.needs_new_date(&written, &known.head)
                 };
                 // A replica is not empty if its log has entries that are not applied yet. Those are written too.
-                let is_empty = *items == 0 && position.is_some_and(|position| position.seq == done.seq);
+                // An existing file is replaced and not deleted: if the process is killed before it writes `last.json`,
+                // only that file rules out the older files of other nodes.
+                let is_empty = *items == 0
+                    && position.is_some_and(|position| position.seq == done.seq)
+                    && (known.is_none() || !config.is_replicated() || is_broken(Rule::EmptiedFilesAreReplaced));
                 if let Some(Position { term, seq }) = position.filter(|_| is_empty || known.is_some_and(is_same)) {
                     let partition = *partition;
                     if is_empty {
-                        self.dir.discard(Some(partition));
+                        self.dir.forget(Some(partition));
                     }
                     as_before.lock().push(LastPartition { partition, generation, term, seq, is_empty });
                     continue;
@@ -338,8 +342,9 @@ impl Store {
         let before = self.dir.last().filter(|_| !is_broken(Rule::ShutdownRecordsAreKept));
         let earlier = before.map(|last| last.into_earlier(|partition| held.contains(&partition))).unwrap_or_default();
         let last = Last { written_by, written_unix_ms: self.unix_ms(), partitions, earlier };
+        self.write_journal();
         self.invalidations.sync();
-        if let Err(error) = self.dir.write_last(&last).and_then(|()| self.dir.sync()).and(self.empty.sync()) {
+        if let Err(error) = self.dir.write_last(&last).and_then(|()| self.dir.sync()) {
             tracing::error!("cannot sync the partition files, so a power loss could lose them: {error}");
         }
         let took_ms = begun.elapsed().as_millis();

@@ -85,9 +85,35 @@ fn hung_disk_delays_only_the_flush() {
     assert_eq!([count(&nodes[0].gateway, "e:"), count(&nodes[0].gateway, "s:")], [Some(0), Some(KEYS)]);
     nodes[0].ok(&home, &["cluster", "status", "--check"]);
 
-    let mut reader = std::fs::File::open(&fifo).unwrap();
-    std::thread::spawn(move || std::io::copy(&mut reader, &mut std::io::sink()));
+    let aside = home.path().join("fifo");
+    std::fs::rename(&fifo, &aside).unwrap();
+    std::fs::read(&aside).unwrap();
     assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
+}
+
+#[test]
+fn flush_fails_until_its_files_are_removed() {
+    let home = Home::new();
+    let mut node = Node::start(&home, "n1", &[]);
+    node.ok(&home, &["namespace", "set", "default", "--persist", "stop"]);
+    fill(&node.gateway, "e:", VALUE);
+    stop(&mut node);
+    node = node.again(&home, binary());
+    assert_eq!(served(&node.gateway, "e:"), KEYS);
+    // A flush renames the directory of partition files, which fails if a file has the new name.
+    let obstacle = files(&home, "n1")[0].parent().unwrap().with_extension("void-0");
+    std::fs::write(&obstacle, "").unwrap();
+
+    let mut client = RespClient::connect(&node.gateway);
+    for _ in 0..2 {
+        let reply = client.request(&["FLUSHALL"]);
+        assert!(reply.starts_with("-TIMEOUT") && reply.contains("cannot be written"), "{reply}");
+    }
+    std::fs::remove_file(&obstacle).unwrap();
+    assert_eq!(client.request(&["FLUSHALL"]), "+OK\r\n");
+    kill(std::slice::from_mut(&mut node));
+    node = node.again(&home, binary());
+    assert_eq!(served(&node.gateway, "e:"), 0);
 }
 
 #[test]

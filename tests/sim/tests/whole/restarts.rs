@@ -80,6 +80,7 @@ pub enum Episode {
     Absence,
     Outage(Plan),
     KillAfterInvalidation,
+    FailingDisks,
 }
 
 /// The course of one outage.
@@ -91,6 +92,8 @@ pub struct Plan {
     pub is_victim_behind: bool,
     /// Whether the last changes end with a flush.
     pub flushes: bool,
+    /// Whether the last changes delete every key, and are saved.
+    pub deletes: bool,
     /// Whether one node starts alone and is stopped again before the others start.
     pub has_false_start: bool,
     /// Whether one node starts several seconds after the others.
@@ -147,6 +150,7 @@ impl Scenario<'_> {
                 Episode::Absence => self.absence().await?,
                 Episode::Outage(plan) => self.outage(plan).await?,
                 Episode::KillAfterInvalidation => self.kill_after_invalidation().await?,
+                Episode::FailingDisks => self.failing_disks().await?,
             }
             self.until_healthy().await?;
             self.verify().await?;
@@ -215,6 +219,48 @@ impl Scenario<'_> {
         Ok(())
     }
 
+    /// Flushes or invalidates saved keys while some disks fail every write, and then kills all nodes.
+    async fn failing_disks(&mut self) -> Result<(), String> {
+        let (world, mut failing) = (self.world, self.shuffled_nodes());
+        for key in keys() {
+            self.set(&key).await?;
+        }
+        sleep(MS * 100).await;
+        self.save().await;
+        failing.truncate(self.pick(&[1, 1, 2, usize::MAX]));
+        failing.iter().for_each(|node| world.volume(*node).lock().changes_left = Some(0));
+        let id = world.next_value().to_string();
+        let with_id = ["INVALIDATE", "ID", &id, "PREFIX", "e:p0:"];
+        let (args, prefix) = self.pick(&[
+            (&["FLUSHALL"][..], ""),
+            (&["INVALIDATE", "PREFIX", "e:p0:"], "e:p0:"),
+            (&with_id, "e:p0:"),
+            (&["INVALIDATE", "KEY", "e:p0:0"], "e:p0:0"),
+        ]);
+        let process = world.process(self.some_node()).expect("the cluster is healthy");
+        let reply = Connection::open(process).request(world, args, TIMEOUT).await.unwrap_or_default();
+        world.note(&format!("{args:?} while the disks of {failing:?} fail: {reply:?}"));
+        for key in keys().iter().filter(|key| key.starts_with(prefix)) {
+            if self.read(key).await?.is_some() {
+                return Err(format!("{key} is still in memory after {args:?} replied {reply:?}"));
+            }
+        }
+        if reply != "+OK\r\n" {
+            if args[0] == "INVALIDATE" && failing.len() == 1 {
+                return Err(format!("{args:?} failed although only one disk did: {reply:?}"));
+            }
+            failing.iter().for_each(|node| world.volume(*node).lock().changes_left = None);
+            self.request(args).await?;
+        }
+        self.ledger.revoke(args[0], |name, _| name.starts_with(prefix));
+        self.go_down(Outage::Kill).await;
+        self.ledger.permit_incomplete_recovery(self.is_periodic());
+        for node in self.shuffled_nodes() {
+            world.start(node).await;
+        }
+        Ok(())
+    }
+
     fn random_plan(&self) -> Plan {
         use DiskFault::{DamagedFiles, Forgotten, MissingFiles, Replaced, StaleFiles, Unreadable};
         use Outage::{InterruptedStop, Kill, KillThenStop, PowerLoss, StopInTurn, StopTogether};
@@ -229,6 +275,7 @@ impl Scenario<'_> {
             fault,
             is_victim_behind: self.chance(3),
             flushes: self.chance(10),
+            deletes: false,
             has_false_start: self.chance(3),
             // A stale file of an in-sync node looks like an ordinary old file, so other nodes are not waited for.
             has_late_node: fault != StaleFiles && self.chance(2),
@@ -252,7 +299,12 @@ impl Scenario<'_> {
             self.flush().await?;
             sleep(MS * 100).await;
         }
-        if destroys && !is_graceful || self.chance(3) {
+        for key in keys().iter().filter(|_| plan.deletes) {
+            self.request(&["DEL", key]).await?;
+            self.ledger.write(key, None, None);
+            sleep(MS * 100).await;
+        }
+        if destroys && !is_graceful || plan.deletes || self.chance(3) {
             self.save().await;
         }
         self.absent = None;

@@ -5,8 +5,21 @@
 //! invalidations of the restart scenario, such as `tags,prefixes,keys` or `none`.
 
 use crate::INVALIDATIONS;
-use crate::restarts::Invalidations;
+use crate::restarts::{DiskFault, Episode, Invalidations, Outage, Plan};
 use crate::world::{self, Outcome, Setting};
+
+const STOP: Plan = Plan {
+    outage: Outage::StopInTurn,
+    fault: DiskFault::None,
+    is_victim_behind: false,
+    flushes: false,
+    deletes: false,
+    has_false_start: false,
+    has_late_node: false,
+};
+
+/// One node keeps old files of partitions that are emptied before the other nodes are killed during their shutdown.
+const EMPTIED: Plan = Plan { outage: Outage::InterruptedStop, is_victim_behind: true, deletes: true, ..STOP };
 
 fn number(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).ok().and_then(|value| value.parse().ok()).unwrap_or(otherwise)
@@ -135,6 +148,31 @@ fn restarts_keep_exactly_the_right_keys() {
     assert!(wrong.is_empty(), "{} of {seeds} seeds:\n{}", wrong.len(), wrong.join("\n"));
 }
 
+/// Repeats one episode that random plans would take thousands of seeds to hit.
+fn sweep_episode(episode: Episode, seeds: u64) {
+    let (first, is_traced) = (number("DCACHE_SIM_FIRST", 1), std::env::var("DCACHE_SIM_TRACE").is_ok());
+    let setting = Setting { restarts: Some(INVALIDATIONS), episode: Some(episode), is_traced, ..Setting::default() };
+    for seed in first..first + number("DCACHE_SIM_SEEDS", seeds) {
+        assert_eq!(world::run(seed, setting).violation, None, "seed {seed}");
+    }
+}
+
+#[test]
+fn failing_disks_cause_no_false_success() {
+    sweep_episode(Episode::FailingDisks, 10);
+}
+
+#[test]
+fn interrupted_shutdown_revives_no_deleted_key() {
+    sweep_episode(Episode::Outage(EMPTIED), 5);
+}
+
+#[test]
+fn power_loss_revives_no_flushed_key() {
+    let plan = Plan { outage: Outage::PowerLoss, is_victim_behind: true, flushes: true, ..STOP };
+    sweep_episode(Episode::Outage(plan), 10);
+}
+
 #[test]
 fn same_seed_produces_the_same_trace() {
     if cfg!(not(tokio_unstable)) {
@@ -150,17 +188,7 @@ fn same_seed_produces_the_same_trace() {
 #[cfg(debug_assertions)]
 mod mutants {
     use super::*;
-    use crate::restarts::{DiskFault, Episode, Outage, Plan};
     use dcache_cluster::mutant::{Rule, break_rule};
-
-    const STOP: Plan = Plan {
-        outage: Outage::StopInTurn,
-        fault: DiskFault::None,
-        is_victim_behind: false,
-        flushes: false,
-        has_false_start: false,
-        has_late_node: false,
-    };
 
     /// Returns seeds that caught `rule` before. Trying them first only saves time: a change to the nodes can alter what
     /// a seed does. `--nocapture` prints the current ones.
@@ -221,6 +249,7 @@ mod mutants {
             (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Replaced, ..STOP }),
             (Rule::FilesOutliveInSyncNodes, Plan { fault: DiskFault::Forgotten, ..STOP }),
             (Rule::ShutdownRecordsAreKept, Plan { has_false_start: true, ..STOP }),
+            (Rule::EmptiedFilesAreReplaced, EMPTIED),
             (Rule::DeparturesAreTracked, Plan { outage: Outage::KillThenStop, ..STOP }),
         ] {
             break_rule(Some(rule));
@@ -244,6 +273,7 @@ mod mutants {
         for (rule, episode, symptom) in [
             (Rule::InvalidationsArePersisted, kill, "came back"),
             (Rule::RepliesAwaitTheDisk, kill, "came back"),
+            (Rule::DiskErrorsAreReported, Some(Episode::FailingDisks), "came back"),
             (Rule::KeyRecordsApplyToFiles, kill, "came back"),
             (Rule::DeletionsAreReplicated, kill, "came back"),
             (Rule::IsolatedNodesStopServing, absence, "at the isolated node"),

@@ -51,7 +51,8 @@ fn reopening_finds_only_complete_files() {
     let damaged = dir.path().join("store/00004.part");
     let bytes = fs::read(&damaged).expect("there");
     fs::write(&damaged, &bytes[..bytes.len() - 3]).expect("written");
-    directory.discard(Some(PartitionId(1)));
+    directory.forget(Some(PartitionId(1)));
+    directory.remove_forgotten().expect("removed");
     let last = Last {
         written_by: Incarnation(9),
         written_unix_ms: 1,
@@ -93,10 +94,12 @@ fn discard_removes_files_and_unfinished_drafts() {
     let directory = StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened");
     write(&directory, 1);
     let drafts = [2, 3].map(|partition| directory.create(head(partition)).expect("created"));
-    directory.discard(Some(PartitionId(2)));
+    directory.forget(Some(PartitionId(2)));
+    directory.remove_forgotten().expect("removed");
     let [second, third] = drafts;
     assert!(!directory.finish(second, Position::default()).expect("discarded"));
-    directory.discard(None);
+    directory.forget(None);
+    directory.remove_forgotten().expect("removed");
     assert!(directory.is_empty() && !directory.finish(third, Position::default()).expect("discarded"));
     write(&directory, 4);
     directory.sweep().expect("swept");
@@ -114,7 +117,7 @@ fn deferred_removal_spares_a_later_file() {
         directory.forget(forgotten);
         assert!(directory.is_empty() && dir.path().join("store/00001.part").exists());
         write(&directory, 1);
-        directory.remove_forgotten();
+        directory.remove_forgotten().expect("removed");
         assert_eq!(names(&open()), [1]);
     }
 }
