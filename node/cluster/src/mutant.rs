@@ -77,6 +77,10 @@ pub enum Rule {
     ClockPassesFailedNodes,
     /// An invalidation completes only if a majority of the voters has its records.
     InvalidationsNeedVoterMajority,
+    /// A node waits for the disks that may have invalidation records, even if it knows of no invalidation.
+    FirstInvalidationIsAwaited,
+    /// A node that gives up on missing records advances its invalidation clock past them.
+    ClockPassesUnreadRecords,
 }
 
 #[cfg(debug_assertions)]

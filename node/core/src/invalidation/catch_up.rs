@@ -221,7 +221,8 @@ impl Node {
             || view.nodes().iter().all(|node| standing(node.id).is_some_and(|node| node.is_intact));
         let has_all = view.nodes().iter().all(|node| !node.is_up || standing(node.id).is_some());
         let is_awaited = |id: &NodeId| match standing(*id) {
-            None => self.engine().invalidations().are_used(),
+            // Wait even if no invalidation is known, because this node may have missed the very first one.
+            None => !is_broken(Rule::FirstInvalidationIsAwaited) || self.engine().invalidations().are_used(),
             // Once every partition is served, the operator has given up the files that cannot be read.
             Some(node) => node.is_log_unreadable && view.metadata.table.iter().any(|config| config.primary.is_none()),
         };
@@ -239,12 +240,15 @@ impl Node {
     /// Ends the catch-up. `is_known` is `false` if records may have been lost.
     fn finish(&self, catch_up: &mut CatchUp, view: &View, is_known: bool) {
         let invalidations = self.engine().invalidations();
-        // If invalidations have never been used, none can be missing.
+        let start = view.metadata.invalidation_clock.as_ref().map_or(0, |range| range.start);
         if !is_known && invalidations.are_used() {
-            invalidations
-                .invalidate_all_tagged(view.metadata.invalidation_clock.as_ref().map_or(0, |range| range.start));
+            invalidations.invalidate_all_tagged(start);
             self.replication().resync_replicas();
             self.persist_invalidations(Vec::new(), false);
+        } else if !is_known && view.metadata.persists() && !is_broken(Rule::ClockPassesUnreadRecords) {
+            // No invalidation is known, but a log that was not read may turn up later. Its records must not apply to
+            // the entries that are written from now on.
+            invalidations.raise(start);
         }
         self.set_completeness(Completeness::required(view, view.me).unwrap_or(Completeness::INTACT));
         catch_up.awaited.clear();

@@ -216,6 +216,37 @@ fn node_waits_for_the_only_disk_with_the_records() {
 }
 
 #[test]
+fn node_that_missed_the_first_invalidation_waits() {
+    let mut trio = Trio::new();
+    let log = trio.persist(2);
+    trio.lose_last();
+    assert_eq!(trio.run(0, "INVALIDATE TAG missed"), OK);
+    trio.commit(Command::ExpireAll { members: vec![fixture::member(0), fixture::member(1)] }, 0..0);
+    trio.commit(Command::Register { node: record(2) }, 0..0);
+    trio.restart(2, Some(&log));
+    assert!(!trio.serves(2));
+    assert_eq!(trio.cluster.nodes[2].awaited_for_invalidations(), ["n1", "n2"]);
+}
+
+#[test]
+fn late_log_spares_newer_entries() {
+    let (mut trio, key) = (Trio::new(), key_of(2, 3, 0));
+    let log = trio.persist(0);
+    assert_eq!(trio.run(0, "INVALIDATE TAG t"), OK);
+    trio.lose_last();
+    trio.return_last();
+    (0..3).for_each(|node| trio.restart(node, None));
+    trio.cluster.exchange_interests();
+    assert_eq!(trio.run(2, &format!("SET {key} v TAGS 1 t")), OK);
+    trio.restart(0, Some(&log));
+    trio.cluster.exchange_interests();
+    trio.cluster.broken.borrow_mut().insert(id(1), ForwardError::Unreachable);
+    trio.lose_last();
+    trio.return_last();
+    assert_eq!(trio.run(2, &format!("GET {key}")), HIT);
+}
+
+#[test]
 fn forced_recovery_drops_and_counts_only_tagged_keys() {
     let (mut trio, [tagged, plain]) = (Trio::new(), [0, 1].map(|salt| key_of(0, 3, salt)));
     assert_eq!(trio.run(0, "INVALIDATE TAG other"), OK);
@@ -254,9 +285,11 @@ fn joining_node_replies_with_a_retryable_error() {
 #[test]
 fn directed_tests_catch_mutants() {
     use dcache_cluster::mutant::{Rule, break_rule};
-    let cases: [(Rule, fn()); 2] = [
+    let cases: [(Rule, fn()); 4] = [
         (Rule::ClockPassesFailedNodes, record_skips_the_clock_of_a_down_node),
         (Rule::InvalidationsNeedVoterMajority, invalidation_needs_a_majority_of_the_voters),
+        (Rule::FirstInvalidationIsAwaited, node_that_missed_the_first_invalidation_waits),
+        (Rule::ClockPassesUnreadRecords, late_log_spares_newer_entries),
     ];
     for (rule, test) in cases {
         break_rule(Some(rule));
