@@ -1,9 +1,9 @@
 //! The restart scenario: nodes persist their keys, and are stopped, killed and restarted with faulty disks.
 //!
 //! A run consists of a few episodes. In an *absence*, one node misses some changes. In an *outage*, all nodes go down
-//! and start again at different times. In a *kill*, nodes die just as an invalidation is acknowledged. After each
-//! episode the cluster must become healthy, and every key is compared with the [`Ledger`]. There is one client, and it
-//! is idle when a fault begins, so the expected values are exact.
+//! and start again at different times. In a *kill*, nodes die just as an invalidation is acknowledged, or after
+//! their disks have failed to record it. After each episode the cluster must become healthy, and every key is compared
+//! with the [`Ledger`]. There is one client, and it is idle when a fault begins, so the expected values are exact.
 
 use crate::client::Connection;
 use crate::ledger::Ledger;
@@ -144,6 +144,7 @@ impl Scenario<'_> {
             let random = || match self.world.random(0..8) {
                 0 | 1 => Episode::Absence,
                 2 if self.invalidations.keys => Episode::KillAfterInvalidation,
+                3 if self.invalidations.keys && self.chance(3) => Episode::FailingDisks,
                 _ => Episode::Outage(self.random_plan()),
             };
             match self.world.setting.episode.unwrap_or_else(random) {
@@ -275,7 +276,7 @@ impl Scenario<'_> {
             fault,
             is_victim_behind: self.chance(3),
             flushes: self.chance(10),
-            deletes: false,
+            deletes: self.chance(20),
             has_false_start: self.chance(3),
             // A stale file of an in-sync node looks like an ordinary old file, so other nodes are not waited for.
             has_late_node: fault != StaleFiles && self.chance(2),
