@@ -217,7 +217,8 @@ async fn log_in(data: &mut Data, login: Option<&(String, String)>) -> Result<()>
     Ok(())
 }
 
-/// The commands that the CLI sends only to read data.
+/// The commands that are treated as reads if a request fails. Only the name is compared, so `FUNCTION LOAD` also
+/// counts.
 const READS: [&[u8]; 11] =
     [b"GET", b"EXISTS", b"PTTL", b"SCAN", b"SELECT", b"MEMORY", b"TYPE", b"STRLEN", b"DBSIZE", b"DUMP", b"FUNCTION"];
 

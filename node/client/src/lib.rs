@@ -64,7 +64,7 @@ pub enum Error {
         /// Whether the request may have taken effect.
         outcome_unknown: bool,
     },
-    /// The connection closed before the response arrived.
+    /// The connection closed or failed before the response arrived, or an earlier call left it unusable.
     #[error("lost the connection to {endpoint} before it responded: {why}")]
     Lost {
         /// The node's address.

@@ -269,7 +269,7 @@ pub enum Command {
     SetShare {
         /// The node to change.
         node: NodeId,
-        /// The node's new share.
+        /// The node's new eligibility for partition assignments.
         share: Share,
     },
     /// Changes a node's zone and weight. No partitions move until the next rebalance.

@@ -179,7 +179,7 @@ impl Events {
         self.reasons.load(Relaxed) & WatchReason::OF_REQUESTS != 0
     }
 
-    /// Returns whether `reason` is active.
+    /// Returns whether `reason` for leaving the command fast path, such as `MONITOR` or `WATCH`, currently applies.
     pub fn has(&self, reason: WatchReason) -> bool {
         self.reasons.load(Relaxed) & reason.0 != 0
     }

@@ -435,7 +435,7 @@ pub enum EventKind {
     /// A node's replicas fell behind and left the in-sync set.
     #[serde(rename = "copies-late")]
     ReplicasLate,
-    /// Replicas are being rebuilt on other nodes.
+    /// The cluster started to rebuild replicas on other nodes.
     #[serde(rename = "copies-rebuilt")]
     ReplicasRebuilt,
     /// A node became primary for partitions by switchover.

@@ -50,7 +50,7 @@ pub fn begin(began: Instant) {
     BEGAN.set(Some(began));
 }
 
-/// Returns the first aligned deadline at or after `then + time`. It is at most 64 ms late.
+/// Rounds `then + time` up to an aligned deadline, ignoring fractions of a millisecond. It is at most 64 ms late.
 pub fn after(then: Instant, time: Duration) -> Instant {
     let Some(began) = BEGAN.get() else { return then + time };
     let due = then.saturating_duration_since(began) + time;

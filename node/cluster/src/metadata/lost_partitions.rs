@@ -11,7 +11,7 @@ use dcache_protocol::control::{EventKind, Severity};
 use dcache_protocol::level::INCIDENTS;
 use serde::{Deserialize, Serialize};
 
-/// The partitions that have lost their data since the cluster was formed.
+/// The number of partition losses since the cluster was formed, and the time of the latest one.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct LostPartitions {

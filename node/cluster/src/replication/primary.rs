@@ -354,7 +354,7 @@ impl Replica {
         let peer = &mut self.peers[index];
         let is_running = peer.sync.as_ref().is_some_and(|sync| sync.attempt == attempt);
         if !counts && !is_running && attempt < peer.floor {
-            // The peer sent this before it learned that the sync was aborted.
+            // The peer sent this before it learned that the sync was aborted, so notify it of the abort.
             out.push(ReplicaOutput::Send(from, self.message(Body::GivenUp { attempt })));
             return;
         }

@@ -132,7 +132,7 @@ impl Replication {
 pub(super) enum Loaded {
     /// The effect was applied, or its entry was dropped because it has been invalidated.
     Done,
-    /// The effect did not fit in memory.
+    /// There was not enough memory to apply the change that was read from the file.
     NoMemory,
     /// The entry was dropped because its validity cannot be verified.
     Unverified,

@@ -44,7 +44,8 @@ pub(crate) struct Script {
     short_runs: AtomicU32,
 }
 
-/// Maximum duration of a run that counts as short.
+/// Maximum duration of a script run that counts as short. A script needs enough short runs before it may run on a
+/// worker.
 const SHORT: Duration = Duration::from_millis(1);
 
 /// Number of short runs required before a script may run on a worker.

@@ -212,7 +212,7 @@ impl ReplicaLag {
 pub struct LinkLag {
     /// Name of the node that holds the replicas.
     pub node: String,
-    /// The number of in-sync replicas on that node.
+    /// The number of the reporting node's partitions that have an in-sync replica on `node`.
     pub in_sync: u16,
     /// The number of replicas being built on that node.
     pub building: u16,

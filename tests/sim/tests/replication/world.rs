@@ -509,7 +509,7 @@ impl World {
     fn heartbeat(&mut self, index: usize, now: Duration) {
         let Node { member, life, .. } = self.nodes[index];
         self.later(micros(membership::HEARTBEAT_INTERVAL), Some((index, life)), Event::Heartbeat);
-        // Nodes contact the leaders that responded before, which may include a deposed one.
+        // Send to the current leader and the last deposed one, because a real node may still contact either.
         let leaders = [Some(self.leader.node), self.leader.deposed];
         for to in leaders.into_iter().flatten() {
             self.send(index, to, None, Event::Beat { from: index, member, sent: now, to });

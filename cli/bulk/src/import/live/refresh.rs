@@ -159,7 +159,8 @@ impl Live<'_> {
         Ok(())
     }
 
-    /// Runs one round. If `follows` is set, keeps the values consistent with the position in the stream.
+    /// Copies one batch of stale keys from the source to the cluster. If `follows` is set, replays the replication
+    /// stream up to the end of the read before writing the values, and keys that changed during the read stay stale.
     pub(super) async fn refresh(&mut self, follows: bool) -> Result<()> {
         let keys = self.stale.start_round();
         if self.app.out.verbose > 0 {

@@ -210,7 +210,7 @@ fn digest(payload: &[u8], until_ms: u64) -> Option<u64> {
     while let Some(element) = reader.next_element().ok()? {
         index += 1;
         let part = match element {
-            // Equal HyperLogLogs can differ in their encoding and in their cached count.
+            // Ignore a HyperLogLog's content, because equal ones can differ in their encoding and cached count.
             Element::Text(text) if text.starts_with(b"HYLL") => hash(b"HYLL"),
             Element::Text(text) | Element::Member(text) => hash(text),
             Element::Item(item) => hash((index, item)),

@@ -20,8 +20,8 @@ const ROWS_MIN: usize = 256;
 /// The sampled requests for one key or from one client.
 type SameSubject<'s> = &'s [Arc<SampledRequest>];
 
-/// Returns the row limit for each node. The nodes share one budget, because the requesting node holds all their rows in
-/// memory.
+/// Returns the row limit for each node, which is at least [`ROWS_MIN`]. The nodes share one budget, because the
+/// requesting node holds all their rows in memory.
 pub(crate) fn rows_of_a_node(nodes: usize) -> usize {
     (ROWS_MAX / nodes.max(1)).max(ROWS_MIN)
 }
