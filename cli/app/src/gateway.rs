@@ -160,7 +160,7 @@ impl GatewayClient {
         let begun = Instant::now();
         let result = self.data.call(args).await;
         self.trace(args.first(), 1, begun);
-        checked(result.map_err(|error| of(args.first(), error))?)
+        checked(result.map_err(|error| if are_reads(&[args]) { error.of_read() } else { error })?)
     }
 
     /// Sends commands in pipelined batches and returns their replies. Error replies are returned as values.
@@ -169,8 +169,8 @@ impl GatewayClient {
         for batch in requests.chunks(BATCH) {
             let begun = Instant::now();
             let result = self.data.pipeline(batch).await;
-            self.trace(name(batch), batch.len(), begun);
-            values.extend(result.map_err(|error| of(name(batch), error))?);
+            self.trace(batch[0].first(), batch.len(), begun);
+            values.extend(result.map_err(|error| if are_reads(requests) { error.of_read() } else { error })?);
         }
         Ok(values)
     }
@@ -217,21 +217,17 @@ async fn log_in(data: &mut Data, login: Option<&(String, String)>) -> Result<()>
     Ok(())
 }
 
-/// The commands that are treated as reads if a request fails. Only the name is compared, so `FUNCTION LOAD` also
-/// counts.
-const READS: [&[u8]; 11] =
-    [b"GET", b"EXISTS", b"PTTL", b"SCAN", b"SELECT", b"MEMORY", b"TYPE", b"STRLEN", b"DBSIZE", b"DUMP", b"FUNCTION"];
+/// The commands that the CLI sends and that change nothing.
+const READS: [&[u8]; 10] =
+    [b"GET", b"EXISTS", b"PTTL", b"SCAN", b"SELECT", b"MEMORY", b"TYPE", b"STRLEN", b"DBSIZE", b"DUMP"];
 
-fn name<A>(batch: &[Vec<A>]) -> Option<&A> {
-    batch.first().and_then(|args| args.first())
-}
-
-/// Adjusts the error of a failed command `name`. A read changes nothing, so its outcome is never reported as unknown.
-fn of<A: AsRef<[u8]>>(name: Option<&A>, error: ClientError) -> ClientError {
-    match name.is_some_and(|name| READS.contains(&name.as_ref())) {
-        true => error.of_read(),
-        false => error,
-    }
+/// Returns `true` if none of `requests` changes anything, so that the outcome of a failure is known.
+fn are_reads<A: AsRef<[u8]>>(requests: &[impl AsRef<[A]>]) -> bool {
+    requests.iter().all(|args| match args.as_ref() {
+        [name, subcommand, ..] if name.as_ref() == b"FUNCTION" => matches!(subcommand.as_ref(), b"LIST" | b"DUMP"),
+        [name, ..] => READS.contains(&name.as_ref()),
+        [] => true,
+    })
 }
 
 /// Connects to the gateway of the node that responds to `control`, falling back to the other reachable nodes.
@@ -293,6 +289,13 @@ pub fn glob_of_prefix(prefix: &[u8]) -> Vec<u8> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_write_makes_a_pipeline_a_write() {
+        assert!(are_reads(&[["SELECT", "1"], ["FUNCTION", "LIST"]]));
+        assert!(!are_reads(&[["SELECT", "1"], ["DEL", "key"]]));
+        assert!(!are_reads(&[["FUNCTION", "LOAD", "code"]]));
+    }
 
     #[test]
     fn namespace_lookup_prefers_longest_prefix_then_database() {
