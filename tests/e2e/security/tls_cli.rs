@@ -42,6 +42,16 @@ fn commands_work_over_tls() {
 }
 
 #[test]
+fn check_warns_if_the_certificate_lacks_the_announced_name() {
+    let home = Home::new();
+    let flags = Authority::new(&home, "ca").sign(&home, "node", &["cache1"], About::default()).flags();
+    for (host, warns) in [("cache1", false), ("cache2", true)] {
+        let outcome = run(home.dcache().args(["node", "start", "--check", "--announce", host]).args(&flags));
+        assert_eq!((outcome.code, outcome.stderr.contains("is not valid for")), (0, warns), "{outcome:?}");
+    }
+}
+
+#[test]
 fn untrusted_node_error_has_cause_and_hint() {
     let home = Home::new();
     let (authority, outsider) = (Authority::new(&home, "ca"), Authority::new(&home, "other-ca"));

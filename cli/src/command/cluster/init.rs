@@ -101,7 +101,8 @@ fn show_plan(app: &App, args: &ClusterInit, spec: &ClusterSpec, planned: &InitRe
         ]);
     }
     let (name, partitions, nodes) = (clean(&spec.name), spec.partitions, spec.nodes.len());
-    app.out.status(&format!("Plan for {name}: {partitions} partitions across {nodes} nodes"));
+    let nodes = if nodes == 1 { "on 1 node".into() } else { format!("across {nodes} nodes") };
+    app.out.status(&format!("Plan for {name}: {partitions} partitions {nodes}"));
     if !spec.failure_timeout.is_default() {
         app.out.status(&format!("failure-timeout: {}", spec.failure_timeout));
     }

@@ -117,6 +117,14 @@ impl ListenerTls {
         is_good_for(&self.serving.read().leaf, host)
     }
 
+    /// Returns a warning if the current certificate is not valid for the `announced` host, unless clients use shared
+    /// names instead. It does not affect the node's health, because clients may only connect through a load balancer.
+    pub fn name_warning(&self, announced: Option<&str>) -> Option<String> {
+        let host = announced.filter(|host| self.settings.names.is_empty() && !self.covers(host))?;
+        let path = self.settings.cert.display();
+        Some(format!("the certificate {path} is not valid for {host}: clients that use this name will reject the node"))
+    }
+
     /// Returns a warning if the current certificate is outside its validity period.
     pub fn validity_warning(&self) -> Option<String> {
         let (path, why) = (self.settings.cert.display(), invalidity(&self.certificate())?);

@@ -29,6 +29,7 @@ pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
     let mut warnings = config.warnings.clone();
     if let Some(tls) = config.tls.clone().map(ListenerTls::open).transpose()? {
         warnings.extend(tls.validity_warning().or_else(|| tls.expiry_warning()));
+        warnings.extend(tls.name_warning(config.announce.as_deref()));
     }
     warnings.extend(config.otlp.as_ref().and_then(|endpoint| endpoint.client().err()));
     let dir = &config.data_dir;

@@ -50,8 +50,10 @@ pub fn banner(
         tracing::info!("{line}");
     }
     cluster.config_warnings(&cluster.metadata());
-    if let Some(warning) = cluster.shared.tls.as_ref().and_then(|tls| tls.expiry_warning()) {
-        tracing::warn!("{warning}");
+    if let Some(tls) = &cluster.shared.tls {
+        for warning in tls.expiry_warning().into_iter().chain(tls.name_warning(config.announce.as_deref())) {
+            tracing::warn!("{warning}");
+        }
     }
     let open: Vec<&SocketAddr> = [&config.gateway, &config.cluster, &config.control, &config.peers]
         .into_iter()
