@@ -50,7 +50,7 @@ pub enum ControlEvent {
 pub struct ControlMachine {
     metadata: Arc<Metadata>,
     leader: Option<NodeId>,
-    /// The most recently reported leader.
+    /// The leader named in the last [`ControlEvent::Leader`].
     reported: Option<NodeId>,
 }
 
@@ -69,8 +69,8 @@ impl ControlMachine {
     }
 
     fn committed(&mut self, metadata: Arc<Metadata>, out: &mut Vec<ControlOutput>) {
-        // Ignore stale states from log replay or duplicate delivery. An unformed state always originates on this node,
-        // so it is never stale.
+        // Ignore stale states from log replay or duplicate delivery. Metadata without a cluster ID always originates on
+        // this node, so it is never stale.
         let is_old = metadata.epoch <= self.metadata.epoch && metadata.cluster_id == self.metadata.cluster_id;
         if metadata.is_formed() && is_old {
             return;

@@ -28,7 +28,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-/// Maximum time to wait for the previously in-sync nodes to return.
+/// Time to wait for a lost partition's other nodes before recovering it from a file that may lack writes.
 pub const RECOVERY_DELAY: Duration = Duration::from_secs(60);
 
 /// Maximum number of partitions in one command.
@@ -55,30 +55,30 @@ pub struct StoredPartition {
     pub is_empty: bool,
     /// The age of the file, in milliseconds.
     pub age_ms: u64,
-    /// The kind of entry. Entries other than [`FileState::Intact`] are marked as empty and not final, so that
-    /// older releases ignore them.
+    /// The state of the file, or the reason for its absence. Every state other than [`FileState::Intact`] comes with
+    /// `is_empty` set and `is_final` unset, so that older releases ignore it.
     #[serde(default)]
     pub state: FileState,
 }
 
-/// The kind of a [`StoredPartition`] entry.
+/// The state of a partition's file on one node, or the reason for its absence.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum FileState {
     /// A file that can be loaded, or a partition that was empty at shutdown.
     #[default]
     Intact,
-    /// The partition was flushed or found empty at this position, and the node has seen no keys in it since.
+    /// The partition was flushed or found empty at the reported log position. The node has seen no keys in it since.
     Empty,
-    /// The partition was flushed or found empty at this position, and has received keys since.
+    /// The partition was flushed or found empty at the reported log position, and has received keys since.
     Refilled,
-    /// A file that cannot be read at the moment, for example without its key. Its position is unknown.
+    /// A file that cannot be read at the moment, for example without its encryption key. Its log position is unknown.
     Unreadable,
-    /// A file that is corrupt. Its position is unknown.
+    /// A file that is corrupt. Its log position is unknown.
     Damaged,
 }
 
-/// The reason why a recovery cannot use the files that it would normally use.
+/// The reason why a lost partition restarts empty, or is loaded from a node that was not in sync.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub enum Shortfall {
@@ -101,7 +101,8 @@ pub struct RecoveryDecision {
     /// The process that loads the partition, and the age of its file in milliseconds. If `None`, the partition restarts
     /// empty.
     pub from: Option<(DiskRecovery, u64)>,
-    /// The reason to report in the event, if any. Set only from level [`RECORDED_FLUSHES`].
+    /// The reason why no in-sync node's file is used, for the event log. Always `None` below protocol level
+    /// [`RECORDED_FLUSHES`].
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub shortfall: Option<Shortfall>,
 }
@@ -112,7 +113,7 @@ pub struct LostSince {
     since: BTreeMap<PartitionId, Duration>,
 }
 
-/// Returns the lost partitions. They remain unavailable until they are recovered.
+/// Returns the partitions that have no primary and no live in-sync process. They are unavailable until recovered.
 pub fn lost(metadata: &Metadata) -> impl Iterator<Item = (PartitionId, &Configuration)> {
     let registry = metadata.registry();
     let numbered = (0..).map(PartitionId).zip(metadata.table.iter());
@@ -176,7 +177,7 @@ impl LostSince {
     }
 }
 
-/// An entry of a node's disk, and the process that reported it.
+/// A process, and its report of one partition's file.
 type Found<'a> = (Member, &'a StoredPartition);
 
 /// The source of a recovery as in [`RecoveryDecision::from`], and the reason to report.
@@ -188,7 +189,7 @@ struct Evidence<'a> {
     registry: &'a Registry,
     found: &'a [Found<'a>],
     responses: &'a BTreeMap<Member, Vec<StoredPartition>>,
-    /// Whether the partition has been lost for [`RECOVERY_DELAY`].
+    /// Whether the partition has been lost for at least [`RECOVERY_DELAY`].
     is_over: bool,
 }
 
@@ -203,7 +204,7 @@ impl Evidence<'_> {
                 return None;
             }
         }
-        // In an eventual namespace, a replica may lack the last writes although it was in sync.
+        // Pick the newest complete file: in an eventual namespace, even an in-sync replica may lack the last writes.
         let complete_of = |members: &[Member]| {
             let complete = usable.iter().filter(|found| is_final_of(members, **found));
             let (member, file) = complete.min_by_key(|(_, file)| Reverse((file.term, file.seq, !file.is_empty)))?;
@@ -224,7 +225,7 @@ impl Evidence<'_> {
         if let Some(choice) = complete_of(&self.config.departed) {
             return Some(choice);
         }
-        // Until an in-sync node has restarted, these nodes may only be unreachable and still have all the data in
+        // Until one of them has restarted, the in-sync nodes may only be unreachable and still have all the data in
         // memory.
         if !self.config.replicas.iter().any(|node| self.has_responded(*node)) || returned == 0 && usable.is_empty() {
             return None;
@@ -266,7 +267,8 @@ impl Evidence<'_> {
 
     fn is_usable(&self, (member, file): Found<'_>) -> bool {
         let is_of_it = self.config.is_in_file_of(file.generation) && self.config.replicas.contains(&member.node);
-        // An empty shutdown record counts only if it is complete, because the partition may have received writes later.
+        // A record that the partition was empty at shutdown counts only if its writer has every acknowledged write.
+        // Otherwise the partition may have received writes later.
         let is_loadable = file.state == FileState::Intact && (!file.is_empty || self.is_complete((member, file)));
         is_of_it && is_loadable && self.registry.is_alive(member)
     }
@@ -286,7 +288,7 @@ impl Evidence<'_> {
     }
 }
 
-/// Returns whether the entry was written at shutdown by one of `members`.
+/// Returns whether `file` was written at shutdown by one of `members`.
 fn is_final_of(members: &[Member], (from, file): Found<'_>) -> bool {
     file.is_final && members.contains(&Member { node: from.node, incarnation: file.written_by })
 }
@@ -509,7 +511,7 @@ mod tests {
             let of = [(1, Some((FileState::Empty, flushed_at))), (2, None), (3, Some((FileState::Intact, 99)))];
             assert_eq!(source(&metadata, 1, &of), Some(expected), "flushed at {flushed_at}");
         }
-        // Nodes of older releases do not record flushes, so a missing file counts as one.
+        // Nodes of older releases do not record flushes, so a missing file counts as a flush.
         metadata.level = RECORDED_FLUSHES - 1;
         assert_eq!(decided(&metadata, 1, &[(1, None), (2, None), (3, Some((true, 99)))]), Some(None));
         let last = killed(&[3]);

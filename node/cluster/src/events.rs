@@ -13,10 +13,11 @@ use std::sync::Arc;
 /// Maximum number of events retained.
 pub const EVENTS_MAX: usize = 512;
 
-/// Window within which counted events of the same kind and node are merged by adding their counts.
+/// Window within which events of the same kind, node and detail are merged by adding their counts. Applies only to the
+/// kinds that [`is_counted`] accepts.
 pub const COALESCE_WINDOW_MS: u64 = 10_000;
 
-/// Returns whether consecutive events of this kind are merged. See [`COALESCE_WINDOW_MS`].
+/// Returns whether repeated events of this kind are merged into one. See [`COALESCE_WINDOW_MS`].
 pub fn is_counted(kind: EventKind) -> bool {
     matches!(kind, EventKind::ReplicasInSync | EventKind::ReplicasLate | EventKind::HandedOver | EventKind::KeysLost)
 }
@@ -39,7 +40,7 @@ pub struct NewEvent {
     pub level: Severity,
     /// The name of the affected node, if any.
     pub node: Option<String>,
-    /// The number of affected partitions, for kinds that count them.
+    /// The number of affected partitions or keys, depending on `kind`.
     pub count: u64,
     /// The total that `count` is a part of, or 0 if there is none.
     pub of: u64,

@@ -93,8 +93,8 @@ pub struct Configuration {
     pub version: u64,
     /// The process that serves the partition, or `None` if the partition is unavailable.
     pub primary: Option<Member>,
-    /// The processes that hold every acknowledged entry, including the primary, in promotion order. Never empty once
-    /// the partition has had a primary.
+    /// The processes that hold every acknowledged entry, including the primary, in promotion order. Empty only before
+    /// the first primary is chosen, or after the last in-sync node was replaced or removed.
     pub in_sync: Vec<Member>,
     /// The nodes that should hold the partition, including the primary, in promotion order.
     #[serde(rename = "copies")]
@@ -112,7 +112,7 @@ pub struct Configuration {
     /// The members that left the in-sync set without the primary's involvement, and still hold every acknowledged entry.
     ///
     /// The primary commits nothing until it has emptied this list, which any accepted [`Change`] does. If the primary
-    /// had already crashed, the list stays, and these members' final files count as complete.
+    /// had already crashed, the list stays, and the files that these members wrote at shutdown count as complete.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub departed: Vec<Member>,
 }
@@ -136,7 +136,7 @@ pub struct Moving {
     pub to: Vec<NodeId>,
 }
 
-/// A configuration change proposed by a partition's primary.
+/// A configuration change proposed by a partition's primary, or by the process that recovers it from disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Change {
     /// Adds a replica that has caught up to the in-sync set.
@@ -324,7 +324,7 @@ impl Configuration {
         }
     }
 
-    /// Brings the member lists in line with a new replica set.
+    /// Sorts the in-sync set into promotion order, and drops departed members that are not in the replica set.
     fn order(&mut self) {
         self.departed.retain(|member| self.replicas.contains(&member.node));
         let place = |member: &Member| self.replicas.iter().position(|node| *node == member.node);
@@ -361,12 +361,13 @@ impl Configuration {
         }
     }
 
-    /// Iterates over the members that hold every acknowledged entry, in memory or in their final files.
+    /// Iterates over the members that hold every acknowledged entry, in memory or in files written at shutdown.
     pub fn up_to_date(&self) -> impl Iterator<Item = &Member> {
         self.in_sync.iter().chain(&self.departed)
     }
 
-    /// Returns whether all in-sync nodes are down, so that the data may exist only on disk.
+    /// Returns whether there is no primary and every in-sync process is down or has been replaced, so that the data may
+    /// exist only on disk.
     pub fn is_lost(&self, registry: &Registry) -> bool {
         let is_alive = |member: &Member| registry.is_alive(*member);
         self.primary.is_none() && !self.in_sync.is_empty() && !self.in_sync.iter().any(is_alive)
@@ -457,7 +458,7 @@ impl Configuration {
         self.replicas.contains(&member.node) || self.in_sync.contains(&member) || self.primary == Some(member)
     }
 
-    /// Returns whether the partition has a replica that could be promoted.
+    /// Returns whether the replica set has more than one node, in sync or not.
     pub fn is_replicated(&self) -> bool {
         self.replicas.len() > 1
     }

@@ -66,7 +66,7 @@ impl ReplicaHealth {
         replicas
     }
 
-    /// Returns the number of partitions that are missing an in-sync node.
+    /// Returns the number of partitions that have too few in-sync nodes or no primary.
     pub fn behind(self) -> u16 {
         self.partitions - self.in_sync
     }
@@ -205,7 +205,8 @@ fn metadata(snapshot: ClusterSnapshot<'_>) -> Option<Finding> {
     })
 }
 
-/// Clock offset at which a node is reported. Synchronised clocks differ by only a few milliseconds.
+/// Offset of a node's clock from the cluster's time at which a finding is raised. Synchronised clocks differ by only a
+/// few milliseconds.
 const CLOCK_OFF_MS: u64 = 1000;
 
 fn off(node: &NodeStatus) -> Option<Finding> {

@@ -29,8 +29,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// Minimum interval between two [`Input::Tick`]s. Ticks run at this rate while another node is silent or this node is
-/// unfit to send heartbeats.
+/// Minimum interval between two scheduled [`Input::Tick`]s. Ticks run at this rate while this leader is missing a
+/// node's heartbeats, or while the watchdog holds back this node's own.
 const TICK: Duration = Duration::from_millis(20);
 
 /// Maximum time by which a tick on the leader may fire early.
@@ -65,7 +65,7 @@ const UNBATCHED_PERIOD: Duration = Duration::from_millis(1500);
 pub enum Input {
     /// A timer tick, due at [`Heartbeats::next_tick`].
     Tick {
-        /// Whether this node is fit to serve. An unfit node does not request a lease.
+        /// Whether the watchdog allows this node to renew its lease. If not, no heartbeat is sent.
         is_fit: bool,
     },
     /// This node has applied this metadata and is acting on it.
@@ -154,7 +154,7 @@ pub struct Heartbeats {
     term: Option<u64>,
     beat_at: Option<Duration>,
     ticked_at: Duration,
-    /// Whether a node that is marked as up was silent at the last tick.
+    /// Whether, at the last tick, this leader had no recent heartbeat from some node that is marked as up.
     has_silent_node: bool,
     responded_at: Duration,
     /// Heartbeats that arrived after the last confirmation started. Earlier ones are in `confirming`.
@@ -167,7 +167,7 @@ pub struct Heartbeats {
     led_since: Duration,
     /// The start time of the last successful confirmation, or the time of the election if there has been none.
     confirmed_at: Duration,
-    /// Leases granted for epochs that this node has not applied yet.
+    /// The epoch and expiry time of each lease that this node has received for an epoch that it has not applied yet.
     granted: VecDeque<(Epoch, Duration)>,
 }
 
@@ -308,7 +308,7 @@ impl Heartbeats {
         if self.membership.is_leading() {
             return EARLY;
         }
-        // Limit the tolerance so that consecutive ticks cannot fire back to back.
+        // Fire at most half an interval early, so that consecutive ticks cannot fire back to back.
         BEATS_EARLY.min(self.next_tick().saturating_sub(self.ticked_at) / 2)
     }
 
@@ -391,7 +391,7 @@ impl Heartbeats {
         out: &mut Vec<HeartbeatOutput>,
     ) {
         if self.term != lead.map(|lead| lead.term) {
-            // Another node may have been the leader in between and granted leases.
+            // The term changed. Another node may have led and granted leases since, so discard the leader state.
             self.membership.follow();
             self.confirmed(now, self.round, None, out);
             if let Some(lead) = lead {
@@ -403,7 +403,7 @@ impl Heartbeats {
         if leader != self.leader {
             self.leader = leader;
             self.responded_at = now;
-            // Request a lease from the new leader immediately, because the previous one is about to expire.
+            // Send a heartbeat to the new leader at the next tick, because this node's lease is about to expire.
             self.beat_at = None;
         }
     }

@@ -60,8 +60,8 @@ impl Membership {
         self.leases.is_some()
     }
 
-    /// Records a heartbeat, which may then be granted a lease. Returns a command to propose if the node's record has
-    /// changed.
+    /// Records a heartbeat, which may then be granted a lease. Returns a `Register` command to propose if the node is
+    /// marked as down or its record has changed.
     pub fn heartbeat(&mut self, now: Duration, node: &NodeRecord, metadata: &Metadata) -> Option<Command> {
         self.leases.as_ref()?;
         let known = metadata.nodes.get(&node.id)?;
@@ -72,7 +72,7 @@ impl Membership {
         if self.expiry_proposed.get(&node.id) != Some(&node.incarnation)
             && let Some(leases) = &mut self.leases
         {
-            // Also record a process that is about to register, so that its earlier silence is not held against it.
+            // Also record a process that is about to register, so that it is not expired right after registering.
             leases.renew((node.id, node.incarnation), now);
         }
         let has_changed = known.state != NodeState::Up

@@ -97,8 +97,8 @@ pub struct Metadata {
     /// The most recent cluster events.
     #[serde(default)]
     pub events: EventLog,
-    /// The epoch of the last change to the nodes, their shares or the partition assignments. A plan is valid for one
-    /// topology epoch.
+    /// The epoch of the last change to the nodes, their eligibility for partitions, or the partition assignments. A
+    /// plan is valid only while this value is unchanged.
     #[serde(default)]
     pub topology: Epoch,
     /// The most recent operations. Only the last one can be in progress.
@@ -110,7 +110,7 @@ pub struct Metadata {
     /// The state of the invalidation clock. It is `None` until all nodes support it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub invalidation_clock: Option<InvalidationClock>,
-    /// The partitions that have restarted empty, if any have.
+    /// The number of times that a partition lost its data, and the time of the latest loss. `None` until the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_partitions: Option<LostPartitions>,
 }
@@ -265,7 +265,7 @@ pub enum Command {
         /// The step to apply.
         step: OperationStep,
     },
-    /// Sets whether a node is assigned partitions.
+    /// Sets whether a node is eligible for partition assignments. This command moves no partitions.
     SetShare {
         /// The node to change.
         node: NodeId,
@@ -409,7 +409,7 @@ pub enum ChangeRefused {
         /// The number of partitions that would be lost.
         partitions: u64,
     },
-    /// The metadata is already in the requested state.
+    /// The metadata is already in the requested state, or every change in the command is stale.
     #[error("nothing to change")]
     NoChange,
 }
@@ -672,7 +672,7 @@ impl Metadata {
         let namesake = self.nodes.values().find(|other| other.name == node.name && other.id != node.id);
         let replaced = match namesake {
             Some(other) if other.state == NodeState::Up => return Err(ChangeRefused::NameInUse(node.name.clone())),
-            // The old node lost its data directory, so the new node of the same name replaces it.
+            // A node of the same name that is down is assumed to have lost its data directory, and is replaced.
             other => other.map(|other| other.id),
         };
         let mut share = None;
@@ -689,7 +689,8 @@ impl Metadata {
         }
         let mut record = NodeRecord { state: NodeState::Up, share: share.unwrap_or(node.share), ..node.clone() };
         if let Some(known) = self.nodes.get(&node.id) {
-            // These fields determine placement, so they change only through `SetZoneAndWeight`.
+            // Registration keeps these fields. Weight and zone determine placement, so they change only through
+            // `SetZoneAndWeight`.
             record.weight = known.weight;
             record.zone = known.zone.clone();
             record.share = known.share;
@@ -725,7 +726,8 @@ impl Metadata {
         Ok(())
     }
 
-    /// Removes the processes in `gone` from all partitions, and chooses a primary for those that have none.
+    /// Handles the failure of the processes in `gone` in every partition, and chooses a primary for each partition that
+    /// has none, if possible.
     fn fail_over(&mut self, gone: &[Member]) {
         let (registry, persists, is_tracked) = (self.registry(), self.persists(), self.tracks_departures());
         for partition in self.table.iter_mut() {

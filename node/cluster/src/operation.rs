@@ -108,7 +108,7 @@ impl Operations {
         self.adapt(now, operation, pressure);
         let id = operation.id;
         let steps = match operation.state {
-            // These operations have no moves, and the server drives them.
+            // These operations have no moves. The server crate proposes their steps.
             _ if matches!(operation.kind, OperationKind::Upgrade | OperationKind::Secure | OperationKind::Restart)
                 && operation.state != OperationState::Cancelling =>
             {
@@ -160,7 +160,7 @@ impl Operations {
         let away = |node: &NodeId| self.away_since.get(node).map(|since| now.saturating_sub(*since));
         let longest_away = |each: &Move| each.to.iter().filter_map(|node| Some((away(node)?, *node))).max();
         let name = |node: NodeId| metadata.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.clone());
-        // Roll back running moves whose target is down or removed.
+        // Roll back running moves whose target was removed or has been down for `AWAY_MAX`.
         for (each, partition) in of_state(operation, metadata, MoveState::Moving) {
             let Some((long, node)) = longest_away(each) else { continue };
             let is_gone = !metadata.nodes.contains_key(&node);
@@ -253,7 +253,7 @@ impl Operations {
         let mut is_any = false;
         for (each, partition) in of_state(operation, metadata, MoveState::Moving) {
             is_any = true;
-            // A move that has already switched over to a new node is left to complete.
+            // A move that has already switched over to a new node is left to complete, unless a target node is down.
             let can_go_back = partition.primary.is_some_and(|primary| {
                 partition.moving.as_ref().is_none_or(|moving| moving.from.contains(&primary.node))
             });
@@ -331,7 +331,7 @@ fn end(operation: &Operation, metadata: &Metadata) -> Vec<NextAction> {
     let why = match (failed, left) {
         (0, 0) => None,
         (_, 0) => Some(format!("{failed} of {} moves failed", operation.moves.len())),
-        // A concurrent failover or repair assigned partitions to the node that the plan did not include.
+        // A move failed, or the plan missed partitions, such as those assigned by a concurrent failover or repair.
         (_, left) => Some(format!("{left} partitions remain on the drained nodes")),
     };
     let state = if why.is_some() { OperationState::Failed } else { OperationState::Done };

@@ -110,7 +110,7 @@ pub struct Reassignment {
     pub target: NodeId,
 }
 
-/// Returns the number of partitions that each node should hold: its exact share, rounded down or up.
+/// Returns the number of partitions that each node should be the primary of: its weighted share, rounded down or up.
 ///
 /// Nodes that already hold more than the rounded-down share (`held`) are rounded up first, so that rounding causes no
 /// moves. Ties go to the zone with the largest deficit, then to the largest remainder, then to the smallest ID.
@@ -174,7 +174,7 @@ pub(crate) fn settle(primary: &mut [Option<NodeId>], nodes: &[Candidate], quotas
     let now = held(primary);
     let mut held: BTreeMap<NodeId, u16> =
         quotas.keys().map(|node| (*node, now.get(node).copied().unwrap_or_default())).collect();
-    // Go from left to right, so that each node can release partitions next to those that its neighbour released.
+    // Visit nodes in partition order, so that each can release partitions next to those that its neighbour released.
     let mut met = BTreeSet::new();
     let is_first = |node: &NodeId| quotas.contains_key(node) && met.insert(*node);
     let givers: Vec<NodeId> = primary.iter().copied().flatten().filter(is_first).collect();

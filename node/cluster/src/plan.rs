@@ -154,7 +154,7 @@ fn stale(planned: Epoch, now: Epoch, partition: Option<PartitionId>) -> String {
     format!("{what}: create a new plan")
 }
 
-/// Returns the epoch of the last change to the nodes, their shares or the partition assignments.
+/// Returns the epoch of the last change to the nodes, their eligibility for partitions, or the partition assignments.
 pub fn topology_of(metadata: &Metadata) -> Epoch {
     metadata.topology
 }

@@ -69,7 +69,7 @@ pub struct Repair {
 }
 
 impl Repair {
-    /// Discards all timers. Called when another node is the leader, which keeps its own.
+    /// Discards all timers. Called when another node is the leader, because each leader keeps its own timers.
     pub fn follow(&mut self) {
         *self = Repair::default();
     }
@@ -129,8 +129,8 @@ impl Repair {
 }
 
 /// Returns the desired voters. Each lost or removed voter is replaced by a live, up-to-date node, preferably in a zone
-/// without a voter. A voter is never dropped without a replacement. While all voters are healthy, they are also spread
-/// across zones.
+/// without a voter. A voter is dropped without a replacement only if [`voters_of`] voters remain. While all voters are
+/// healthy, they are also spread across zones.
 fn voters(metadata: &Metadata, members: &Members, away: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let is_gone = |node: &NodeId| away.contains(node) || !metadata.nodes.contains_key(node);
     let mut voters: BTreeSet<NodeId> = members.voters.iter().copied().filter(|node| !is_gone(node)).collect();

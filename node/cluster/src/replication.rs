@@ -30,7 +30,7 @@
 //!
 //! # Lossy replicas
 //!
-//! A *lossy* replica has evicted entries on its own, and would report misses for keys that other replicas hold. If
+//! A *lossy* replica has evicted keys on its own, and would report misses for keys that other replicas hold. If
 //! promoted, it does not serve until it is the only in-sync member. It then restarts its log at a position that no
 //! other replica has. This forces them all into a full sync, so a key that was reported missing cannot reappear.
 //!
@@ -147,7 +147,7 @@ pub enum Body {
         /// The configuration version that the replica has applied, if it reports one.
         config_version: Option<u64>,
     },
-    /// A replica's rejection of an `Append` that does not connect to its log.
+    /// A replica's rejection of an `Append` that does not connect to its log, or its request for a new full sync.
     Behind {
         /// A position from which the replica may be able to resume, or `None` if it has no data.
         known: Option<Position>,
@@ -237,7 +237,7 @@ pub enum Refusal {
     /// The primary is paused for a switchover.
     #[error("a switchover of the partition is in progress")]
     Parked,
-    /// The primary is lossy, and other members are still in sync.
+    /// The primary has evicted keys that other replicas hold, and cannot serve while they are in sync.
     #[error("this primary has lost entries and cannot serve until it is the only in-sync node")]
     AloneFirst,
     /// Fewer members are in sync than writes require.
@@ -277,9 +277,9 @@ pub enum Mutant {
     ServesHalfInNewTerm,
     /// The primary trims log entries that a running sync still needs.
     KeepsNoLogForSync,
-    /// A lossy primary serves while other members are in sync.
+    /// A primary that has evicted keys on its own serves while other members are in sync.
     LossyServesImmediately,
-    /// A lossy primary lets replicas resume from its log instead of forcing a full sync.
+    /// A primary that has evicted keys on its own lets replicas resume from its log instead of forcing a full sync.
     LossyResumesFromLog,
 }
 
@@ -334,8 +334,8 @@ pub struct Replica {
     // State used by replicas and learners.
     /// The latest term for which stale entries have been truncated from this log.
     cut_term: u64,
-    /// The current full sync's number, which identifies messages from earlier syncs. `awaits_sync` is set once that
-    /// sync has been requested.
+    /// The number of the current or next full sync, used to reject messages from earlier syncs. `awaits_sync` is set
+    /// from the request for that sync until it starts or is no longer needed.
     attempt: u64,
     awaits_sync: bool,
     /// The bug to inject, if any.
@@ -466,7 +466,7 @@ impl Replica {
         self.data == ReplicaData::All
     }
 
-    /// Returns whether this replica has not received any data yet.
+    /// Returns whether this replica has no usable data, not even part of a full sync.
     pub fn holds_nothing(&self) -> bool {
         self.data == ReplicaData::None
     }
@@ -507,8 +507,8 @@ impl Replica {
         self.lease_end = self.lease_end.max(lease_end);
     }
 
-    /// Records that this replica has evicted entries on its own. Normally only the primary evicts, and replicates the
-    /// eviction through the log.
+    /// Marks this replica as lossy: it has evicted keys on its own. Normally only the primary evicts, and replicates
+    /// the eviction through the log.
     ///
     /// Call this before the resulting miss can be observed. The replica stays lossy until its store is cleared or
     /// becomes the source for all other replicas.
@@ -517,7 +517,7 @@ impl Replica {
         self.begin_alone();
     }
 
-    /// Returns whether this replica is lossy, and so must not serve while others are in sync.
+    /// Returns whether this replica has evicted keys on its own, and so must not serve while others are in sync.
     fn must_be_alone(&self) -> bool {
         self.is_lossy && !broken!(self, LossyServesImmediately)
     }
@@ -594,8 +594,8 @@ impl Replica {
         Ok(last + 1)
     }
 
-    /// Returns the sequence number up to which replies held in `term` may be released. Returns `None` if they must
-    /// never be released, in which case their outcome is unknown.
+    /// Returns the sequence number up to which client replies held back during `term` may be sent. Returns `None` if
+    /// they must never be sent, in which case the outcome of their requests is unknown.
     pub fn watermark(&self, now: Duration, term: u64) -> Option<u64> {
         if self.configuration.term != term
             || !self.is_primary()

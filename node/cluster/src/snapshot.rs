@@ -17,7 +17,7 @@ use dcache_protocol::snapshot::{FORMAT, Manifest, Snapshot, SnapshotFile};
 use dcache_protocol::{NodeId, NodeState, PartitionId};
 use std::time::Duration;
 
-/// Time without progress after which a snapshot fails. It blocks all other operations while it runs.
+/// Time without progress after which a snapshot fails. A running snapshot blocks all other operations.
 pub const GIVE_UP_AFTER: Duration = Duration::from_secs(600);
 
 /// Time without progress after which a snapshot is reported as waiting. A node that is blocked in a system call cannot
@@ -53,7 +53,8 @@ pub fn should_write_manifest(metadata: &Metadata, snapshot: &Snapshot, node: Nod
         && missing(metadata, snapshot).next().is_none()
 }
 
-/// Builds the manifest, which is the same on every node. It contains no users or secrets.
+/// Builds the manifest, which is the same on every node. It contains no users or secrets. `alone` stands in for the
+/// cluster ID on a standalone node.
 pub fn manifest(metadata: &Metadata, operation: &Operation, snapshot: &Snapshot, alone: NodeId) -> Manifest {
     let files: Vec<SnapshotFile> = snapshot.files.values().cloned().collect();
     Manifest {

@@ -11,7 +11,7 @@ use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::usage::{LargestKeys, Usage};
 
-/// Request rate, per second, below which no key or partition is reported as hot.
+/// Cluster-wide requests per second below which no key or partition is reported as hot.
 const BUSY_FROM: f64 = 1000.0;
 
 /// Fraction of all requests at which a key or partition is hot.
@@ -28,19 +28,19 @@ const BIG_BYTES: u64 = 16 << 20;
 /// Fixed memory overhead of the process, independent of the number of keys.
 const PROGRAM_BYTES: u64 = 28 << 20;
 
-/// Tolerated fraction of a node's memory in swap, and of CPU time stolen by other guests.
+/// Tolerated fraction of a node's memory in swap. `STOLEN` is that of CPU time taken by other virtual machines.
 const SWAPPED: f64 = 0.05;
 const STOLEN: f64 = 0.2;
 
-/// Replication lag at which replicas are reported.
+/// Replication lag, in milliseconds, at which a finding is raised.
 const BEHIND_MS: u64 = 1000;
 
-/// Tolerated fraction of failed requests, and the minimum number of errors per second to report.
+/// Tolerated fraction of failed requests. Fewer than `ERRORS_FROM` errors per second are never reported.
 const FAILING: f64 = 0.01;
 const ERRORS_FROM: f64 = 1.0;
 
-/// Tolerated fraction of evicted keys that are requested again within a minute, and the minimum number of sampled
-/// misses to report.
+/// Tolerated fraction of evicted keys that are requested again within a minute. The check needs at least `SAMPLED_MIN`
+/// sampled misses.
 const TOO_SOON: f64 = 0.1;
 const SAMPLED_MIN: u64 = 1000;
 
@@ -132,7 +132,7 @@ fn lost_partitions(metadata: &Metadata, now_ms: u64) -> Option<Finding> {
     (age_ms <= LOSS_REPORTED_MS).then(|| {
         let message = format!("partitions restarted empty {} ago", format_duration_ms(age_ms / 1000 * 1000));
         let found = finding("DATA-02", None, message, "see how many and why: dcache events --level warning");
-        // Without persistence, this is the expected result of a full restart.
+        // Without persistence, empty partitions are the expected result of restarting the whole cluster.
         if metadata.persists() { found } else { Finding { level: Severity::Info, ..found } }
     })
 }

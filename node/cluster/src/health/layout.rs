@@ -14,7 +14,7 @@ pub(super) fn findings(metadata: &Metadata, nodes: &[NodeStatus]) -> Vec<Finding
     crowded_voters(metadata, &voters).into_iter().chain(crowded_replicas(metadata)).collect()
 }
 
-/// Returns the zone that contains the most of `nodes`, and their number.
+/// Returns the zone that contains the most of `nodes`, and how many of them it contains.
 fn fullest_zone<'m>(metadata: &'m Metadata, nodes: impl Iterator<Item = &'m NodeId>) -> Option<(&'m str, usize)> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     for node in nodes.filter_map(|node| metadata.nodes.get(node)) {

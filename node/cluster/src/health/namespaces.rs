@@ -7,7 +7,7 @@ use dcache_protocol::namespace::{ClusterShape, MisfitKind};
 use dcache_protocol::size::format_size;
 use dcache_protocol::{Persist, Share};
 
-/// Returns the properties of the cluster that limit its namespaces.
+/// Returns the cluster's replica count, node count and smallest node memory, which limit namespace settings.
 pub fn shape(metadata: &Metadata) -> ClusterShape {
     let holders = || metadata.nodes.values().filter(|node| node.share == Share::Full);
     ClusterShape {

@@ -122,8 +122,9 @@ impl Metadata {
         }
     }
 
-    /// Rolls back a `Secure` operation. A pending CA rotation is abandoned; otherwise nodes open unencrypted
-    /// connections again and still accept both kinds.
+    /// Rolls back a `Secure` operation. A pending CA rotation is abandoned; otherwise the TLS mode returns to `off`, in
+    /// which nodes open unencrypted connections but still accept encrypted ones. Fails if the operation has already
+    /// activated the new root or made TLS required.
     pub(super) fn leave_links(&mut self) -> Result<(), ChangeRefused> {
         let Some(authority) = &mut self.authority else { return Ok(()) };
         match (authority.links, &authority.renewal) {
@@ -180,7 +181,7 @@ impl Metadata {
                 let before = std::mem::replace(&mut authority.root, std::mem::take(root));
                 authority.sealed_key = std::mem::take(sealed_key);
                 authority.renewal = Some(Renewal::Before { root: before });
-                // Join tokens refer to the previous root.
+                // Revoke all join tokens, because they refer to the previous root.
                 self.tokens.clear();
                 Ok(())
             }

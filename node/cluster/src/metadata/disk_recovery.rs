@@ -30,8 +30,8 @@ impl Metadata {
         self.level >= RECORDED_FLUSHES && self.persists() && !is_broken(Rule::FilesOutliveInSyncNodes)
     }
 
-    /// Returns whether partitions list their departed members. That delays commits after a failover by one metadata
-    /// change, so it is done only if there are files to recover from.
+    /// Returns whether partitions maintain [`Configuration::departed`]. That delays commits after a failover by one
+    /// metadata change, so it is done only if a namespace is persisted.
     pub(super) fn tracks_departures(&self) -> bool {
         self.level >= DEPARTURES && self.persists() && !is_broken(Rule::DeparturesAreTracked)
     }

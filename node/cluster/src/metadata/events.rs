@@ -10,7 +10,7 @@ use dcache_protocol::{NodeId, NodeRecord, NodeState, PartitionId, Share};
 
 /// The state captured before a command is applied, used to determine its effects.
 pub(super) struct Before {
-    /// The record of the affected node, or of the node whose name it takes.
+    /// The previous record of the node being registered or removed, or of the same-named node that it replaces.
     node: Option<NodeRecord>,
     /// The partitions served by each process that is being expired.
     served: Vec<(NodeId, Vec<PartitionId>)>,
@@ -134,9 +134,9 @@ impl Before {
             // Users and tokens produce no events, because every user who can view the cluster can read events.
             Command::SetUsers { .. } | Command::DeleteUsers { .. } => Vec::new(),
             Command::AddToken { .. } | Command::DeleteToken { .. } => Vec::new(),
-            // The operation reports its own progress.
+            // No event is needed, because the `Secure` operation reports its own progress.
             Command::ChangeAuthority { .. } => Vec::new(),
-            // An event is recorded when the node joins.
+            // Join tokens produce no events. One is recorded later, when a node joins.
             Command::ChangeTokens { .. } => Vec::new(),
             Command::ChangeSettings { .. } => {
                 let changes =

@@ -1,4 +1,4 @@
-//! The range of invalidation times that nodes may use, and the epoch at which each node last returned.
+//! The range of logical times that nodes may use for invalidations, and the epoch at which each node last came up.
 //!
 //! An invalidation must be later than every entry written before it, including the entries of a node that is down and
 //! cannot report its clock. Every clock stays below the end of the range, so the range moves past its old end whenever
@@ -14,16 +14,16 @@ use dcache_protocol::{Epoch, NodeId, NodeState};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
-/// Size of a new range. Half of it must last until an extension is committed, which takes about a second. The clock has
-/// 40 bits, which is enough for two million node failures.
+/// Size of a new range of invalidation times. Half of it must last until an extension is committed, which takes about a
+/// second. Each node failure skips one range, so the 40-bit clock is enough for two million failures.
 const RANGE: u64 = 1 << 19;
 
 /// The cluster-wide state of the invalidation clock.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InvalidationClock {
-    /// The earliest time of a new invalidation.
+    /// The lowest clock value that a new invalidation may use.
     pub start: u64,
-    /// The time that no node's clock may reach.
+    /// The exclusive upper bound on every node's invalidation clock.
     pub end: u64,
     /// The epoch at which each node last joined, or returned after being marked down.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]

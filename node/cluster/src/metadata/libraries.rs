@@ -97,7 +97,7 @@ impl FunctionFlag {
 }
 
 impl Library {
-    /// Returns the library's approximate size in memory and in the metadata log.
+    /// Returns the library's approximate size in bytes: its code, function names and descriptions.
     pub fn bytes(&self) -> usize {
         let described = |function: &Function| function.description.as_ref().map_or(0, String::len);
         let functions = self.functions.iter().map(|(name, function)| name.len() + described(function));

@@ -39,7 +39,7 @@ impl Metadata {
     /// Counts the partitions that `command` has emptied. `before` is the result of [`Metadata::generations_before`].
     pub(super) fn count_lost_partitions(&mut self, command: &Command, mut before: Vec<u64>, at_unix_ms: u64) {
         if let Command::RecoverFromDisk { recoveries } = command {
-            // A flushed partition had no keys to lose. Generation 0 means the same.
+            // A flushed partition had no keys to lose. Set its entry in `before` to 0, which is not counted below.
             let flushed = recoveries.iter().filter(|recovery| recovery.shortfall == Some(Shortfall::Flushed));
             flushed.for_each(|recovery| before.get_mut(recovery.partition.index()).into_iter().for_each(|it| *it = 0));
         }

@@ -66,7 +66,7 @@ pub enum OperationStep {
     /// Starts upgrading or restarting this node.
     #[serde(rename = "turn")]
     BeginNodeUpgrade(NodeId),
-    /// Records that this node runs the target version and its replicas are in sync.
+    /// Records that this node has been upgraded or restarted, and that its replicas are in sync.
     #[serde(rename = "turnOver")]
     EndNodeUpgrade(NodeId),
     /// Records that these snapshot files are complete.
@@ -292,7 +292,7 @@ impl Metadata {
                         };
                         (OperationState::Cancelling, text)
                     }
-                    // The request is a duplicate or came too late.
+                    // A repeated request changes nothing. Pausing or resuming during a cancellation is refused.
                     (OperationStep::Pause, OperationState::Paused)
                     | (OperationStep::Resume, OperationState::Running) => {
                         return Err(ChangeRefused::NoChange);
@@ -372,7 +372,7 @@ impl Metadata {
         all.filter(|node| **node == gone).for_each(|node| *node = by);
     }
 
-    /// Sets whether `node` is assigned partitions, is drained, or has only joined.
+    /// Sets whether `node` is eligible for partitions, is drained, or is waiting to be added.
     pub(super) fn set_share(&mut self, node: NodeId, share: Share) -> Result<(), ChangeRefused> {
         if let Some(running) = self.operation().filter(|running| running.nodes.contains(&node)) {
             return Err(ChangeRefused::OperationRuns { id: running.id, kind: running.kind });

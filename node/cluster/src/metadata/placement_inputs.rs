@@ -45,7 +45,7 @@ impl Metadata {
         warnings
     }
 
-    /// Returns the reason why zones and weights cannot change at present.
+    /// Returns the reason why zones and weights cannot change at present, or `None` if they can.
     fn obstacle(&self) -> Option<&'static str> {
         if self.level < ZONE_CHANGES {
             return Some("it takes effect once all nodes are upgraded");

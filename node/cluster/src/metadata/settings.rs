@@ -19,7 +19,7 @@ use std::time::Duration;
 /// Maximum number of revisions retained.
 pub const REVISIONS_MAX: usize = 50;
 
-/// Maximum number of stored settings, which is more than the number that exist.
+/// Maximum number of stored settings. It exceeds the number of settings that dcache defines.
 const SETTINGS_MAX: usize = 256;
 
 /// Maximum combined length of a setting's name and value.

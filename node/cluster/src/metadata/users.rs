@@ -50,8 +50,8 @@ pub struct Account {
 /// The account number of the `default` user, which cannot be deleted.
 pub const DEFAULT_NUMBER: u64 = 1;
 
-/// Position of the creating command's epoch in an account number. The lower bits hold the user's index within that
-/// command.
+/// Bit offset, within an account number, of the epoch at which the account was created. The lower bits hold the user's
+/// index within the command that created it.
 const EPOCH_SHIFT: u32 = 16;
 
 impl Account {

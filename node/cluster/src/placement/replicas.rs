@@ -114,8 +114,8 @@ pub(crate) fn zone_cap(nodes: &[Candidate], replicas: usize) -> usize {
     Ground::new(nodes, replicas, 0, &[], &Around::default()).zone_cap
 }
 
-/// Divides `total` assignments among `nodes` by weight. A zone gets at most `most_in_zone`, unless its nodes' minimums
-/// in `floors` add up to more.
+/// Divides the load `total`, in bytes or requests per second, among `nodes` by weight. A zone gets at most
+/// `most_in_zone`, unless its nodes' minimums in `floors` add up to more.
 pub(crate) fn targets(nodes: &[Candidate], total: u64, most_in_zone: u64, floors: &[u64]) -> Vec<u64> {
     let mut zones: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (number, node) in nodes.iter().enumerate() {
@@ -208,8 +208,8 @@ struct PathSearch {
     costs: Vec<i32>,
     before: Vec<Option<PathPlace>>,
     is_queued: Vec<bool>,
-    /// Vertices from which no node with spare capacity is reachable. Later paths never pass through them, so they stay
-    /// that way.
+    /// Whether each vertex is dead: it has no path to a node with spare capacity. Later augmenting paths never pass
+    /// through a dead vertex, so it stays dead.
     is_dead: Vec<bool>,
     reached: Vec<usize>,
 }
@@ -244,7 +244,7 @@ impl PathSearch {
     }
 }
 
-/// The candidate nodes and zones, indexed by number, and their capacities.
+/// The candidate nodes and their zones, identified by index, with the inputs for computing each node's share.
 struct Ground {
     nodes: Vec<NodeId>,
     number_of: BTreeMap<NodeId, usize>,
@@ -443,13 +443,15 @@ impl Flow {
         self.complete(true);
     }
 
-    /// Places one replica on the eligible node with the most spare capacity. Returns `false` if there is none.
+    /// Places one replica on an eligible node, preferring one that already holds the data, and then the one with the
+    /// largest fraction of its capacity free. Returns `false` if no node is eligible.
     fn put(&mut self, partition: usize) -> bool {
         let has_capacity = |node: &usize| self.held[*node].len() < self.capacity[*node];
         let fits = |node: &usize| self.in_zone(partition, self.zone_of[*node]) < self.zone_cap;
         let free =
             (0..self.nodes.len()).filter(has_capacity).filter(|node| self.is_free(partition, *node)).filter(fits);
-        // Break ties by distance from the primary, so that different primaries choose different nodes.
+        // Break ties by a node order that rotates with the primary and the partition, so that different primaries
+        // choose different nodes.
         let from = self.primary[partition].unwrap_or(partition);
         let best = free.max_by_key(|node| {
             let left = (self.capacity[*node] - self.held[*node].len()) * 64 / self.capacity[*node].max(1);

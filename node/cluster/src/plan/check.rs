@@ -62,7 +62,7 @@ fn checked(planned: &PlannedMove, metadata: &Metadata) -> Result<Move, PlanError
     if as_set(&to).len() != to.len() {
         return invalid(format!("would have a duplicate holder: {}", planned.to.join(", ")));
     }
-    // A partition may exceed the configured replica set size only if it already does.
+    // A move may leave a replica set above the configured size, but must not grow it beyond that size.
     let most = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.replicas) + 1).max(from.len());
     if to.len() > most {
         return invalid(format!("would have {} holders, but at most {most} are allowed", to.len()));

@@ -39,7 +39,7 @@ pub(super) fn place(situation: &Situation) -> Vec<Vec<NodeId>> {
 
 struct Placed {
     after: Vec<Vec<NodeId>>,
-    /// Whether some partitions could not be placed within the shares.
+    /// Whether some replicas could be placed only by ignoring the nodes' shares or the zone limit.
     is_short: bool,
 }
 
@@ -117,7 +117,7 @@ pub(super) fn holders(
 }
 
 struct Primaries {
-    /// The new primary of each partition that is not fixed.
+    /// The new primary of each partition. Entries for partitions that must not move are placeholders.
     placed: Vec<Option<NodeId>>,
     /// The number of partitions that each node should hold, as primary or replica.
     shares: BTreeMap<NodeId, u64>,
@@ -138,7 +138,7 @@ fn primaries(situation: &Situation, today: &[Assignment]) -> Primaries {
     let total = (today.len() - of_fixed.len() + of_fixed.iter().flatten().count()) as u16;
     let quotas = quotas_around(total, &situation.nodes, &held(&now), &fixed);
 
-    // Assign fixed partitions to a placeholder node, so that `settle` leaves them alone.
+    // Assign partitions that must not move to a placeholder node, so that `settle` leaves them alone.
     let placeholder = (0..=u64::MAX).rev().map(NodeId).find(|node| !known.contains(node));
     let mut placed: Vec<Option<NodeId>> = (0..today.len())
         .map(|number| if situation.is_fixed(number) { placeholder } else { today_of(number) })
@@ -151,8 +151,8 @@ fn primaries(situation: &Situation, today: &[Assignment]) -> Primaries {
     Primaries { placed, shares }
 }
 
-/// Returns quotas that are at least each node's number of fixed partitions (`floors`). The other nodes share the
-/// remainder.
+/// Returns each node's quota of primaries, raised if necessary to the number that cannot move off it (`floors`). The
+/// other nodes share the remainder.
 fn quotas_around(
     partitions: u16,
     nodes: &[Candidate],

@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 
 /// Percentage of its node's requests that a partition must exceed to be hot.
 const HOT_PERCENT: u64 = 10;
-/// Multiple of the mean request rate per partition that a partition must also reach to be hot. On a small node, every
-/// partition has a large percentage.
+/// Multiple of the mean request rate per partition that a partition must also reach to be hot. On a node with few
+/// partitions, all of them may exceed [`HOT_PERCENT`].
 const HOT_MEANS: u64 = 5;
 
 pub(super) struct MoveOrder {

@@ -31,7 +31,7 @@ use crate::placement::zone_cap;
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 
-/// Cost of one transfer. It exceeds the cost of all primary changes combined.
+/// Cost of copying one partition to a new holder. It exceeds the cost of all primary changes combined.
 const REPLICA_COST: i64 = 1 << 20;
 
 /// Exchanges primaries to minimise transfers. A node's deficit is its entry in `shares` minus the number of partitions
@@ -69,7 +69,7 @@ struct Graph {
     nodes: Vec<NodeId>,
     /// The current choice of primary for each partition, or `None` if the partition must not move.
     owner: Vec<Option<usize>>,
-    /// The partitions that each node owns.
+    /// For each node, the partitions for which it is the chosen primary.
     owned: Vec<Vec<usize>>,
     /// For each partition, the nodes that hold its data.
     held: Vec<Vec<usize>>,
@@ -79,7 +79,7 @@ struct Graph {
     full: Vec<Vec<String>>,
     /// Each node's deficit: the number of partitions that it needs to reach its share.
     lacks: Vec<i64>,
-    /// For each node, the number of partitions that it owns without holding their data.
+    /// For each node, the number of partitions for which it is the chosen primary but does not hold the data.
     new: Vec<i64>,
     /// The adjacency matrix. Node `n` has vertex `2 * n` for held partitions and `2 * n + 1` for new ones.
     arcs: Vec<Vec<Option<Arc>>>,
@@ -164,8 +164,8 @@ impl Graph {
         crowds + i64::from(self.primary_today[partition] != Some(node))
     }
 
-    /// Returns the change in fragmentation if `partition` moves: the neighbours that it leaves minus those that it
-    /// joins.
+    /// Returns the change in the number of slot ranges if `partition` moves: the number of adjacent partitions on
+    /// `from` minus the number on `to`.
     fn frays(&self, partition: usize, from: usize, to: usize) -> i64 {
         let beside = [partition.checked_sub(1), Some(partition + 1)];
         let owners = beside.into_iter().flatten().filter_map(|at| self.owner.get(at).copied().flatten());

@@ -64,7 +64,7 @@ impl Situation {
                 situation.waiting.insert(number);
                 situation.around.fixed.insert(number);
             }
-            // Leave room for the primary, so that the plan places at least one holder on a live node.
+            // Keep at most `replicas - 1` holders that are down, so that there is room for a primary on a live node.
             let stays = |node: &&NodeId| full.contains(node) && !is_up(node);
             let down: Vec<NodeId> = holders.iter().filter(stays).take(replicas - 1).copied().collect();
             if !down.is_empty() {

@@ -63,7 +63,7 @@ fn planned(metadata: &Metadata, request: &PlanRequest) -> Plan {
     plan(metadata, &known(metadata, 100), request).expect("planning succeeds")
 }
 
-/// Returns the metadata after executing `plan`, including the changes to the nodes' shares.
+/// Returns the metadata after executing `plan`, with the plan's nodes marked as added or drained.
 fn carried_out(metadata: &Metadata, plan: &Plan) -> Metadata {
     let moves = check(plan, metadata).expect("the plan is current");
     let mut after = metadata.clone();
@@ -360,7 +360,7 @@ fn down_nodes_and_unavailable_partitions_stay_in_place() {
         assert!(after.backups_of(NodeId(3)).count() + after.partitions_of(NodeId(3)).count() >= kept);
         check(&plan, &metadata).expect("the plan is valid");
     }
-    // Unlike rebalance and drain, removal moves replicas off a down node. Partitions without a primary stay.
+    // Removing the down node itself moves its replicas away. Partitions without a primary stay.
     let plan = planned(&metadata, &request(OperationKind::Remove, &["n3"]));
     assert!(plan.moves.iter().all(|each| !each.to.contains(&"n3".to_string())));
     let left = plan.shares.iter().find(|share| share.node == "n3").expect("the node held partitions").replicas_after;

@@ -339,7 +339,7 @@ impl<'a> LoadTable<'a> {
         let fits = excess.min(lack);
         let closer = excess + lack;
         let node = self.nodes[giver];
-        // Prefer the largest partition that fits, or else the smallest that does not.
+        // Prefer the largest partition that overshoots neither node's target, or else the smallest one.
         let rank = |value: i128| if value <= fits { (true, value) } else { (false, -value) };
         let mut best: [Option<((bool, i128), usize)>; 2] = [None, None];
         for partition in self.at[giver].iter().copied() {

@@ -49,7 +49,8 @@ impl Replica {
             self.log.cut(through);
         }
         if std::mem::take(&mut self.awaits_sync) {
-            // The sync requested earlier may still arrive, and would be older than the current data.
+            // Invalidate the full sync requested earlier: it may still arrive, and would be older than the current
+            // data.
             self.attempt += 1;
         }
         self.commit_through(commit.min(through), out);
@@ -141,7 +142,7 @@ impl Replica {
             self.log.begin(start);
         }
         if as_of < self.applied && !broken!(self, LoadsOldChunk) {
-            // The store has entries newer than this chunk, which would overwrite them with old values.
+            // The store has applied writes newer than this chunk. Loading it would restore old values, so restart.
             return self.request_new_sync(out);
         }
         out.push(ReplicaOutput::Load(state));

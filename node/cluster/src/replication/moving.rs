@@ -18,10 +18,10 @@ use crate::failover::{Change, Member};
 use dcache_protocol::NodeId;
 use std::time::Duration;
 
-/// Unacknowledged log bytes at the successor at which the transfer of unreplicated keys pauses.
+/// Number of log bytes not yet acknowledged by the future primary at which the transfer of unreplicated keys pauses.
 const AHEAD_BYTES: u64 = 1 << 20;
 
-/// The state of a transfer of unreplicated keys to the successor.
+/// The state of a transfer of unreplicated keys to the successor, which is the partition's future primary.
 #[derive(Debug)]
 pub(super) struct Carry {
     pub to: Member,
@@ -31,8 +31,8 @@ pub(super) struct Carry {
 }
 
 impl Replica {
-    /// Returns the future primary if this node is the primary of a moving partition. Writes to unreplicated namespaces
-    /// must then be logged for that node too.
+    /// Returns the future primary if this node is the primary and a move will replace it. Writes to unreplicated
+    /// namespaces must then be logged for that node too.
     pub fn addressee(&self) -> Option<NodeId> {
         let first = *self.configuration.moving.as_ref()?.to.first()?;
         (self.is_primary() && first != self.me.node).then_some(first)

@@ -12,8 +12,8 @@ use std::time::Duration;
 #[derive(Debug)]
 pub(super) struct ReplicaProgress {
     member: Member,
-    /// Whether the peer is in sync or a learner. Other peers are kept only for their `floor`, until their node
-    /// restarts.
+    /// Whether the peer is currently an in-sync member or a learner. If it is neither, this record is kept only for its
+    /// `floor`, until another process of its node becomes a peer.
     is_wanted: bool,
     /// The highest acknowledged sequence number. `None` if the peer has not responded in this term or needs a full
     /// sync.
@@ -38,7 +38,8 @@ pub(super) struct ReplicaProgress {
     sync: Option<Sync>,
     /// The number of syncs that have timed out since one last completed.
     silent_syncs: u32,
-    /// The time at which the whole log was first resent, if this in-sync peer has rejected an `Append`.
+    /// The time of the first resend of the whole log since this peer's last acknowledgement. Set if a peer that commits
+    /// wait for rejects an `Append` and has no position to resume from.
     rewound_at: Option<Duration>,
 }
 
@@ -371,8 +372,8 @@ impl Replica {
                 (peer.acked, peer.sent) = (Some(peer.acked.unwrap_or(0).max(base)), base);
                 self.flush(now, out);
             }
-            // Start a full sync, unless this primary is lossy: the entries that it lost must not come back from other
-            // replicas.
+            // Start a full sync, unless this primary has evicted keys on its own: those keys must not come back from
+            // other replicas.
             None if !counts && !is_running && !must_be_alone => {
                 peer.silent_since = now;
                 peer.lose();
@@ -531,7 +532,7 @@ impl Replica {
         let peer = &mut self.peers[index];
         let is_running = peer.sync.as_ref().is_some_and(|sync| sync.attempt == attempt);
         match has_data {
-            // This acknowledgement predates a later full sync.
+            // Ignore an acknowledgement sent before the peer's latest full sync, which may have cleared its store.
             true if attempt < peer.floor => return,
             true => (peer.sync, peer.has_data) = (None, true),
             false if is_running => peer.has_data = false,
@@ -576,8 +577,8 @@ impl Replica {
         }
     }
 
-    /// Records the peer's configuration version. Returns `false` for an acknowledgement that is older than a previous
-    /// one, which may come from a replica that the node has since dropped.
+    /// Records the peer's configuration version. Returns `false` if `from` is not a peer, or if the version and attempt
+    /// are older than those last reported. Such an acknowledgement may describe data that the peer has since dropped.
     pub(super) fn is_current(&mut self, from: Member, config_version: Option<u64>, attempt: u64) -> bool {
         let Some(index) = self.index_of(from) else { return false };
         let (reported, known) =

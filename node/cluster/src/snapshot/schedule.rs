@@ -62,7 +62,8 @@ fn history(metadata: &Metadata) -> impl Iterator<Item = &Operation> {
     })
 }
 
-/// Returns the time at which the schedule was set. If that revision is gone, returns the time of the oldest one.
+/// Returns the Unix time, in milliseconds, at which the schedule was last set. If that settings revision is no longer
+/// retained, returns the time of the oldest one that is.
 fn scheduled_since(metadata: &Metadata) -> u64 {
     let revisions = || metadata.settings.revisions();
     let set = revisions().filter(|revision| revision.changes.iter().any(|change| change.name == SNAPSHOT_SCHEDULE));
