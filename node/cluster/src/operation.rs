@@ -162,7 +162,14 @@ impl Operations {
         let name = |node: NodeId| metadata.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.clone());
         // Roll back running moves whose target was removed or has been down for `AWAY_MAX`.
         for (each, partition) in of_state(operation, metadata, MoveState::Moving) {
-            let Some((long, node)) = longest_away(each) else { continue };
+            let Some((long, node)) = longest_away(each) else {
+                // Removing a source node ends the partition's move, so it must be started again.
+                if partition.moving.is_none() {
+                    let why = "a source node is no longer in the cluster".into();
+                    push_cancel_move(&mut steps, (each.partition, partition.version), true, why);
+                }
+                continue;
+            };
             let is_gone = !metadata.nodes.contains_key(&node);
             if long >= AWAY_MAX || is_gone || partition.moving.is_none() {
                 let why = format!("{} is {}", name(node), if is_gone { "no longer in the cluster" } else { "down" });
@@ -359,7 +366,12 @@ mod tests {
     fn growing(pace: Pace) -> Metadata {
         let mut metadata = cluster(3);
         metadata.apply(&Command::Register { node: node(4, 1) }, 0).expect("a new node");
-        let request = PlanRequest { nodes: vec!["n4".into()], ..PlanRequest::of(OperationKind::Add) };
+        with_operation(metadata, OperationKind::Add, pace)
+    }
+
+    /// Starts an operation on the fourth node.
+    fn with_operation(mut metadata: Metadata, kind: OperationKind, pace: Pace) -> Metadata {
+        let request = PlanRequest { nodes: vec!["n4".into()], ..PlanRequest::of(kind) };
         let plan = plan::plan(&metadata, &plan::Load::default(), &request).expect("a plan");
         let moves = plan::check(&plan, &metadata).expect("the plan is current");
         let start = Start {
@@ -390,6 +402,27 @@ mod tests {
             }
         }
         begun
+    }
+
+    #[test]
+    fn moves_restart_after_their_source_is_forgotten() {
+        let pace = Pace { rate_bytes: 0, moves_at_once: 1, guard_p99_us: 0 };
+        let mut metadata = with_operation(cluster(4), OperationKind::Drain, pace);
+        let mut operations = Operations::default();
+        let mut is_moving_after = |metadata: &mut Metadata, seconds: std::ops::Range<u64>| {
+            for now in seconds.map(Duration::from_secs) {
+                for command in operations.step(now, metadata, Pressure::default()) {
+                    metadata.apply(&command, 0).expect("the proposal is valid");
+                }
+            }
+            let operation = metadata.operation().expect("in progress");
+            let mut running = of_state(operation, metadata, MoveState::Moving);
+            operation.count(MoveState::Moving) > 0 && running.all(|(_, partition)| partition.moving.is_some())
+        };
+        assert!(is_moving_after(&mut metadata, 1..2));
+        metadata.apply(&Command::Expire { node: NodeId(4), incarnation: node(4, 1).incarnation }, 0).expect("up");
+        metadata.apply(&Command::RemoveNode { node: NodeId(4), loses: true }, 0).expect("down");
+        assert!(is_moving_after(&mut metadata, 2..4));
     }
 
     #[test]
