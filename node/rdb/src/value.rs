@@ -110,7 +110,7 @@ pub mod lost {
     /// The TTLs of set members.
     pub const MEMBER_EXPIRY: &str = "expiry of a set's members";
     /// The IDs with which a stream deduplicates entries from its producers.
-    pub const PRODUCERS: &str = "IDs by which a stream tells repeated entries of producers";
+    pub const PRODUCERS: &str = "a stream's producer deduplication IDs";
 }
 
 /// The layout of a collection's elements.

@@ -132,7 +132,7 @@ impl Replication {
 pub(super) enum Loaded {
     /// The effect was applied, or its entry was dropped because it has been invalidated.
     Done,
-    /// There was not enough memory to apply the change that was read from the file.
+    /// The change that was read from the file did not fit in memory.
     NoMemory,
     /// The entry was dropped because its validity cannot be verified.
     Unverified,
