@@ -47,7 +47,7 @@ fn check_warns_if_the_certificate_lacks_the_announced_name() {
     let flags = Authority::new(&home, "ca").sign(&home, "node", &["cache1"], About::default()).flags();
     for (host, warns) in [("cache1", false), ("cache2", true)] {
         let outcome = run(home.dcache().args(["node", "start", "--check", "--announce", host]).args(&flags));
-        assert_eq!((outcome.code, outcome.stderr.contains("is not valid for")), (0, warns), "{outcome:?}");
+        assert_eq!((outcome.code, outcome.text().contains("is not valid for")), (0, warns), "{outcome:?}");
     }
 }
 
