@@ -295,7 +295,11 @@ impl Store {
         let rules = self.rules(metadata).filter(|_| !timeout.is_zero() && self.locked.is_none());
         let Some(rules) = rules else { return };
         let (begun, all, next) = (Instant::now(), self.core.savable(), AtomicUsize::new(0));
-        self.record_empty(metadata, &rules, &all, &mut written);
+        // Recording takes two calls. Unlike `last.json`, the records rule out the older files of other nodes even if
+        // this node is no longer in sync.
+        for _ in 0..2 {
+            self.record_empty(metadata, &rules, &all, &mut written);
+        }
         let (files, as_before, failed) = (self.dir.files(), Mutex::new(Vec::new()), AtomicUsize::new(0));
         self.in_parallel(all.len(), || {
             while let Some(held @ Savable { partition, position: done, items, .. }) =

@@ -173,6 +173,15 @@ fn power_loss_revives_no_flushed_key() {
     sweep_episode(Episode::Outage(plan), 10);
 }
 
+/// With these seeds, a replica records a flush before it receives the log entry, and the primary's disk then reverts.
+#[test]
+fn stale_directory_revives_no_flushed_key() {
+    for seed in [2570, 2620] {
+        let outcome = world::run(seed, Setting { restarts: Some(INVALIDATIONS), ..Setting::default() });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+    }
+}
+
 #[test]
 fn same_seed_produces_the_same_trace() {
     if cfg!(not(tokio_unstable)) {
