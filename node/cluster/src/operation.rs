@@ -62,8 +62,10 @@ pub struct Operations {
     /// The throttled limit on concurrent moves per node. If `None`, the limit from the operation's pace applies.
     allowed: Option<u16>,
     adapted_at: Duration,
-    /// The earliest start of the next round of moves.
-    next_turn: Duration,
+    /// The start of the last round of moves.
+    last_turn: Option<Duration>,
+    /// The minimum interval between rounds at the operation's current pace.
+    turn_interval: Duration,
     snapshot: snapshot::SnapshotWatch,
 }
 
@@ -84,7 +86,7 @@ impl Operations {
 
     /// Returns the time until the next round of moves may start, or zero if it is due.
     pub fn until_turn(&self, now: Duration) -> Duration {
-        self.next_turn.saturating_sub(now)
+        self.last_turn.map_or(Duration::ZERO, |last| (last + self.turn_interval).saturating_sub(now))
     }
 
     /// Returns the commands to propose now. While an operation is in progress, call this frequently and after every
@@ -105,6 +107,7 @@ impl Operations {
         for node in goals.into_iter().filter(is_down) {
             self.away_since.entry(node).or_insert(now);
         }
+        self.turn_interval = operation.pace.turn();
         self.adapt(now, operation, pressure);
         let id = operation.id;
         let steps = match operation.state {
@@ -193,7 +196,7 @@ impl Operations {
         if operation.state == OperationState::Running {
             let (begin, held) = self.begin(now, operation, metadata, pressure);
             if !begin.is_empty() {
-                self.next_turn = now + operation.pace.turn();
+                self.last_turn = Some(now);
                 steps.push(NextAction::Step(OperationStep::Begin(begin)));
             }
             if operation.held != held {
@@ -216,7 +219,7 @@ impl Operations {
         pressure: Pressure,
     ) -> (Vec<(PartitionId, u64)>, Option<String>) {
         let concurrency = usize::from(self.allowed.unwrap_or(operation.pace.moves_at_once));
-        let is_turn = now >= self.next_turn;
+        let is_turn = self.until_turn(now).is_zero();
         let mut busy: BTreeMap<NodeId, usize> = BTreeMap::new();
         let mut begin = Vec::new();
         for (each, partition) in of_state(operation, metadata, MoveState::Moving) {
@@ -423,6 +426,19 @@ mod tests {
         metadata.apply(&Command::Expire { node: NodeId(4), incarnation: node(4, 1).incarnation }, 0).expect("up");
         metadata.apply(&Command::RemoveNode { node: NodeId(4), loses: true }, 0).expect("down");
         assert!(is_moving_after(&mut metadata, 2..4));
+    }
+
+    #[test]
+    fn raised_rate_applies_at_once() {
+        let slow = Pace { rate_bytes: 64 << 10, moves_at_once: 1, guard_p99_us: 0 };
+        let (mut metadata, mut operations, now) = (growing(slow), Operations::default(), Duration::from_secs(1));
+        operations.step(now, &metadata, Pressure::default());
+        assert_eq!(operations.until_turn(now), Duration::from_secs(64));
+        let operation = metadata.operation().expect("in progress").id;
+        let step = OperationStep::Pace(Pace { rate_bytes: 0, ..slow });
+        metadata.apply(&Command::StepOperation { operation, step }, 0).expect("a valid pace");
+        operations.step(now, &metadata, Pressure::default());
+        assert_eq!(operations.until_turn(now), Duration::ZERO);
     }
 
     #[test]
