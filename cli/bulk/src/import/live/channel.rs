@@ -28,6 +28,15 @@ const CHECK_LIFETIME: Duration = Duration::from_secs(3);
 /// Maximum number of messages that wait for the import.
 const INBOX_MAX: usize = 256;
 
+/// Identifies a request to copy moved keys.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct Offer {
+    /// The member of the source cluster whose import made the request.
+    pub node: String,
+    /// The number of requests that the import made before this one.
+    pub number: u64,
+}
+
 /// The values that identify a source server, whatever address it is reached at.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -80,10 +89,10 @@ pub enum ImportMessage {
     Request { id: u64, source: SourceIdentity, check: Option<SwitchCheck> },
     /// The answer of the import with the random ID `import`.
     Answer { id: u64, import: u64, status: Status },
-    /// Asks the import of the keys' new owner to copy them. `node` is a member of the source cluster.
-    Moved { node: String, keys: Vec<SourceKey> },
+    /// Asks the import of the keys' new owner to copy them.
+    Moved { offer: Offer, keys: Vec<SourceKey> },
     /// Confirms that keys from a `Moved` message have been copied.
-    Copied { node: String, keys: Vec<SourceKey> },
+    Copied { offer: Offer, keys: Vec<SourceKey> },
 }
 
 impl ImportMessage {

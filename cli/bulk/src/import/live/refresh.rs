@@ -153,7 +153,7 @@ impl Live<'_> {
         while !self.stale.is_empty() {
             self.refresh(false).await?;
         }
-        for key in self.slots.as_mut().map(|slots| std::mem::take(&mut slots.moved_away)).unwrap_or_default() {
+        for (key, _) in self.slots.as_mut().map(|slots| std::mem::take(&mut slots.moved_away)).unwrap_or_default() {
             self.skip("moved to another primary during the import; import that one again", &key);
         }
         Ok(())
@@ -241,7 +241,7 @@ impl Live<'_> {
             (_, KeyState::Missing) if is_foreign || (has_expired && self.guard.is_some()) => return None,
             (_, KeyState::Moved) => match &mut self.slots {
                 Some(slots) => {
-                    slots.moved_away.insert(key.clone());
+                    slots.hand_over(key.clone());
                     return None;
                 }
                 None => "moved to another primary, and the source refuses CLUSTER NODES".into(),

@@ -6,7 +6,7 @@
 //! the import of its new owner, which copies it after this one has stopped writing it.
 
 use super::Live;
-use super::channel::{CHANNEL, ImportMessage};
+use super::channel::{CHANNEL, ImportMessage, Offer};
 use super::connections::{SourceClient, offset_in};
 use super::keys::SourceKey;
 use crate::import::commands::SourceWrite;
@@ -16,7 +16,7 @@ use dcache_client::Value;
 use dcache_protocol::resp::value::owned_args;
 use dcache_protocol::slot::SLOTS;
 use dcache_protocol::slot_of;
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 /// Maximum number of keys in one message.
@@ -46,14 +46,16 @@ pub struct Slots {
     settled_after: Vec<u64>,
     /// Whether a slot moved away while the RDB file was imported.
     moved_while_loading: bool,
-    /// The keys that another import must copy.
-    pub moved_away: BTreeSet<SourceKey>,
+    /// The keys that another import must copy, each with the number of the first offer that can include it. A copy
+    /// made for an earlier offer may have been overwritten by this import.
+    pub moved_away: BTreeMap<SourceKey, u64>,
+    next_offer: u64,
     /// The last key that was offered, and the time at which the last pass over `moved_away` ended.
     offered: Option<SourceKey>,
     offered_at: Option<Instant>,
     /// The keys that this import has been asked to copy, and those of them that it must still confirm.
-    handed_over: BTreeSet<SourceKey>,
-    copied: Vec<SourceKey>,
+    handed_over: BTreeMap<SourceKey, Offer>,
+    copied: BTreeMap<Offer, Vec<SourceKey>>,
 }
 
 impl Slots {
@@ -92,7 +94,7 @@ impl Slots {
     }
 
     pub fn is_handed_over(&self, key: &SourceKey) -> bool {
-        self.handed_over.contains(key)
+        self.handed_over.contains_key(key)
     }
 
     /// Returns a slot that is being migrated to or from the source.
@@ -114,8 +116,24 @@ impl Slots {
 
     /// Records that `key` has been read and restored. Returns whether the source has lost its slot.
     pub fn finish_read(&mut self, key: &SourceKey) -> bool {
-        self.copied.extend(self.handed_over.take(key));
+        if let Some((key, offer)) = self.handed_over.remove_entry(key) {
+            self.copied.entry(offer).or_default().push(key);
+        }
         self.of(key) == Ownership::Foreign
+    }
+
+    /// Records that the import of the new owner of `key` must copy it.
+    pub fn hand_over(&mut self, key: SourceKey) {
+        self.moved_away.insert(key, self.next_offer);
+    }
+
+    /// Records that `keys` were copied after `offer` was made.
+    fn confirm(&mut self, offer: &Offer, keys: &[SourceKey]) {
+        for key in keys.iter().filter(|_| self.nodes.first() == Some(&offer.node)) {
+            if self.moved_away.get(key).is_some_and(|first| *first <= offer.number) {
+                self.moved_away.remove(key);
+            }
+        }
     }
 
     fn of(&self, key: &SourceKey) -> Ownership {
@@ -168,16 +186,17 @@ impl Slots {
     /// Returns the messages that are due: confirmations, and the next part of the keys that are not confirmed yet.
     fn outgoing(&mut self) -> Vec<ImportMessage> {
         let node = self.nodes.first().cloned().unwrap_or_default();
-        let copied = |keys: &[SourceKey]| ImportMessage::Copied { node: node.clone(), keys: keys.to_vec() };
-        let mut messages: Vec<_> = std::mem::take(&mut self.copied).chunks(MESSAGE_KEYS).map(copied).collect();
+        let copied = |(offer, keys)| ImportMessage::Copied { offer, keys };
+        let mut messages: Vec<_> = std::mem::take(&mut self.copied).into_iter().map(copied).collect();
         if self.moved_away.is_empty() || self.offered_at.is_some_and(|at| at.elapsed() < RESEND_INTERVAL) {
             return messages;
         }
         let rest = self.offered.take().map_or_else(|| self.moved_away.range(..), |last| self.moved_away.range(last..));
-        let keys: Vec<SourceKey> = rest.take(MESSAGE_KEYS).cloned().collect();
+        let keys: Vec<SourceKey> = rest.take(MESSAGE_KEYS).map(|(key, _)| key.clone()).collect();
         self.offered = keys.get(MESSAGE_KEYS - 1).cloned();
         self.offered_at = self.offered.is_none().then(Instant::now);
-        messages.push(ImportMessage::Moved { node, keys });
+        messages.push(ImportMessage::Moved { offer: Offer { node, number: self.next_offer }, keys });
+        self.next_offer += 1;
         messages
     }
 }
@@ -200,15 +219,13 @@ impl Live<'_> {
         let Some(slots) = &mut self.slots else { return Ok(()) };
         for message in inbox {
             match message {
-                ImportMessage::Moved { node, mut keys } if slots.nodes.contains(&node) => {
+                ImportMessage::Moved { offer, mut keys } if slots.nodes.contains(&offer.node) => {
                     keys.retain(|key| matches!(slots.of(key), Ownership::Owned | Ownership::Importing));
                     keys.retain(|key| self.wanted.target(key.database).is_some());
-                    slots.handed_over.extend(keys.iter().cloned());
+                    slots.handed_over.extend(keys.iter().map(|key| (key.clone(), offer.clone())));
                     self.stale.mark_all(keys, 0);
                 }
-                ImportMessage::Copied { node, keys } if slots.nodes.contains(&node) => {
-                    keys.iter().for_each(|key| _ = slots.moved_away.remove(key));
-                }
+                ImportMessage::Copied { offer, keys } => slots.confirm(&offer, &keys),
                 _ => {}
             }
         }
@@ -224,6 +241,20 @@ impl Live<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn earlier_copy_does_not_confirm_a_handover() {
+        let keys = [SourceKey { database: 0, name: b"a".to_vec() }];
+        let mut slots = Slots { nodes: vec!["own".into(), "other".into()], ..Slots::default() };
+        slots.hand_over(keys[0].clone());
+        assert_eq!(slots.outgoing().len(), 1);
+        // The key returns, is written by this import, and moves away again.
+        slots.hand_over(keys[0].clone());
+        for (node, number, unconfirmed) in [("own", 0, 1), ("other", 1, 1), ("own", 1, 0)] {
+            slots.confirm(&Offer { node: node.into(), number }, &keys);
+            assert_eq!(slots.moved_away.len(), unconfirmed, "{node} {number}");
+        }
+    }
 
     #[test]
     fn slot_settles_after_its_migration() {
