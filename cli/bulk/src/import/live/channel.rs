@@ -29,7 +29,7 @@ const CHECK_LIFETIME: Duration = Duration::from_secs(3);
 const INBOX_MAX: usize = 256;
 
 /// Identifies a request to copy moved keys.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Offer {
     /// The member of the source cluster whose import made the request.
     pub node: String,
@@ -89,10 +89,20 @@ pub enum ImportMessage {
     Request { id: u64, source: SourceIdentity, check: Option<SwitchCheck> },
     /// The answer of the import with the random ID `import`.
     Answer { id: u64, import: u64, status: Status },
-    /// Asks the import of the keys' new owner to copy them.
-    Moved { offer: Offer, keys: Vec<SourceKey> },
+    /// Asks the import of the keys' new owner to copy them. `node` and `offer` are those of an [`Offer`].
+    Moved {
+        node: String,
+        #[serde(default)]
+        offer: u64,
+        keys: Vec<SourceKey>,
+    },
     /// Confirms that keys from a `Moved` message have been copied.
-    Copied { offer: Offer, keys: Vec<SourceKey> },
+    Copied {
+        node: String,
+        #[serde(default)]
+        offer: u64,
+        keys: Vec<SourceKey>,
+    },
 }
 
 impl ImportMessage {

@@ -186,7 +186,7 @@ impl Slots {
     /// Returns the messages that are due: confirmations, and the next part of the keys that are not confirmed yet.
     fn outgoing(&mut self) -> Vec<ImportMessage> {
         let node = self.nodes.first().cloned().unwrap_or_default();
-        let copied = |(offer, keys)| ImportMessage::Copied { offer, keys };
+        let copied = |(Offer { node, number }, keys)| ImportMessage::Copied { node, offer: number, keys };
         let mut messages: Vec<_> = std::mem::take(&mut self.copied).into_iter().map(copied).collect();
         if self.moved_away.is_empty() || self.offered_at.is_some_and(|at| at.elapsed() < RESEND_INTERVAL) {
             return messages;
@@ -195,7 +195,7 @@ impl Slots {
         let keys: Vec<SourceKey> = rest.take(MESSAGE_KEYS).map(|(key, _)| key.clone()).collect();
         self.offered = keys.get(MESSAGE_KEYS - 1).cloned();
         self.offered_at = self.offered.is_none().then(Instant::now);
-        messages.push(ImportMessage::Moved { offer: Offer { node, number: self.next_offer }, keys });
+        messages.push(ImportMessage::Moved { node, offer: self.next_offer, keys });
         self.next_offer += 1;
         messages
     }
@@ -219,13 +219,14 @@ impl Live<'_> {
         let Some(slots) = &mut self.slots else { return Ok(()) };
         for message in inbox {
             match message {
-                ImportMessage::Moved { offer, mut keys } if slots.nodes.contains(&offer.node) => {
+                ImportMessage::Moved { node, offer: number, mut keys } if slots.nodes.contains(&node) => {
+                    let offer = Offer { node, number };
                     keys.retain(|key| matches!(slots.of(key), Ownership::Owned | Ownership::Importing));
                     keys.retain(|key| self.wanted.target(key.database).is_some());
                     slots.handed_over.extend(keys.iter().map(|key| (key.clone(), offer.clone())));
                     self.stale.mark_all(keys, 0);
                 }
-                ImportMessage::Copied { offer, keys } => slots.confirm(&offer, &keys),
+                ImportMessage::Copied { node, offer: number, keys } => slots.confirm(&Offer { node, number }, &keys),
                 _ => {}
             }
         }
