@@ -6,6 +6,16 @@
 /// A cluster-wide safety rule that the simulator can disable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
+    /// A node that has promised not to commit a round refuses its coordinator's commit.
+    PromisesAreKept,
+    /// A share whose coordinator is silent asks the deciders, instead of aborting.
+    SharesAskDeciders,
+    /// A new primary undoes the writes of the aborted rounds in its log.
+    InheritedRoundsAreUndone,
+    /// A switchover waits for the intents in its partition.
+    SwitchoversDrain,
+    /// An unlocked read of several nodes is repeated if a round may have committed during it.
+    ReadsCheckStamps,
     /// A lease takes effect only after the node has applied the metadata epoch that it was granted for.
     LeaseCountsUponItsState,
     /// A new leader waits for the leases of earlier leaders to expire.

@@ -318,6 +318,9 @@ pub struct Replica {
     // State used by the primary.
     lease_end: Duration,
     parked: Option<Member>,
+    /// Whether a switchover waits for [`Replica::drained`], and the successor while it does.
+    drains_first: bool,
+    draining: Option<Member>,
     carry: Option<Carry>,
     peers: Vec<ReplicaProgress>,
     in_flight_bytes: u64,
@@ -375,6 +378,8 @@ impl Replica {
             discarded: 0,
             lease_end: Duration::ZERO,
             parked: None,
+            drains_first: false,
+            draining: None,
             carry: None,
             peers: Vec::new(),
             in_flight_bytes: IN_FLIGHT_BYTES,
@@ -609,6 +614,31 @@ impl Replica {
     /// Pauses serving until the next configuration, so that `successor` can become primary once all entries are
     /// committed. Returns whether the primary is paused.
     pub fn park(&mut self, now: Duration, successor: Member) -> bool {
+        if self.drains_first && self.serves(now) {
+            self.draining = Some(successor);
+            return false;
+        }
+        self.park_now(now, successor)
+    }
+
+    /// Makes every switchover wait for [`Replica::drained`], so that the caller can finish its transactions.
+    pub fn drain_before_parking(&mut self) {
+        self.drains_first = true;
+    }
+
+    /// Returns whether a switchover is waiting for [`Replica::drained`].
+    pub fn is_draining(&self) -> bool {
+        self.draining.is_some()
+    }
+
+    /// Continues a switchover once no transaction uses the partition.
+    pub fn drained(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
+        if self.draining.take().is_some_and(|successor| self.park_now(now, successor)) {
+            self.tick(now, out);
+        }
+    }
+
+    fn park_now(&mut self, now: Duration, successor: Member) -> bool {
         let may = self.serves(now) && self.pending.is_none() && self.configuration.in_sync.contains(&successor);
         if may && successor != self.me {
             self.parked = Some(successor);
@@ -648,7 +678,7 @@ impl Replica {
 
     fn adopt(&mut self, new: &Configuration, out: &mut Vec<ReplicaOutput>) {
         let old = std::mem::replace(&mut self.configuration, new.clone());
-        (self.pending, self.parked, self.proposed_at) = (None, None, None);
+        (self.pending, self.parked, self.draining, self.proposed_at) = (None, None, None, None);
         self.keep_carry(new.version > old.version + 1);
         if new.generation != old.generation {
             self.clear(out);

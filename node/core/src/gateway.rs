@@ -5,11 +5,8 @@
 //! calls [`Fanout::finish`]. The local fragment of the request has already run by then, through the same code path as a
 //! request forwarded by a peer.
 //!
-//! ```text
-//! MGET a b c d ─┬─ a c ─► local, immediately        ─┐
-//!               ├─ b   ─► sub-request 0 ─► node n2 ──┼─► merged in key order ─► *4 …
-//!               └─ d   ─► sub-request 1 ─► node n3 ──┘
-//! ```
+//! A request that must be atomic on several nodes is a job instead, which runs as a round ([`crate::round`]). Its fan-out
+//! has no sub-requests and only waits for that job.
 //!
 //! A slot can move between planning and the arrival of a sub-request. The receiver then reports that it is not the
 //! owner and runs nothing. The sub-request is planned again until the retry window ends: immediately if this node has a
@@ -18,20 +15,20 @@
 //! namespace whose outcome is unknown. Any other write with an unknown outcome is never resent, and the client gets an
 //! error saying that it is unconfirmed.
 //!
-//! A write that is split across nodes is not atomic. `SCAN` visits the nodes in tag order and stores the tag in bits 40
+//! `SCAN` visits the nodes in tag order and stores the tag in bits 40
 //! to 51 of the cursor. Cursors therefore stay below 2^52 and fit every client's number type. A scan of a pinned
 //! database goes only to its owner and uses the owner's own cursors.
 
+pub(crate) mod admit;
 mod apply_barrier;
 pub(crate) mod blocking;
 pub(crate) mod broadcast;
 mod everywhere;
-mod fetched;
 mod flush;
 pub(crate) mod in_order;
 mod invalidate;
 mod lines;
-mod merge;
+pub(crate) mod merge;
 pub(crate) mod replica_wait;
 mod retry;
 mod scan;
@@ -46,8 +43,8 @@ mod written;
 
 use crate::transaction::steps::PartialReply;
 pub(crate) use everywhere::{everywhere, flush};
-pub(crate) use fetched::fetched;
 pub use lines::{LINE_SHIFT, RefusedLines, SCRIPTS, request_id};
+pub(crate) use retry::explain;
 pub use serve::Served;
 pub(crate) use serve::{run_served, serve};
 pub(crate) use split::split;
@@ -57,6 +54,7 @@ use crate::clients::Client;
 use crate::clients::order::InProgress;
 use crate::clients::traced::TracedRequest;
 use crate::command::{self, Command, Merge};
+use crate::memcached;
 use crate::monitoring::audited::AuditedRequest;
 use crate::monitoring::held::HeldRequest;
 use crate::monitoring::stages::Stages;
@@ -64,13 +62,13 @@ use crate::monitoring::stats::CommandOutcome;
 use crate::monitoring::usage::sampler::SampledRequest;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::script::Job;
 use crate::sub_request::{ForwardError, SubRequest};
 use crate::transaction::WatchedKeys;
 use crate::view::{View, ViewNode};
-use crate::{memcached, transaction};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
-use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand, ServedTimes};
+use dcache_protocol::peer::{DataHeader, DataStatus, ServedTimes};
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
@@ -179,7 +177,7 @@ enum FanoutPlan {
     Invalidate(Box<invalidate::InvalidationRounds>),
     /// Fetches the fingerprints of watched keys.
     Watched(WatchedKeys),
-    /// A job for one of this node's script threads.
+    /// A job on this node: a script, a round or a parked request.
     Script(scripts::Running),
     /// Waits until all nodes have applied a committed metadata change.
     ApplyBarrier(apply_barrier::Spread),
@@ -187,8 +185,8 @@ enum FanoutPlan {
     Search(Box<scripts::ScriptSearch>),
     /// Memcached replies, concatenated in key order.
     InOrder(in_order::InOrder),
-    /// Fetches the input values, runs the request locally and writes the result back.
-    Fetched(Box<fetched::Fetched>),
+    /// Pipelined requests, whose replies the session takes from the job.
+    Pipeline(Arc<Job>),
     /// Tries the keys of a blocking command, one owner at a time.
     Blocking(Box<blocking::BlockingAttempt>),
 }
@@ -289,8 +287,12 @@ impl Fanout {
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
     ) -> FanoutOutcome {
-        if node.replication().allows_replica_reads() && !self.origin.command.is_read() {
-            self.note_writes(node);
+        if matches!(self.plan, FanoutPlan::Pipeline(_)) {
+            return FanoutOutcome::Done(Vec::new(), Vec::new());
+        }
+        node.stats().worker(self.origin.worker).round_trips.add(u64::from(!replies.is_empty()));
+        if (node.replication().allows_replica_reads() || node.has_trackers()) && !self.origin.command.is_read() {
+            self.note_writes(node, &replies);
         }
         let is_follower = self.is_follower;
         let (underway, kept, mut reply) = (self.underway.take(), self.kept.take(), Vec::new());
@@ -342,9 +344,6 @@ impl Fanout {
         let args = node.tracer.is_on().then(|| self.args());
         let sampler = node.sampler.worker(origin.worker);
         let sampled = sampler.sample().map(|weight| self.sampled(node, weight));
-        if origin.command.is_write() && node.has_trackers() {
-            self.invalidate_tracked_keys(node, &replies);
-        }
         let result = match self.plan {
             FanoutPlan::Blocking(_) => match self.settle_blocking(node, replies, out, &mut commit_waits) {
                 Ok(blocking::NextAttempt::Wait(blocked)) => return FanoutOutcome::Wait(blocked),
@@ -386,40 +385,20 @@ impl Fanout {
         done(node, origin, stages, start, out, &mut commit_waits, traced.take())
     }
 
-    /// Invalidates local tracking clients' cached copies of the keys that this request wrote on other nodes. Runs
-    /// before the writer gets its reply.
-    #[cold]
-    fn invalidate_tracked_keys(&self, node: &Node, replies: &[Result<Vec<u8>, ForwardError>]) {
-        for (sub_request, reply) in self.sub_requests.iter().zip(replies) {
-            if sub_request.request.is_empty() || !reply.as_ref().is_ok_and(|reply| !reply.starts_with(b"-")) {
-                continue;
-            }
-            let mut parser = Parser::new(Limits::default());
-            let args = own_request(&mut parser, &sub_request.request);
-            let broadcast = |command: &'static Command, args: Args<'_>| {
-                let keys = command::keys_of(command, args).filter(|_| command.is_write());
-                keys.for_each(|key| node.written_elsewhere(key, self.origin.client));
-            };
-            match args.get(0).and_then(PeerCommand::of) {
-                Some(PeerCommand::Exec) => transaction::parts_of(sub_request.database, args).1.for_each(|request| {
-                    transaction::with_request(request, broadcast);
-                }),
-                _ => command::find(args).into_iter().for_each(|command| broadcast(command, args)),
-            }
-        }
-    }
-
     /// Builds a sample of the request. A split request is attributed to the first key of its first sub-request.
     #[cold]
     fn sampled(&self, node: &Node, weight: u32) -> SampledRequest {
         let mut parser = Parser::new(Limits::default());
-        let first = self.sub_requests.first().filter(|sub_request| !sub_request.request.is_empty());
-        let args = first.map(|sub_request| (sub_request.database, own_request(&mut parser, &sub_request.request)));
+        let own = self.job().map(|job| &job.request().bytes).filter(|_| !self.origin.command.keys.is_empty());
+        let first = self.sub_requests.first().map(|sub_request| &sub_request.request).or(own);
+        let args = first
+            .filter(|request| !request.is_empty())
+            .map(|request| (self.origin.database, own_request(&mut parser, request)));
         let key = args.and_then(|(database, args)| match self.origin.is_memcached {
             true => Some((database, args.get(1)?)),
             false => Some((database, command::find(args)?.first_key(args)?)),
         });
-        let bytes_in = self.sub_requests.iter().map(|sub_request| sub_request.request.len()).sum();
+        let bytes_in = self.sub_requests.iter().map(|sub_request| &sub_request.request).chain(own).map(Vec::len).sum();
         node.sampled(&node.view(), weight, key, self.origin.client, bytes_in)
     }
 
@@ -469,11 +448,10 @@ impl Fanout {
             FanoutPlan::ApplyBarrier(spread) => Ok(completed.settle_spread(spread, &replies, out, commit_waits)),
             FanoutPlan::Script(running) => completed.settle_script(running, out, commit_waits),
             FanoutPlan::Search(search) => completed.settle_search(*search, replies, out),
-            FanoutPlan::Fetched(fetched) => completed.settle_fetched(*fetched, replies, out, commit_waits),
             FanoutPlan::Watched(watched) => watched.settle(origin.database, replies, out).map(|()| None),
             FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, replies, out, commit_waits),
             FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin, replies, out).map(|()| None),
-            FanoutPlan::Blocking(_) => Ok(None),
+            FanoutPlan::Blocking(_) | FanoutPlan::Pipeline(_) => Ok(None),
         }
     }
 }

@@ -14,6 +14,7 @@
 //! Shared state is synchronized as follows:
 //!
 //! - Each engine stripe has a lock, which is held for one command.
+//! - Requests on several keys take intents, which single-key commands respect.
 //! - The view is immutable and is replaced as a whole.
 //! - Each counter is written by a single worker.
 //! - Client names and background work lists have their own small locks.
@@ -22,14 +23,19 @@ pub mod access;
 pub mod blocking;
 pub mod clients;
 pub mod command;
+mod commit;
 pub mod gateway;
 pub mod handlers;
+mod intent;
 mod invalidation;
+mod isolation;
+mod legacy;
 mod memcached;
 pub mod monitoring;
 mod node;
 mod notifications;
 pub mod replication;
+mod round;
 pub mod route;
 pub mod script;
 pub mod session;
@@ -44,13 +50,14 @@ mod tests;
 pub use blocking::{Blocked, Waited};
 pub use clients::listener_kind::ListenerKind;
 pub use clients::traced::TraceParent;
-pub use gateway::scripts::Settled;
+pub use gateway::admit::Settled;
 pub use gateway::{Fanout, FanoutOutcome, Served};
 pub use monitoring::audited::Audited;
 pub use monitoring::held::HeldRequest;
 pub use monitoring::spans::RequestSpan;
 pub use monitoring::stages::Stages;
 pub use node::{Config, Node, PartitionStats};
+pub use round::RemoteCall;
 pub use session::{Advance, Session, Step};
 pub use sub_request::{ForwardError, SubRequest};
 pub use time::Clock;

@@ -21,6 +21,7 @@ use crate::access::acl_log::AclLog;
 use crate::access::failed_logins::FailedLogins;
 use crate::clients::{self, Clients};
 use crate::command::Command;
+use crate::intent::Intents;
 use crate::invalidation::InvalidationState;
 use crate::monitoring::audited::AuditListener;
 use crate::monitoring::history::{History, InfoBase};
@@ -35,8 +36,9 @@ use crate::notifications::interests::Interests;
 use crate::notifications::topology;
 use crate::notifications::topology::TopologyPushes;
 use crate::replication::Replication;
+use crate::round::Rounds;
 use crate::time::Clock;
-use crate::view::{Alone, NamespaceIds, Published, View};
+use crate::view::{NamespaceIds, Published, View};
 use crate::{blocking, command, script, time, view};
 use dcache_cluster::failover::Member;
 use dcache_cluster::lease::lease_end;
@@ -45,7 +47,7 @@ use dcache_engine::Engine;
 use dcache_keyspace::changes::Changes;
 use dcache_keyspace::events::Events;
 use dcache_keyspace::{Keyspace, SplitMix};
-use dcache_protocol::resp::parse::{Args, Limits, Parser};
+use dcache_protocol::resp::parse::Args;
 use dcache_protocol::tls::Certificate;
 use dcache_protocol::{Epoch, FailureTimeout, Incarnation, NodeId, PartitionId, SLOTS};
 use delayed_flush::DelayedFlush;
@@ -105,6 +107,8 @@ pub struct Node {
     pub(crate) clients: Clients,
     topology_pushes: TopologyPushes,
     pub(crate) scripts: Arc<script::Scripts>,
+    pub(crate) intents: Arc<Intents>,
+    pub(crate) rounds: Rounds,
     pub(crate) interests: Interests,
     pub(crate) memcached: MemcachedStats,
     pub(crate) delayed_flush: DelayedFlush,
@@ -145,8 +149,6 @@ pub struct Node {
     /// The machine's memory or the process's memory limit, or 0 if unknown.
     pub(crate) system_bytes: AtomicU64,
     buffer_bytes: AtomicU64,
-    /// One parser per worker for requests from peers, reused to avoid allocation.
-    parsers: Box<[Mutex<Parser>]>,
     /// The certificate presented to TLS clients, or `None` if no listener uses TLS.
     pub(crate) certificate: Mutex<Option<Certificate>>,
     /// The baseline set by `CONFIG RESETSTAT`, which `INFO` subtracts.
@@ -208,6 +210,8 @@ impl Node {
             clients: Clients::new(config.clients_max),
             topology_pushes: TopologyPushes::default(),
             scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2))),
+            intents: Arc::new(Intents::new(threads)),
+            rounds: Rounds::new(config.workers),
             interests: Interests::default(),
             memcached: MemcachedStats::default(),
             delayed_flush: DelayedFlush::default(),
@@ -238,7 +242,6 @@ impl Node {
             resident_bytes: AtomicU64::new(0),
             system_bytes: AtomicU64::new(0),
             buffer_bytes: AtomicU64::new(0),
-            parsers: (0..threads).map(|_| Mutex::new(Parser::new(Limits::default()))).collect(),
             certificate: Mutex::default(),
             info_base: Mutex::default(),
             scratch: OnceLock::new(),
@@ -317,12 +320,6 @@ impl Node {
         self.view.of_worker(worker)
     }
 
-    /// Returns a guard that keeps all other workers from running requests, or `None` if another worker has already
-    /// claimed it.
-    pub(crate) fn alone(&self, worker: usize) -> Option<Alone<'_>> {
-        self.view.alone(worker)
-    }
-
     /// Runs one step of background work, bounded to about a millisecond: expiring entries in this worker's stripes,
     /// dropping lost slots, and reclassifying entries after namespace changes. Each worker calls this every 10 ms, and
     /// less often while the node is idle.
@@ -333,12 +330,13 @@ impl Node {
             self.mark_active();
         }
         self.scripts.wake_forgotten();
+        self.maintain_rounds(worker);
         if worker == 0 {
             let now = self.now();
             self.maintain_invalidations(now);
             self.flush_when_due(worker);
             self.check_clocks();
-            self.scripts.sweep(self.now());
+            self.intents.sweep(now, &self.scripts.sweep(now));
             self.scripts.acts_on(self.epoch_in_force(), self.now(), self.failure_timeout());
             self.enter_idle_if_due(now);
         }
@@ -536,10 +534,6 @@ impl Node {
 
     pub(crate) fn buffer_bytes(&self) -> u64 {
         self.buffer_bytes.load(Relaxed)
-    }
-
-    pub(crate) fn spare_parser(&self, worker: usize) -> &Mutex<Parser> {
-        &self.parsers[worker.min(self.parsers.len() - 1)]
     }
 
     /// Frees the ids of deleted namespaces. No entry may still carry one.

@@ -30,9 +30,12 @@ pub mod effect;
 mod freshness;
 pub(crate) mod guard;
 mod invalidated;
+mod journal;
 mod loading;
+mod pacing;
 pub mod persistence_hook;
 pub mod queue;
+mod round_records;
 pub mod saving;
 mod staging;
 mod stale;
@@ -41,6 +44,7 @@ mod steps;
 #[cfg(test)]
 mod tests;
 mod throttle;
+pub(crate) mod undo;
 mod walk;
 mod warm_restart;
 mod wire;
@@ -56,10 +60,9 @@ use dcache_cluster::failover::Member;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Lag, Replica, ReplicaOutput, SyncState};
-use dcache_engine::{Cause, EntryChange, Invalidations, Journal, NamespaceId, Tags};
-use dcache_keyspace::events::{EventClass, Events, KeyEvent};
+use dcache_engine::{Invalidations, NamespaceId, Tags};
+use dcache_keyspace::events::Events;
 use dcache_protocol::level::level_first;
-use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::{NodeId, PartitionId, SLOTS, SlotRange};
 use disk_writes::{DISK, DiskWrites};
 use effect::Effect;
@@ -149,9 +152,13 @@ pub struct Replication {
     /// The flags of each namespace, indexed by namespace id.
     kinds: [AtomicU8; 256],
     allows_replica_reads: AtomicBool,
+    has_strong: AtomicBool,
+    /// Number of requests that [`crate::Node::all_or_nothing`] has run.
+    local_rounds: AtomicU64,
     /// Partitions that have unsent log entries.
     changed: Mutex<Vec<PartitionId>>,
     has_changed: AtomicBool,
+    pacing: pacing::Pacing,
     proposals: Proposals,
     /// Notified when the data in partition files becomes invalid.
     persistence_hook: PersistenceHookSlot,
@@ -222,6 +229,10 @@ struct Partition {
     /// monotonic clock.
     ceased_at: AtomicU64,
     role: AtomicU8,
+    /// See [`Replication::tenure`].
+    tenure: AtomicU64,
+    /// Set if the log has open rounds for which this node holds no intents.
+    has_inherited: AtomicBool,
     /// The generation in which this node serves the partition without replicas, and therefore without a log. Otherwise
     /// 0.
     alone: AtomicU64,
@@ -293,6 +304,7 @@ struct PartitionState {
     tap: Option<Tap>,
     comparing: Comparing,
     deletions: Vec<AwaitedDeletion>,
+    rounds: round_records::RoundRecords,
 }
 
 impl std::fmt::Debug for PartitionState {
@@ -321,113 +333,6 @@ struct LogPosition {
     seq: u64,
 }
 
-impl Journal for Replication {
-    fn gone(&self, database: u16, key: &[u8], cause: Cause) {
-        let (class, name) = match cause {
-            Cause::Deleted => return,
-            Cause::Expired => (EventClass::EXPIRED, "expired"),
-            Cause::Invalidated => (EventClass::GENERIC, "del"),
-            Cause::Evicted => (EventClass::EVICTED, "evicted"),
-        };
-        // Skip memcached's metadata entries, which are removed with their value and are not keys.
-        let database = database & !PINNED;
-        if database < DATABASES && self.events.is_of_use(class) {
-            self.events.note(KeyEvent { class, name, database, key: key.into(), by: 0 });
-        }
-    }
-
-    fn stale(&self, database: u16, key: &[u8]) {
-        let (class, database) = (EventClass::STALE, database & !PINNED);
-        if database < DATABASES && self.events.is_of_use(class) {
-            self.events.note(KeyEvent { class, name: "stale", database, key: key.into(), by: 0 });
-        }
-    }
-
-    fn fields_gone(&self, database: u16, key: &[u8], is_last: bool) {
-        let events = [(EventClass::HASH, "hexpired"), (EventClass::GENERIC, "del")];
-        for (class, name) in events.into_iter().take(1 + usize::from(is_last)) {
-            if self.events.is_of_use(class) {
-                self.events.note(KeyEvent { class, name, database: database % DATABASES, key: key.into(), by: 0 });
-            }
-        }
-    }
-
-    /// Logs a change. The engine calls this before it changes an entry in a journaled slot, and skips the change if
-    /// this returns `false`.
-    fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
-        let Some((number, partition)) = self.of_slot(slot) else { return true };
-        let mut ops = Vec::new();
-        let (mut tags_of_value, mut time) = (Tags::NONE, Default::default());
-        let (namespace, key, effect, is_selected) = match change {
-            EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace } => {
-                tags_of_value = tags.or_time(self.invalidations.newest_retired(), &mut time);
-                (namespace, hash, Effect::set((database, slot), key, value, expires_at_ms, &mut ops), true)
-            }
-            EntryChange::Tags { database, key, hash, tags, namespace } => {
-                (namespace, hash, Effect::Tags { database, slot, key, tags }, true)
-            }
-            EntryChange::Edit { database, key, hash, ops, namespace } => {
-                (namespace, hash, Effect::Edit { database, slot, key, ops }, true)
-            }
-            EntryChange::Splice { database, key, hash, at, bytes, namespace } => {
-                (namespace, hash, Effect::Splice { database, slot, key, at, bytes }, true)
-            }
-            EntryChange::Expiry { database, key, hash, expires_at_ms, namespace } => {
-                (namespace, hash, Effect::Expiry { database, slot, key, expires_at_ms }, true)
-            }
-            EntryChange::Remove { database, key, hash, namespace, cause } => {
-                (namespace, hash, Effect::Remove { database, slot, key }, cause != Cause::Evicted)
-            }
-        };
-        let effect = (tags_of_value, effect);
-        let role = partition.role.load(Relaxed);
-        if role == NOTHING {
-            // Either this node has just dropped the partition, or the partition has no replicas and is being saved to
-            // disk.
-            let serves = partition.alone.load(Acquire) != 0;
-            if serves {
-                partition.tap_unlogged(effect);
-            }
-            return serves;
-        }
-        if role == BACKUP {
-            // A replica reports only evictions, which it makes when it runs out of memory. It now lacks data that the
-            // primary has.
-            partition.fresh_at.store(0, Relaxed);
-            match &mut partition.state.lock().replica {
-                Some(replica) => replica.note_lossy(),
-                None => partition.spoil_awaited(),
-            }
-            return true;
-        }
-        let kind = self.kinds[usize::from(namespace.0)].load(Relaxed);
-        let is_expiry = matches!(change, EntryChange::Remove { cause: Cause::Expired, .. });
-        if is_expiry && is_broken(Rule::ExpiryIsLogged) {
-            return true;
-        }
-        if kind & REPLICATED == 0 {
-            return match partition.addressee.load(Acquire) {
-                0 => {
-                    let serves = partition.serving.load(Acquire) != 0;
-                    if serves {
-                        partition.tap_unlogged(effect);
-                    }
-                    serves
-                }
-                node => self.append(number, partition, None, Some(NodeId(node)), effect).is_some(),
-            };
-        }
-        let is_strong = kind & STRONG != 0;
-        let Some(position) = self.append(number, partition, is_strong.then_some(key), None, effect) else {
-            return false;
-        };
-        if is_strong && is_selected {
-            RECORDED.with_borrow_mut(|recorded| recorded.push((number, position)));
-        }
-        true
-    }
-}
-
 impl Replication {
     pub(crate) fn new(
         clock: Clock,
@@ -445,8 +350,11 @@ impl Replication {
             level: AtomicU16::new(level_first()),
             kinds: [const { AtomicU8::new(0) }; 256],
             allows_replica_reads: AtomicBool::new(false),
+            has_strong: AtomicBool::new(false),
+            local_rounds: AtomicU64::new(0),
             changed: Mutex::default(),
             has_changed: AtomicBool::new(false),
+            pacing: pacing::Pacing::default(),
             proposals: Proposals::default(),
             persistence_hook: PersistenceHookSlot::default(),
             disk_writes: DiskWrites::default(),
@@ -531,6 +439,9 @@ impl Replication {
         partition.is_unsettled.store(true, Relaxed);
         drop(state);
         partition.is_busy.store(true, Relaxed);
+        if key.is_some() || length > pacing::LARGE_BYTES {
+            self.pacing.hurry();
+        }
         self.note_changed(number, partition);
         Some(position)
     }
@@ -552,12 +463,13 @@ impl Replication {
         if !self.has_changed() {
             return;
         }
+        let now = (self.clock.monotonic)();
+        self.pacing.on_flush(now);
         let changed = {
             let mut changed = self.changed.lock();
             self.has_changed.store(false, Relaxed);
             std::mem::take(&mut *changed)
         };
-        let now = (self.clock.monotonic)();
         for number in changed {
             let Some(partition) = self.of(number) else { continue };
             partition.is_changed.store(false, Relaxed);
@@ -659,6 +571,12 @@ impl Replication {
         self.kind(namespace) & STRONG != 0
     }
 
+    /// Returns `true` if any namespace is strong.
+    #[inline]
+    pub(crate) fn has_strong(&self) -> bool {
+        self.has_strong.load(Relaxed)
+    }
+
     /// Returns `true` if any namespace allows reads from replicas.
     #[inline]
     pub(crate) fn allows_replica_reads(&self) -> bool {
@@ -712,7 +630,8 @@ impl Replication {
         let Some(replica) = state.replica.as_ref().filter(|_| partition.serving.load(Relaxed) == term) else {
             return CommitState::Lost;
         };
-        match replica.read(Duration::ZERO, key) {
+        let (of_term, round_end) = state.rounds.last_commit;
+        match replica.read(Duration::ZERO, key).map(|seq| if of_term == term { seq.max(round_end) } else { seq }) {
             Ok(seq) if seq <= replica.commit() || is_broken(Rule::ReadsAreHeld) => CommitState::Ready,
             Ok(seq) => CommitState::Waiting(seq),
             Err(_) => CommitState::Lost,
@@ -738,6 +657,7 @@ impl Replication {
     /// Counts the in-sync replicas that have acknowledged entry `seq`. If `term` is 0 or is not the current term, uses
     /// the last entry of the log instead.
     pub(crate) fn reached(&self, number: PartitionId, term: u64, seq: u64) -> Reached {
+        self.pacing.suspend((self.clock.monotonic)());
         let Some(partition) = self.of(number) else { return Reached { term, seq, replicas: 0 } };
         let state = partition.state.lock();
         let serving = partition.serving.load(Relaxed);
@@ -787,6 +707,7 @@ impl Replication {
             });
             if waits {
                 state.waiters.push((wait.seq, wake));
+                self.pacing.hurry();
                 return;
             }
         }
@@ -808,6 +729,8 @@ impl Partition {
             serving: AtomicU64::new(0),
             ceased_at: AtomicU64::new(0),
             role: AtomicU8::new(NOTHING),
+            tenure: AtomicU64::new(0),
+            has_inherited: AtomicBool::new(false),
             alone: AtomicU64::new(0),
             is_moving: AtomicBool::new(false),
             progress: AtomicU8::new(0),

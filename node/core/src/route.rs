@@ -16,7 +16,8 @@
 //! Forwarding is implemented in [`crate::gateway`].
 
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, Flags, Gateway, Gather, InternalFlags, Merge, keys_of, sort, written_keys};
+use crate::command::{Command, Gateway, Gather, InternalFlags, Merge, keys_of, sort};
+use crate::legacy;
 use crate::view::{Owner, View, ViewNode};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
@@ -37,7 +38,7 @@ pub enum Route<'a> {
     Everywhere(Gather),
     /// Runs on the owner of each key in turn.
     InTurn,
-    /// Runs on this node, on values fetched from the keys' owners.
+    /// Carries data between keys on several nodes.
     Together,
 }
 
@@ -76,7 +77,7 @@ pub fn is_everywhere(view: &View, command: &Command, database: u16) -> bool {
     is_everywhere && implied_slot(command, database).is_none()
 }
 
-/// Returns the slots that a request touches, for ordering it against scripts. A flush touches all slots.
+/// Returns the slots that a request touches. A flush touches all slots.
 pub fn slots_of(command: &'static Command, args: Args<'_>, database: u16) -> Vec<u16> {
     if let Some(slot) = implied_slot(command, database) {
         return vec![slot.number()];
@@ -135,36 +136,47 @@ fn route_gateway<'a>(
         Gateway::Split(merge) => Ok(to_common_owner(view, command, args, database)?.unwrap_or(Route::Split(merge))),
         Gateway::InTurn => Ok(to_common_owner(view, command, args, database)?.unwrap_or(Route::InTurn)),
         Gateway::Script if view.owns_everything() => Ok(Route::Local),
-        Gateway::Script => {
-            let mut slots = keys_of(command, args).map(|key| slot_in(database, key));
-            match slots.next() {
-                Some(first) if slots.any(|slot| slot != first) => Err(WireError::CrossSlot),
-                Some(first) => to_owner(view, first),
-                None => implied_slot(command, database).map_or(Ok(Route::Local), |slot| to_owner(view, slot)),
+        Gateway::Script => match first.or(implied_slot(command, database)) {
+            None => Ok(Route::Local),
+            Some(first) if keys_of(command, args).skip(1).all(|key| slot_in(database, key) == first) => {
+                to_owner(view, first)
             }
-        }
+            Some(_) if view.has_rounds() => to_main_owner(view, command, args, database),
+            Some(_) => Err(legacy::cross_slot()),
+        },
         Gateway::SameSlot => match to_common_owner(view, command, args, database)? {
-            Some(route) if view.owns_everything() || !reads_other_slots(command, args, database) => Ok(route),
-            _ if may_be_brought(command, args) => Ok(Route::Together),
-            _ => Err(WireError::CrossSlot),
+            Some(route) if !reads_other_nodes(view, command, args, database) => Ok(route),
+            _ if view.has_rounds() || legacy::may_compose(command, args) => Ok(Route::Together),
+            _ => Err(legacy::cross_slot()),
         },
     }
 }
 
-fn reads_other_slots(command: &Command, args: Args<'_>, database: u16) -> bool {
-    command.internal_flags.has(InternalFlags::BY_PATTERN) && sort::reads_other_slots(args, |key| slot_in(database, key))
+/// Returns `true` if the patterns of a `SORT` may refer to keys on other nodes.
+pub(crate) fn reads_other_nodes(view: &View, command: &Command, args: Args<'_>, database: u16) -> bool {
+    command.internal_flags.has(InternalFlags::BY_PATTERN)
+        && !view.owns_everything()
+        && sort::reads_other_slots(args, |key| slot_in(database, key))
 }
 
-/// Returns `true` if a request can run on values fetched from other nodes. It must not block, must use a single
-/// database, and must either write at most one key or be a rename.
-fn may_be_brought(command: &'static Command, args: Args<'_>) -> bool {
-    let is_of_two = command.name == "copy" && args.iter().skip(3).any(|arg| arg.eq_ignore_ascii_case(b"db"));
-    let writes_few = || {
-        !command.is_write()
-            || command.internal_flags.has(InternalFlags::RENAMES)
-            || written_keys(command, args).count() <= 1
-    };
-    !command.flags.has(Flags::BLOCKING) && !is_of_two && writes_few()
+/// Returns the route to the node that owns the most keys. On a tie the earlier key wins, so that all gateways agree and
+/// the requests queue on one node.
+pub(crate) fn to_main_owner<'a>(
+    view: &'a View,
+    command: &'static Command,
+    args: Args<'_>,
+    database: u16,
+) -> Result<Route<'a>, WireError> {
+    let id_of = |route: Route<'_>| if let Route::Remote(node) = route { node.id } else { view.me };
+    let mut owners: Vec<(Route<'a>, usize)> = Vec::new();
+    for key in keys_of(command, args) {
+        let route = to_owner(view, slot_in(database, key))?;
+        match owners.iter_mut().find(|(known, _)| id_of(*known) == id_of(route)) {
+            Some((_, count)) => *count += 1,
+            None => owners.push((route, 1)),
+        }
+    }
+    Ok(owners.into_iter().rev().max_by_key(|(_, count)| *count).map_or(Route::Local, |(route, _)| route))
 }
 
 /// Returns the route to the owner of `slot`, or an error if no node serves it.

@@ -1,11 +1,11 @@
 //! Lua scripting (`EVAL`, `FCALL` and related commands): the jobs, limits and script cache that all threads share.
 //!
 //! ```text
-//! session or link ─ EVAL ─► Job ─► per-slot queues ─► a script thread's Machine ─► reply ─► wakes the connection
+//! session or link ─ EVAL ─► Job ─► intents ─► a script thread's Machine ─► reply ─► wakes the connection
 //! ```
 //!
 //! Scripts can run for a long time, so they run on dedicated script threads ([`Machine::run_next`]), each with its own
-//! Lua state. While a script holds a slot, nothing else runs on that slot (see [`queue`]); other slots are unaffected.
+//! Lua state. While a script holds a slot, nothing else runs on that slot (see `attempt.rs`); other slots are unaffected.
 //! As a fast path, the worker that received a script runs it directly ([`Machine::run_here`]) if its slots are free, it
 //! has repeatedly finished quickly, and its source bounds its running time ([`loop_free`]).
 //!
@@ -17,11 +17,12 @@
 //! The Lua runtime is in [`machine`] and its libraries are in [`lualib`]. `gateway/scripts.rs` finds scripts that only
 //! other nodes have cached.
 
+mod attempt;
 pub(crate) mod cache;
 pub(crate) mod change;
 pub(crate) mod convert;
 pub(crate) mod declared;
-pub(crate) mod elsewhere;
+mod execute;
 pub(crate) mod functions;
 pub(crate) mod job;
 pub(crate) mod library;
@@ -31,17 +32,18 @@ pub(crate) mod machine;
 pub(crate) mod queue;
 pub(crate) mod repeats;
 pub(crate) mod run;
+mod unlocked;
 
 pub use change::Proposal;
-pub use elsewhere::RemoteCall;
 pub use job::{Job, JobReply};
 pub use machine::{Machine, Outside};
 
 use crate::clients::Wake;
+use crate::intent::{Denial, Holder};
 use crate::replication::commit_wait::CommitWait;
 use cache::Cache;
 use dcache_protocol::error::WireError;
-use job::JobState;
+use dcache_protocol::resp::reply::{Reply, Version};
 use parking_lot::Mutex;
 use queue::ScriptQueue;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -61,8 +63,8 @@ const LONG: Duration = Duration::from_millis(20);
 const WAKES_GATHERED_MAX: usize = 256;
 const WAKES_GATHERED_FOR: Duration = Duration::from_micros(500);
 
-/// Maximum time that a forwarded request waits for a slot held by a script before its sender is asked to retry.
-const PEER_WAITS: Duration = Duration::from_secs(1);
+/// Maximum time that a forwarded request waits for its keys before its sender is asked to retry.
+pub(crate) const PEER_WAITS: Duration = Duration::from_secs(1);
 
 /// Default busy limit. `TIME_MAX_MS` is the default time limit.
 const BUSY_MS: u64 = 5000;
@@ -87,8 +89,6 @@ pub struct Scripts {
     /// The job running on each script thread, followed by the job running on each worker.
     running: Box<[Mutex<Option<Arc<Job>>>]>,
     completed: Box<[Mutex<CompletedJobs>]>,
-    /// Requests from scripts to other nodes that have not been sent yet.
-    calls: Mutex<Vec<Arc<RemoteCall>>>,
     wake: WakeCell,
     proposals: change::PendingProposals,
     pub(crate) repeats: repeats::Repeats,
@@ -132,12 +132,11 @@ impl Scripts {
     pub(crate) fn new(workers: usize, threads: usize) -> Scripts {
         let cache = Cache::default();
         Scripts {
-            queue: ScriptQueue::new(workers, threads),
+            queue: ScriptQueue::new(threads),
             flushes: Arc::clone(cache.flushes()),
             cache: Mutex::new(cache),
             running: (0..workers).map(|_| Mutex::default()).collect(),
             completed: (0..THREADS_MAX).map(|_| Mutex::default()).collect(),
-            calls: Mutex::default(),
             wake: WakeCell::default(),
             proposals: change::PendingProposals::default(),
             repeats: repeats::Repeats::default(),
@@ -147,45 +146,25 @@ impl Scripts {
         }
     }
 
-    pub(crate) fn enqueue_calls(&self, calls: impl Iterator<Item = Arc<RemoteCall>>) {
-        self.calls.lock().extend(calls);
-    }
-
-    /// Takes the pending requests from scripts to other nodes. The caller must send each one now, independently of the
-    /// others.
-    pub fn take_calls(&self) -> Vec<Arc<RemoteCall>> {
-        std::mem::take(&mut *self.calls.lock())
-    }
-
     /// Sets the callback that wakes a sleeping script thread.
     pub fn on_work(&self, wake: Wake) {
         // Called once, when the threads start.
         let _ = self.wake.0.set(wake);
     }
 
-    /// Queues a job. `wake` is called when the job's result has been set.
-    pub fn submit(&self, job: &Arc<Job>, wake: Wake) {
-        job.set_wake(wake);
-        if self.queue.is_used()
-            && let Some(text) = job.slots.iter().find_map(|slot| self.overdue(*slot))
-        {
-            job.reply.settle(JobState::Busy(text));
-            job.wake();
-            return;
-        }
-        let wants_thread = self.queue.submit(job);
-        self.wake_if(wants_thread);
+    /// Queues a job that holds its intents for a thread.
+    fn run_soon(&self, job: &Arc<Job>) {
+        self.wake_if(self.queue.push(Arc::clone(job)));
+    }
+
+    fn set_blocked(&self, is_blocked: bool) {
+        self.wake_if(self.queue.set_blocked(is_blocked));
     }
 
     fn wake_if(&self, wants_thread: bool) {
         if wants_thread && let Some(wake) = self.wake.0.get() {
             wake();
         }
-    }
-
-    pub(crate) fn finish(&self, job: &Arc<Job>) {
-        let wants_thread = self.queue.finish(job);
-        self.wake_if(wants_thread);
     }
 
     pub(crate) fn begin(&self, thread: usize, job: &Arc<Job>, now: Duration) {
@@ -248,15 +227,9 @@ impl Scripts {
         }
     }
 
-    /// Returns the `BUSY` error if `slot` is held by a script that has exceeded the busy limit.
-    fn overdue(&self, slot: u16) -> Option<&'static str> {
-        let busy = |job: &Arc<Job>| (job.is_overdue() && job.has_slot(slot)).then(|| busy_with(job));
-        self.running.iter().find_map(|place| place.lock().as_ref().and_then(busy))
-    }
-
-    /// Returns the `BUSY` error for a request that would have to wait for all scripts.
-    pub(crate) fn busy_text(&self) -> &'static str {
-        self.running().iter().find(|job| job.is_script()).map_or(BUSY, |job| busy_with(job))
+    /// Returns the error for a request that cannot queue for its keys and has waited too long.
+    pub(crate) fn busy_error(&self) -> WireError {
+        self.running().first().map_or(Denial::TimedOut, |job| Denial::Busy(busy_with(job))).into()
     }
 
     /// Returns whether scripts are active or were recently, or whether a committed proposal is waiting to be applied.
@@ -264,42 +237,22 @@ impl Scripts {
         self.queue.is_used() || self.proposals.are_awaited()
     }
 
-    /// Enforces the busy and time limits on running jobs, and fails queued jobs that cannot wait any longer.
-    pub(crate) fn sweep(&self, now: Duration) {
+    /// Enforces the time limit on running jobs. Returns those that have exceeded the busy limit, each with the error for
+    /// the requests behind it.
+    pub(crate) fn sweep(&self, now: Duration) -> Vec<(Holder, &'static str)> {
         if !self.queue.is_used() {
-            return;
+            return Vec::new();
         }
         let running = self.running();
-        if running.is_empty() {
-            self.queue.on_idle(now);
-        }
-        let (busy, most) = (self.busy_limit(), self.time_limit());
-        let ran = |job: &Arc<Job>| now.saturating_sub(job.began());
-        running.iter().filter(|job| ran(job) >= most).for_each(|job| job.end_by(job::AbortReason::TimeLimit));
-        running.iter().filter(|job| ran(job) >= busy).for_each(|job| job.set_overdue());
-        let long: Vec<Arc<Job>> = running.iter().filter(|job| ran(job) >= LONG).cloned().collect();
-        let wants_thread = self.queue.set_stuck(long.len());
-        self.wake_if(wants_thread);
-        let overdue: Vec<Arc<Job>> = long.iter().filter(|job| job.is_overdue()).cloned().collect();
-        for job in self.queue.waiting(&overdue, now.checked_sub(PEER_WAITS)) {
-            let before = overdue.iter().find(|other| other.all_slots().into_iter().any(|slot| job.has_slot(slot)));
-            let state = match before {
-                Some(before) => JobState::Busy(busy_with(before)),
-                None if job.is_of_peer() => JobState::Refused(WireError::NotServing),
-                None => continue,
-            };
-            // If the job has just started, the thread that runs it will reply.
-            if job.withdraw() {
-                self.finish(&job);
-                job.reply.settle(state);
-                job.wake();
-            }
-        }
+        let older_than = |age| running.iter().filter(move |job| now.saturating_sub(job.began()) >= age);
+        older_than(self.time_limit()).for_each(|job| job.end_by(job::AbortReason::TimeLimit));
+        self.wake_if(self.queue.set_stuck(older_than(LONG).count()));
+        older_than(self.busy_limit().max(LONG)).map(|job| (job.holder(), busy_with(job))).collect()
     }
 
     /// Handles `SCRIPT KILL` or `FUNCTION KILL`: aborts long-running scripts that have not written anything.
     pub(crate) fn kill(&self, functions: bool, now: Duration) -> Killed {
-        let is_long = |job: &Arc<Job>| job.is_script() && now.saturating_sub(job.began()) >= LONG;
+        let is_long = |job: &Arc<Job>| now.saturating_sub(job.began()) >= LONG;
         let long: Vec<Arc<Job>> = self.running().into_iter().filter(is_long).collect();
         if long.is_empty() {
             return Killed::NoneRuns;
@@ -357,13 +310,22 @@ impl Scripts {
     }
 }
 
-/// A reply produced by a script thread.
+/// The reply to a job.
 #[derive(Debug, Default)]
 pub struct ScriptReply {
     /// The encoded reply.
     pub bytes: Vec<u8>,
     /// The commits that must complete before the reply is sent.
     pub commit_waits: Vec<CommitWait>,
+}
+
+impl ScriptReply {
+    /// Returns the reply to an `EXEC` whose watched keys have changed.
+    pub(crate) fn null_array(version: Version) -> ScriptReply {
+        let mut reply = ScriptReply::default();
+        Reply::new(&mut reply.bytes, version).null_array();
+        reply
+    }
 }
 
 #[cfg(test)]

@@ -20,16 +20,17 @@
 
 mod access;
 mod admin;
+mod admission;
 pub mod batch;
 mod blocking;
 mod exec_steps;
 mod memcached;
 mod modes;
 mod order;
+mod pipeline;
 mod plain;
 mod replica_read;
 mod request;
-mod script_order;
 mod span;
 #[cfg(test)]
 mod tests;
@@ -50,6 +51,7 @@ use crate::session::batch::{Batch, NextInBatch};
 use dcache_engine::TagHash;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::reply::{Reply, Version};
+use pipeline::{Pipelined, Pipelining};
 use plain::Common;
 use request::{Executed, Request};
 use span::{Span, note_slow};
@@ -67,6 +69,7 @@ pub struct Session {
     listener_kind: ListenerKind,
     worker: usize,
     batch: Batch,
+    pipelining: Pipelining,
     state: ClientState,
     client: Arc<Client>,
     /// Time at which the next request first found its slot unserved.
@@ -118,7 +121,7 @@ pub enum Step {
     /// The next request cannot run yet, for example because its slot is moving or this node has no lease. Call again
     /// with the same input after [`PAUSE`].
     Pause,
-    /// The next request is waiting for a script or for an earlier request. Call again with the same input when the
+    /// The next request is waiting for its keys or for an earlier request. Call again with the same input when the
     /// client is woken or an earlier request completes.
     BlockedByScript,
     /// Write the pending output, then close the connection.
@@ -153,6 +156,7 @@ impl Session {
             listener_kind,
             worker,
             batch: Batch::new(),
+            pipelining: Pipelining::default(),
             state,
             client,
             paused_since: None,
@@ -207,6 +211,8 @@ impl Session {
         }
         let mut stalls = false;
         let common = Common { node, view: &view, stats, sampler, bounds };
+        let forwards = !view.owns_everything() && self.listener_kind == ListenerKind::Gateway && view.has_rounds();
+        self.batch.is_wide = forwards;
         let step = loop {
             if stalled.is_some_and(|stalled| consumed >= stalled.bytes) {
                 // The remaining input arrived after the session had to stop and wait, so none of that wait counts as
@@ -214,7 +220,8 @@ impl Session {
                 span.end();
                 (stalled, span.queue) = (None, Duration::ZERO);
             }
-            if self.state.closing || self.client.is_killed() || self.client.is_ending() {
+            if (self.state.closing || self.client.is_killed() || self.client.is_ending()) && !self.has_unfinished_work()
+            {
                 break if self.state.file.is_made { Step::SendFile } else { Step::Close };
             }
             if out.len() >= OUTPUT_BYTES_MAX {
@@ -245,6 +252,13 @@ impl Session {
                     break Step::Close;
                 }
             }
+            if self.pipelining.is_active() || forwards && self.batch.has_remote(node, &view) {
+                match self.run_pipelined(&common, input, &mut consumed, out) {
+                    Pipelined::No => {}
+                    Pipelined::Replied => continue,
+                    Pipelined::Stop(step) => break step,
+                }
+            }
             span.before(self.batch.request(rest).0.command);
             let may_be_plain = !is_watched && stalled.is_none();
             if may_be_plain && self.run_plain(&common, &mut span, input, &mut consumed, out, &mut commit_waits) {
@@ -267,8 +281,8 @@ impl Session {
                 defers_events: false,
             };
             if self.state.has_open_requests() && request.is_out_of_order(&self.state) {
-                // Release this client's reservation in the script queue, because the earlier request that it must wait
-                // for may be queued behind that reservation.
+                // Release this client's place in the queues, because the earlier request that it must wait
+                // for may be queued behind it.
                 self.state.ticket = None;
                 consumed -= ahead.bytes();
                 self.batch.put_back();
@@ -398,10 +412,20 @@ impl Session {
         self.client.is_ending()
     }
 
-    /// Releases the session's reservation (ticket) in the script queue. Call this if the next request will not run
+    /// Releases the session's place (ticket) in the queues of intents. Call this if the next request will not run
     /// soon, so that other jobs can proceed.
     pub fn let_go(&mut self) {
         self.state.ticket = None;
+    }
+
+    /// Returns whether [`Session::advance`] must be called again to complete requests that have begun to take effect.
+    pub fn has_unfinished_work(&self) -> bool {
+        self.state.unfinished_exec.is_some() || self.pipelining.is_active()
+    }
+
+    /// Makes the session start no further request.
+    pub fn close(&mut self) {
+        (self.state.closing, self.state.ticket) = (true, None);
     }
 
     /// Returns the client's ID, as reported by `CLIENT ID`.

@@ -1,16 +1,13 @@
 //! Transactions: the commands queued between `MULTI` and `EXEC`, and the keys guarded by `WATCH`.
 //!
 //! ```text
-//! EXEC ─► all keys are local           ─► atomic: waits for the other workers' batches and blocks new ones until done
-//!      ─► all keys are on another node ─► forwarded as one request, and atomic on that node
-//!      ─► keys are on several nodes    ─► gateway only: the commands run one at a time, each atomic by itself
+//! EXEC ─► all keys are local           ─► takes their intents and runs in the session
+//!      ─► all keys are on another node ─► forwarded as one request, and runs like that there
+//!      ─► keys are on several nodes    ─► a round ([`crate::round`])
 //! ```
 //!
 //! `place.rs` decides where the transaction and each of its commands run, and `run.rs` runs them. On the cluster port,
 //! all keys must be in one slot, as in Redis Cluster, so only the first case applies.
-//!
-//! Each worker locks its own view for the duration of a batch. A transaction gets exclusive access to the node by
-//! locking the views of all workers, so atomicity costs nothing while no transaction is running.
 //!
 //! `WATCH` records a fingerprint of each key, computed from its value, its expiry and its write count
 //! ([`dcache_keyspace::changes`]). For a large collection, the fingerprint uses a stamp that every change updates, so
@@ -19,22 +16,24 @@
 //! Replicas apply a transaction's changes one at a time, so a client that reads from a replica may see a partly applied
 //! transaction.
 
+mod footprint;
 mod place;
 mod run;
 pub(crate) mod steps;
 
+pub(crate) use footprint::Footprint;
 pub(crate) use place::{RequestPlace, TransactionPlace, place_of, shares_of};
 pub(crate) use run::{LocalTransaction, QueuedRequest};
 
 use crate::command::{self, Categories, Command, Find, Flags, Gateway, InternalFlags, KeySpec, Run};
 use crate::node::Node;
-use crate::route;
 use crate::view::View;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress, parse_integer};
-use dcache_protocol::{Slot, slot_in};
+use dcache_protocol::slot_in;
 use parking_lot::Mutex;
+use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
 
 /// Maximum number of requests in one transaction. `BYTES_MAX` limits their total size.
@@ -82,7 +81,7 @@ pub(crate) fn to_args<'a>(
     let watched = watched.lock();
     let mut args = vec![PeerCommand::Exec.word().to_vec(), key.to_vec(), watched.len().to_string().into_bytes()];
     args.extend(watched.iter().flat_map(|(of, key, number)| {
-        // Keys from another database only occur when the target is a script thread on this node.
+        // Keys from another database only occur in a job on this node.
         let number = if *of == database { number.to_string() } else { format!("{number} {of}") };
         [key.to_vec(), number.into_bytes()]
     }));
@@ -124,29 +123,49 @@ pub(crate) struct WatchedKeys {
 /// Parses an encoded request and calls `run` with its command and arguments. Returns `None` if the request is
 /// incomplete or matches no command.
 pub(crate) fn with_request<T>(request: &[u8], run: impl FnOnce(&'static Command, Args<'_>) -> T) -> Option<T> {
-    let mut parser = Parser::new(Limits::default());
-    let Ok(Progress::Request { .. }) = parser.parse(request) else { return None };
-    let args = parser.args(request);
-    command::find(args).map(|command| run(command, args))
+    with_args(request, |args| command::find(args).map(|command| run(command, args)))?
+}
+
+/// Parses an encoded request and calls `run` with its arguments. Returns `None` unless it is exactly one request.
+#[inline]
+pub(crate) fn with_args<T>(request: &[u8], run: impl FnOnce(Args<'_>) -> T) -> Option<T> {
+    thread_local! {
+        /// Reused parsers. A request can contain others, so several may be in use at once.
+        static PARSERS: RefCell<Vec<Parser>> = const { RefCell::new(Vec::new()) };
+    }
+    // An encoded transaction has more arguments than it has requests.
+    let limits = Limits { args_max: 4 * REQUESTS_MAX, ..Limits::default() };
+    let mut parser = PARSERS.with_borrow_mut(Vec::pop).unwrap_or_else(|| Parser::new(limits));
+    if parser.parse_more(request) != Ok(Progress::Request { consumed: request.len() }) {
+        return None;
+    }
+    let result = run(parser.args(request));
+    parser.forget();
+    PARSERS.with_borrow_mut(|parsers| parsers.push(parser));
+    Some(result)
+}
+
+/// Calls `visit` for each request, with the database that the preceding `SELECT`s have chosen.
+pub(crate) fn try_each<'a>(
+    view: &View,
+    mut database: u16,
+    mut requests: impl Iterator<Item = &'a [u8]>,
+    mut visit: impl FnMut(&QueuedRequest<'_>) -> Result<(), WireError>,
+) -> Result<(), WireError> {
+    requests.try_for_each(|bytes| {
+        let visited = with_request(bytes, |command, args| {
+            let queued = QueuedRequest { bytes, command, args, database };
+            database = selected_by(view, command, args).unwrap_or(database);
+            visit(&queued)
+        });
+        visited.unwrap_or_else(|| Err(other(NOT_A_REQUEST)))
+    })
 }
 
 /// Returns the database that the request selects, or `None` if it is not a valid `SELECT`.
 pub(crate) fn selected_by(view: &View, command: &Command, args: Args<'_>) -> Option<u16> {
     let index = || args.get(1).and_then(parse_integer);
     command.internal_flags.has(InternalFlags::SELECT).then(index)?.and_then(|index| view.database_at(index))
-}
-
-/// Returns the slots that a transaction's requests touch, limited to those that this node serves.
-pub(crate) fn slots_of<'a>(view: &View, database: u16, requests: impl Iterator<Item = &'a [u8]>) -> Vec<u16> {
-    let (mut slots, mut among) = (Vec::new(), database);
-    for request in requests {
-        with_request(request, |command, args| {
-            slots.extend(route::slots_of(command, args, among));
-            among = selected_by(view, command, args).unwrap_or(among);
-        });
-    }
-    slots.retain(|slot| Slot::new(*slot).is_some_and(|slot| view.is_mine(slot)));
-    slots
 }
 
 /// Decodes the arguments of a [`PeerCommand::Exec`] into the watched keys, with their databases and fingerprints, and
@@ -165,12 +184,6 @@ pub(crate) fn parts_of<'a>(
         (next().and_then(|of| u16::try_from(of).ok()).unwrap_or(database), key, number)
     });
     (watched, args.iter().skip(3 + 2 * count))
-}
-
-/// Returns `true` if any of the requests calls a script or function.
-pub(crate) fn has_script<'a>(requests: impl IntoIterator<Item = &'a [u8]>) -> bool {
-    let is_script = |request| with_request(request, |command, _| command.gateway == Gateway::Script).unwrap_or(false);
-    requests.into_iter().any(is_script)
 }
 
 /// Returns the fingerprint of a key, which covers its value and its write count.

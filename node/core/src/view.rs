@@ -21,7 +21,7 @@ use dcache_cluster::metadata::Metadata;
 use dcache_engine::NamespaceId;
 use dcache_keyspace::Slots;
 use dcache_keyspace::namespaces::Namespaces;
-use dcache_protocol::level::EPOCHS;
+use dcache_protocol::level::{EPOCHS, ROUNDS};
 use dcache_protocol::namespace::{self, DATABASES, PINNED};
 use dcache_protocol::{
     Epoch, Incarnation, NamespaceSpec, NodeId, NodeState, PartitionId, SLOTS, Slot, SlotRange, slot_in,
@@ -315,6 +315,12 @@ impl View {
         self.level
     }
 
+    /// Returns `true` if all nodes support rounds.
+    #[inline]
+    pub fn has_rounds(&self) -> bool {
+        self.level >= ROUNDS
+    }
+
     /// Returns this node, or `None` if it is not in the metadata.
     pub fn my_node(&self) -> Option<&ViewNode> {
         self.nodes.get(usize::from(self.my_index))
@@ -412,15 +418,6 @@ pub(crate) struct Published {
     /// Number of times the view has been replaced. Written after `newest`.
     number: AtomicU64,
     workers: Box<[WorkerView]>,
-    /// LOCK: only ever acquired with `try_lock`, before locking the other workers' views, so that two workers never
-    /// wait for each other.
-    alone: Mutex<()>,
-}
-
-/// A guard that keeps all other workers from running requests.
-pub(crate) struct Alone<'a> {
-    _others: Vec<MutexGuard<'a, (u64, Arc<View>)>>,
-    _alone: MutexGuard<'a, ()>,
 }
 
 /// One worker's cached view. LOCK: the worker holds it for one batch of requests and must not lock it again during that
@@ -437,23 +434,12 @@ impl Published {
             workers: (0..workers.max(1)).map(|_| held()).collect(),
             newest: RwLock::new(view),
             number: AtomicU64::new(0),
-            alone: Mutex::default(),
         }
     }
 
     pub fn replace(&self, view: Arc<View>) {
         *self.newest.write() = view;
         self.number.fetch_add(1, Release);
-    }
-
-    /// Waits for the other workers to finish their batches, and keeps them from starting new ones. The calling worker
-    /// must hold its own view. Returns `None` if another worker has already claimed exclusive access.
-    pub fn alone(&self, worker: usize) -> Option<Alone<'_>> {
-        let alone = self.alone.try_lock()?;
-        let me = worker.min(self.workers.len() - 1);
-        let others = self.workers.iter().enumerate().filter(|(other, _)| *other != me);
-        let others = others.map(|(_, held)| held.0.lock()).collect();
-        Some(Alone { _others: others, _alone: alone })
     }
 
     pub fn newest(&self) -> Arc<View> {

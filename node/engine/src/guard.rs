@@ -8,10 +8,12 @@ mod collections;
 mod fills;
 mod stale;
 mod tagged;
+mod undo;
 
 pub use collections::Unedited;
 pub use fills::Fill;
 pub use stale::{Freshness, Leased};
+pub use undo::{saves_undo, set_saves_undo};
 
 use crate::item::{Draft, HEADER_MAX, Layout, NEVER, TICK_MS, tick_of};
 use crate::journal::{Cause, EntryChange, SlotRole};
@@ -261,6 +263,9 @@ impl<'a> Guard<'a> {
     ) -> Result<(), Refused> {
         let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
         let (database, key) = (draft.database, draft.key);
+        if saves_undo() {
+            self.save_replaced((database, key, hash), found, namespace)?;
+        }
         if is_journaled {
             let (expires_at_ms, tags) = (Some(draft.expires_at_ms).filter(|at| *at != NEVER), draft.tags);
             let change = EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace };
@@ -299,6 +304,7 @@ impl<'a> Guard<'a> {
         if !fits && !has_capacity && after > INLINE_MOVE_BYTES {
             return Ok(Spliced::NeedsSpace(after + after / GROWTH_PADDING_DIVISOR));
         }
+        self.save_range((database, key, hash), &found, at, patch.len())?;
         let namespace = self.stripe.namespace_of(found.word);
         let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
         let change = EntryChange::Splice { database, key, hash, at: at as u64, bytes: patch, namespace };
@@ -462,6 +468,7 @@ impl<'a> Guard<'a> {
     /// Deletes an entry and counts the deletion. Returns `false` if the key does not exist.
     pub fn remove(&mut self, database: u16, key: &[u8], now_ms: u64) -> Result<bool, Refused> {
         let (hash, Some(found)) = self.present(database, key, now_ms) else { return Ok(false) };
+        self.save_entry((database, key, hash), &found)?;
         if !self.stripe.may_go(self.slot, hash, found.word, Cause::Deleted) {
             return Err(Refused::Journal);
         }
@@ -483,6 +490,7 @@ impl<'a> Guard<'a> {
         now_ms: u64,
     ) -> Result<bool, Refused> {
         let (hash, Some(found)) = self.present(database, key, now_ms) else { return Ok(false) };
+        self.save_expiry((database, key, hash), &found, expires_at_ms, now_ms)?;
         self.write_expiry((database, key, hash), &found, expires_at_ms, now_ms)?;
         Ok(true)
     }

@@ -134,6 +134,13 @@ pub trait Journal: Send + Sync + Debug {
     /// the engine.
     fn record(&self, slot: u16, change: EntryChange<'_>) -> bool;
 
+    /// Receives the change that undoes the next one, if this thread has called [`crate::set_saves_undo`]. Returning
+    /// `false` rejects that next change. Called under the stripe lock, whatever the slot's role.
+    fn save_undo(&self, slot: u16, undo: EntryChange<'_>) -> bool {
+        let _ = (slot, undo);
+        true
+    }
+
     /// Reports that an entry expired, or was evicted or invalidated. Not called for replica slots, or unless
     /// [`crate::Engine::watch_removals`] is on.
     ///

@@ -69,7 +69,7 @@ mod table;
 mod tags;
 mod value;
 
-pub use guard::{EntryRef, EntryUse, Fill, Freshness, Guard, Leased, Spliced, Unedited};
+pub use guard::{EntryRef, EntryUse, Fill, Freshness, Guard, Leased, Spliced, Unedited, saves_undo, set_saves_undo};
 pub use inspect::{EntrySummary, Largest};
 pub use invalidations::{
     InvalidationTarget, Invalidations, InvalidationsFull, KnownInvalidations, MergeOptions, Merged, PREFIXES_MAX,

@@ -16,7 +16,7 @@ use std::time::Duration;
 const MS_MAX: f64 = 9_223_372_036_854_775_807.0;
 
 /// Parses a timeout in seconds, as Redis does. Returns `None` for 0, which means no timeout.
-pub(super) fn timeout_of(text: &[u8]) -> Result<Option<Duration>, WireError> {
+pub fn timeout_of(text: &[u8]) -> Result<Option<Duration>, WireError> {
     let seconds = parse_double(text).ok_or_else(|| error("timeout is not a float or out of range"))?;
     let ms = (seconds * 1000.0).ceil();
     if ms >= MS_MAX {

@@ -178,7 +178,7 @@ impl<'a> Context<'a> {
         }
         if self.keyspace.events.is_of_use(class) {
             let database = database % DATABASES;
-            self.keyspace.events.note(KeyEvent { class, name, database, key: key.into(), by: self.client });
+            self.keyspace.events.note_command(KeyEvent { class, name, database, key: key.into(), by: self.client });
         }
     }
 

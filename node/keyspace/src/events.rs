@@ -7,6 +7,7 @@
 //! The same events drive invalidation for client-side caching.
 
 use parking_lot::Mutex;
+use std::cell::RefCell;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering::Relaxed};
 
 /// Maximum number of queued events. Further events are dropped, and the loss is flagged for consumers that must not
@@ -220,6 +221,15 @@ impl Events {
         waiting.push(event);
     }
 
+    /// Like [`Events::note`], for an event of a command. Inside [`hold_back`], the event is collected instead.
+    pub fn note_command(&self, event: KeyEvent) {
+        HELD.with_borrow_mut(|held| match held {
+            Some(held) if held.len() >= HELD_MAX => self.has_lost.store(true, Relaxed),
+            Some(held) => held.push(event),
+            None => self.note(event),
+        });
+    }
+
     /// Returns whether the queue is at least half full, and should be drained before more events are generated.
     pub fn are_many(&self) -> bool {
         self.waiting.lock().len() >= WAITING_MAX / 2
@@ -230,6 +240,21 @@ impl Events {
         let events = std::mem::take(&mut *self.waiting.lock());
         (events, self.has_lost.load(Relaxed) && self.has_lost.swap(false, Relaxed))
     }
+}
+
+/// Maximum number of events that [`hold_back`] collects.
+const HELD_MAX: usize = 1 << 22;
+
+thread_local! {
+    static HELD: RefCell<Option<Vec<KeyEvent>>> = const { RefCell::new(None) };
+}
+
+/// Runs commands that may be undone later, and appends their events to `held` instead of queuing them.
+pub fn hold_back<T>(held: &mut Vec<KeyEvent>, run: impl FnOnce() -> T) -> T {
+    HELD.set(Some(std::mem::take(held)));
+    let result = run();
+    *held = HELD.take().unwrap_or_default();
+    result
 }
 
 impl KeyEvent {

@@ -466,18 +466,7 @@ fn read_value(context: &Context<'_>, guard: &mut Guard<'_>, key: &[u8]) -> Resul
 /// Implements `COPY source destination [DB database] [REPLACE]`.
 pub fn copy(context: &mut Context<'_>) -> Result<(), WireError> {
     let (source, target) = (context.arg(1), context.arg(2));
-    let (mut database, mut replaces) = (context.database, false);
-    let mut args = context.args.iter().skip(3);
-    while let Some(arg) = args.next() {
-        if arg.eq_ignore_ascii_case(b"replace") {
-            replaces = true;
-            continue;
-        }
-        let number = args.next().filter(|_| arg.eq_ignore_ascii_case(b"db")).ok_or(WireError::Syntax)?;
-        let number = parse_integer(number).ok_or(WireError::NotInteger)?;
-        let number = u16::try_from(number).ok().filter(|n| *n < DATABASES).ok_or(WireError::InvalidDatabase)?;
-        database = context.namespaces.database(number);
-    }
+    let (database, replaces) = copy_options(context.args, context.namespaces, context.database)?;
     if context.is_cluster_port && database != 0 {
         return Err(other("Copying to another database is not allowed in cluster mode"));
     }
@@ -495,6 +484,27 @@ pub fn copy(context: &mut Context<'_>) -> Result<(), WireError> {
     };
     context.reply.integer(i64::from(is_copied));
     Ok(())
+}
+
+/// Parses the options of `COPY`. Returns the destination's database, and whether to replace an existing key.
+pub fn copy_options(
+    args: dcache_protocol::resp::parse::Args<'_>,
+    namespaces: &crate::namespaces::Namespaces,
+    selected: u16,
+) -> Result<(u16, bool), WireError> {
+    let (mut database, mut replaces) = (selected, false);
+    let mut args = args.iter().skip(3);
+    while let Some(arg) = args.next() {
+        if arg.eq_ignore_ascii_case(b"replace") {
+            replaces = true;
+            continue;
+        }
+        let number = args.next().filter(|_| arg.eq_ignore_ascii_case(b"db")).ok_or(WireError::Syntax)?;
+        let number = parse_integer(number).ok_or(WireError::NotInteger)?;
+        let number = u16::try_from(number).ok().filter(|n| *n < DATABASES).ok_or(WireError::InvalidDatabase)?;
+        database = namespaces.database(number);
+    }
+    Ok((database, replaces))
 }
 
 fn put_copy(

@@ -8,7 +8,7 @@
 //! the older release. A node whose level is below the cluster's is rejected with an explanation.
 
 /// The highest protocol level that this build supports.
-pub const LEVEL: u16 = 5;
+pub const LEVEL: u16 = 6;
 
 /// The first level at which values may be collections, which have their own replication format.
 pub const COLLECTIONS: u16 = 2;
@@ -97,6 +97,12 @@ pub const LAST_SNAPSHOT: u16 = 5;
 
 /// The first level at which a partition's configuration lists the members that have just left its in-sync set.
 pub const DEPARTURES: u16 = 5;
+
+/// The first level at which requests run as rounds across nodes, and partitions log undo data.
+pub const ROUNDS: u16 = 6;
+
+/// The first level at which nodes serve `CLIENT LIST` and `CLIENT KILL` for each other's clients.
+pub const CLUSTER_WIDE_CLIENTS: u16 = 6;
 
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;

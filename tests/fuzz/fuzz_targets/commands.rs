@@ -210,8 +210,12 @@ fuzz_target!(|input: &[u8]| {
             Step::OutputFull => {}
             Step::Forward(fanout) => {
                 if let Some(job) = fanout.job() {
-                    node.scripts().submit(job, Arc::new(|| {}));
-                    MACHINE.with_borrow_mut(|machine| while machine.run_next() {});
+                    node.submit(0, job, Arc::new(|| {}));
+                    // A script that flushes restarts once.
+                    for _ in 0..2 {
+                        node.poll_rounds(0);
+                        MACHINE.with_borrow_mut(|machine| while machine.run_next() {});
+                    }
                 }
                 let mut reply = Vec::new();
                 match fanout.finish(node, Vec::new(), &mut reply) {

@@ -210,6 +210,7 @@ impl Replica {
             && self.configuration.moving.is_none()
             && self.configuration.departed.is_empty()
             && self.parked.is_none()
+            && self.draining.is_none()
             && self.pending.is_none()
             && !self.is_lossy
             && self.peers.iter().filter(|peer| peer.is_wanted).all(is_level)

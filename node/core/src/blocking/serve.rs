@@ -144,8 +144,8 @@ impl Node {
     fn serve_key(&self, view: &View, worker: usize, key: &WaitedKey, from: u64, ready: &mut VecDeque<WaitedKey>) {
         let slot = slot_in(key.0, &key.1);
         let is_mine = view.is_mine(slot);
-        let Some(_turn) = self.scripts.queue.enter_within(worker, &[slot.number()]) else {
-            // A script holds the slot, so check the key again later.
+        let Some(_turn) = self.enter_keys(worker, key.0, &[&key.1]) else {
+            // Another request holds the key, so check it again later.
             return self.blocking.schedule_check(key.clone());
         };
         // Waiters that arrive from now on check the key themselves.
@@ -187,7 +187,7 @@ impl Node {
 
     /// Returns the type of a key's value and the number of waiters that it can serve, or `None` if the key does not
     /// exist.
-    fn inspect_key(&self, (database, key): &WaitedKey) -> Option<(Kind, usize)> {
+    pub(crate) fn inspect_key(&self, (database, key): &WaitedKey) -> Option<(Kind, usize)> {
         let mut guard = self.engine().lock(slot_in(*database, key).number());
         let value = guard.peek(*database, key, self.unix_ms())?.value();
         let items = value.as_list().map(|list| list.len());
@@ -200,9 +200,7 @@ impl Node {
         let (mut out, mut commit_waits, mut changed) = (Vec::new(), Vec::new(), Vec::new());
         let request = Arc::clone(&waiter.request.lock());
         let ran = transaction::with_request(&request, |command, args| {
-            let slots: Vec<u16> =
-                command::keys_of(command, args).map(|key| slot_in(waiter.database, key).number()).collect();
-            let Some(_turn) = self.scripts.queue.enter_within(worker, &slots) else {
+            let Some(_turn) = self.enter(worker, command, args, waiter.database) else {
                 // LOCK: release `placed` before `schedule_check` locks `queues`.
                 let key = waiter.placed.lock().first().cloned();
                 if let Some(key) = key {

@@ -11,7 +11,7 @@ use std::time::Duration;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OrderedTarget {
     Node(NodeId),
-    /// The queue for one slot on this node.
+    /// The queue of scripts for one slot on this node.
     Slot(u16),
     /// The owner of each key in this epoch. Used for memcached requests, which are ordered only per key.
     KeyOwners(Epoch),
@@ -53,7 +53,7 @@ impl InProgress {
     /// Marks the request as being retried, possibly on another node. Later requests can no longer queue behind it, and
     /// must wait for it to complete.
     pub fn leave_line(&self) {
-        self.order.requests.lock().place = Some(OrderedTarget::Several);
+        self.order.leave_line();
     }
 
     /// Records that the request ran a script, which may have written any key until `now`.
@@ -78,6 +78,16 @@ impl RequestOrder {
     #[inline]
     pub fn is_open(&self) -> bool {
         self.open.load(Relaxed) > 0
+    }
+
+    /// See [`InProgress::leave_line`].
+    pub fn leave_line(&self) {
+        self.requests.lock().place.iter_mut().for_each(|place| *place = OrderedTarget::Several);
+    }
+
+    /// Returns whether the outstanding requests are still queued in the order in which they were sent.
+    pub fn is_in_line(&self) -> bool {
+        self.requests.lock().place != Some(OrderedTarget::Several)
     }
 
     pub fn begin(self: &Arc<RequestOrder>, place: OrderedTarget, is_read: bool) -> InProgress {

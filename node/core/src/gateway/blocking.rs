@@ -14,19 +14,22 @@
 //! for a client that was still connected one round trip earlier. Keys on different nodes are not checked atomically:
 //! the first key that has data when its owner is asked wins.
 
+mod owner;
+
+pub(crate) use owner::{handle_block, move_job, moves_in_round, parts_of};
+
 use super::merge::{malformed, read_length};
 use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, SubRequest, wait_for_all};
 use crate::blocking::{Blocked, Requester, WaitEnd, Waited};
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{self, Command, Find, Flags, key_indexes};
-use crate::handlers::ClientState;
+use crate::command::{Command, Find, Gateway, key_indexes};
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::route;
+use crate::script::job::{Job, JobState};
 use crate::transaction::with_request;
 use crate::view::{Owner, View};
-use dcache_engine::Kind;
 use dcache_keyspace::number::parse_integer;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
@@ -34,7 +37,9 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{NodeId, slot_in};
+use owner::try_or_wait;
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 /// Prefix of the reply from a node that has no data. It is followed by the client's timeout in milliseconds, or -1 for
@@ -58,6 +63,8 @@ pub(super) struct BlockingAttempt {
     fragments: VecDeque<WaitingFragment>,
     /// Non-empty `XREAD` or `XREADGROUP` replies, which are merged into one.
     found: Vec<Vec<u8>>,
+    /// The round in progress, for a move from a local key.
+    pub job: Option<Arc<Job>>,
 }
 
 #[derive(Debug)]
@@ -89,7 +96,7 @@ pub(crate) fn begin(
     let mut request = Vec::new();
     encode_request(&argv, &mut request);
     let fragments = fragments_of(view, origin.database, origin.command, args)?;
-    let trying = BlockingAttempt { blocked, request, fragments, found: Vec::new() };
+    let trying = BlockingAttempt { blocked, request, fragments, found: Vec::new(), job: None };
     let (start, mut held) = (out.len(), Vec::new());
     let next = trying.resume(node, view, origin, out, &mut held)?;
     if matches!(next, NextAttempt::Done) {
@@ -101,8 +108,6 @@ pub(crate) fn begin(
 /// Retries the command of a blocked client.
 pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     let origin = Origin { started: node.now(), queue: Duration::ZERO, ..blocked.origin };
-    // A transaction locks every worker's view before it runs, so holding this one makes transactions wait until the
-    // retry has finished.
     let view = node.view_of_worker(origin.worker);
     let request = blocked.request();
     let planned = with_request(&request, |command, args| {
@@ -124,7 +129,8 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
         }
         Err(error) => return blocked.over(node, WaitEnd::Failed(error)),
     };
-    let trying = BlockingAttempt { blocked: Some(blocked), request: request.to_vec(), fragments, found: Vec::new() };
+    let trying =
+        BlockingAttempt { blocked: Some(blocked), request: request.to_vec(), fragments, found: Vec::new(), job: None };
     match trying.resume(node, &view, origin, &mut out, &mut commit_waits) {
         Ok(NextAttempt::Forward(fanout)) => Waited::Forward(fanout),
         Ok(NextAttempt::Wait(blocked)) => Waited::Pending(blocked),
@@ -153,6 +159,16 @@ fn later(node: &Node, mut blocked: Blocked) -> Blocked {
     blocked
 }
 
+/// Returns one request for each group of consecutive keys with the same owner.
+pub(crate) fn requests_in_turn(
+    view: &View,
+    database: u16,
+    command: &'static Command,
+    args: Args<'_>,
+) -> Result<Vec<Vec<u8>>, WireError> {
+    Ok(fragments_of(view, database, command, args)?.into_iter().map(|fragment| fragment.request).collect())
+}
+
 /// Splits a request into fragments by key owner, preserving key order.
 fn fragments_of(
     view: &View,
@@ -161,7 +177,8 @@ fn fragments_of(
     args: Args<'_>,
 ) -> Result<VecDeque<WaitingFragment>, WireError> {
     let mut groups: Vec<(Option<NodeId>, Vec<usize>)> = Vec::new();
-    for index in key_indexes(command, args) {
+    // A move goes to the owner of its source.
+    for index in key_indexes(command, args).take(if command.gateway == Gateway::SameSlot { 1 } else { usize::MAX }) {
         let owner = match view.owner(slot_in(database, args.get(index).unwrap_or_default())) {
             Owner::Me => None,
             Owner::Other(owner) => Some(owner.id),
@@ -191,7 +208,7 @@ fn fragments_of(
 
 /// Returns whether the command reads streams. Each of its keys has an ID, and all non-empty results are merged into one
 /// reply.
-fn reads_streams(command: &Command) -> bool {
+pub(crate) fn reads_streams(command: &Command) -> bool {
     command.keys.iter().any(|spec| spec.find == Find::Streams)
 }
 
@@ -220,7 +237,7 @@ fn with_ids_of(request: &[u8], fragment: &[u8]) -> Vec<u8> {
 }
 
 /// Merges several `XREAD` replies into one and appends it to `out`.
-fn join_streams(found: &[Vec<u8>], version: Version, out: &mut Vec<u8>) -> Result<(), WireError> {
+pub(crate) fn join_streams(found: &[Vec<u8>], version: Version, out: &mut Vec<u8>) -> Result<(), WireError> {
     let kind = if version == Version::Resp3 { b'%' } else { b'*' };
     let counted: Option<Vec<(usize, usize)>> = found.iter().map(|reply| read_length(reply, kind)).collect();
     let counted = counted.ok_or_else(malformed)?;
@@ -274,12 +291,23 @@ impl BlockingAttempt {
                 let request = peer_request(requester, &fragment.request);
                 let sub_request = SubRequest::new(owner, origin.database, origin.version.number(), request);
                 let (plan, commit_waits) = (FanoutPlan::Blocking(Box::new(self)), std::mem::take(commit_waits));
-                return Ok(NextAttempt::Forward(Fanout {
-                    sub_requests: vec![sub_request],
-                    barrier: true,
-                    commit_waits,
-                    ..Fanout::new(origin, plan)
-                }));
+                return Ok(NextAttempt::Forward(
+                    Fanout {
+                        sub_requests: vec![sub_request],
+                        barrier: true,
+                        commit_waits,
+                        ..Fanout::new(origin, plan)
+                    }
+                    .may_take_long(origin.command.gateway == Gateway::SameSlot),
+                ));
+            }
+            let job = |command, args: Args<'_>| {
+                moves_in_round(node, view, command, args, origin.database)
+                    .then(|| move_job(node, view, origin.header(), requester, command, args))?
+            };
+            if let Some(job) = with_request(&fragment.request, job).flatten() {
+                let plan = FanoutPlan::Blocking(Box::new(BlockingAttempt { job: Some(job), ..self }));
+                return Ok(NextAttempt::Forward(Fanout::new(origin, plan).with_barrier(Duration::ZERO)));
             }
             let start = out.len();
             let ran = with_request(&fragment.request, |command, args| {
@@ -384,8 +412,13 @@ impl BlockingAttempt {
                     return Err(why);
                 }
                 // An empty fan-out acts as a timer: the request is planned again when it completes.
-                let trying =
-                    BlockingAttempt { blocked, request: self.request, fragments: VecDeque::new(), found: Vec::new() };
+                let trying = BlockingAttempt {
+                    blocked,
+                    request: self.request,
+                    fragments: VecDeque::new(),
+                    found: Vec::new(),
+                    job: None,
+                };
                 let plan = FanoutPlan::Blocking(Box::new(trying));
                 Ok(NextAttempt::Forward(Fanout { barrier: true, delay: RETRY_INTERVAL, ..Fanout::new(origin, plan) }))
             }
@@ -405,7 +438,23 @@ impl BlockingAttempt {
     ) -> Result<NextAttempt, WireError> {
         let view = node.view_of_worker(origin.worker);
         let owner = self.fragments.front().and_then(|fragment| fragment.owner);
+        let reply = match self.job.take().map(|job| job.reply.take()) {
+            None => reply,
+            Some(JobState::Finished(made)) => {
+                commit_waits.extend(made.commit_waits);
+                Some(Ok(made.bytes))
+            }
+            Some(JobState::Refused(error)) if !matches!(error, WireError::NotServing | WireError::NoLease) => {
+                return Err(error);
+            }
+            Some(_) => Some(Err(ForwardError::NotOwner)),
+        };
         match reply {
+            // Another client took the element of a move, so ask its owner again.
+            Some(Ok(reply))
+                if origin.command.gateway == Gateway::SameSlot
+                    && self.blocked.is_some()
+                    && super::merge::is_null(&reply) => {}
             // The retry delay has elapsed, so plan the request again.
             None => {
                 let request = std::mem::take(&mut self.request);
@@ -452,98 +501,6 @@ fn peer_request(requester: Requester, request: &[u8]) -> Vec<u8> {
         encode_request(&argv, &mut bytes);
     });
     bytes
-}
-
-/// Handles a [`PeerCommand::Block`], which runs a blocking command for another node's client.
-#[allow(clippy::too_many_arguments)]
-pub(super) fn handle_block(
-    node: &Node,
-    view: &View,
-    worker: usize,
-    database: u16,
-    version: Version,
-    args: Args<'_>,
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
-) -> Result<(), WireError> {
-    let malformed = || WireError::Other("ERR malformed peer request".into());
-    let text = |index: usize| std::str::from_utf8(args.get(index).unwrap_or_default()).unwrap_or_default();
-    let requester = Requester {
-        node: text(1).parse().map_err(|_| malformed())?,
-        incarnation: text(2).parse().map_err(|_| malformed())?,
-        token: text(3).parse().map_err(|_| malformed())?,
-    };
-    let args = args.from(4);
-    let command = command::resolve(args)?;
-    if !command.flags.has(Flags::BLOCKING) || command.keys.is_empty() {
-        return Err(malformed());
-    }
-    if !route::is_all_mine(view, command, args, database) {
-        return Err(WireError::NotServing);
-    }
-    try_or_wait(node, view, worker, database, version, requester, (command, args), out, commit_waits)
-}
-
-/// Runs a blocking command locally. If there is no data, registers the client as a waiter.
-#[allow(clippy::too_many_arguments)]
-fn try_or_wait(
-    node: &Node,
-    view: &View,
-    worker: usize,
-    database: u16,
-    version: Version,
-    requester: Requester,
-    (command, args): (&'static Command, Args<'_>),
-    out: &mut Vec<u8>,
-    commit_waits: &mut Vec<CommitWait>,
-) -> Result<(), WireError> {
-    let slots: Vec<u16> = command::keys_of(command, args).map(|key| slot_in(database, key).number()).collect();
-    let Some(_turn) = node.scripts.queue.enter_within(worker, &slots) else { return Err(WireError::NotServing) };
-    let may_wait = requester.token != 0;
-    let mut state = ClientState::of_peer(database, version);
-    if may_wait {
-        state.promised = node.promised(database, command, args, node.blocking.age_of(requester));
-    }
-    let start = out.len();
-    let mut run = |command: &'static Command, args: Args<'_>, out: &mut Vec<u8>, commit_waits: &mut Vec<CommitWait>| {
-        let ran = super::run_served(node, view, worker, command, args, &mut state, out, commit_waits);
-        let waits_for = state.waits_for.take().filter(|_| ran.is_ok());
-        if waits_for.is_none() && !matches!(ran, Err(WireError::NotServing | WireError::NoLease)) {
-            node.blocking.withdraw(requester.node, requester.token);
-            // Wake waiters even after an error: an element that this client did not take goes to the next one.
-            node.after_write(view, worker, command, args);
-        }
-        ran.map(|()| (waits_for, !state.promised.is_empty()))
-    };
-    let (Some(waits_for), is_early) = run(command, args, out, commit_waits)? else { return Ok(()) };
-    out.truncate(start);
-    if may_wait {
-        node.blocking.register(requester, database, &waits_for, is_early, node.now())?;
-        // A write between the attempt and the registration did not notify this waiter. For a stream, only running the
-        // command again reveals new entries.
-        if waits_for.kind == Kind::Stream {
-            let mut again = |command, args: Args<'_>| run(command, args, out, commit_waits);
-            let found = match &waits_for.request {
-                Some(request) => with_request(request, again).unwrap_or(Err(WireError::Syntax)),
-                None => again(command, args),
-            };
-            if found?.0.is_none() {
-                return Ok(());
-            }
-            out.truncate(start);
-        } else {
-            let keys = waits_for.keys.iter().map(|key| (database, key.clone())).collect();
-            node.serve_waiters(view, worker, keys);
-        }
-    }
-    // Round up, so that the timeout never expires early.
-    let ms = waits_for.until.map(|until| until.saturating_sub(node.now()).as_nanos().div_ceil(1_000_000));
-    match ms {
-        None => out.extend_from_slice(&[NOTHING, b"-1\r\n"].concat()),
-        Some(ms) => out.extend_from_slice(&[NOTHING, ms.to_string().as_bytes(), b"\r\n"].concat()),
-    }
-    out.extend_from_slice(waits_for.request.as_deref().unwrap_or_default());
-    Ok(())
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INT
 use crate::command::Gather;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
-use crate::route;
 use crate::transaction::steps::FirstReply;
 use crate::view::{View, ViewNode};
 use dcache_protocol::error::WireError;
@@ -176,13 +175,8 @@ impl CompletedFanout<'_> {
         commit_waits.clear();
         let origin = self.retried();
         let run_here = |argv: &[&[u8]], commit_waits: &mut Vec<CommitWait>| {
-            // A transaction locks every worker's view before it runs, so holding this one makes transactions wait until
-            // the retry has finished.
-            let _turn = self.node.view_of_worker(origin.worker);
-            let mut parser = Parser::new(Limits::default());
-            let args = own_request(&mut parser, &all.request);
-            let slots = route::slots_of(origin.command, args, origin.database);
-            let Some(_within) = self.node.scripts.queue.enter_within(origin.worker, &slots) else { return Ok(None) };
+            let enter = |args: Args<'_>| self.node.enter(origin.worker, origin.command, args, origin.database);
+            let Some(_turn) = crate::transaction::with_args(&all.request, enter).flatten() else { return Ok(None) };
             match origin.run_here(self.node, self.view, argv, commit_waits) {
                 Err(WireError::NotServing | WireError::NoLease) => Ok(None),
                 ran => ran.map(Some),

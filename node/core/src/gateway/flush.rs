@@ -3,18 +3,16 @@
 use super::serve;
 use crate::node::Node;
 use crate::sub_request::flush_request;
-use dcache_protocol::SLOTS;
 use dcache_protocol::peer::{DataHeader, DataStatus};
 
 impl Node {
-    /// Runs a delayed `flush_all` if one is due. If scripts are running, the flush is left for the next call.
+    /// Runs a delayed `flush_all` if one is due. If a request holds intents, the flush is left for the next call.
     pub(crate) fn flush_when_due(&self, worker: usize) {
         if !self.delayed_flush.is_due(self.now()) {
             return;
         }
         let view = self.view_of_worker(worker);
-        let all: Vec<u16> = if self.scripts.queue.is_used() { (0..SLOTS).collect() } else { Vec::new() };
-        let Some(_turn) = self.scripts.queue.enter_within(worker, &all) else { return };
+        let Some(_turn) = self.enter_all(worker) else { return };
         let (mut reply, mut commit_waits) = (Vec::new(), Vec::new());
         let header = DataHeader::new(0, 2);
         let status = serve(self, &view, worker, header, &flush_request(), &mut reply, &mut commit_waits);

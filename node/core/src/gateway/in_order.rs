@@ -135,10 +135,7 @@ impl CompletedFanout<'_> {
                 Err(ForwardError::NotOwner) if may_wait => {
                     let mut parser = Parser::new(Limits::default());
                     let args: Vec<&[u8]> = own_request(&mut parser, &self.sub_requests[index].request).iter().collect();
-                    let _turn = self.node.view_of_worker(self.origin.worker);
-                    let slot = slot_of(args[1]).number();
-                    let Some(_within) = self.node.scripts.queue.enter_within(self.origin.worker, &[slot]) else {
-                        // A script holds or is queued for the slot on this node, so retry later.
+                    let Some(_turn) = self.node.enter_keys(self.origin.worker, 0, &args[1..2]) else {
                         again.sub_requests.push(self.in_a_moment(index));
                         responses.push(OrderedReply::OfSubRequest(again.sub_requests.len() - 1));
                         continue;

@@ -22,7 +22,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The line reserved for requests sent by scripts. Clients share the lower line numbers, so with more clients than
+/// The line reserved for requests sent by scripts and rounds, which need no order. Clients share the lower line numbers, so with more clients than
 /// lines, one client can be delayed by another's script.
 pub const SCRIPTS: u64 = (1 << 24) - 1;
 
@@ -112,6 +112,9 @@ impl Fanout {
             FanoutPlan::InOrder(_) => behind.is_some(),
             _ => false,
         };
+        if let (OrderedTarget::Slot(_), Some(job), Some(order)) = (place, self.job(), order) {
+            job.join_line(order, behind.is_some());
+        }
         Fanout { underway, is_follower, ..self }
     }
 

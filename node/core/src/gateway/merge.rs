@@ -11,7 +11,7 @@ use dcache_protocol::resp::value::skip_value;
 
 /// Merges the replies to a split request. Each fragment is paired with the positions of its keys in the client's
 /// request.
-pub(super) fn merged(
+pub(crate) fn merged(
     merge: Merge,
     fragments: &[(&[usize], &[u8])],
     version: Version,
@@ -48,7 +48,7 @@ pub(super) fn merged(
 }
 
 /// Merges the replies of all nodes as specified by `gather`.
-pub(super) fn gathered(
+pub(crate) fn gathered(
     node: &Node,
     gather: Gather,
     replies: &[Vec<u8>],
@@ -143,11 +143,11 @@ pub(super) fn read_length(reply: &[u8], kind: u8) -> Option<(usize, usize)> {
     (first == kind && reply.get(end + 1) == Some(&b'\n')).then_some((number, end + 2))
 }
 
-fn is_null(reply: &[u8]) -> bool {
+pub(super) fn is_null(reply: &[u8]) -> bool {
     reply.starts_with(b"_") || reply.starts_with(b"$-1")
 }
 
 /// Returns the error for a malformed peer reply, which only a different build of dcache could send.
-pub(super) fn malformed() -> WireError {
+pub(crate) fn malformed() -> WireError {
     WireError::Other("ERR malformed reply from another node; check that both nodes run the same version".into())
 }

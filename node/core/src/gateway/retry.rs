@@ -3,7 +3,8 @@
 //! A sub-request that did not run is planned again. One that may have run is resent only if it is safe to repeat. Any
 //! other failure becomes an error for the client. `merge.rs` combines the successful replies.
 
-use super::serve::serve;
+use super::admit::serve_in_turn;
+use super::serve::Served;
 use super::split::Split;
 use super::{
     Fanout, FanoutPlan, ForwardError, Fragment, FragmentReply, Origin, RETRY_INTERVAL, SubRequest, merge, own_request,
@@ -13,6 +14,7 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Merge};
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::round::tasks::Context;
 use crate::route::{self, Route};
 use crate::script::job::EncodedRequest;
 use crate::view::View;
@@ -21,8 +23,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::{DataHeader, DataStatus};
 use dcache_protocol::resp::parse::{Limits, Parser};
-use dcache_protocol::slot_in;
-use scripts::RunOrder;
+use dcache_protocol::{NodeId, slot_in};
 use std::time::Duration;
 
 /// Context for processing the replies to a fan-out.
@@ -71,24 +72,20 @@ impl CompletedFanout<'_> {
                 let takes_long = !self.sub_requests[0].extra_timeout.is_zero();
                 Ok(Some(Fanout::whole(origin, to, args).may_take_long(takes_long).with_barrier(self.delay())))
             }
+            Route::Split(merge) if !self.view.has_rounds() => {
+                match super::split(self.node, self.view, origin, merge, args) {
+                    Err(WireError::NotServing | WireError::NoLease) => Ok(Some(self.whole_in_a_moment())),
+                    split => Ok(Some(split?.with_barrier(self.delay()))),
+                }
+            }
             _ => {
-                // A transaction locks every worker's view before it runs, so holding this one makes transactions wait
-                // until the retry has finished.
-                let _turn = self.node.view_of_worker(worker);
-                let header = DataHeader { database, ..self.origin.header() };
-                let has_entered = match scripts::turn_of(self.node, self.view, worker, header, request) {
-                    RunOrder::Later(job) => return Ok(Some(Fanout::script(origin, job, true))),
-                    RunOrder::NotOwner => return Ok(Some(self.whole_in_a_moment())),
-                    RunOrder::Now(has_entered) => has_entered,
-                };
-                let status = serve(self.node, self.view, worker, header, request, out, commit_waits);
-                if has_entered {
-                    self.node.scripts.queue.leave(worker);
-                }
-                match status {
-                    DataStatus::Replied => Ok(None),
-                    DataStatus::NotOwner => Ok(Some(self.whole_in_a_moment())),
-                }
+                let (cx, header) =
+                    (Context::new(self.node, self.view, worker), DataHeader { database, ..self.origin.header() });
+                Ok(match serve_in_turn(&cx, (header, true), request, out, commit_waits) {
+                    Served::Later(job) => Some(Fanout::script(origin, job, true)),
+                    Served::Now(DataStatus::Replied) => None,
+                    Served::Now(DataStatus::NotOwner) => Some(self.whole_in_a_moment()),
+                })
             }
         }
     }
@@ -133,17 +130,6 @@ impl CompletedFanout<'_> {
                 Err(error) if self.may_retry(index, error) => {
                     let mut parser = Parser::new(Limits::default());
                     let args = own_request(&mut parser, &self.sub_requests[index].request);
-                    let Origin { worker, database, command, .. } = self.origin;
-                    let _turn = self.node.view_of_worker(worker);
-                    let slots = route::slots_of(command, args, database);
-                    let Some(_within) = self.node.scripts.queue.enter_within(worker, &slots) else {
-                        // A script holds or is queued for one of the slots on this node, so retry later.
-                        again.sub_requests.push(self.in_a_moment(index));
-                        let response = FragmentReply::OfSubRequest(again.sub_requests.len() - 1);
-                        again.fragments.push(Fragment { places: fragment.places, reply: response });
-                        delay = RETRY_INTERVAL;
-                        continue;
-                    };
                     if again.add(self.node, self.view, args, &fragment.places)? {
                         delay = RETRY_INTERVAL;
                     }
@@ -242,37 +228,45 @@ impl CompletedFanout<'_> {
 
     pub(super) fn explain(&self, sub_request: usize, error: ForwardError) -> WireError {
         let id = self.sub_requests.get(sub_request).map(|sub_request| sub_request.to);
-        let name = match id.and_then(|id| self.view.node(id)) {
-            Some(node) => node.name.clone(),
-            None => id.map_or_else(String::new, |id| id.to_string()),
-        };
-        let others = if self.is_shared() { "; the command may have run on other nodes" } else { "" };
-        match error {
-            ForwardError::NotOwner => WireError::TryAgain {
-                reason: format!("Hash slot is changing hands: node {name} did not run the request{others}"),
-            },
-            ForwardError::Overloaded => WireError::TryAgain {
-                reason: format!("too many requests are queued for node {name}: it did not run this one{others}"),
-            },
-            ForwardError::Unreachable => WireError::ClusterDown {
-                reason: format!(
-                    "Hash slot not served: node {name} cannot be reached and did not run the request{others}"
-                ),
-            },
-            ForwardError::LinkLost if self.origin.command.may_write() => WireError::NotConfirmed {
-                reason: format!("the connection to node {name} was lost before it replied{others}"),
-            },
-            ForwardError::TimedOut if self.origin.command.may_write() => {
-                WireError::NotConfirmed { reason: format!("node {name} did not reply in time{others}") }
-            }
-            ForwardError::LinkLost => WireError::ClusterDown {
-                reason: format!(
-                    "Hash slot not served: the connection to node {name} was lost, outcome unknown{others}"
-                ),
-            },
-            ForwardError::TimedOut => WireError::ClusterDown {
-                reason: format!("Hash slot not served: node {name} did not reply in time, outcome unknown{others}"),
-            },
+        explain(self.view, id, error, self.origin.command.may_write(), self.is_shared())
+    }
+}
+
+/// Returns the client's error for a request that got no reply from node `id`. `is_shared` is set if other nodes were
+/// sent parts of it.
+pub(crate) fn explain(
+    view: &View,
+    id: Option<NodeId>,
+    error: ForwardError,
+    may_write: bool,
+    is_shared: bool,
+) -> WireError {
+    let name = match id.and_then(|id| view.node(id)) {
+        Some(node) => node.name.clone(),
+        None => id.map_or_else(String::new, |id| id.to_string()),
+    };
+    let others = if is_shared { "; the command may have run on other nodes" } else { "" };
+    match error {
+        ForwardError::NotOwner => WireError::TryAgain {
+            reason: format!("Hash slot is changing hands: node {name} did not run the request{others}"),
+        },
+        ForwardError::Overloaded => WireError::TryAgain {
+            reason: format!("too many requests are queued for node {name}: it did not run this one{others}"),
+        },
+        ForwardError::Unreachable => WireError::ClusterDown {
+            reason: format!("Hash slot not served: node {name} cannot be reached and did not run the request{others}"),
+        },
+        ForwardError::LinkLost if may_write => WireError::NotConfirmed {
+            reason: format!("the connection to node {name} was lost before it replied{others}"),
+        },
+        ForwardError::TimedOut if may_write => {
+            WireError::NotConfirmed { reason: format!("node {name} did not reply in time{others}") }
         }
+        ForwardError::LinkLost => WireError::ClusterDown {
+            reason: format!("Hash slot not served: the connection to node {name} was lost, outcome unknown{others}"),
+        },
+        ForwardError::TimedOut => WireError::ClusterDown {
+            reason: format!("Hash slot not served: node {name} did not reply in time, outcome unknown{others}"),
+        },
     }
 }

@@ -5,33 +5,29 @@
 //! EVALSHA, not cached   ─► all other nodes are asked for the source ─► found: run as EVAL; otherwise NOSCRIPT
 //! ```
 
-use super::{
-    CompletedFanout, Fanout, FanoutPlan, ForwardError, LINE_SHIFT, Origin, RETRY_INTERVAL, SCRIPTS, own_request,
-};
+use super::{CompletedFanout, Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, own_request};
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{self, Command, Gateway, InternalFlags};
+use crate::command::{self, Gateway, InternalFlags};
 use crate::memcached;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
 use crate::route::{self, Route};
 use crate::script::cache::{self, Sum};
 use crate::script::functions::NOT_FOUND;
-use crate::script::job::{EncodedRequest, Job, JobState, Work};
-use crate::script::queue::UNDECLARED;
-use crate::script::run::{NOSCRIPT, busy, job_of, transaction_slots};
-use crate::transaction;
-use crate::view::View;
+use crate::script::job::{EncodedRequest, Job, JobState, Kind};
+use crate::script::run::NOSCRIPT;
+use crate::transaction::{self, with_args};
 use dcache_cluster::metadata::libraries;
 use dcache_protocol::error::WireError;
-use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand};
-use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
+use dcache_protocol::peer::PeerCommand;
+use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
 use dcache_protocol::slot_in;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// A job on one of this node's script threads.
+/// A job on this node.
 #[derive(Debug)]
 pub(crate) struct Running {
     pub job: Arc<Job>,
@@ -49,16 +45,23 @@ impl Fanout {
         Fanout { barrier, ..Fanout::new(origin, FanoutPlan::Script(Running { job })) }
     }
 
+    /// Waits for pipelined requests. The fan-out has no reply of its own.
+    pub(crate) fn pipeline(origin: Origin, job: Arc<Job>) -> Fanout {
+        Fanout { barrier: true, ..Fanout::new(origin, FanoutPlan::Pipeline(job)) }
+    }
+
     /// Returns whether [`Fanout::finish`] can be called as soon as the sub-requests complete, because no script job is
     /// pending.
     pub fn is_ready(&self) -> bool {
         self.job().is_none_or(|job| job.reply.is_settled())
     }
 
-    /// Returns the script job that must run before the reply, if any. Pass it to [`crate::script::Scripts::submit`].
+    /// Returns the job that must run before the reply, if any. Pass it to [`Node::submit`].
     pub fn job(&self) -> Option<&Arc<Job>> {
         match &self.plan {
             FanoutPlan::Script(running) => Some(&running.job),
+            FanoutPlan::Pipeline(job) => Some(job),
+            FanoutPlan::Blocking(attempt) => attempt.job.as_ref(),
             _ => None,
         }
     }
@@ -75,7 +78,11 @@ impl CompletedFanout<'_> {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
         let Running { job } = running;
-        match job.reply.take() {
+        let result = match self.node.result_of(self.origin.worker, &job) {
+            Ok(result) => result,
+            Err(again) => return Ok(Some(Fanout::script(self.origin, again, true))),
+        };
+        match result {
             JobState::Finished(made) => {
                 if is_unknown(&made.bytes)
                     && let Some(fanout) = self.search(&job)
@@ -99,14 +106,21 @@ impl CompletedFanout<'_> {
             }
             JobState::Refused(why @ (WireError::NotServing | WireError::NoLease)) => {
                 if self.node.now().saturating_sub(self.origin.started) >= self.node.failure_timeout().gateway_retry() {
-                    let reason = "Hash slot is changing hands: the script did not run".into();
+                    let reason = "Hash slot is changing hands: the request did not run".into();
                     return Err(if why == WireError::NoLease { why } else { WireError::TryAgain { reason } });
+                }
+                if let Kind::Parked(_) = job.kind {
+                    let sub_requests = vec![self.origin.encoded_sub_request(self.view.me, job.request().bytes.clone())];
+                    return Ok(Some(
+                        Fanout { sub_requests, ..Fanout::new(self.origin, FanoutPlan::Whole) }
+                            .with_barrier(RETRY_INTERVAL),
+                    ));
                 }
                 self.replan(job.request().clone()).map(Some)
             }
             JobState::Refused(error) => Err(error),
-            JobState::Busy(text) => Err(busy(text)),
-            JobState::Waiting | JobState::Granted => Err(WireError::NotServing),
+            JobState::OutOfOrder => Ok(Some(self.replan(job.request().clone())?.with_barrier(Duration::ZERO))),
+            JobState::Waiting | JobState::Pipelined(_) => Err(WireError::NotServing),
         }
     }
 
@@ -131,20 +145,23 @@ impl CompletedFanout<'_> {
         let origin = self.retried();
         let database = origin.database;
         let request = EncodedRequest { database, ..request };
-        let mut parser = Parser::new(Limits::default());
-        let args = own_request(&mut parser, &request.bytes);
-        let command = match args.get(0).and_then(PeerCommand::of) {
-            Some(PeerCommand::Exec) => &*transaction::ROW,
-            _ => command::find(args).ok_or(WireError::NotServing)?,
-        };
-        let among = (database, command.first_key(args).map(|key| slot_in(database, key)));
-        match route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())? {
-            Route::Remote(to) => Ok(Fanout::whole(origin, to, args).may_take_long(true).with_barrier(RETRY_INTERVAL)),
-            _ => {
-                let again = job_of(self.node, request.clone(), command, args);
-                Ok(Fanout { delay: RETRY_INTERVAL, ..Fanout::script(origin, again, true) })
+        let replanned = with_args(&request.bytes, |args| {
+            let is_exec = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
+            let command = if is_exec { &*transaction::ROW } else { command::resolve(args)? };
+            let among = (database, command.first_key(args).map(|key| slot_in(database, key)));
+            let route = match is_exec && self.view.has_rounds() {
+                true => Route::Local,
+                false => route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())?,
+            };
+            if let Route::Remote(to) = route {
+                let origin = Origin { command: if is_exec { command } else { origin.command }, ..origin };
+                return Ok(Fanout::whole(origin, to, args).may_take_long(true));
             }
-        }
+            // A transaction from the cluster port follows its slot, as a script does.
+            let request = EncodedRequest { is_one_slot: request.is_one_slot && !is_exec, ..request.clone() };
+            Ok(Fanout::script(origin, Job::of(self.node, self.view, request, command, args), true))
+        });
+        Ok(replanned.unwrap_or(Err(WireError::Syntax))?.with_barrier(RETRY_INTERVAL))
     }
 
     /// Asks all other nodes for the source of a script after a `NOSCRIPT` reply.
@@ -221,116 +238,4 @@ pub(super) fn respond(node: &Node, version: Version, args: Args<'_>, out: &mut V
         None => reply.null(),
     }
     Ok(())
-}
-
-/// The scheduling decision for a forwarded request.
-pub(crate) enum RunOrder {
-    /// Run the request now. If the flag is set, the worker has announced to the script queue that it is using the
-    /// request's slots, and must call `leave` afterwards.
-    Now(bool),
-    /// Run the request as this job on a script thread.
-    Later(Arc<Job>),
-    NotOwner,
-}
-
-/// Decides whether a forwarded request or a fragment can run on the worker now, or must be queued for a script thread.
-pub(crate) fn turn_of(node: &Node, view: &View, worker: usize, header: DataHeader, bytes: &[u8]) -> RunOrder {
-    if !node.scripts.queue.has_held_slots() && !may_be_script(bytes) {
-        return RunOrder::Now(false);
-    }
-    let mut parser = Parser::new(Limits::default());
-    if !matches!(parser.parse(bytes), Ok(Progress::Request { consumed }) if consumed == bytes.len()) {
-        return RunOrder::Now(false);
-    }
-    let args = parser.args(bytes);
-    let permissions = view.users.numbered(header.user).cloned();
-    if header.user != 0 && permissions.is_none() {
-        // This node has not learned of the user yet.
-        return RunOrder::NotOwner;
-    }
-    let request = || EncodedRequest {
-        bytes: bytes.to_vec(),
-        database: header.database,
-        version: header.version(),
-        is_of_peer: true,
-        is_one_slot: false,
-        client: 0,
-        host: header.host,
-        writer: header.writer,
-        no_touch: false,
-        permissions: permissions.clone(),
-        tracks: false,
-        remote: None,
-    };
-    let peer_command = args.get(0).and_then(PeerCommand::of);
-    let is_transaction = peer_command == Some(PeerCommand::Exec);
-    let has_script = is_transaction && transaction::has_script(transaction::parts_of(header.database, args).1);
-    let (command, slots): (&'static Command, Vec<u16>) = match peer_command {
-        Some(PeerCommand::Exec) => (&transaction::ROW, transaction_slots(view, header.database, args, has_script)),
-        Some(PeerCommand::Memcached) if args.len() >= 3 => (
-            memcached::row_of(args.get(2).unwrap_or_default(), args.iter().skip(3)),
-            slots_of_key(header.database, args),
-        ),
-        _ => match command::find(args) {
-            Some(command) => (command, route::slots_of(command, args, header.database)),
-            None => return RunOrder::Now(false),
-        },
-    };
-    if has_script || command.gateway == Gateway::Script {
-        return match slots.iter().all(|slot| *slot == UNDECLARED || is_mine(view, *slot)) {
-            true => RunOrder::Later(job_of(node, request(), command, args)),
-            false => RunOrder::NotOwner,
-        };
-    }
-    if slots.is_empty() {
-        return RunOrder::Now(false);
-    }
-    let queue = &node.scripts.queue;
-    match queue.enter(worker, &slots) || header.id >> LINE_SHIFT == SCRIPTS && queue.enter_beside(worker, &slots) {
-        true => RunOrder::Now(true),
-        false => RunOrder::Later(Job::new(Work::Request(request()), slots, node.now())),
-    }
-}
-
-fn slots_of_key(database: u16, args: Args<'_>) -> Vec<u16> {
-    args.get(1).map(|key| slot_in(database, key).number()).into_iter().collect()
-}
-
-pub(crate) fn is_mine(view: &View, slot: u16) -> bool {
-    dcache_protocol::Slot::new(slot).is_some_and(|slot| view.is_mine(slot))
-}
-
-/// Returns whether the encoded request's command name could be that of a script, function or forwarded transaction.
-fn may_be_script(bytes: &[u8]) -> bool {
-    let arg = bytes.splitn(3, |byte| *byte == b'\n').nth(2).unwrap_or_default();
-    let is = |name: &[u8]| arg.len() >= name.len() && arg[..name.len()].eq_ignore_ascii_case(name);
-    is(b"ev") || is(b"fc") || is(PeerCommand::Exec.word())
-}
-
-/// The outcome of a job that ran a forwarded request.
-#[derive(Debug)]
-pub enum Settled {
-    /// The status, reply and commit waits to return to the peer.
-    Replied(DataStatus, Vec<u8>, Vec<CommitWait>),
-    /// This job must be run in place of the original.
-    Again(Arc<Job>),
-}
-
-impl Node {
-    /// Returns the outcome of a job from [`Node::serve_peer`]. Call it only after the job's result has been set.
-    pub fn settled(&self, job: &Job) -> Settled {
-        let fails = |error: WireError| {
-            let mut out = Vec::new();
-            Reply::new(&mut out, Version::Resp2).error(&error);
-            Settled::Replied(DataStatus::Replied, out, Vec::new())
-        };
-        match job.reply.take() {
-            JobState::Finished(made) => Settled::Replied(DataStatus::Replied, made.bytes, made.commit_waits),
-            JobState::Refused(WireError::NotServing | WireError::NoLease) | JobState::Waiting | JobState::Granted => {
-                Settled::Replied(DataStatus::NotOwner, Vec::new(), Vec::new())
-            }
-            JobState::Refused(error) => fails(error),
-            JobState::Busy(text) => fails(busy(text)),
-        }
-    }
 }

@@ -1,23 +1,25 @@
 //! Execution of forwarded requests and local fragments. A request runs only if this node owns all of its keys.
 
-use super::scripts::RunOrder;
-use super::{apply_barrier, blocking, own_request, replica_wait, scripts, watched};
+use super::admit::serve_in_turn;
+use super::{apply_barrier, blocking, replica_wait, scripts, watched};
 use crate::access::Access;
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command};
+use crate::commit::message::Message;
 use crate::handlers::ClientState;
 use crate::handlers::run::Invocation;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::round::tasks::Context;
 use crate::script;
-use crate::transaction::LocalTransaction;
+use crate::transaction::{LocalTransaction, with_args};
 use crate::view::View;
 use crate::{memcached, route, transaction};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand};
-use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
+use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use std::sync::Arc;
 
@@ -30,7 +32,7 @@ const PREFETCHED_KEY_BYTES_MAX: usize = 256;
 pub enum Served {
     /// The request was handled immediately, with this status.
     Now(DataStatus),
-    /// The request was deferred. Pass the job to [`script::Scripts::submit`], then get its outcome from
+    /// The request was deferred. Pass the job to [`Node::submit`], then get its outcome from
     /// [`Node::settled`].
     Later(Arc<script::Job>),
 }
@@ -38,16 +40,13 @@ pub enum Served {
 impl Node {
     /// Prefetches the keys of forwarded requests that are about to run. The first argument is assumed to be the key; a
     /// wrong guess only wastes the prefetch.
-    pub fn prefetch_for_peer<'a>(&self, worker: usize, requests: impl Iterator<Item = (u16, &'a [u8])>) {
-        let mut parser = self.spare_parser(worker).lock();
-        let places = requests.filter_map(|(database, request)| {
-            if !matches!(parser.parse(request), Ok(Progress::Request { .. })) {
-                *parser = Parser::new(Limits::default());
-                return None;
-            }
-            let key = parser.args(request).get(1).filter(|key| key.len() <= PREFETCHED_KEY_BYTES_MAX)?;
-            let place = KeyPlace::new(self.engine(), database, key);
-            Some((place.slot.number(), place.hash))
+    pub fn prefetch_for_peer<'a>(&self, requests: impl Iterator<Item = (u16, &'a [u8])>) {
+        let places = requests.filter(|(_, request)| !Message::is_one(request)).filter_map(|(database, request)| {
+            with_args(request, |args| {
+                let key = args.get(1).filter(|key| key.len() <= PREFETCHED_KEY_BYTES_MAX)?;
+                let place = KeyPlace::new(self.engine(), database, key);
+                Some((place.slot.number(), place.hash))
+            })?
         });
         self.engine().prefetch(&places.collect::<Vec<_>>());
     }
@@ -63,31 +62,51 @@ impl Node {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Served {
         self.mark_active();
-        self.stats().worker(worker).served_for_peers.add(1);
-        self.check_lease(self.now());
         let view = self.view_of_worker(worker);
-        match scripts::turn_of(self, &view, worker, header, request) {
-            RunOrder::NotOwner => Served::Now(DataStatus::NotOwner),
-            RunOrder::Later(job) => Served::Later(job),
-            RunOrder::Now(has_entered) => {
-                let status = serve(self, &view, worker, header, request, out, commit_waits);
-                if has_entered {
-                    self.scripts.queue.leave(worker);
-                }
-                Served::Now(status)
-            }
-        }
+        let cx = Context::new(self, &view, worker);
+        self.check_lease(cx.now);
+        serve_in_turn(&cx, (header, false), request, out, commit_waits)
     }
 }
 
-/// Runs a forwarded request or a local fragment, and appends its reply and commit waits. Runs nothing unless this node
-/// owns all of the keys.
+/// Runs a forwarded request or a local fragment that has been admitted, and appends its reply and commit waits. Runs
+/// nothing unless this node owns all of the keys.
 pub(crate) fn serve(
     node: &Node,
     view: &View,
     worker: usize,
     header: DataHeader,
     request: &[u8],
+    out: &mut Vec<u8>,
+    commit_waits: &mut Vec<CommitWait>,
+) -> DataStatus {
+    let status =
+        with_forwarded(header, request, out, |args, out| dispatch(node, view, worker, header, args, out, commit_waits));
+    status.unwrap_or(DataStatus::Replied)
+}
+
+/// Calls `run` with the arguments of a forwarded request. If it is malformed, appends an error and returns `None`.
+pub(super) fn with_forwarded<T>(
+    header: DataHeader,
+    request: &[u8],
+    out: &mut Vec<u8>,
+    run: impl FnOnce(Args<'_>, &mut Vec<u8>) -> T,
+) -> Option<T> {
+    let result = with_args(request, |args| run(args, out));
+    if result.is_none() {
+        Reply::new(out, header.version())
+            .error(&"ERR Protocol error: a forwarded frame must contain exactly one request");
+    }
+    result
+}
+
+/// Like [`serve`], for a request that has been parsed.
+pub(super) fn dispatch(
+    node: &Node,
+    view: &View,
+    worker: usize,
+    header: DataHeader,
+    args: Args<'_>,
     out: &mut Vec<u8>,
     commit_waits: &mut Vec<CommitWait>,
 ) -> DataStatus {
@@ -108,61 +127,45 @@ pub(crate) fn serve(
             None => return DataStatus::NotOwner,
         }
     }
-    let mut parser = node.spare_parser(worker).lock();
     let (start, held) = (out.len(), commit_waits.len());
-    let result = match parser.parse(request) {
-        Ok(Progress::Request { consumed }) if consumed == request.len() => {
-            let args = parser.args(request);
-            match args.get(0).and_then(PeerCommand::of) {
-                Some(PeerCommand::ReplicaAcks) => replica_wait::respond(node, version, args, out),
-                Some(PeerCommand::Acts) => apply_barrier::respond(node, version, args, out),
-                Some(PeerCommand::Script) => scripts::respond(node, version, args, out),
-                Some(PeerCommand::Watch) => match watched::respond(node, view, database, args) {
-                    Some(number) => {
-                        Reply::new(out, version).simple(&number);
-                        Ok(())
-                    }
-                    None => return DataStatus::NotOwner,
-                },
-                Some(PeerCommand::Exec) => {
-                    drop(parser);
-                    serve_transaction(node, view, worker, request, &mut state, out, commit_waits)
-                }
-                Some(PeerCommand::Invalidate) => node.handle_invalidate(view, version, args, out, commit_waits),
-                Some(PeerCommand::ListInvalidations) => {
-                    node.write_invalidations(version, args, out);
-                    Ok(())
-                }
-                Some(PeerCommand::InvalidateVia) => node.handle_invalidate_via(version, args, out),
-                Some(PeerCommand::PubSub) => node.handle_pubsub(version, args, out),
-                Some(PeerCommand::Block) => {
-                    blocking::handle_block(node, view, worker, database, version, args, out, commit_waits)
-                }
-                Some(PeerCommand::Memcached) if args.len() >= 3 => {
-                    let command = memcached::row_of(&args[2], args.iter().skip(3));
-                    if !route::is_all_mine(view, command, args, database) {
-                        return DataStatus::NotOwner;
-                    }
-                    run_served(node, view, worker, command, args, &mut state, out, commit_waits)
-                }
-                Some(PeerCommand::Memcached) | None => match command::resolve(args) {
-                    Ok(command) if !route::is_all_mine(view, command, args, database) => return DataStatus::NotOwner,
-                    Ok(command) => {
-                        let ran = run_served(node, view, worker, command, args, &mut state, out, commit_waits);
-                        node.after_write(view, worker, command, args);
-                        ran
-                    }
-                    Err(error) => Err(error),
-                },
+    let result = match args.get(0).and_then(PeerCommand::of) {
+        Some(PeerCommand::ReplicaAcks) => replica_wait::respond(node, version, args, out),
+        Some(PeerCommand::Acts) => apply_barrier::respond(node, version, args, out),
+        Some(PeerCommand::Script) => scripts::respond(node, version, args, out),
+        Some(PeerCommand::Watch) => match watched::respond(node, view, database, args) {
+            Some(number) => {
+                Reply::new(out, version).simple(&number);
+                Ok(())
             }
+            None => return DataStatus::NotOwner,
+        },
+        Some(PeerCommand::Exec) => serve_transaction(node, view, worker, args, &mut state, out, commit_waits),
+        Some(PeerCommand::Invalidate) => node.handle_invalidate(view, version, args, out, commit_waits),
+        Some(PeerCommand::ListInvalidations) => {
+            node.write_invalidations(version, args, out);
+            Ok(())
         }
-        unusable => {
-            *parser = Parser::new(Limits::default());
-            Err(WireError::Other(match unusable {
-                Ok(_) => "ERR Protocol error: a forwarded frame must contain exactly one request".into(),
-                Err(error) => format!("ERR {error}"),
-            }))
+        Some(PeerCommand::InvalidateVia) => node.handle_invalidate_via(version, args, out),
+        Some(PeerCommand::PubSub) => node.handle_pubsub(version, args, out),
+        Some(PeerCommand::Block) => {
+            blocking::handle_block(node, view, worker, database, version, args, out, commit_waits)
         }
+        Some(PeerCommand::Memcached) if args.len() >= 3 => {
+            let command = memcached::row_of(&args[2], args.iter().skip(3));
+            if !route::is_all_mine(view, command, args, database) {
+                return DataStatus::NotOwner;
+            }
+            run_served(node, view, worker, command, args, &mut state, out, commit_waits)
+        }
+        Some(PeerCommand::Memcached) | None => match command::resolve(args) {
+            Ok(command) if !route::is_all_mine(view, command, args, database) => return DataStatus::NotOwner,
+            Ok(command) => {
+                let ran = run_served(node, view, worker, command, args, &mut state, out, commit_waits);
+                node.after_write(view, worker, command, args);
+                ran
+            }
+            Err(error) => Err(error),
+        },
     };
     match result {
         Ok(()) => {}
@@ -179,21 +182,16 @@ pub(crate) fn serve(
     DataStatus::Replied
 }
 
-/// Runs a forwarded transaction. Runs none of it if this node does not own all of the keys or another transaction is
-/// running.
+/// Runs a forwarded transaction. Runs none of it if this node does not own all of the keys.
 fn serve_transaction(
     node: &Node,
     view: &View,
     worker: usize,
-    request: &[u8],
+    args: Args<'_>,
     state: &mut ClientState,
     out: &mut Vec<u8>,
     commit_waits: &mut Vec<CommitWait>,
 ) -> Result<(), WireError> {
-    let Some(_alone) = node.alone(worker) else { return Err(WireError::NotServing) };
-    // The worker's spare parser is needed by the commands inside the transaction.
-    let mut parser = Parser::new(Limits::default());
-    let args = own_request(&mut parser, request);
     let (watched, requests) = transaction::parts_of(state.database, args);
     let together = LocalTransaction {
         node,

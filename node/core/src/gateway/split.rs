@@ -1,4 +1,5 @@
-//! Splits a multi-key request by key owner. Requests that go to every node are in `everywhere.rs`.
+//! Splits a multi-key request by key owner, without making it atomic. This serves `INVALIDATE KEY`, and `MSET`, `DEL` and
+//! `MGET` in a cluster without rounds.
 
 use super::{Destination, Fanout, FanoutPlan, Fragment, FragmentReply, Origin, SubRequest, brief};
 use crate::command::{self, Merge};
@@ -75,7 +76,10 @@ impl Split {
             let reply = match target {
                 Destination::Local => {
                     let is_first = self.fragments.iter().all(|fragment| fragment.completed_reply().is_none());
-                    match self.origin.run_here(node, view, &request, &mut self.commit_waits) {
+                    let keys: Vec<&[u8]> = request[1..].iter().step_by(width).copied().collect();
+                    let turn =
+                        node.enter_keys(self.origin.worker, self.origin.database, &keys).ok_or(WireError::NotServing);
+                    match turn.and_then(|_turn| self.origin.run_here(node, view, &request, &mut self.commit_waits)) {
                         Ok(reply) => FragmentReply::Have(reply),
                         Err(WireError::NotServing | WireError::NoLease) if self.is_again => {
                             is_late = true;

@@ -2,11 +2,12 @@
 
 use super::{Fanout, FanoutPlan, Origin, own_request};
 use crate::clients::traced::TracedRequest;
-use crate::command::{Flags, keys_of};
+use crate::command::{Flags, Gateway, keys_of};
 use crate::monitoring::held::HeldRequest;
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
+use crate::script::Job;
 use crate::transaction;
 use dcache_protocol::level::SERVED_TIMES;
 use dcache_protocol::peer::ServedTimes;
@@ -25,6 +26,13 @@ impl Fanout {
         }
     }
 
+    /// Returns the job of a single command that runs as a round.
+    fn round(&self) -> Option<&Job> {
+        self.job()
+            .map(|job| &**job)
+            .filter(|_| matches!(self.origin.command.gateway, Gateway::Split(_) | Gateway::SameSlot))
+    }
+
     /// Returns the time spent so far, by stage.
     pub(super) fn stages(&self, node: &Node) -> Stages {
         let took = node.now().saturating_sub(self.origin.started);
@@ -40,6 +48,9 @@ impl Fanout {
     /// command name with any remote keys of a split.
     #[cold]
     pub(super) fn args(&self) -> Vec<u8> {
+        if let Some(job) = self.round() {
+            return job.request().bytes.clone();
+        }
         let first = self.sub_requests.first().map(|sub_request| sub_request.request.clone()).unwrap_or_default();
         let is_exec = std::ptr::eq(self.origin.command, &*transaction::ROW);
         if matches!(self.plan, FanoutPlan::Whole) && !first.is_empty() && !is_exec && !self.origin.is_memcached {
@@ -60,6 +71,9 @@ impl Fanout {
 
     /// Returns the client's request if it was forwarded unchanged and reached the slow log threshold.
     pub(super) fn slow(&self, node: &Node, stages: &Stages) -> Option<Vec<u8>> {
+        if self.round().is_some() {
+            return (stages.total() >= node.slow.bounds().took).then(|| self.args());
+        }
         // A transaction is forwarded in an internal encoding that the client never sent.
         let is_clients =
             matches!(self.plan, FanoutPlan::Whole) && !std::ptr::eq(self.origin.command, &*transaction::ROW);

@@ -1,51 +1,83 @@
-//! Records the writes that this node has forwarded, so that its replicas do not serve older values to its clients.
+//! Records the writes that this node has forwarded, so that neither its replicas nor its clients' caches serve older
+//! values.
 //!
 //! Writes are recorded when the primary's reply arrives, because a retried write can take effect long after it was
-//! first sent. `session/replica_read.rs` checks the records. Nothing here runs unless a namespace allows replica reads.
+//! first sent. `session/replica_read.rs` checks the records.
 
-use super::{Fanout, FanoutPlan, own_request};
-use crate::command::{self, Command};
+use super::{Fanout, ForwardError};
+use crate::command::{self, Command, keys_of};
 use crate::node::Node;
-use crate::{route, transaction};
+use crate::route;
+use crate::transaction::{self, with_args};
+use crate::view::View;
 use dcache_protocol::peer::PeerCommand;
-use dcache_protocol::resp::parse::{Args, Limits, Parser};
-use dcache_protocol::slot_of;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::{slot_in, slot_of};
 
 /// Number of arguments of a [`PeerCommand::Block`] request that precede the client's command.
 const BLOCK_HEADER_ARGS: usize = 4;
 
+impl Node {
+    /// Records that a command of the local client `by` may have written keys on other nodes. Call this before the client
+    /// gets its reply.
+    #[inline]
+    pub(crate) fn note_remote_write(
+        &self,
+        view: &View,
+        command: &'static Command,
+        args: Args<'_>,
+        database: u16,
+        by: u64,
+    ) {
+        if self.replication().allows_replica_reads() && command.may_write() {
+            self.note_forwarded_write(&route::slots_of(command, args, database));
+        }
+        if self.has_trackers() && command.is_write() {
+            let remote = keys_of(command, args).filter(|key| !view.is_mine(slot_in(database, *key)));
+            remote.for_each(|key| self.written_elsewhere(key, by));
+        }
+    }
+}
+
 impl Fanout {
-    /// Records the slots that the sub-requests may have written. Failed sub-requests count too, because their outcome
-    /// may be unknown.
-    pub(super) fn note_writes(&self, node: &Node) {
-        // A script can write keys that it has not declared. Only scripts have an extended timeout.
-        let has_script = matches!(self.plan, FanoutPlan::Script(_))
-            || self.sub_requests.iter().any(|sub_request| !sub_request.extra_timeout.is_zero());
+    /// Records the keys that the request may have written. Failed sub-requests count too, because their outcome may be
+    /// unknown.
+    #[cold]
+    pub(super) fn note_writes(&self, node: &Node, replies: &[Result<Vec<u8>, ForwardError>]) {
+        // A script can write keys that it has not declared. Only scripts and rounds have an extended timeout.
+        let has_script =
+            self.job().is_some() || self.sub_requests.iter().any(|sub_request| !sub_request.extra_timeout.is_zero());
         if has_script && let Some(underway) = &self.underway {
             underway.note_script(node.now());
         }
-        if !self.origin.command.may_write() {
-            return;
-        }
-        let mut parser = Parser::new(Limits::default());
-        for sub_request in self.sub_requests.iter().filter(|sub_request| !sub_request.request.is_empty()) {
-            let note = |command: &'static Command, args: Args<'_>| {
-                if command.may_write() {
-                    node.note_forwarded_write(&route::slots_of(command, args, sub_request.database));
-                }
+        let view = node.view();
+        let is_rejected = |reply: &Result<Vec<u8>, ForwardError>| match reply {
+            Ok(reply) => !has_script && (reply.starts_with(b"-ERR") || reply.starts_with(b"-WRONGTYPE")),
+            Err(error) => *error == ForwardError::NotOwner,
+        };
+        let sent = self.sub_requests.iter().zip(replies).filter(|(_, reply)| !is_rejected(reply));
+        let sent = sent.map(|(sub_request, _)| (sub_request.database, &sub_request.request));
+        for (database, request) in sent.chain(self.job().map(|job| (job.request().database, &job.request().bytes))) {
+            let note = |database, args: Args<'_>| {
+                command::find(args)
+                    .into_iter()
+                    .for_each(|command| node.note_remote_write(&view, command, args, database, self.origin.client));
             };
-            let note_request = |args: Args<'_>| command::find(args).into_iter().for_each(|command| note(command, args));
-            let args = own_request(&mut parser, &sub_request.request);
-            match args.get(0).and_then(PeerCommand::of) {
-                Some(PeerCommand::Exec) => transaction::parts_of(sub_request.database, args).1.for_each(|request| {
-                    transaction::with_request(request, note);
-                }),
-                Some(PeerCommand::Block) => note_request(args.from(BLOCK_HEADER_ARGS)),
-                Some(PeerCommand::Memcached) => {
+            with_args(request, |args| match args.get(0).and_then(PeerCommand::of) {
+                Some(PeerCommand::Exec) => {
+                    let _ = transaction::try_each(&view, database, transaction::parts_of(database, args).1, |queued| {
+                        note(queued.database, queued.args);
+                        Ok(())
+                    });
+                }
+                Some(PeerCommand::Block) if node.replication().allows_replica_reads() => {
+                    note(database, args.from(BLOCK_HEADER_ARGS))
+                }
+                Some(PeerCommand::Memcached) if node.replication().allows_replica_reads() => {
                     node.note_forwarded_write(&[slot_of(args.get(1).unwrap_or_default()).number()]);
                 }
-                _ => note_request(args),
-            }
+                _ => note(database, args),
+            });
         }
     }
 }

@@ -312,6 +312,8 @@ fn stats_section(context: &Context<'_>, lines: &mut InfoLines) {
     lines.add("dcache_forward_errors", since(|t| t.forward_errors));
     lines.add("dcache_copy_reads", since(|t| t.replica_reads));
     lines.add("dcache_served_for_peers", since(|t| t.served_for_peers));
+    lines.add("dcache_round_trips", since(|t| t.round_trips));
+    lines.add("dcache_round_retries", since(|t| t.round_retries));
 }
 
 /// Writes the `Replication` section. dcache's own replication is not exposed, so every node appears as a master without

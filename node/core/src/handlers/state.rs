@@ -12,10 +12,10 @@ use crate::clients::traced::TraceParent;
 use crate::command::{Command, InternalFlags};
 use crate::handlers::invalidate::Invalidates;
 use crate::handlers::sync::FileRequest;
+use crate::intent::Claim;
 use crate::node::Node;
 use crate::notifications::tracking::Mode;
 use crate::replication::written::WrittenPartitions;
-use crate::script::job::Ticket;
 use crate::sub_request::Broadcast;
 use crate::transaction::Transaction;
 use crate::transaction::WatchedKeys;
@@ -85,7 +85,7 @@ pub struct ClientState {
     pub(crate) written: WrittenPartitions,
     /// The next request's reservation in the per-slot script queues, which makes it run after earlier scripts on its
     /// slots.
-    pub(crate) ticket: Option<Ticket>,
+    pub(crate) ticket: Option<Claim>,
     /// The client's outstanding requests, or `None` for a request from another node.
     pub(crate) order: Option<Arc<RequestOrder>>,
 }

@@ -86,6 +86,10 @@ pub struct WorkerStats {
     pub forwarded: Counter,
     /// Forwarded sub-requests that got no reply.
     pub forward_errors: Counter,
+    /// Waits for other nodes, for forwarded requests and for the steps and commits of rounds.
+    pub round_trips: Counter,
+    /// Rounds that were aborted and started again.
+    pub round_retries: Counter,
     /// Requests served on behalf of other nodes.
     pub served_for_peers: Counter,
     /// Reads served from a local replica instead of the primary.
@@ -156,6 +160,10 @@ pub struct WorkerTotals {
     pub forwarded: u64,
     /// Forwarded sub-requests that got no reply.
     pub forward_errors: u64,
+    /// See [`WorkerStats::round_trips`].
+    pub round_trips: u64,
+    /// See [`WorkerStats::round_retries`].
+    pub round_retries: u64,
     /// Requests served on behalf of other nodes.
     pub served_for_peers: u64,
     /// Reads served from a local replica instead of the primary.
@@ -190,6 +198,8 @@ impl Stats {
             totals.bytes_out += worker.bytes_out.read();
             totals.forwarded += worker.forwarded.read();
             totals.forward_errors += worker.forward_errors.read();
+            totals.round_trips += worker.round_trips.read();
+            totals.round_retries += worker.round_retries.read();
             totals.served_for_peers += worker.served_for_peers.read();
             totals.replica_reads += worker.replica_reads.read();
         }
@@ -267,6 +277,8 @@ impl WorkerStats {
             refused: Counter::default(),
             forwarded: Counter::default(),
             forward_errors: Counter::default(),
+            round_trips: Counter::default(),
+            round_retries: Counter::default(),
             served_for_peers: Counter::default(),
             replica_reads: Counter::default(),
             waited: Default::default(),

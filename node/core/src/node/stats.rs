@@ -124,6 +124,8 @@ impl Node {
             bytes_out: workers.bytes_out,
             forwarded: workers.forwarded,
             forward_errors: workers.forward_errors,
+            round_trips: workers.round_trips,
+            round_retries: workers.round_retries,
             served_for_peers: workers.served_for_peers,
             replica_reads: workers.replica_reads,
             ..Traffic::default()

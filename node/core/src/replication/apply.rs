@@ -6,7 +6,7 @@
 
 use super::comparing::Inventory;
 use super::staging::Stagings;
-use super::{Partition, UnreplicatedChunk, WantedChunk, effect, walk, wire};
+use super::{Partition, UnreplicatedChunk, WantedChunk, effect, round_records, walk, wire};
 use crate::node::Node;
 use crate::view::View;
 use bytes::Bytes;
@@ -50,6 +50,10 @@ impl Applier<'_> {
 
     /// Decodes and applies an effect. Returns `false` if a replicated value did not fit in memory.
     fn apply_bytes(&mut self, bytes: &[u8]) -> bool {
+        if round_records::is_record(bytes) {
+            self.partition.receive_record(bytes);
+            return true;
+        }
         let (addressee, bytes) = effect::addressed(bytes);
         match effect::decode_tagged(bytes) {
             Some(tagged) if addressee.is_none() => self.apply(tagged),
@@ -211,6 +215,7 @@ impl Node {
                 }
                 ReplicaOutput::Clear => {
                     applier.stagings.clear();
+                    partition.end_tenure(false);
                     self.drop_everything(partition, changes.peek().is_none() && !after.has_data);
                 }
                 ReplicaOutput::Load(chunk) => all_fit &= applier.load(&chunk, inventory),
@@ -352,6 +357,9 @@ impl Node {
                 effect::push_to_chunk((tagged.0.or_time(retired, &mut time), tagged.1), &mut bytes);
             }
         });
+        if chunk.cursor.is_none() {
+            partition.state.lock().rounds.push_to_chunk(&mut bytes);
+        }
         if let Some(comparison) = comparison {
             bytes = comparison.chunk(&bytes, next.is_none());
             partition.state.lock().comparing.comparisons.extend(next.map(|_| comparison));

@@ -189,6 +189,7 @@ impl Applier<'_> {
         let (kept, effects) = compared.unwrap_or((&[], chunk));
         let mut has_all = compared.is_none() || inventory.is_some();
         effect::decode_chunk(effects).for_each(|tagged| has_all &= self.apply(tagged));
+        self.partition.load_records(effects);
         if let Some(inventory) = inventory.take_if(|_| !kept.is_empty()) {
             inventory.drop_left_over(kept, self);
         }

@@ -42,6 +42,13 @@ pub(crate) struct StrongKeys {
     more_read: Vec<PartitionId>,
 }
 
+impl StrongKeys {
+    /// Returns the number of the command's keys that are in strong namespaces.
+    pub fn count(&self) -> usize {
+        usize::from(self.first.is_some()) + self.more.len()
+    }
+}
+
 #[derive(Clone, Copy, Debug)]
 struct GuardedKey {
     partition: PartitionId,
@@ -104,7 +111,7 @@ impl GuardedRequest<'_> {
             {
                 return Err(WireError::NoLease);
             }
-            if !self.node.replication().is_primary(partition) {
+            if !self.node.replication().is_primary(partition) || self.node.replication().has_inherited(partition) {
                 return Err(WireError::NotServing);
             }
             match begun.read {
@@ -117,7 +124,7 @@ impl GuardedRequest<'_> {
             return Err(WireError::NoLease);
         }
         let term = self.node.replication().serving(partition);
-        if term == 0 {
+        if term == 0 || self.node.replication().has_inherited(partition) {
             return Err(WireError::NotServing);
         }
         if self.command.is_write()

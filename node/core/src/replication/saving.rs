@@ -97,7 +97,7 @@ impl Partition {
     /// order while holding the `state` lock.
     pub(super) fn tap<'c>(tap: &mut Option<Tap>, changes: impl Iterator<Item = &'c Bytes>) {
         let Some(Tap(buffers)) = tap else { return };
-        for change in changes {
+        for change in changes.filter(|change| !super::round_records::is_record(change)) {
             buffers.retain(|_, buffer| buffer.push(change.clone()));
         }
         if buffers.is_empty() {

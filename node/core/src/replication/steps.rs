@@ -15,6 +15,7 @@ use super::{
 use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::failover::{Configuration, Member, Registry};
+use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Body, Replica, ReplicaOutput};
 use dcache_engine::{NamespaceId, SlotRole, Tags};
 use dcache_protocol::control::LossCause;
@@ -53,6 +54,8 @@ impl Node {
         }
         let is_any = |kind: &AtomicU8| kind.load(Relaxed) & ANY_REPLICA != 0;
         self.replication.allows_replica_reads.store(self.replication.kinds.iter().any(is_any), Relaxed);
+        let is_strong = |kind: &AtomicU8| kind.load(Relaxed) & STRONG != 0;
+        self.replication.has_strong.store(self.replication.kinds.iter().any(is_strong), Relaxed);
         let all = || Partitions::new(metadata.partitions);
         if !metadata.is_formed() {
             if metadata.nodes.contains_key(&self.config.id) {
@@ -183,8 +186,9 @@ impl Node {
         partition.is_goal.store(false, Relaxed);
         partition.alone.store(0, Release);
         partition.addressee.store(0, Release);
-        let mut state = partition.state.lock();
         partition.serving.store(0, Release);
+        partition.end_tenure(false);
+        let mut state = partition.state.lock();
         if state.replica.take().is_some() {
             state.comparing = Comparing::default();
             self.replication.trim(partition, None);
@@ -199,6 +203,9 @@ impl Node {
     pub(super) fn set_role(&self, partition: &Partition, role: u8) {
         let _roles = partition.roles.lock();
         if partition.role.swap(role, Relaxed) != role {
+            if role == BACKUP {
+                partition.end_tenure(true);
+            }
             let of_slots = match role {
                 PRIMARY => SlotRole::Journaled,
                 BACKUP => SlotRole::Kept,
@@ -225,7 +232,14 @@ impl Node {
         let before = (replica.configuration().term, replica.is_primary(), replica.commit());
         let was_moving = replica.addressee().is_some();
         let (discarded, was_lossy) = (replica.discarded(), replica.is_lossy());
-        let result = step(replica, self.now(), outputs);
+        replica.drain_before_parking();
+        let now = self.now();
+        let result = step(replica, now, outputs);
+        let is_drained =
+            replica.is_draining() && (self.intents.drain(partition.slots(), now) || is_broken(Rule::SwitchoversDrain));
+        if is_drained {
+            replica.drained(now, outputs);
+        }
         self.replication.discarded.fetch_add(replica.discarded() - discarded, Relaxed);
         let term = replica.configuration().term;
         let serves = replica.serves(Duration::ZERO);
@@ -238,6 +252,9 @@ impl Node {
                 partition.ceased_at.store(now, Relaxed);
             }
             partition.serving.store(0, Release);
+        }
+        if is_drained {
+            self.intents.reopen(&partition.slots());
         }
         partition.committed.store(replica.commit(), Release);
         if !is_same && before.1 {
@@ -444,6 +461,9 @@ impl Node {
         for number in view.metadata.partitions_of(self.config.id).filter(|number| view.is_replicated(*number)) {
             let Some(partition) = self.replication.of(number) else { continue };
             let _order = partition.order.lock();
+            if self.replication.has_inherited(number) {
+                return Err(WireError::NotServing);
+            }
             let Some(position) =
                 self.replication.append(number, partition, None, None, (Tags::NONE, Effect::Clear { database }))
             else {

@@ -2,19 +2,19 @@
 //!
 //! A cross-node request runs on it with the fetched values, and so produces the same reply as on any single node.
 
-use super::{ComputedWrites, DumpedValue, Fetched, FetchedKey, VALUE};
+use super::compose::{decoded, encoded};
 use crate::command::{Command, InternalFlags, sort, written_keys};
 use crate::gateway::serve;
 use crate::node::{Config, Node, ScratchNode};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
-use dcache_protocol::resp::parse::{Args, Limits};
+use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Version;
-use dcache_protocol::resp::value::{Value, encode_request, parse_value};
+use dcache_protocol::resp::value::Value;
 use dcache_protocol::{Eviction, NodeRecord, NodeState};
 use parking_lot::Mutex;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The scratch node may use an additional 1/8 of the node's memory limit, clamped to `MEMORY_BYTES`.
 const MEMORY_SHARE: u64 = 8;
@@ -27,7 +27,31 @@ const KEYS_MAX: usize = 100_000;
 pub(super) enum ScratchOutcome {
     /// The request also reads these keys, which must be fetched first.
     Wants(BTreeSet<Vec<u8>>),
-    Computed(ComputedWrites),
+    /// The reply, and the requests that apply the command's changes.
+    Computed { reply: Vec<u8>, writes: Vec<Vec<u8>> },
+}
+
+/// A key's `DUMP` payload, and its expiry in Unix milliseconds or 0.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Dumped(Vec<u8>, i64);
+
+impl Dumped {
+    pub fn requests(key: &[u8]) -> [Vec<u8>; 2] {
+        [encoded(&[b"DUMP", key]), encoded(&[b"PEXPIRETIME", key])]
+    }
+
+    /// Removes the last two replies, which answer [`Dumped::requests`]. Returns `None` if the key does not exist.
+    pub fn pop(replies: &mut Vec<Value>) -> Option<Dumped> {
+        match (replies.pop()?, replies.pop()?) {
+            (Value::Integer(expiry @ -1..), Value::Bulk(payload)) => Some(Dumped(payload, expiry.max(0))),
+            _ => None,
+        }
+    }
+
+    /// Returns the request that stores the value at `key`.
+    pub fn restore(&self, key: &[u8], options: &[&[u8]]) -> Vec<u8> {
+        encoded(&[&[b"RESTORE", key, self.1.to_string().as_bytes(), &self.0, b"ABSTTL"], options].concat())
+    }
 }
 
 impl ScratchNode {
@@ -47,36 +71,25 @@ impl ScratchNode {
         &self,
         command: &'static Command,
         args: Args<'_>,
-        request: &[u8],
         version: Version,
-        fetched: &Fetched,
+        values: &BTreeMap<Vec<u8>, Option<Dumped>>,
     ) -> Result<ScratchOutcome, WireError> {
         let scratch = self.0.lock();
         let scratch = Cleared(&scratch);
-        for known @ FetchedKey { key, .. } in &fetched.keys {
-            let Some((payload, expires_at)) = known.held() else { continue };
-            let expires_at = expires_at.max(0).to_string();
-            let reply = scratch.request(&[b"RESTORE", key, expires_at.as_bytes(), &payload, b"ABSTTL"]);
-            if reply.starts_with(b"-") {
-                let why = String::from_utf8_lossy(&reply[1..]).trim_end().to_string();
-                return Err(WireError::Other(format!(
-                    "{why} (this command gathers values from several nodes on one node)"
-                )));
-            }
+        for request in values.iter().filter_map(|(key, value)| Some(value.as_ref()?.restore(key, &[]))) {
+            scratch.request(&request).map_err(|why| {
+                WireError::Other(format!(
+                    "{why} (this command gathers values from several nodes on one node): nothing ran; use one hash tag \
+                     or a pinned namespace"
+                ))
+            })?;
         }
-        if command.internal_flags.has(InternalFlags::BY_PATTERN) && !fetched.is_complete {
-            let elements =
-                match parse_value(&scratch.request(&[b"SORT_RO", &args[1], b"BY", b"nosort"]), &Limits::default()) {
-                    Ok(Some((Value::Array(elements), _))) => elements,
-                    // The key has the wrong type. The request itself will report that.
-                    _ => Vec::new(),
-                };
-            let elements: Vec<Vec<u8>> = elements
-                .into_iter()
-                .filter_map(|value| if let Value::Bulk(bytes) = value { Some(bytes) } else { None })
-                .collect();
-            let mut wanted = sort::referenced_keys(args, &elements);
-            wanted.retain(|key| fetched.keys.iter().all(|known| known.key != *key));
+        if command.internal_flags.has(InternalFlags::BY_PATTERN) {
+            // If the key has the wrong type, the request itself will report that.
+            let listed = scratch.request(&encoded(&[b"SORT_RO", &args[1], b"BY", b"nosort"])).unwrap_or(Value::Null);
+            let elements = listed.as_slice().unwrap_or_default().iter().filter_map(Value::as_bytes);
+            let mut wanted = sort::referenced_keys(args, &elements.map(<[u8]>::to_vec).collect::<Vec<_>>());
+            wanted.retain(|key| !values.contains_key(key));
             if wanted.len() > KEYS_MAX {
                 let text = format!(
                     "ERR the patterns refer to {} keys across nodes; at most {KEYS_MAX} can be fetched",
@@ -88,49 +101,25 @@ impl ScratchNode {
                 return Ok(ScratchOutcome::Wants(wanted));
             }
         }
-        let reply = scratch.request_as(request, version);
-        // A tag dump without a colon holds only an invalidation time and no tags.
-        let tags = fetched.keys.iter().find_map(FetchedKey::tag_dump).filter(|dump| dump.contains(&b':'));
-        let mut changes = Vec::new();
-        if command.is_write() && !reply.starts_with(b"-") {
-            let written: BTreeSet<&[u8]> = written_keys(command, args).collect();
-            for key in written {
-                let known = fetched.keys.iter().find(|known| known.key == key);
-                let mut after = FetchedKey::new(key, VALUE);
-                after.replies = after.requests().map(|argv| scratch.request(&argv)).collect();
-                let after = after.held();
-                // The destination must get the source's tags even if its value is unchanged.
-                let is_retagged = tags.is_some() && after.is_some() && reply != b":0\r\n";
-                if is_retagged || known.and_then(FetchedKey::held) != after {
-                    changes.push((key.to_vec(), after));
-                }
+        let (reply, mut writes) = (scratch.request_as(&args.encoded(), version), Vec::new());
+        for key in written_keys(command, args).filter(|_| command.is_write() && !reply.starts_with(b"-")) {
+            let replies = Dumped::requests(key).into_iter().map(|request| scratch.request(&request));
+            match Dumped::pop(&mut replies.collect::<Result<_, _>>()?) {
+                after if values.get(key) == Some(&after) => {}
+                Some(after) => writes.push(after.restore(key, &[b"REPLACE"])),
+                None => writes.push(encoded(&[b"DEL", key])),
             }
         }
-        // Writes run last to first, so deletions run last. An interrupted `RENAME` then leaves both keys instead of
-        // neither.
-        changes.sort_by_key(|(_, held)| held.is_some());
-        let writes = changes.into_iter().map(|(key, held)| write_of(key, held, tags.as_deref())).collect();
-        Ok(ScratchOutcome::Computed(ComputedWrites { reply: Some(reply), writes }))
+        Ok(ScratchOutcome::Computed { reply, writes })
     }
-}
-
-/// Returns the `RESTORE` or `DEL` request that sets `key` to `held`.
-fn write_of(key: Vec<u8>, held: DumpedValue, tag_dump: Option<&[u8]>) -> Vec<Vec<u8>> {
-    let Some((payload, expires_at)) = held else { return vec!["DEL".into(), key] };
-    let expires_at = expires_at.max(0).to_string();
-    let mut args = vec!["RESTORE".into(), key, expires_at.into(), payload, "REPLACE".into(), "ABSTTL".into()];
-    args.extend(tag_dump.into_iter().flat_map(|dump| ["TAGDUMP".into(), dump.to_vec()]));
-    args
 }
 
 /// Guard for the scratch node that empties it on drop.
 struct Cleared<'a>(&'a Node);
 
 impl Cleared<'_> {
-    fn request(&self, args: &[&[u8]]) -> Vec<u8> {
-        let mut request = Vec::new();
-        encode_request(args, &mut request);
-        self.request_as(&request, Version::Resp2)
+    fn request(&self, request: &[u8]) -> Result<Value, WireError> {
+        decoded(&self.request_as(request, Version::Resp2))
     }
 
     fn request_as(&self, request: &[u8], version: Version) -> Vec<u8> {
@@ -143,7 +132,7 @@ impl Cleared<'_> {
 
 impl Drop for Cleared<'_> {
     fn drop(&mut self) {
-        self.request(&[b"FLUSHALL"]);
+        self.request_as(&encoded(&[b"FLUSHALL"]), Version::Resp2);
         for stripe in 0..self.0.engine().stripes() {
             while !self.0.engine().free_step(stripe) {}
         }

@@ -32,12 +32,10 @@ pub(crate) type Sum = [u8; 40];
 pub(crate) struct Script {
     pub sum: Sum,
     pub text: Box<[u8]>,
-    /// Whether the script has been seen to use undeclared keys.
-    pub is_undeclared: AtomicBool,
     /// Whether an attempt has ever been made to add the script to the cache.
     is_kept: AtomicBool,
     /// Whether static analysis shows that the script neither repeats a statement nor waits for a slot.
-    is_straight: bool,
+    pub is_straight: bool,
     /// Whether the script is known not to modify the shared Lua libraries.
     pub leaves_libraries: bool,
     /// Number of short runs, reduced by [`LONG_COUNTS`] for each long run.
@@ -182,7 +180,6 @@ impl Script {
         Arc::new(Script {
             sum,
             text: text.into(),
-            is_undeclared: AtomicBool::new(false),
             is_kept: AtomicBool::new(false),
             is_straight: is_straight(text) && names_its_keys(text),
             leaves_libraries: leaves_libraries(text),
@@ -194,10 +191,6 @@ impl Script {
         self.text.len() + std::mem::size_of::<Script>()
     }
 
-    pub fn is_undeclared(&self) -> bool {
-        self.is_undeclared.load(Relaxed)
-    }
-
     pub fn is_kept(&self) -> bool {
         self.is_kept.load(Relaxed)
     }
@@ -205,7 +198,7 @@ impl Script {
     /// Returns whether the script may run on a worker, because it is expected to take no longer than an ordinary
     /// command.
     pub fn is_short(&self) -> bool {
-        self.is_straight && self.short_runs.load(Relaxed) >= SHORT_RUNS && !self.is_undeclared()
+        self.is_straight && self.short_runs.load(Relaxed) >= SHORT_RUNS
     }
 
     /// Records the duration of one run.

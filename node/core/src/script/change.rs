@@ -8,7 +8,7 @@
 //! ```
 
 use super::functions::{LOAD_TIMEOUT, head_of};
-use super::job::{EncodedRequest, Job, JobState, Work};
+use super::job::{EncodedRequest, Job, JobState, Kind};
 use super::machine::Machine;
 use super::repeats::Repeats;
 use super::run::ScriptOutcome;
@@ -102,7 +102,7 @@ impl Scripts {
             tracks: false,
             remote: None,
         };
-        let job = Job::new(Work::Request(request), Vec::new(), now);
+        let job = Arc::new(Job::new(Kind::Thread, request, now));
         self.propose(&job, change, Vec::new(), now);
     }
 
@@ -205,12 +205,12 @@ impl Machine {
                 }
                 match change {
                     Some(change) => ScriptOutcome::Proposed(Box::new(change), reply),
-                    None => ScriptOutcome::Replied(reply, Vec::new()),
+                    None => ScriptOutcome::Replied(reply),
                 }
             }
             Err(text) => {
                 Reply::new(&mut reply, request.version).error(&format!("ERR {text}").as_str());
-                ScriptOutcome::Replied(reply, Vec::new())
+                ScriptOutcome::Replied(reply)
             }
         }
     }

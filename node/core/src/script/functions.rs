@@ -112,7 +112,7 @@ impl Machine {
         let keys = count_of_keys(args, "ERR Bad number of keys provided")?;
         let rules = known.functions.get(name).map(rules_of).unwrap_or_default();
         let function = self.function(&metadata.libraries, library, known, name)?;
-        Ok(Ready { target: ScriptTarget::Function(function), rules, name: Some(name.into()), keys, script: None })
+        Ok(Ready { target: ScriptTarget::Function(function), rules, name: Some(name.into()), keys })
     }
 
     fn function(

@@ -1,30 +1,42 @@
-//! Jobs: units of work that wait in the slot queues, and their results.
+//! Jobs: requests that complete after the call that received them has returned, and their results.
 
+use super::ScriptReply;
+use super::attempt::Attempt;
 use super::cache::Script;
-use super::{ScriptReply, Scripts};
 use crate::access::permissions::Permissions;
 use crate::clients::Wake;
-use crate::command::Gateway;
+use crate::clients::order::RequestOrder;
+use crate::command::{Command, Gateway};
+use crate::intent::{Claim, Holder};
+use crate::isolation::Spread;
 use crate::monitoring::stages::Stages;
-use crate::transaction::with_request;
+use crate::node::Node;
+use crate::round::atomic::AtomicRequest;
+use crate::round::pipeline::PipelineReplies;
+use crate::route;
+use crate::transaction::{self, Footprint};
+use crate::view::View;
 use dcache_protocol::error::WireError;
+use dcache_protocol::peer::{DataHeader, PeerCommand};
+use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Version;
 use parking_lot::Mutex;
-use std::sync::atomic::{
-    AtomicBool, AtomicU8, AtomicU64, AtomicUsize, Ordering::AcqRel, Ordering::Acquire, Ordering::Relaxed,
-    Ordering::Release, Ordering::SeqCst,
-};
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU64};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-/// The work that a job performs.
-#[derive(Debug)]
-pub(crate) enum Work {
-    /// A request to run on a script thread: a script, a transaction that contains scripts, or a forwarded request.
-    Request(EncodedRequest),
-    /// Only a reservation of the slots, with nothing for a script thread to run. The holder of the [`Ticket`] runs its
-    /// request itself.
-    Ticket,
+/// The way in which a job runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    /// On a script thread: a script, a command that carries data between nodes, or a transaction with either.
+    Thread,
+    /// As a round whose calls are known in advance.
+    Atomic,
+    /// A forwarded request that waits for its keys. The worker runs it when it takes the result.
+    Parked(DataHeader),
+    /// A task is already running and will set the result.
+    Signal,
 }
 
 /// An encoded request and the client context that it runs in.
@@ -53,44 +65,70 @@ pub(crate) struct EncodedRequest {
 }
 
 impl EncodedRequest {
+    /// Describes a forwarded request without restrictions.
+    pub fn of_peer(header: DataHeader, bytes: &[u8]) -> EncodedRequest {
+        EncodedRequest {
+            bytes: bytes.to_vec(),
+            database: header.database,
+            version: header.version(),
+            is_of_peer: true,
+            is_one_slot: false,
+            client: 0,
+            host: header.host,
+            writer: header.writer,
+            no_touch: false,
+            permissions: None,
+            tracks: false,
+            remote: None,
+        }
+    }
+
+    /// Returns the header for the request's calls. Calls that cover whole nodes need the current epoch.
+    pub fn header(&self, view: &View, covers_nodes: bool) -> DataHeader {
+        DataHeader {
+            id: self.client,
+            user: self.user(),
+            epoch: if covers_nodes { view.epoch_named() } else { 0 },
+            host: if view.by_key().has_fills() { self.host } else { 0 },
+            writer: self.writer,
+            ..DataHeader::new(self.database, self.version.number())
+        }
+    }
+
     /// Returns the user number to send to other nodes, or 0 if the request is unrestricted.
     pub fn user(&self) -> u64 {
         self.permissions.as_ref().map_or(0, |permissions| permissions.account.number)
     }
 }
 
-/// A unit of work that needs exclusive access to a set of hash slots: a request to run on a script thread, or a
-/// reservation (ticket) for a request that runs on a worker.
+/// A request whose result arrives later.
 pub struct Job {
-    pub(crate) work: Work,
+    pub(crate) kind: Kind,
+    request: EncodedRequest,
     /// The script to run, if the job is a single script. It may not be cached yet.
     pub(super) script: Option<Arc<Script>>,
-    /// The job's slots, sorted and deduplicated. Includes [`super::queue::UNDECLARED`] if the job may wait for
-    /// additional slots.
+    /// The declared slots of a job for a thread, sorted and deduplicated, and the partitions that they are in.
     pub(crate) slots: Vec<u16>,
-    /// Slots acquired at run time for undeclared keys.
-    pub(crate) acquired: Mutex<Vec<u16>>,
-    /// Number of the job's slots in which another job is ahead of it.
-    pub(super) missing: AtomicUsize,
-    pub(crate) submitted: Duration,
+    pub(super) spread: Spread,
+    /// The attempt that waits for its intents or for a thread.
+    pub(super) attempt: Mutex<Option<Box<Attempt>>>,
+    /// The claim of a parked request.
+    pub(crate) ticket: Mutex<Option<Claim>>,
+    /// The client's outstanding requests, and whether this job was queued behind one of them.
+    line: OnceLock<Arc<RequestOrder>>,
+    follows: AtomicBool,
+    pub(super) submitted: Duration,
     /// The job's result.
     pub reply: JobReply,
     wake: Mutex<Option<Wake>>,
-    phase: AtomicU8,
+    pub(super) has_started: AtomicBool,
     /// Start time in nanoseconds on the monotonic clock.
     began: AtomicU64,
-    is_overdue: AtomicBool,
-    /// Whether the script is waiting between two of its calls.
-    is_suspended: AtomicBool,
     has_written: AtomicBool,
     end: AtomicU8,
     /// The function's name, if the job is a function call.
     function: OnceLock<Box<str>>,
 }
-
-const WAITING: u8 = 0;
-const RUNNING: u8 = 1;
-const WITHDRAWN: u8 = 2;
 
 /// The reason for aborting a script early.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -105,13 +143,12 @@ pub(crate) enum AbortReason {
 pub(crate) enum JobState {
     #[default]
     Waiting,
-    /// The ticket now holds its slots.
-    Granted,
     Finished(ScriptReply),
-    /// The job was rejected without running.
+    Pipelined(PipelineReplies),
+    /// The job has failed. After `NotServing` or `NoLease`, it has not run and can be routed again.
     Refused(WireError),
-    /// The job did not run because a script holding one of its slots exceeded the busy limit. Holds the error message.
-    Busy(&'static str),
+    /// The job has not run, because an earlier job of its client must be repeated first.
+    OutOfOrder,
 }
 
 /// A cell that receives a job's result and can be polled from another thread.
@@ -136,62 +173,103 @@ impl JobReply {
     pub(crate) fn take(&self) -> JobState {
         std::mem::take(&mut *self.state.lock())
     }
-
-    /// Returns the error message for a refused ticket, or `None` if the ticket was granted.
-    fn refusal(&self) -> Option<&'static str> {
-        match *self.state.lock() {
-            JobState::Granted => None,
-            JobState::Busy(text) => Some(text),
-            _ => Some(super::BUSY),
-        }
-    }
 }
 
 impl std::fmt::Debug for Job {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Job").field("work", &self.work).field("slots", &self.slots).finish_non_exhaustive()
+        f.debug_struct("Job").field("kind", &self.kind).field("slots", &self.slots).finish_non_exhaustive()
+    }
+}
+
+impl Node {
+    /// Starts a job on behalf of `worker`, unless it has started. `wake` is called when its result has been set.
+    pub fn submit(&self, worker: usize, job: &Arc<Job>, wake: Wake) {
+        *job.wake.lock() = Some(wake);
+        match (job.kind, job.has_started.swap(true, Relaxed)) {
+            (Kind::Thread, false) => self.queue_for_thread(worker, job),
+            (Kind::Atomic, false) => self.rounds.spawn(worker, AtomicRequest::new(Arc::clone(job))),
+            _ => job.wake_if_settled(),
+        }
     }
 }
 
 impl Job {
-    pub(crate) fn new(work: Work, slots: Vec<u16>, now: Duration) -> Arc<Job> {
-        Job::of_script(work, slots, None, now)
-    }
-
-    pub(super) fn of_script(work: Work, mut slots: Vec<u16>, script: Option<Arc<Script>>, now: Duration) -> Arc<Job> {
-        slots.sort_unstable();
-        slots.dedup();
-        Arc::new(Job {
-            work,
+    pub(crate) fn new(kind: Kind, request: EncodedRequest, now: Duration) -> Job {
+        let (script, slots, spread, attempt, ticket, line, follows) = Default::default();
+        let (reply, wake, has_started, began, has_written, end, function) = Default::default();
+        Job {
+            kind,
+            request,
             script,
             slots,
-            acquired: Mutex::default(),
-            missing: AtomicUsize::new(0),
+            spread,
+            attempt,
+            ticket,
+            line,
+            follows,
             submitted: now,
-            reply: JobReply::default(),
-            wake: Mutex::default(),
-            phase: AtomicU8::new(WAITING),
-            began: AtomicU64::new(0),
-            is_suspended: AtomicBool::new(false),
-            is_overdue: AtomicBool::new(false),
-            has_written: AtomicBool::new(false),
-            end: AtomicU8::new(0),
-            function: OnceLock::new(),
-        })
+            reply,
+            wake,
+            has_started,
+            began,
+            has_written,
+            end,
+            function,
+        }
     }
 
-    /// Returns whether the job only proposes a metadata change and runs no script.
-    pub(super) fn is_proposal(&self) -> bool {
-        with_request(&self.request().bytes, |command, _| command.gateway == Gateway::Proposed).unwrap_or(false)
+    /// Creates the job for a request that cannot run at once on a worker.
+    pub(crate) fn of(
+        node: &Node,
+        view: &View,
+        request: EncodedRequest,
+        command: &'static Command,
+        args: Args<'_>,
+    ) -> Arc<Job> {
+        let (database, now) = (request.database, node.now());
+        if args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec) {
+            let (watched, requests) = transaction::parts_of(database, args);
+            let footprint = Footprint::of(node, view, (database, request.is_one_slot), watched, requests);
+            return Job::of_transaction(request, &footprint, now);
+        }
+        if matches!(command.gateway, Gateway::Split(_)) {
+            return Arc::new(Job::new(Kind::Atomic, request, now));
+        }
+        let (script, spread) =
+            (super::run::script_of(node, command, args), node.spread_of(view, command, args, database));
+        let slots = sorted(route::slots_of(command, args, database));
+        Arc::new(Job { script, slots, spread, ..Job::new(Kind::Thread, request, now) })
     }
 
-    /// Returns whether a thread has started the job.
-    pub(super) fn has_started(&self) -> bool {
-        self.phase.load(Relaxed) == RUNNING
+    /// Creates the job for an encoded [`PeerCommand::Exec`].
+    pub(crate) fn of_transaction(request: EncodedRequest, footprint: &Footprint, now: Duration) -> Arc<Job> {
+        if !footprint.needs_thread {
+            return Arc::new(Job::new(Kind::Atomic, request, now));
+        }
+        let slots = sorted(footprint.intents.iter().map(|intent| intent.slot).collect());
+        Arc::new(Job { slots, spread: footprint.spread, ..Job::new(Kind::Thread, request, now) })
     }
 
-    pub(crate) fn set_wake(&self, wake: Wake) {
-        *self.wake.lock() = Some(wake);
+    /// Parks a forwarded request. Also returns the callback for the end of its wait.
+    pub(crate) fn parked(header: DataHeader, request: &[u8], now: Duration) -> (Arc<Job>, Wake) {
+        let job = Arc::new(Job::new(Kind::Parked(header), EncodedRequest::of_peer(header, request), now));
+        // If the link closes, the job and its claim are dropped.
+        let weak = Arc::downgrade(&job);
+        (job, Arc::new(move || weak.upgrade().iter().for_each(|job| job.complete(JobState::Waiting))))
+    }
+
+    pub(crate) fn signal(now: Duration) -> Arc<Job> {
+        Arc::new(Job::new(Kind::Signal, EncodedRequest::of_peer(DataHeader::new(0, 2), &[]), now))
+    }
+
+    pub(super) fn holder(&self) -> Holder {
+        Holder::Script(std::ptr::from_ref(self).addr())
+    }
+
+    /// Sets the result and wakes the submitter.
+    pub(crate) fn complete(&self, result: JobState) {
+        self.reply.settle(result);
+        self.wake();
     }
 
     pub(crate) fn wake(&self) {
@@ -201,101 +279,49 @@ impl Job {
         }
     }
 
-    /// Returns the job's request, or an empty placeholder for a ticket.
-    pub(crate) fn request(&self) -> &EncodedRequest {
-        static NOTHING: EncodedRequest = EncodedRequest {
-            bytes: Vec::new(),
-            database: 0,
-            version: Version::Resp2,
-            is_of_peer: true,
-            is_one_slot: false,
-            client: 0,
-            host: 0,
-            writer: 0,
-            no_touch: false,
-            permissions: None,
-            tracks: false,
-            remote: None,
-        };
-        match &self.work {
-            Work::Request(request) => request,
-            Work::Ticket => &NOTHING,
-        }
-    }
-
-    pub(super) fn is_ticket(&self) -> bool {
-        matches!(self.work, Work::Ticket)
-    }
-
-    pub(super) fn is_script(&self) -> bool {
-        !self.is_ticket()
-    }
-
-    pub(super) fn is_of_peer(&self) -> bool {
-        matches!(&self.work, Work::Request(request) if request.is_of_peer)
-    }
-
-    pub(super) fn grant(&self) {
-        if self.start() {
-            self.reply.settle(JobState::Granted);
+    pub(super) fn wake_if_settled(&self) {
+        if self.reply.is_settled() {
             self.wake();
         }
     }
 
-    /// Marks the job as running, after which it cannot be withdrawn. Returns `false` if it has already been withdrawn.
-    pub(super) fn start(&self) -> bool {
-        self.phase.compare_exchange(WAITING, RUNNING, AcqRel, Acquire).is_ok()
+    pub(crate) fn request(&self) -> &EncodedRequest {
+        &self.request
     }
 
-    /// Puts a job that has had no effect back into the waiting state, so that it can start again.
-    pub(super) fn restart(&self) {
-        self.phase.store(WAITING, Release);
+    /// Records that the client's later scripts may queue behind this one, and whether it `follows` another itself.
+    pub(crate) fn join_line(&self, order: &Arc<RequestOrder>, follows: bool) {
+        self.line.get_or_init(|| Arc::clone(order));
+        self.follows.store(follows, Relaxed);
     }
 
-    /// Cancels a waiting job. Returns `false` if it has already started.
-    pub(super) fn withdraw(&self) -> bool {
-        self.phase.compare_exchange(WAITING, WITHDRAWN, AcqRel, Acquire).is_ok()
+    /// Keeps the client's later scripts from running, because this one is about to give up its place.
+    pub(super) fn leave_line(&self) {
+        self.follows.store(false, Relaxed);
+        self.line.get().iter().for_each(|order| order.leave_line());
     }
 
-    pub(super) fn begin(&self, now: Duration) {
+    /// Returns whether running now could overtake an earlier request of the same client.
+    pub(super) fn is_out_of_order(&self) -> bool {
+        self.follows.load(Relaxed) && self.line.get().is_some_and(|order| !order.is_in_line())
+    }
+
+    pub(crate) fn begin(&self, now: Duration) {
         self.began.store(u64::try_from(now.as_nanos()).unwrap_or(u64::MAX), Relaxed);
     }
 
     /// Returns the queueing and running time from submission until `now`.
     pub(crate) fn stages(&self, now: Duration) -> Stages {
         let took = now.saturating_sub(self.submitted);
+        if self.kind == Kind::Atomic {
+            return Stages { node: took, ..Stages::default() };
+        }
         let queue = self.began().saturating_sub(self.submitted).min(took);
         Stages { queue, ..Stages::run(took - queue) }
     }
 
     pub(crate) fn began(&self) -> Duration {
         Duration::from_nanos(self.began.load(Relaxed))
-    }
-
-    /// Sets the suspended flag. The store is sequentially consistent, like the workers' slot announcements, so either
-    /// the script sees a worker on its slots or the worker sees that the script has resumed.
-    pub(super) fn set_suspended(&self, is_suspended: bool) {
-        self.is_suspended.store(is_suspended, SeqCst);
-    }
-
-    pub(super) fn is_suspended(&self) -> bool {
-        self.is_suspended.load(SeqCst)
-    }
-
-    pub(super) fn set_overdue(&self) {
-        self.is_overdue.store(true, Relaxed);
-    }
-
-    pub(super) fn is_overdue(&self) -> bool {
-        self.is_overdue.load(Relaxed)
-    }
-
-    pub(super) fn has_slot(&self, slot: u16) -> bool {
-        self.slots.binary_search(&slot).is_ok() || self.acquired.lock().contains(&slot)
-    }
-
-    pub(super) fn all_slots(&self) -> Vec<u16> {
-        self.slots.iter().chain(self.acquired.lock().iter()).copied().collect()
     }
 
     /// Sets whether the script has written, and returns the previous value.
@@ -335,47 +361,8 @@ impl Job {
     }
 }
 
-/// A reservation in the slot queues for a request that runs on the client's own worker. Dropping it lets the jobs
-/// behind it proceed.
-pub(crate) struct Ticket {
-    scripts: Arc<Scripts>,
-    job: Arc<Job>,
-}
-
-impl std::fmt::Debug for Ticket {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Ticket").field("job", &self.job).finish_non_exhaustive()
-    }
-}
-
-/// The state of a [`Ticket`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum TicketState {
-    Waiting,
-    Granted,
-    /// A script holding one of the slots exceeded the busy limit. Holds the error message.
-    Busy(&'static str),
-}
-
-impl Ticket {
-    /// Queues a ticket for `slots`. `wake` is called when it is granted or refused.
-    pub fn new(scripts: &Arc<Scripts>, slots: Vec<u16>, now: Duration, wake: Wake) -> Ticket {
-        let job = Job::new(Work::Ticket, slots, now);
-        scripts.submit(&job, wake);
-        Ticket { scripts: Arc::clone(scripts), job }
-    }
-
-    pub fn state(&self) -> TicketState {
-        match self.job.reply.is_settled() {
-            false => TicketState::Waiting,
-            true => self.job.reply.refusal().map_or(TicketState::Granted, TicketState::Busy),
-        }
-    }
-}
-
-impl Drop for Ticket {
-    fn drop(&mut self) {
-        self.job.withdraw();
-        self.scripts.finish(&self.job);
-    }
+fn sorted(mut slots: Vec<u16>) -> Vec<u16> {
+    slots.sort_unstable();
+    slots.dedup();
+    slots
 }

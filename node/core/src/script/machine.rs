@@ -8,31 +8,22 @@
 //! runs, so the expensive ones are replaced by versions that also check ([`strings`] and the prelude). The state's
 //! memory is limited, and a state that retains too much after a script is discarded.
 
+mod call;
 mod caller;
 
 use super::THREADS_MAX;
+use super::attempt::Attempt;
 use super::cache::Sum;
+use super::execute::Execution;
 use super::functions::{self, LoadedLibrary, Loading};
 use super::job::{AbortReason, Job};
 use super::library::{self, reply_error};
 use super::lualib::{bits, json, msgpack, strings, structs};
-use super::queue::UNDECLARED;
-use crate::blocking::WaitedKey;
-use crate::clients::listener_kind::ListenerKind;
-use crate::clients::subscribed::SubscriptionKind;
-use crate::command::{self, Command, Flags, Gateway, InternalFlags};
+use crate::clients::Wake;
 use crate::handlers::ClientState;
-use crate::handlers::run::Invocation;
-use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
-use crate::replication::commit_wait::CommitWait;
-use crate::view::View;
-use dcache_keyspace::KeyPlace;
-use dcache_protocol::error::WireError;
-use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
+use dcache_protocol::resp::parse::{Limits, Parser};
 use dcache_protocol::resp::reply::{Reply, Version};
-use dcache_protocol::slot_in;
 use mlua::state::{GcIncParams, GcMode};
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, Result, StdLib, Table, Value, VmState};
 use std::cell::{Cell, RefCell};
@@ -65,9 +56,6 @@ const GC_PAUSE: i32 = 200;
 /// Lua's default.
 const GC_STEP_MULTIPLIER: i32 = 200;
 
-/// Polling interval while a script waits for a slot or a remote reply.
-pub(super) const SLOT_POLL_INTERVAL: Duration = Duration::from_micros(50);
-
 /// The restrictions on a script, from its shebang or function flags.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct ScriptRules {
@@ -88,23 +76,12 @@ pub(super) struct RunningScript {
     /// Whether the script came in on the cluster port, where all keys must be in one slot.
     pub is_one_slot: bool,
     pub first_slot: Option<u16>,
-    pub commit_waits: Vec<CommitWait>,
-}
-
-/// The reason for abandoning a script that has not written yet, so that it can be run again or elsewhere.
-#[derive(Debug)]
-pub(super) enum Abort {
-    /// The script must wait for a key that it did not declare.
-    Undeclared,
-    /// The script takes too long to run on a worker.
-    TooLong,
-    Refused(WireError),
 }
 
 /// Callbacks that the thread provides, because this crate neither sleeps nor logs.
 #[derive(Clone, Copy, Debug)]
 pub struct Outside {
-    /// Blocks the current thread for the given duration.
+    /// Blocks the current thread for the given duration, or until it is unparked.
     pub pause: fn(Duration),
     /// Logs a message at a level from 0 (debug) to 3 (warning).
     pub log: fn(u8, &[u8]),
@@ -120,17 +97,20 @@ pub(super) struct ScriptHost {
     pub running: RefCell<Option<RunningScript>>,
     /// The library that is being loaded, if any.
     pub loading: RefCell<Option<Loading>>,
-    pub abort: RefCell<Option<Abort>>,
+    /// Whether the script was stopped so that it can run again, here or elsewhere.
+    is_abandoned: Cell<bool>,
     is_ending: Cell<bool>,
     /// Whether a long script on this worker has switched the collector to `GC_PAUSE`.
     is_gc_changed: Cell<bool>,
-    /// The script's start time in Unix milliseconds. All of its commands see this time.
-    now_ms: Cell<u64>,
+    /// The job's start time in Unix milliseconds. All of its commands see this time.
+    pub now_ms: Cell<u64>,
     version: Cell<Version>,
     parser: RefCell<Parser>,
     buffers: RefCell<Vec<Vec<u8>>>,
-    /// Keys that the script has changed and that clients are blocked on.
-    pub ready: RefCell<Vec<WaitedKey>>,
+    /// The attempt of the current job.
+    pub attempt: RefCell<Option<Box<Attempt>>>,
+    /// Ends this thread's pause.
+    pub wake: Wake,
 }
 
 impl ScriptHost {
@@ -171,241 +151,22 @@ impl ScriptHost {
         (self.outside.log)(level, text);
     }
 
-    /// Runs one command for the script. Returns `Ok(Some(message))` if the command was refused, and `Err` if the script
-    /// must be aborted.
-    pub fn call(&self, lua: &Lua, request: &[u8], reply: &mut Vec<u8>) -> Result<Option<String>> {
-        let mut parser = self.parser.borrow_mut();
-        if !matches!(parser.parse(request), Ok(Progress::Request { .. })) {
-            *parser = Parser::new(Limits::default());
-            return Ok(Some("ERR the request exceeds the protocol limits".into()));
-        }
-        let args = parser.args(request);
-        let Some(command) = command::find(args) else { return Ok(Some(misfit(args).into())) };
-        let mut running = self.running.borrow_mut();
-        let Some(running) = running.as_mut() else {
-            return Ok(Some("ERR redis.call/pcall can only be called inside a script invocation".into()));
-        };
-        if let Some(why) = self.refusal(command, running).or_else(|| self.denial(command, args, running)) {
-            return Ok(Some(why));
-        }
-        // A node that owns every slot can skip the ownership checks.
-        let view = (!self.node.view_of_worker(self.worker).owns_everything()).then(|| self.node.view());
-        let is_remote = match &view {
-            Some(view) if !running.is_one_slot => match self.route_elsewhere(view, command, args, running) {
-                Ok(Some(_)) if self.is_worker() && !running.job.has_written() => {
-                    return Err(self.end(lua, Abort::TooLong));
-                }
-                Ok(Some(_)) if self.is_worker() => return Ok(Some(NOT_DECLARED.into())),
-                Ok(route) => route.is_some(),
-                Err(error) => return Ok(Some(error.to_string())),
-            },
-            _ => false,
-        };
-        if let Err(why) = self.reach(view.as_deref(), command, args, running) {
-            return match why {
-                Reach::Refused(text) => Ok(Some(text)),
-                // The slot has moved away since the script started.
-                Reach::Abort(Abort::Refused(_)) if running.job.has_written() => Ok(Some(A_PART_RAN.into())),
-                Reach::Abort(abort) => Err(self.end(lua, abort)),
-            };
-        }
-        // A script without a shebang can hit the memory limit only before its first write, as in Redis.
-        if running.rules.is_plain
-            && !running.job.has_written()
-            && !is_remote
-            && self.node.is_out_of_memory_for(
-                &self.node.view_of_worker(self.worker),
-                command,
-                args,
-                running.state.database,
-            )
-        {
-            self.node.stats().worker(self.worker).record(
-                usize::from(command.id),
-                Duration::ZERO,
-                CommandOutcome::Rejected,
-                1,
-            );
-            return Ok(Some(WireError::OutOfMemory.to_string()));
-        }
-        if command.is_read() && running.job.request().tracks {
-            self.node.remember(running.job.request().client, command, args);
-        }
-        running.state.version = self.version.get();
-        if self.node.keyspace.events.are_requests_watched() {
-            self.node.show_script_request(running.state.database, args);
-        }
-        // Time the script's individual commands only if the slow log threshold is low enough that every request is
-        // timed. Otherwise only the script as a whole is checked for the slow log.
-        let begun = self.node.slow.bounds().are_exact().then(|| self.node.now());
-        let result = match command.name {
-            "publish" => {
-                let count = self.node.publish_soon(args.get(1).unwrap_or_default(), args.get(2).unwrap_or_default());
-                Reply::new(reply, running.state.version).integer(count as i64);
-                Ok(())
-            }
-            "spublish" => {
-                let (channel, message) = (args.get(1).unwrap_or_default(), args.get(2).unwrap_or_default());
-                let count = self.node.deliver(SubscriptionKind::Shard, channel, message);
-                Reply::new(reply, running.state.version).integer(count as i64);
-                Ok(())
-            }
-            _ if is_remote => self.run_elsewhere(command, args, running, reply),
-            _ => self.run(command, args, running, reply),
-        };
-        if !is_remote {
-            let outcome = if result.is_ok() { CommandOutcome::Replied } else { CommandOutcome::Failed };
-            self.node.stats().worker(self.worker).record(usize::from(command.id), Duration::ZERO, outcome, 1);
-        }
-        if let Some(begun) = begun
-            && let Some(client) = self.node.clients().find(running.job.request().client)
-        {
-            self.node.note_slow(&client, command, args, Stages::run(self.node.now().saturating_sub(begun)));
-        }
-        match result {
-            Ok(()) => Ok(None),
-            Err(why @ (WireError::NotServing | WireError::NoLease)) if !running.job.has_written() => {
-                Err(self.end(lua, Abort::Refused(why)))
-            }
-            Err(WireError::NotServing | WireError::NoLease) => Ok(Some(A_PART_RAN.into())),
-            Err(error) => {
-                reply.clear();
-                Reply::new(reply, Version::Resp2).error(&error);
-                Ok(None)
-            }
-        }
-    }
-
-    fn refusal(&self, command: &Command, running: &RunningScript) -> Option<String> {
-        let is_of_messages = command.internal_flags.has(InternalFlags::MESSAGES);
-        let is_reported = command.gateway == Gateway::Broadcast && !is_of_messages;
-        if command.flags.has(Flags::NOSCRIPT)
-            || is_reported
-            || matches!(command.gateway, Gateway::Script | Gateway::Proposed)
-        {
-            return Some("ERR This Redis command is not allowed from script".into());
-        }
-        if (command.is_write() || command.is_passed_on()) && running.rules.is_read_only {
-            return Some("ERR Write commands are not allowed from read-only scripts.".into());
-        }
-        None
-    }
-
-    /// Ensures that the script holds the slots of the command's local keys. If `view` is `None`, all keys are local.
-    pub(super) fn reach(
+    /// Calls `run` with the means to run commands for the current job.
+    #[inline]
+    pub(super) fn execution<T>(
         &self,
-        view: Option<&View>,
-        command: &'static Command,
-        args: Args<'_>,
-        running: &mut RunningScript,
-    ) -> std::result::Result<(), Reach> {
-        for key in command::keys_of(command, args) {
-            let slot = slot_in(running.state.database, key);
-            if !view.is_none_or(|view| view.is_mine(slot)) {
-                if running.job.has_slot(slot.number()) {
-                    return Err(Reach::Abort(Abort::Refused(WireError::NotServing)));
-                }
-                if running.is_one_slot {
-                    let text = "ERR Script attempted to access a non local key in a cluster node";
-                    return Err(Reach::Refused(text.into()));
-                }
-                continue;
-            }
-            let slot = slot.number();
-            if running.is_one_slot && !running.rules.is_plain && !running.rules.allows_cross_slot {
-                if running.first_slot.is_some_and(|first| first != slot) {
-                    let text = "ERR Script attempted to access keys that do not hash to the same slot";
-                    return Err(Reach::Refused(text.into()));
-                }
-                running.first_slot = Some(slot);
-            }
-            if !running.job.has_slot(slot) {
-                self.acquire(slot, running)?;
-            }
-        }
-        Ok(())
-    }
-
-    /// Acquires the slot of an undeclared key.
-    fn acquire(&self, slot: u16, running: &RunningScript) -> std::result::Result<(), Reach> {
-        let (queue, job) = (&self.node.scripts.queue, &running.job);
-        let may_wait = job.has_slot(UNDECLARED);
-        if !queue.acquire(job, slot, may_wait) {
-            if !may_wait && !job.has_written() {
-                return Err(Reach::Abort(Abort::Undeclared));
-            }
-            if !may_wait {
-                // A worker must not block, because the job it waits for may need that worker. Scripts that run on
-                // workers declare their keys.
-                if self.is_worker() {
-                    return Err(Reach::Refused(NOT_DECLARED.into()));
-                }
-                queue.acquire(job, slot, true);
-            }
-            self.wait_for(job, slot).map_err(|why| Reach::Refused(why.into()))?;
-        }
-        queue.await_workers(&[slot]);
-        Ok(())
-    }
-
-    /// Waits until the job may use a slot that it is queued for. Fails if the script is aborted.
-    fn wait_for(&self, job: &Arc<Job>, slot: u16) -> std::result::Result<(), &'static str> {
-        self.suspend(job, |host| {
-            while !host.node.scripts.queue.may_use(job, slot) {
-                if job.end() != AbortReason::Not {
-                    return Err(stopped(job));
-                }
-                host.pause(SLOT_POLL_INTERVAL);
-            }
-            Ok(())
-        })
-    }
-
-    /// Acquires the right to wait for undeclared keys. Fails if the script is aborted first.
-    pub(super) fn allow_waiting(&self, job: &Arc<Job>) -> std::result::Result<(), &'static str> {
-        match self.node.scripts.queue.acquire(job, UNDECLARED, true) {
-            true => Ok(()),
-            false => self.wait_for(job, UNDECLARED),
-        }
-    }
-
-    pub(super) fn run(
-        &self,
-        command: &'static Command,
-        args: Args<'_>,
-        running: &mut RunningScript,
-        reply: &mut Vec<u8>,
-    ) -> std::result::Result<(), WireError> {
-        let node = &*self.node;
-        let view = node.view_of_worker(self.worker);
-        let database = running.state.database;
-        let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), database, key));
-        let invocation = Invocation {
-            node,
-            view: &view,
-            listener_kind: if running.is_one_slot { ListenerKind::Cluster } else { ListenerKind::Gateway },
-            command,
-            args,
-            database,
-            place,
-            now: if view.has_replicas() { node.now() } else { Duration::ZERO },
-            now_ms: self.now_ms.get(),
-            defers_events: false,
-        };
-        let had_written = running.job.set_written(running.job.has_written() || command.is_write());
-        let result = invocation.run(&mut running.state, reply, &mut running.commit_waits);
-        if matches!(result, Err(WireError::NotServing | WireError::NoLease)) {
-            running.job.set_written(had_written);
-        }
-        if node.blocking.has_waiters() && command.is_write() {
-            node.blocking.waited(command, args, &mut self.ready.borrow_mut());
-        }
-        result
+        job: &Job,
+        state: &mut ClientState,
+        run: impl FnOnce(&mut Execution<'_>) -> T,
+    ) -> T {
+        let (view, mut attempt) = (self.node.view_of_worker(self.worker), self.attempt.borrow_mut());
+        let attempt = attempt.as_mut().expect("commands run only within a job");
+        run(&mut Execution { host: self, view: &view, job, attempt, state })
     }
 
     /// Aborts the script in a way that `pcall` cannot catch.
-    fn end(&self, lua: &Lua, abort: Abort) -> Error {
-        *self.abort.borrow_mut() = Some(abort);
+    fn end(&self, lua: &Lua) -> Error {
+        self.is_abandoned.set(true);
         self.is_ending.set(true);
         tighten(lua);
         reply_error("ERR the script must be restarted")
@@ -430,7 +191,7 @@ impl ScriptHost {
             && let Some(running) = self.running.borrow().as_ref()
         {
             if !running.job.has_written() {
-                return Err(self.end(lua, Abort::TooLong));
+                return Err(self.end(lua));
             }
             // Check the time limit here, because this worker may be the one that would run the sweep.
             if self.node.now().saturating_sub(running.job.began()) >= self.node.scripts.time_limit() {
@@ -456,7 +217,7 @@ impl ScriptHost {
     }
 }
 
-fn stopped(job: &Job) -> &'static str {
+pub(super) fn stopped(job: &Job) -> &'static str {
     match job.end() {
         AbortReason::Killed if job.function().is_some() => "ERR Script killed by user with FUNCTION KILL.",
         AbortReason::Killed => "ERR Script killed by user with SCRIPT KILL.",
@@ -464,27 +225,6 @@ fn stopped(job: &Job) -> &'static str {
         AbortReason::Not => "ERR the script must be restarted",
     }
 }
-
-/// The reason why a command cannot access its keys.
-pub(super) enum Reach {
-    Refused(String),
-    Abort(Abort),
-}
-
-fn misfit(args: Args<'_>) -> &'static str {
-    let Some(known) = command::lookup(args.get(0).unwrap_or_default()) else { return UNKNOWN };
-    match args.get(1) {
-        Some(name) if known.is_container && command::lookup_subcommand(known, name).is_none() => UNKNOWN,
-        _ => "ERR Wrong number of args calling Redis command from script",
-    }
-}
-
-pub(super) const NOT_DECLARED: &str =
-    "ERR the script accessed an undeclared key that is currently unavailable to it; pass the key in KEYS";
-
-const A_PART_RAN: &str = "TRYAGAIN Hash slot is changing hands: part of the script ran";
-
-const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 
 fn install(lua: &Lua, triggers: HookTriggers) {
     let hooked = lua.set_global_hook(triggers, |lua, debug| match lua.app_data_ref::<Rc<ScriptHost>>() {
@@ -548,8 +288,6 @@ pub struct Machine {
     pub(super) host: Rc<ScriptHost>,
     pub(super) thread: usize,
     state: Option<Interpreter>,
-    /// Parser for the jobs' requests.
-    pub(super) parser: Parser,
 }
 
 /// The Lua code to run.
@@ -558,13 +296,6 @@ pub(super) enum ScriptTarget {
     Script(Sum, bool),
     /// A library function.
     Function(Function),
-}
-
-/// The outcome of running a script.
-pub(super) enum ScriptEnd {
-    /// The script finished. Holds its encoded result or error.
-    Replied(Vec<u8>),
-    Aborted(Abort),
 }
 
 impl Machine {
@@ -579,6 +310,7 @@ impl Machine {
     }
 
     fn make(node: &Arc<Node>, thread: usize, worker: usize, outside: Outside) -> Machine {
+        let current = std::thread::current();
         let host = ScriptHost {
             node: Arc::clone(node),
             worker,
@@ -586,16 +318,17 @@ impl Machine {
             outside,
             running: RefCell::default(),
             loading: RefCell::default(),
-            abort: RefCell::default(),
+            is_abandoned: Cell::new(false),
             is_ending: Cell::new(false),
             is_gc_changed: Cell::new(false),
             now_ms: Cell::new(0),
             version: Cell::new(Version::Resp2),
             parser: RefCell::new(Parser::new(Limits::default())),
             buffers: RefCell::default(),
-            ready: RefCell::default(),
+            attempt: RefCell::default(),
+            wake: Arc::new(move || current.unpark()),
         };
-        Machine { host: Rc::new(host), thread, state: None, parser: Parser::new(Limits::default()) }
+        Machine { host: Rc::new(host), thread, state: None }
     }
 
     pub(super) fn state_if_any(&mut self) -> Option<&mut Interpreter> {
@@ -629,7 +362,8 @@ impl Machine {
         Ok(rules)
     }
 
-    /// Runs a compiled script or a function, and encodes its result in RESP `version`.
+    /// Runs a compiled script or a function, and encodes its result in RESP `version`. Returns `None` if the
+    /// attempt was abandoned.
     pub(super) fn run(
         &mut self,
         target: &ScriptTarget,
@@ -638,19 +372,15 @@ impl Machine {
         keys: &[&[u8]],
         arguments: &[&[u8]],
         version: Version,
-    ) -> (ScriptEnd, Vec<CommitWait>) {
+    ) -> Option<Vec<u8>> {
         let host = Rc::clone(&self.host);
         *host.running.borrow_mut() = Some(running);
         host.version.set(Version::Resp2);
-        host.now_ms.set(host.node.unix_ms());
         host.is_ending.set(false);
         let ended = self.run_in_state(target, name, keys, arguments, version);
-        let commit_waits = host.running.borrow_mut().take().map(|running| running.commit_waits).unwrap_or_default();
+        *host.running.borrow_mut() = None;
         self.tidy();
-        match host.abort.borrow_mut().take() {
-            Some(abort) => (ScriptEnd::Aborted(abort), commit_waits),
-            None => (ScriptEnd::Replied(ended), commit_waits),
-        }
+        (!host.is_abandoned.take()).then_some(ended)
     }
 
     fn run_in_state(

@@ -1,125 +1,102 @@
-//! Orders a client's requests with respect to scripts, and turns script requests into jobs.
-//!
-//! Slots are checked only while scripts are active on the node.
+//! Admits a client's request to its local keys ([`crate::isolation`]), and turns requests into jobs.
 
 use super::{ClientState, Executed, Request};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Gateway, InternalFlags};
-use crate::gateway::scripts::is_mine;
-use crate::gateway::{Fanout, Origin};
+use crate::gateway::Fanout;
+use crate::intent::Denial;
+use crate::isolation::Admission;
 use crate::replication::commit_wait::CommitWait;
 use crate::route;
-use crate::script::job::{EncodedRequest, Job, Ticket, TicketState, Work};
-use crate::script::run::{busy, job_of, slots_with_scripts};
-use crate::transaction::{self, Transaction};
-use crate::view::View;
+use crate::script::job::{EncodedRequest, Job};
+use crate::transaction::{Footprint, Transaction};
 use dcache_protocol::error::WireError;
-use dcache_protocol::resp::value::encode_request;
-use dcache_protocol::slot_in;
 use std::sync::Arc;
 
-/// The slots that must be free of scripts for a request to run.
-enum Needs {
-    Nothing,
-    /// A single slot, which is by far the most common case.
-    Slot(u16),
-    Slots(Vec<u16>),
-}
-
-impl Request<'_> {
-    /// Like `execute_now`, but first waits for any scripts on the request's slots.
-    #[cold]
-    pub(super) fn execute_in_turn(
+impl<'a> Request<'a> {
+    /// Runs the request once no other holds its keys, and discards the reply if the client has suppressed it.
+    #[inline]
+    pub(super) fn execute(
         &self,
         state: &mut ClientState,
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Executed {
-        if let Some(ticket) = &state.ticket {
-            match ticket.state() {
-                TicketState::Waiting => return Executed::BlockedByScript,
-                TicketState::Granted => {
-                    let executed = self.execute_now(state, out, commit_waits);
-                    state.ticket = None;
-                    return executed;
-                }
-                TicketState::Busy(text) => {
-                    state.ticket = None;
-                    return self.refuse_as_busy(text, state, out);
-                }
-            }
-        }
-        let (one, many);
-        let slots = match self.needs(state) {
-            Needs::Nothing => return self.execute_now(state, out, commit_waits),
-            Needs::Slot(slot) => {
-                one = [slot];
-                &one[..]
-            }
-            Needs::Slots(slots) => {
-                many = slots;
-                &many[..]
-            }
+        let admission = match state.ticket.take() {
+            Some(claim) => Some(self.node.resume(self.worker, claim)),
+            None => self.admit(state),
         };
-        let queue = &self.node.scripts.queue;
-        if queue.enter(self.worker, slots) {
-            let executed = self.execute_now(state, out, commit_waits);
-            queue.leave(self.worker);
-            return executed;
-        }
-        let Some(client) = state.client.clone() else { return self.execute_now(state, out, commit_waits) };
-        let wake = Arc::new(move || client.wake());
-        state.ticket = Some(Ticket::new(&self.node.scripts, slots.to_vec(), self.node.now(), wake));
-        // The ticket may have been granted or refused immediately.
-        match state.ticket.as_ref().map(Ticket::state) {
-            Some(TicketState::Granted | TicketState::Busy(_)) => self.execute_in_turn(state, out, commit_waits),
-            _ => Executed::BlockedByScript,
-        }
-    }
-
-    fn refuse_as_busy(&self, text: &'static str, state: &mut ClientState, out: &mut Vec<u8>) -> Executed {
-        match self.ahead.command {
-            Some(command) if command.internal_flags.has(InternalFlags::EXEC) => {
-                let text = format!("EXECABORT Transaction discarded because of: {text}");
-                self.reject(command, &WireError::Other(text), state, out)
+        let _turn = match admission {
+            None => None,
+            Some(Admission::Now(turn)) => Some(turn),
+            Some(Admission::Queued(claim)) => {
+                let (client, deadline) =
+                    (state.client.clone(), self.started + self.node.failure_timeout().gateway_retry());
+                claim.wait(deadline, true, Arc::new(move || client.iter().for_each(|client| client.wake())));
+                state.ticket = Some(claim);
+                return Executed::BlockedByScript;
             }
-            Some(command) => self.reject(command, &busy(text), state, out),
-            None => Executed::Refused,
-        }
+            Some(Admission::Denied(denial)) => return self.deny(denial, state, out),
+        };
+        self.execute_now(state, out, commit_waits)
     }
 
-    fn needs(&self, state: &ClientState) -> Needs {
-        let Some(command) = self.ahead.command else { return Needs::Nothing };
-        let open = state.transaction.as_ref().filter(|transaction| transaction.is_open);
-        if let Some(transaction) = open {
-            return match command.internal_flags.has(InternalFlags::EXEC) {
-                true => slots_of(self.view, state.database, transaction),
-                false => Needs::Nothing,
-            };
-        }
-        match (command.gateway, self.ahead.place) {
-            (Gateway::Script, _) => Needs::Nothing,
-            (Gateway::Single, Some(place)) if place.database == state.database => Needs::Slot(place.slot.number()),
-            _ => {
-                let mut slots = route::slots_of(command, self.args, state.database);
-                slots.retain(|slot| is_mine(self.view, *slot));
-                match slots[..] {
-                    [] => Needs::Nothing,
-                    [slot] => Needs::Slot(slot),
-                    _ => Needs::Slots(slots),
-                }
+    #[cold]
+    fn deny(&self, denial: Denial, state: &mut ClientState, out: &mut Vec<u8>) -> Executed {
+        let Some(command) = self.ahead.command else { return Executed::Refused };
+        let error = match denial {
+            Denial::Draining => return Executed::NotServing(denial.into()),
+            Denial::Busy(text) if command.internal_flags.has(InternalFlags::EXEC) => {
+                WireError::Other(format!("EXECABORT Transaction discarded because of: {text}"))
             }
-        }
+            denial => denial.into(),
+        };
+        self.give_up(&error, state, out);
+        Executed::Replied { command, outcome: crate::monitoring::stats::CommandOutcome::Rejected }
     }
 
-    /// Creates the job for a script whose keys are local.
-    pub(super) fn script(&self, command: &'static Command, state: &ClientState) -> Fanout {
-        let job = job_of(self.node, self.script_request(self.args.encoded(), state), command, self.args);
+    /// Returns `None` if the request uses no local key on this thread.
+    fn admit(&self, state: &ClientState) -> Option<Admission<'a>> {
+        let (Request { node, view, worker, args, .. }, command, database) =
+            (*self, self.ahead.command?, state.database);
+        if let Some(transaction) = state.transaction.as_ref().filter(|transaction| transaction.is_open) {
+            let footprint =
+                command.internal_flags.has(InternalFlags::EXEC).then(|| self.footprint(state, transaction))?;
+            return footprint.is_inline(view).then(|| node.admit_with(worker, &footprint.into_intents()));
+        }
+        let is_local = match command.gateway {
+            Gateway::Single => self.place(command, state).is_some_and(|place| view.is_mine(place.slot)),
+            Gateway::Split(_) | Gateway::SameSlot | Gateway::InTurn => {
+                view.owns_everything() || route::is_all_mine(view, command, args, database)
+            }
+            Gateway::Everywhere(_) => command.is_write() || route::implied_slot(command, database).is_some(),
+            // `WATCH` must not see a tentative value.
+            Gateway::Broadcast => !command.keys.is_empty(),
+            _ => false,
+        };
+        is_local.then(|| node.admit(view, worker, command, args, database))
+    }
+
+    pub(super) fn footprint(&self, state: &ClientState, transaction: &Transaction) -> Footprint {
+        let (watched, requests) = (transaction.watched.lock(), transaction.requests.iter().map(Vec::as_slice));
+        let watched = watched.iter().map(|(database, key, fingerprint)| (*database, &key[..], *fingerprint));
+        Footprint::of(
+            self.node,
+            self.view,
+            (state.database, self.listener_kind == ListenerKind::Cluster),
+            watched,
+            requests,
+        )
+    }
+
+    /// Creates the job for a script, or for a command that this node runs as a round.
+    pub(super) fn job(&self, command: &'static Command, state: &ClientState) -> Fanout {
+        let job = Job::of(self.node, self.view, self.encoded_request(self.args.encoded(), state), command, self.args);
         let has_keys = command.first_key(self.args).is_some();
         Fanout::script(self.origin(command, state), job, !has_keys)
     }
 
-    fn script_request(&self, bytes: Vec<u8>, state: &ClientState) -> EncodedRequest {
+    pub(super) fn encoded_request(&self, bytes: Vec<u8>, state: &ClientState) -> EncodedRequest {
         EncodedRequest {
             bytes,
             database: state.database,
@@ -135,36 +112,4 @@ impl Request<'_> {
             remote: state.client.as_ref().map(|client| client.remote.clone()),
         }
     }
-
-    /// Creates the job for a local transaction that contains scripts. `together` holds the requests that run
-    /// atomically, and `is_whole` is set if there are no others.
-    pub(super) fn transaction_with_script<'r>(
-        &self,
-        command: &'static Command,
-        transaction: &'r Transaction,
-        together: impl Iterator<Item = &'r [u8]>,
-        state: &ClientState,
-        is_whole: bool,
-    ) -> Fanout {
-        let mut bytes = Vec::new();
-        encode_request(&transaction::to_args(b"", state.database, &transaction.watched, together), &mut bytes);
-        let watched = transaction.watched.lock().iter().map(|(of, key, _)| slot_in(*of, key).number()).collect();
-        let requests = transaction.requests.iter().map(Vec::as_slice);
-        let slots = slots_with_scripts(self.view, state.database, watched, requests);
-        let job = Job::new(Work::Request(self.script_request(bytes, state)), slots, self.node.now());
-        let is_silent = is_whole && state.replies.is_silent();
-        Fanout::script(Origin { is_silent, ..self.origin(command, state) }, job, true)
-    }
-}
-
-/// Returns the slots that `EXEC` needs. A transaction with scripts needs none here, because it becomes a script job.
-fn slots_of(view: &View, database: u16, transaction: &Transaction) -> Needs {
-    if transaction::has_script(transaction.requests.iter().map(Vec::as_slice)) {
-        return Needs::Nothing;
-    }
-    let watched = transaction.watched.lock();
-    let mut slots: Vec<u16> = watched.iter().map(|(of, key, _)| slot_in(*of, key).number()).collect();
-    slots.extend(transaction::slots_of(view, database, transaction.requests.iter().map(Vec::as_slice)));
-    slots.retain(|slot| is_mine(view, *slot));
-    if slots.is_empty() { Needs::Nothing } else { Needs::Slots(slots) }
 }

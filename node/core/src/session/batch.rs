@@ -12,7 +12,9 @@
 
 use crate::command::{self, Command};
 use crate::node::Node;
+use crate::view::View;
 use dcache_keyspace::KeyPlace;
+use dcache_protocol::Slot;
 use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress, ProtocolError};
 
 /// Maximum number of requests per batch: enough to hide memory latency, but few enough that prefetched data stays in
@@ -23,7 +25,7 @@ const REQUESTS_MAX: usize = 64;
 const REQUESTS_KEPT: usize = 16;
 
 /// Total number of arguments at which a batch stops parsing further requests.
-const ARGS_MAX: usize = 1024;
+const ARGS_MAX: usize = 4096;
 
 /// The parsed requests of one client that have not run yet.
 #[derive(Debug)]
@@ -40,6 +42,12 @@ pub(crate) struct Batch {
     recent: Option<&'static Command>,
     /// A protocol error that follows the parsed requests. The connection closes once they have run.
     error: Option<ProtocolError>,
+    /// The position of the first request that may be forwarded together with others.
+    pub forwards_from: usize,
+    /// Whether to parse as many requests as can be forwarded together. Their keys are then prefetched by
+    /// [`Batch::has_remote`].
+    pub is_wide: bool,
+    has_remote: Option<bool>,
 }
 
 /// A request that has been parsed ahead.
@@ -91,6 +99,9 @@ impl Batch {
             skipped: 0,
             recent: None,
             error: None,
+            forwards_from: 0,
+            is_wide: false,
+            has_remote: None,
         }
     }
 
@@ -149,6 +160,39 @@ impl Batch {
         (ahead, self.parser.args_of(ahead.kept, input.get(ahead.skipped..).unwrap_or_default()))
     }
 
+    /// Returns the index of the current request.
+    pub fn position(&self) -> usize {
+        self.next - 1
+    }
+
+    /// Returns whether the batch has several requests, and keys on other nodes.
+    pub fn has_remote(&mut self, node: &Node, view: &View) -> bool {
+        self.requests.len() > 1
+            && *self.has_remote.get_or_insert_with(|| {
+                let count = self.keys.len();
+                self.keys.retain(|(slot, _)| Slot::new(*slot).is_some_and(|slot| view.is_mine(slot)));
+                node.engine().prefetch(&self.keys);
+                self.forwards_from = 0;
+                self.keys.len() < count
+            })
+    }
+
+    /// Returns the current request and those behind it, each with its arguments and its bytes.
+    #[inline]
+    pub fn remaining<'a>(&'a self, mut input: &'a [u8]) -> impl Iterator<Item = (&'a Ahead, Args<'a>, &'a [u8])> {
+        self.requests[self.position()..].iter().map(move |ahead| {
+            let request = &input[ahead.skipped..ahead.bytes()];
+            input = &input[ahead.bytes()..];
+            (ahead, self.parser.args_of(ahead.kept, request), request)
+        })
+    }
+
+    /// Keeps the fast path from running the remaining requests for which `has_reply` yields `true`.
+    pub fn mark_replied(&mut self, has_reply: impl Iterator<Item = bool>) {
+        let requests = self.requests[self.next - 1..].iter_mut().zip(has_reply);
+        requests.filter(|(_, has_reply)| *has_reply).for_each(|(ahead, _)| ahead.place = None);
+    }
+
     /// Parses requests until the batch is full or the input ends. Returns the number of additional bytes needed if no
     /// request is complete.
     fn read(&mut self, node: &Node, database: u16, input: &[u8]) -> Option<usize> {
@@ -158,12 +202,13 @@ impl Batch {
             self.requests.shrink_to(REQUESTS_KEPT);
             self.keys.shrink_to(REQUESTS_KEPT);
         }
-        self.next = 0;
+        (self.next, self.has_remote) = (0, None);
+        let requests_max = if self.is_wide { super::pipeline::REQUESTS_MAX } else { REQUESTS_MAX };
         self.parser.forget();
         let mut at = std::mem::take(&mut self.skipped);
         let mut wanted = 0;
         let mut start = 0;
-        while self.error.is_none() && self.requests.len() < REQUESTS_MAX {
+        while self.error.is_none() && self.requests.len() < requests_max {
             // The limit never applies to the first request, whose arguments from earlier input already count towards
             // it.
             if !self.requests.is_empty() && self.parser.args_kept() >= ARGS_MAX {
@@ -200,7 +245,7 @@ impl Batch {
             }
         }
         self.skipped = at - start;
-        if self.requests.len() > 1 {
+        if self.requests.len() > 1 && !self.is_wide {
             node.engine().prefetch(&self.keys);
         }
         (self.requests.is_empty() && self.error.is_none()).then_some(wanted)

@@ -6,7 +6,7 @@ use crate::blocking::{Blocked, WaitRequest, keys_of};
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{Command, Flags, Gateway};
 use crate::gateway::Fanout;
-use crate::gateway::blocking::{NextAttempt, begin};
+use crate::gateway::blocking::{NextAttempt, begin, moves_in_round};
 use crate::handlers::ClientState;
 use crate::monitoring::stats::CommandOutcome;
 use crate::replication::commit_wait::CommitWait;
@@ -80,7 +80,9 @@ impl Request<'_> {
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Executed, WireError> {
         let node = match route {
-            Route::Local => return self.try_here(command, state, out, commit_waits),
+            Route::Local if !moves_in_round(self.node, self.view, command, self.args, state.database) => {
+                return self.try_here(command, state, out, commit_waits);
+            }
             Route::Remote(node) => Some(node),
             _ => None,
         };

@@ -251,17 +251,12 @@ impl Session {
         let row = row_of(verb, before.iter().copied());
         self.client.command.store(u32::from(row.id) + 1, Relaxed);
         let origin = self.origin(row, view, begun, is_silent);
-        let scripts = &node.scripts.queue;
-        let slots: Vec<u16> = match scripts.is_used() {
-            true => keys.iter().map(|key| dcache_protocol::slot_of(key).number()).collect(),
-            false => Vec::new(),
+        let Some(turn) = node.enter_keys(self.worker, 0, keys) else {
+            return RequestOutcome::NotServing(node.scripts.busy_error());
         };
-        if !scripts.enter(self.worker, &slots) {
-            return RequestOutcome::NotServing(crate::script::run::busy(node.scripts.busy_text()));
-        }
         let start = out.len();
         let planned = Fanout::in_order(node, view, origin, keys, frame, tail, out);
-        scripts.leave(self.worker);
+        drop(turn);
         match planned {
             Ok(Some(fanout)) => return RequestOutcome::Forward(fanout),
             Ok(None) => {}

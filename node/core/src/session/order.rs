@@ -10,8 +10,8 @@
 //! SET a ─► n2 │ SET b ─► n3 │ GET c ─► local   each waits for the reply to the previous one
 //! ```
 //!
-//! Invalidations go to all nodes, each ordered after the previous ones. A pipeline that writes to several nodes
-//! therefore costs one round trip for each switch between nodes. Other pipelines cost nothing extra.
+//! Invalidations go to all nodes, each ordered after the previous ones. Consecutive single-key requests avoid
+//! these waits, because `pipeline.rs` forwards them together.
 
 use super::request::Request;
 use crate::clients::order::{OrderedTarget, RequestOrder};
@@ -48,7 +48,6 @@ impl Request<'_> {
         }
         if let Some(place) = self.place(command, state).filter(|_| command.gateway == Gateway::Single) {
             return match self.view.owner(place.slot) {
-                Owner::Me => OrderedTarget::Slot(place.slot.number()),
                 Owner::Other(node) => OrderedTarget::Node(node.id),
                 _ => OrderedTarget::Several,
             };
@@ -56,7 +55,11 @@ impl Request<'_> {
         let slots = route::slots_of(command, self.args, state.database);
         let owner = |slot: &u16| Slot::new(*slot).map(|slot| self.view.owner(slot));
         match (&slots[..], slots.first().and_then(owner)) {
-            ([slot], Some(Owner::Me)) => OrderedTarget::Slot(*slot),
+            ([slot, others @ ..], Some(Owner::Me))
+                if command.gateway == Gateway::Script && others.iter().all(|other| other == slot) =>
+            {
+                OrderedTarget::Slot(*slot)
+            }
             (all, Some(first @ Owner::Other(node))) if all.iter().all(|slot| owner(slot) == Some(first)) => {
                 OrderedTarget::Node(node.id)
             }

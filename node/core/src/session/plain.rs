@@ -35,7 +35,8 @@ pub(super) struct Common<'a> {
 impl Command {
     /// Returns whether the command qualifies for the fast path: its only key is the first argument, and it involves
     /// only that key's owner.
-    fn is_plain(&self) -> bool {
+    #[inline]
+    pub(super) fn is_plain(&self) -> bool {
         let has_key = matches!(self.keys, [spec] if spec.is_first_argument());
         let is_special = self.flags.has(Flags::BLOCKING)
             || self.flags.has(Flags::ADMIN)
@@ -59,7 +60,7 @@ impl Session {
     ) -> bool {
         let Common { node, view, stats, sampler, bounds } = *common;
         let (database, client, state) = (self.state.database, &*self.client, &mut self.state);
-        let queue = &node.scripts.queue;
+        let (intents, announcement) = (&*node.intents, node.intents.announcement(self.worker));
         let (first, _) = self.batch.request(&input[*consumed..]);
         let Some(command) = first.command.filter(|command| command.is_plain()) else { return false };
         let Run::Keys(run) = command.run else { return false };
@@ -70,7 +71,7 @@ impl Session {
             && self.paused_since.is_none();
         let is_next = |ahead: &Ahead| {
             let is_mine = ahead.place.is_some_and(|place| place.database == database && view.is_mine(place.slot));
-            is_mine && ahead.command.is_some_and(|next| std::ptr::eq(next, command)) && !queue.has_held_slots()
+            is_mine && ahead.command.is_some_and(|next| std::ptr::eq(next, command))
         };
         if !is_usual || !is_next(first) {
             return false;
@@ -90,6 +91,10 @@ impl Session {
                 && !rules.surely_allow(args.get(1).unwrap_or_default())
                 && permissions.check(command, args, Scope::new(view.by_key(), database)).is_err()
             {
+                return false;
+            }
+            if !intents.enter_free(announcement, place.slot.number()) {
+                announcement.leave();
                 return false;
             }
             let (reply_at, held) = (out.len(), commit_waits.len());
@@ -131,6 +136,7 @@ impl Session {
                 }
                 result
             };
+            announcement.leave();
             node.after_write(view, self.worker, command, args);
             let outcome = match result {
                 Ok(()) => CommandOutcome::Replied,

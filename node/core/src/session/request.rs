@@ -68,29 +68,12 @@ pub(super) enum Executed {
     Waits(Blocked),
     /// Nothing ran, because the slot is moving or this node has no lease.
     NotServing(WireError),
-    /// Nothing ran, because a script is ahead in the slot's queue. The client will be woken.
+    /// Nothing ran, because another request holds one of the keys. The client will be woken.
     BlockedByScript,
 }
 
 impl Request<'_> {
-    /// Runs the request, and discards the reply if the client has suppressed it.
-    #[inline]
-    pub(super) fn execute(
-        &self,
-        state: &mut ClientState,
-        out: &mut Vec<u8>,
-        commit_waits: &mut Vec<CommitWait>,
-    ) -> Executed {
-        // Check for a ticket (a reservation in the script queue) too, because it can outlive the scripts that it was
-        // waiting for.
-        if self.node.scripts.queue.has_held_slots() || state.ticket.is_some() {
-            return self.execute_in_turn(state, out, commit_waits);
-        }
-        self.execute_now(state, out, commit_waits)
-    }
-
-    /// Runs the request without checking the script queue. Inlining is forced because a call costs 15 instructions per
-    /// request.
+    /// Runs an admitted request. Inlining is forced because a call costs 15 instructions per request.
     #[inline(always)]
     pub(super) fn execute_now(
         &self,
@@ -193,7 +176,10 @@ impl Request<'_> {
                     .map(Some)
             }
             Route::Local if matches!(command.gateway, Gateway::Script | Gateway::Proposed | Gateway::Broadcast) => {
-                Ok(Some(self.script(command, state)))
+                Ok(Some(self.job(command, state)))
+            }
+            Route::Local if self.node.needs_round(self.view, command, self.args, state.database) => {
+                Ok(Some(self.job(command, state)))
             }
             Route::Local => {
                 if let Some(slot) = first {
@@ -206,6 +192,7 @@ impl Request<'_> {
                 tag::check_level(self.view.level()).map(|()| None)
             }
             Route::Remote(node) => Ok(Some(Fanout::whole(self.origin(command, state), node, self.args))),
+            Route::Split(_) if self.view.has_rounds() => Ok(Some(self.job(command, state))),
             Route::Split(merge) => {
                 gateway::split(self.node, self.view, self.origin(command, state), merge, self.args).map(Some)
             }
@@ -213,7 +200,12 @@ impl Request<'_> {
                 gateway::everywhere(self.node, self.view, self.origin(command, state), gather, self.args, None, out)
             }
             Route::Together => {
-                gateway::fetched(self.node, self.view, self.origin(command, state), self.args, out, commit_waits)
+                route::to_main_owner(self.view, command, self.args, state.database).map(|route| match route {
+                    Route::Remote(node) if self.view.has_rounds() => {
+                        Some(Fanout::whole(self.origin(command, state), node, self.args).may_take_long(true))
+                    }
+                    _ => Some(self.job(command, state)),
+                })
             }
             Route::InTurn => self.pop_in_turn(command, state, out, commit_waits),
         };

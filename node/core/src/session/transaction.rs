@@ -1,6 +1,6 @@
 //! `EXEC` in a session.
 //!
-//! The requests with keys run atomically: in the session, on a script thread or on another node. Requests that cannot
+//! The requests with keys run atomically: in the session, in a job or on another node. Requests that cannot
 //! run there are run afterwards, and the client gets one combined reply. `transaction/place.rs` classifies the
 //! requests, and `exec_steps.rs` runs the later steps.
 
@@ -10,12 +10,14 @@ use crate::command::{Command, Gateway};
 use crate::gateway::{Fanout, Origin};
 use crate::handlers::ClientState;
 use crate::replication::commit_wait::CommitWait;
+use crate::script::Job;
 use crate::session::batch::Ahead;
 use crate::transaction::steps::{PartialReply, UnfinishedExec};
 use crate::transaction::{self, LocalTransaction, RequestPlace, Transaction, TransactionPlace};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
+use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::slot_in;
 
 impl Request<'_> {
@@ -40,9 +42,9 @@ impl Request<'_> {
                 return Err(error);
             }
         };
-        let has_script = transaction::has_script(transaction.requests.iter().map(Vec::as_slice));
-        if place == TransactionPlace::Local && !has_script {
-            return self.run_alone(transaction, state, out, commit_waits);
+        let footprint = self.footprint(state, &transaction);
+        if footprint.is_inline(self.view) {
+            return self.run_inline(transaction, state, out, commit_waits);
         }
         let caching = state.tracking.as_ref().and_then(|mode| mode.caching);
         if place == TransactionPlace::Split {
@@ -79,10 +81,17 @@ impl Request<'_> {
                     is_silent: is_whole && state.replies.is_silent(),
                     ..self.origin(command, state)
                 };
-                (there.node, Fanout::forward_args(origin, there.node, &args).may_take_long(has_script))
+                (there.node, Fanout::forward_args(origin, there.node, &args).may_take_long(footprint.needs_thread))
             }
-            TransactionPlace::Local | TransactionPlace::Split => {
-                (self.view.me, self.transaction_with_script(command, &transaction, together(), state, is_whole))
+            _ => {
+                let mut bytes = Vec::new();
+                encode_request(
+                    &transaction::to_args(b"", state.database, &transaction.watched, together()),
+                    &mut bytes,
+                );
+                let job = Job::of_transaction(self.encoded_request(bytes, state), &footprint, self.started);
+                let origin = Origin { is_silent: is_whole && state.replies.is_silent(), ..self.origin(command, state) };
+                (self.view.me, Fanout::script(origin, job, true))
             }
         };
         if is_whole {
@@ -116,19 +125,14 @@ impl Request<'_> {
         shares
     }
 
-    /// Runs a transaction in the client's own session, excluding all other workers.
-    fn run_alone(
+    /// Runs a transaction in the client's own session, which holds its intents.
+    fn run_inline(
         &self,
         transaction: Box<Transaction>,
         state: &mut ClientState,
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<Option<Fanout>, WireError> {
-        let Some(_alone) = self.node.alone(self.worker) else {
-            // Another transaction is running, so retry shortly.
-            state.transaction = Some(transaction);
-            return Err(WireError::NotServing);
-        };
         let shares = self.shares(&TransactionPlace::Local, true, state, &transaction);
         let (start, held) = (out.len(), commit_waits.len());
         let ran = {

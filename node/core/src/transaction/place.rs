@@ -1,9 +1,9 @@
 //! Decides which node runs a transaction, and which of its requests run there.
 //!
 //! ```text
-//! WATCH a · SET a · PUBLISH c · DBSIZE · EXEC     a is on n2
-//!   atomically on n2   check that a is unchanged · SET a · DBSIZE of n2
-//!   then locally       PUBLISH c · DBSIZE of all other nodes, added to n2's
+//! WATCH a · SET a · PUBLISH c · PING · EXEC     a is on n2
+//!   atomically on n2   check that a is unchanged · SET a
+//!   then locally       PUBLISH c · PING
 //! ```
 //!
 //! Requests without keys therefore do not cost a transaction its atomicity, and none of them has run if `EXEC` fails
@@ -23,7 +23,9 @@ use dcache_protocol::{NodeId, slot_in};
 pub(crate) enum TransactionPlace {
     Local,
     Remote(RemoteTarget),
-    /// The keys are on several nodes, so the requests run one at a time.
+    /// The keys are on several nodes, and this node coordinates a round.
+    Round,
+    /// The same in a cluster without rounds, where the requests run one at a time.
     Split,
 }
 
@@ -42,7 +44,8 @@ pub(crate) struct RemoteTarget {
 pub(crate) enum RequestPlace {
     /// The request runs in the atomic part, on the node that owns the keys.
     Together,
-    /// The request runs in the atomic part for that node's keys, and afterwards on all other nodes.
+    /// The request runs in the atomic part for that node's keys, and afterwards on all other nodes. Only
+    /// a cluster without rounds needs this.
     Everywhere,
     /// The request is a `SELECT`, and the atomic part runs outside the client's session. It runs there for the sake of
     /// later requests, and again in the session to update the client.
@@ -101,14 +104,11 @@ pub(crate) fn place_of(
     {
         return Ok(TransactionPlace::Remote(RemoteTarget { node: owner.id, key: key.clone(), database: *database }));
     }
-    if watched.is_empty() {
-        return Ok(TransactionPlace::Split);
+    match (view.has_rounds(), watched.is_empty()) {
+        (true, _) => Ok(TransactionPlace::Round),
+        (false, true) => Ok(TransactionPlace::Split),
+        (false, false) => Err(crate::legacy::exec_abort()),
     }
-    Err(WireError::Other(
-        "EXECABORT Transaction discarded because of: watched keys and queued commands span several nodes; \
-             give all keys the same hash tag"
-            .into(),
-    ))
 }
 
 /// Decides where each request of a transaction runs. `is_with_client` is `true` if the atomic part runs in the client's
@@ -130,6 +130,7 @@ pub(crate) fn shares_of(
                 if listener_kind != ListenerKind::Cluster && route::is_everywhere(view, command, of) =>
             {
                 match gather {
+                    Gather::Sum | Gather::Ok | Gather::Concat if view.has_rounds() => RequestPlace::Together,
                     Gather::Sum | Gather::Ok | Gather::Concat => RequestPlace::Everywhere,
                     Gather::Cursor | Gather::Any | Gather::Most | Gather::AnyOk => RequestPlace::Apart,
                 }
@@ -139,7 +140,7 @@ pub(crate) fn shares_of(
             Gateway::Local
                 if command.internal_flags.has(InternalFlags::SELECT)
                     && !is_with_client
-                    && *place == TransactionPlace::Local =>
+                    && !matches!(place, TransactionPlace::Remote(_)) =>
             {
                 RequestPlace::Select
             }

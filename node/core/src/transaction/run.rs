@@ -8,7 +8,7 @@
 //! The caller must ensure exclusive access to the keys, and supplies the function that runs a single request.
 //! `place.rs` decides where a transaction runs.
 
-use super::{NOT_A_REQUEST, number_of, selected_by, with_request};
+use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
 use crate::command::{Command, Gateway};
 use crate::monitoring::slow::Measurement;
@@ -41,6 +41,7 @@ pub(crate) struct LocalTransaction<'a> {
 }
 
 /// A parsed request of a transaction.
+#[derive(Clone, Copy)]
 pub(crate) struct QueuedRequest<'a> {
     pub bytes: &'a [u8],
     pub command: &'static Command,
@@ -69,6 +70,37 @@ impl LocalTransaction<'_> {
             Reply::new(out, self.version).null_array();
             return Ok(());
         }
+        let footprint = || {
+            Footprint::of(
+                self.node,
+                self.view,
+                (self.database, true),
+                self.watched.iter().copied(),
+                self.requests.iter().copied(),
+            )
+        };
+        let is_strong = self
+            .node
+            .replication()
+            .has_strong()
+            .then(footprint)
+            .is_some_and(|all| all.writes && all.spread.strong.is_some());
+        match is_strong {
+            true => self.node.all_or_nothing(self.view, out, commit_waits, |out, waits| {
+                self.run_requests(false, out, waits, run_one)
+            }),
+            false => self.run_requests(false, out, commit_waits, run_one),
+        }
+    }
+
+    /// Runs the requests without checking their keys. If `can_undo` is set, it may fail after some of them have written.
+    pub fn run_requests(
+        &self,
+        can_undo: bool,
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+        run_one: &mut RunOne<'_>,
+    ) -> Result<(), WireError> {
         if self.is_out_of_memory() {
             let text = format!("EXECABORT Transaction discarded because of: {}", WireError::OutOfMemory);
             return Err(WireError::Other(text));
@@ -81,7 +113,7 @@ impl LocalTransaction<'_> {
                 let queued = QueuedRequest { bytes, command, args, database };
                 database = selected_by(self.view, command, args).unwrap_or(database);
                 let ran = self.run_one(&queued, may_restart, out, commit_waits, run_one);
-                may_restart &= command.is_read();
+                may_restart &= can_undo || command.is_read();
                 ran
             });
             match ran {
@@ -142,7 +174,7 @@ impl LocalTransaction<'_> {
         }
     }
 
-    fn is_all_mine(&self) -> bool {
+    pub fn is_all_mine(&self) -> bool {
         let is_mine = |command: &'static Command, args: Args<'_>, database| {
             command.gateway == Gateway::Broadcast || route::is_all_mine(self.view, command, args, database)
         };
@@ -155,6 +187,7 @@ impl LocalTransaction<'_> {
         let is_any_full = self.view.namespaces().any(|(id, _)| self.node.engine().is_full(id));
         let has_capacity = |command: &'static Command, args: Args<'_>, database| {
             !self.node.is_out_of_memory_for(self.view, command, args, database)
+                || !route::is_all_mine(self.view, command, args, database)
         };
         is_any_full && !self.all(has_capacity)
     }

@@ -1,7 +1,7 @@
 //! The steps of an `EXEC` that remain after its atomic part has run.
 //!
 //! The remaining requests run one at a time, and their replies are interleaved with those of the atomic part to form
-//! one array. The same steps run a transaction whose keys are on several nodes, which has no atomic part.
+//! one array. In a cluster without rounds, a transaction on several nodes has no atomic part and consists of steps.
 
 use super::RequestPlace;
 use crate::handlers::{ClientState, Replies};

@@ -1,6 +1,6 @@
 //! Guard operations on collections: store, rename, take, edit in place, and remove expired hash fields.
 
-use super::{Guard, Tagging};
+use super::{Guard, Tagging, saves_undo};
 use crate::budget::ReclaimProgress;
 use crate::item::{Draft, NEVER, tick_of};
 use crate::journal::{Cause, EntryChange, SlotRole};
@@ -107,6 +107,11 @@ impl Guard<'_> {
             return Err((why.into(), large));
         }
         let (hash, found) = self.present(database, key, now_ms);
+        if saves_undo()
+            && let Err(why) = self.save_replaced((database, key, hash), found, namespace)
+        {
+            return Err((why, large));
+        }
         let tags = self.tags_beside(&found, namespace);
         let tags = Tags::of_own(&tags);
         let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
@@ -180,7 +185,7 @@ impl Guard<'_> {
                 handle = found.as_ref().and_then(|found| self.stripe.handle_at(found));
             }
         }
-        let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
+        let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled || saves_undo();
         let mut expires_at_ms = if_new_expires_at_ms.unwrap_or(NEVER);
         let mut body = EditedCollection::empty(kind);
         if let Some(found) = &mut found {
@@ -222,15 +227,17 @@ impl Guard<'_> {
         if let (true, Some(handle), Some(found)) = (edit.was_large(), handle, &found) {
             let of_entry = self.stripe.namespace_of(found.word);
             let is_empty = edit.is_empty() && !edit.is_repeat();
-            let (mut is_refused, edit_is_changed) = (false, edit.is_changed());
-            if edit.is_changed() && !is_empty && is_journaled {
+            let edit_is_changed = edit.is_changed();
+            let mut is_refused =
+                edit_is_changed && saves_undo() && self.save_edit((database, key, hash), found, &mut edit).is_err();
+            if edit_is_changed && !is_refused && !is_empty && is_journaled {
                 let JournalNote::Ops(ops) = edit.journal_note() else {
                     unreachable!("edits of a large collection are journaled as operations")
                 };
                 let change = EntryChange::Edit { database, key, hash, ops, namespace: of_entry };
                 is_refused = !self.stripe.record(self.slot, change);
             }
-            if is_empty && edit.is_changed() {
+            if edit_is_changed && !is_refused && is_empty {
                 is_refused = !self.stripe.may_go(self.slot, hash, found.word, Cause::Deleted);
             }
             if is_refused {
@@ -264,6 +271,7 @@ impl Guard<'_> {
         }
         if edit.is_empty() && !edit.is_repeat() {
             let Some(found) = found else { return Ok(()) };
+            self.save_entry((database, key, hash), &found)?;
             if !self.stripe.may_go(self.slot, hash, found.word, Cause::Deleted) {
                 return Err(Refused::Journal);
             }
@@ -292,6 +300,21 @@ impl Guard<'_> {
 
     /// Replays operations that the primary applied to a collection. Does nothing if the key does not hold a collection.
     pub fn repeat(&mut self, database: u16, key: &[u8], ops: &[u8], now_ms: u64) -> Result<(), Refused> {
+        self.apply_ops((database, key), ops, ops.len() * 2, now_ms)
+    }
+
+    /// Like [`Guard::repeat`], for operations that undo an edit. Reserves no memory, so that it works on a full node.
+    pub fn revert(&mut self, database: u16, key: &[u8], ops: &[u8], now_ms: u64) -> Result<(), Refused> {
+        self.apply_ops((database, key), ops, 0, now_ms)
+    }
+
+    fn apply_ops(
+        &mut self,
+        (database, key): (u16, &[u8]),
+        ops: &[u8],
+        reserve: usize,
+        now_ms: u64,
+    ) -> Result<(), Refused> {
         let (_, Some(found)) = self.present(database, key, now_ms) else { return Ok(()) };
         let value = self.entry(found).value;
         let kind = value.kind();
@@ -299,7 +322,7 @@ impl Guard<'_> {
             return Ok(());
         }
         let namespace = self.stripe.namespace_of(found.word);
-        let edited = self.edit((database, key), kind, namespace, None, ops.len() * 2, now_ms, |edit| {
+        let edited = self.edit((database, key), kind, namespace, None, reserve, now_ms, |edit| {
             crate::ops_in(ops).for_each(|op| edit.repeat(&op));
         });
         match edited {
@@ -311,6 +334,7 @@ impl Guard<'_> {
     /// Deletes an entry like [`Guard::remove`], and returns its value and expiry. A large collection is not copied.
     pub fn take(&mut self, database: u16, key: &[u8], now_ms: u64) -> Result<Option<(Value, Option<u64>)>, Refused> {
         let (hash, Some(found)) = self.present(database, key, now_ms) else { return Ok(None) };
+        self.save_entry((database, key, hash), &found)?;
         if !self.stripe.may_go(self.slot, hash, found.word, Cause::Deleted) {
             return Err(Refused::Journal);
         }
@@ -360,7 +384,7 @@ impl Guard<'_> {
         (hash, found): (u64, Found),
         now_ms: u64,
     ) -> (u64, Option<Found>, bool) {
-        let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
+        let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled || saves_undo();
         let namespace = self.stripe.namespace_of(found.word);
         let handle = self.stripe.handle_at(&found);
         let bytes = self.stripe.bytes_at(found.word);

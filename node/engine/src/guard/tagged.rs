@@ -138,6 +138,7 @@ impl Guard<'_> {
     /// Like [`Guard::set_tags`], but keeps the invalidation time in `tags`.
     pub fn set_tags_as(&mut self, database: u16, key: &[u8], tags: Tags<'_>, now_ms: u64) -> Result<bool, Refused> {
         let (hash, Some(found)) = self.present(database, key, now_ms) else { return Ok(false) };
+        self.save_entry((database, key, hash), &found)?;
         if self.stripe.role(self.slot) == SlotRole::Journaled {
             let namespace = self.stripe.namespace_of(found.word);
             if !self.stripe.record(self.slot, EntryChange::Tags { database, key, hash, tags, namespace }) {

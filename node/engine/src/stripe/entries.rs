@@ -173,6 +173,11 @@ impl Stripe {
         self.watch.record(slot, change)
     }
 
+    /// Passes undo data to the journal. Returns whether the change may be applied.
+    pub fn save_undo(&self, slot: u16, undo: EntryChange<'_>) -> bool {
+        self.watch.journal.get().is_none_or(|journal| journal.save_undo(slot, undo))
+    }
+
     /// Returns whether an entry may be removed for `cause`. Journals and reports the removal as the slot's role
     /// requires.
     #[inline]

@@ -53,9 +53,6 @@ pub(super) enum Undo {
     Op(Vec<u8>),
     /// Nodes to restore at the front of a stream.
     Front(Vec<Node>),
-    Insert(usize, Vec<u8>),
-    Remove(usize),
-    First(i64),
 }
 
 /// The form in which an edit is journaled.
@@ -149,13 +146,22 @@ impl Edit {
         for undo in std::mem::take(&mut self.undo).into_iter().rev() {
             match (undo, &mut large.0) {
                 (Undo::Op(op), _) => super::ops_in(&op).for_each(|op| large.apply(&op)),
-                (Undo::Insert(index, item), Collection::List(window)) => window.items.insert(index, &item),
-                (Undo::Remove(index), Collection::List(window)) => window.items.remove(index..index + 1, &mut |_| {}),
-                (Undo::First(first), Collection::List(window)) => window.first = first,
                 (Undo::Front(nodes), Collection::Stream(stream)) => stream.put_back(nodes),
                 _ => {}
             }
         }
+    }
+
+    /// Returns the encoded operations that undo all changes to a large collection.
+    pub(crate) fn inverse(&self) -> Vec<u8> {
+        let mut ops = Vec::new();
+        for undo in self.undo.iter().rev() {
+            match undo {
+                Undo::Op(op) => ops.extend_from_slice(op),
+                Undo::Front(nodes) => self.stream().encode_trimmed(nodes, &mut ops),
+            }
+        }
+        ops
     }
 
     /// Records an operation for the journal, and its inverse for rollback.
@@ -171,6 +177,9 @@ impl Edit {
     /// Replays an operation from the primary. Converts the collection to the large form, which the primary's has.
     pub(crate) fn repeat(&mut self, op: &Op<'_>) {
         (self.is_changed, self.is_repeat) = (true, true);
+        if self.notes {
+            op.encode(&mut self.ops);
+        }
         self.grow().apply(op);
     }
 
@@ -462,6 +471,12 @@ impl Edit {
         let Collection::List(window) = &mut self.grow().0 else { return };
         let (first, count) = (window.first, window.items.len());
         let goes_left = index < count - index;
+        let mut undo = Vec::new();
+        if notes {
+            journal_items(window, if goes_left { 0..index } else { index..count }, goes_left, &mut undo);
+            let trim = if goes_left { Op::From { number: first } } else { Op::Until { number: first + count as i64 } };
+            trim.encode(&mut undo);
+        }
         window.items.insert(index, item);
         if goes_left {
             window.first -= 1;
@@ -471,7 +486,7 @@ impl Edit {
             let Collection::List(window) = &self.grow().0 else { return };
             journal_items(window, if goes_left { 0..index + 1 } else { index..count + 1 }, goes_left, &mut ops);
             self.ops = ops;
-            self.undo.extend([Undo::First(first), Undo::Remove(index)]);
+            self.undo.push(Undo::Op(undo));
         }
     }
 
@@ -516,15 +531,18 @@ impl Edit {
         let notes = self.notes;
         let mut undo = Vec::new();
         let Collection::List(window) = &mut self.grow().0 else { return };
-        let first_number = window.first;
         // Renumber the shorter side: the items before the last one removed, or those after the first.
         let goes_left = last < window.items.len() - first;
+        if notes {
+            journal_items(
+                window,
+                if goes_left { 0..last + 1 } else { first..window.items.len() },
+                goes_left,
+                &mut undo,
+            );
+        }
         for index in indexes.iter().rev() {
-            window.items.remove(*index..*index + 1, &mut |item| {
-                if notes {
-                    undo.push(Undo::Insert(*index, item.to_vec()));
-                }
-            });
+            window.items.remove(*index..*index + 1, &mut |_| {});
         }
         if goes_left {
             window.first += indexes.len() as i64;
@@ -541,8 +559,7 @@ impl Edit {
                 Op::Until { number: window.first + count as i64 }.encode(&mut ops);
             }
             self.ops = ops;
-            self.undo.push(Undo::First(first_number));
-            self.undo.extend(undo);
+            self.undo.push(Undo::Op(undo));
         }
     }
 
@@ -567,14 +584,12 @@ impl Edit {
         let notes = self.notes;
         let mut undo = Vec::new();
         let Collection::List(window) = &mut self.grow().0 else { return };
-        let (first, behind) = (window.first, window.items.len() - range.end);
-        let goes_left = range.start < behind;
-        window.items.remove(range.clone(), &mut |item| {
-            if notes {
-                undo.push(Undo::Insert(range.start, item.to_vec()));
-            }
-            removed(item);
-        });
+        let length = window.items.len();
+        let goes_left = range.start < length - range.end;
+        if notes {
+            journal_items(window, if goes_left { 0..range.end } else { range.start..length }, goes_left, &mut undo);
+        }
+        window.items.remove(range.clone(), &mut removed);
         if goes_left {
             window.first += range.len() as i64;
         }
@@ -591,8 +606,7 @@ impl Edit {
                 Op::Until { number: window.first + count as i64 }.encode(&mut ops);
             }
             self.ops = ops;
-            self.undo.push(Undo::First(first));
-            self.undo.extend(undo);
+            self.undo.push(Undo::Op(undo));
         }
     }
 }

@@ -52,8 +52,10 @@ pub async fn execute(worker: &Rc<Worker>, request: &[u8]) -> Vec<u8> {
         match advance.step {
             Step::Pause | Step::BlockedByScript => sleep(PAUSE).await,
             Step::Forward(fanout) => {
-                let waits = carry(worker, fanout, &mut out).await;
-                return confirmed(worker, out, waits, &wakeup, &wake).await;
+                let waits = carry(worker, fanout, &mut out, &wakeup, &wake).await;
+                if !session.has_unfinished_work() {
+                    return confirmed(worker, out, waits, &wakeup, &wake).await;
+                }
             }
             _ => return confirmed(worker, out, (advance.commit_waits, advance.held), &wakeup, &wake).await,
         }
@@ -65,9 +67,13 @@ type ReplyWait = (Vec<CommitWait>, Vec<HeldRequest>);
 
 /// Sends the sub-requests of `fanout` to other nodes, repeats until the fan-out is finished, and appends the reply to
 /// `out`.
-async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>) -> ReplyWait {
+async fn carry(worker: &Rc<Worker>, mut fanout: Fanout, out: &mut Vec<u8>, wakeup: &Notify, wake: &Wake) -> ReplyWait {
     loop {
         sleep(fanout.delay).await;
+        fanout.job().into_iter().for_each(|job| worker.run_script(job, wake));
+        while !fanout.is_ready() {
+            wakeup.notified().await;
+        }
         let line = fanout.client();
         let request = async |sub_request: &SubRequest| match sub_request.to == worker.shared.id {
             // `NotOwner` causes the request to be routed again, because this node may now be the primary.
@@ -94,6 +100,7 @@ async fn confirmed(
 ) -> Vec<u8> {
     let replication = worker.shared.core.replication();
     let mut held = HeldReplies::new(out, commit_waits, replication, wake).of(requests);
+    worker.flush_replication();
     while !held.settle(replication) {
         if timeout(worker.shared.failure_timeout().write_confirmation(), wakeup.notified()).await.is_err() {
             held.give_up();

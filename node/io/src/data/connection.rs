@@ -19,8 +19,14 @@
 //! the buffers of all clients together reach their limit, clients that need large buffers wait, and the 10 s timeout
 //! also applies to any of them that makes no progress.
 //!
+//! Some clients write a whole pipeline before they read. While replies cannot be written, the connection therefore keeps
+//! reading, up to the same limit again. Beyond that, the remaining requests fail (`connection/overflow.rs`).
+//!
 //! The size of another node's reply is unknown until it arrives. A connection therefore starts with a small limit on
 //! forwarded requests and raises it while the replies stay small.
+
+mod closing;
+mod overflow;
 
 use crate::data::prefetch_batch;
 use crate::data::rdb_sync;
@@ -53,8 +59,8 @@ const WRITE_STALL: Duration = Duration::from_secs(60);
 /// buffers while the node-wide buffer limit is reached.
 const WRITE_STALL_OVER_BOUND: Duration = Duration::from_secs(10);
 
-/// Time allowed for a client to read its remaining replies during shutdown.
-const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for which a client may keep both of its buffers full, without reading, before its remaining requests fail.
+const OVERFLOW_AFTER: Duration = Duration::from_secs(1);
 
 /// Size in bytes at which an input buffer stops doubling, and its minimum growth step from then on. The buffer grows
 /// only as data arrives.
@@ -90,7 +96,12 @@ pub async fn serve(stream: Stream, listener_kind: ListenerKind, worker: Rc<Worke
         session.came_by_tls(stream.common_name());
     }
     let _registered = worker.register(notify.clone());
-    let connection = Connection {
+    let mut connection = Connection {
+        listener_kind,
+        input_start: 0,
+        is_at_end: false,
+        is_gone: false,
+        is_overflowing: false,
         progress_at: Instant::now(),
         is_waiting: false,
         account: BufferAccount::new(shared.clone()),
@@ -115,8 +126,14 @@ pub async fn serve(stream: Stream, listener_kind: ListenerKind, worker: Rc<Worke
         Poll::Ready(())
     })
     .await;
-    // An I/O error means that the client has disconnected, so it is ignored.
-    let _ = connection.run().await;
+    // An I/O error means that the client has disconnected. Otherwise the node has closed the connection.
+    let has_left = connection.run().await.is_err();
+    if !has_left {
+        connection.session.close();
+    }
+    if has_left || connection.session.has_unfinished_work() {
+        Box::pin(connection.run_accepted()).await;
+    }
 }
 
 struct Connection {
@@ -126,6 +143,14 @@ struct Connection {
     session: Session,
     /// Received bytes that the session has not consumed yet, such as an incomplete request.
     input: Vec<u8>,
+    /// Number of bytes at the front of `input` that have been consumed.
+    input_start: usize,
+    listener_kind: ListenerKind,
+    /// Whether the client has closed its sending side, and whether it can no longer be written to either.
+    is_at_end: bool,
+    is_gone: bool,
+    /// Whether the client's remaining requests are being rejected.
+    is_overflowing: bool,
     /// Time of the last read that left bytes in `input`.
     read_at: Instant,
     /// Whether the last reply was larger than `LARGE_BYTES`, which suggests that the next one will be too.
@@ -138,7 +163,7 @@ struct Connection {
     /// Time until which the next request is delayed after `Step::Pause`, for example because its slot is changing
     /// owner.
     paused_until: Option<Instant>,
-    /// Whether the next request is blocked by a script. The connection is notified when it can continue.
+    /// Whether the next request waits for its keys or for an earlier request. The connection is notified when it can continue.
     waits: bool,
     /// Time until which ready replies are held back, so that they can be written together with later ones.
     gathers_until: Option<Instant>,
@@ -174,7 +199,7 @@ enum NextWait {
 }
 
 impl Connection {
-    async fn run(mut self) -> io::Result<()> {
+    async fn run(&mut self) -> io::Result<()> {
         let mut next_wait = NextWait::Read;
         loop {
             let event = if next_wait == NextWait::Read && self.is_idle() {
@@ -192,13 +217,21 @@ impl Connection {
                     next_wait = self.process_buffered();
                     self.write()?;
                 }
+                if self.is_at_end && (next_wait == NextWait::Read || self.outbox.is_waiting()) {
+                    next_wait = NextWait::Close;
+                }
+                let is_stuck = next_wait == NextWait::Unblock && self.is_waiting && self.is_far_ahead();
+                let overflows_at = is_stuck.then(|| self.progress_at.max(self.read_at) + OVERFLOW_AFTER);
+                if overflows_at.is_some_and(|at| at <= Instant::now()) {
+                    return Box::pin(self.reject_rest()).await;
+                }
                 let is_ending = next_wait == NextWait::Close || self.session.is_ending();
                 let is_over = is_ending && (self.outbox.is_empty() || self.outbox.is_waiting());
                 if self.session.is_killed() || self.outbox.is_cut || is_over {
                     return if self.sends_file && is_over { self.send_file().await } else { Ok(()) };
                 }
                 if self.worker.is_stopping() {
-                    return self.finish().await;
+                    return Box::pin(self.finish()).await;
                 }
                 self.account.set(self.input.capacity() + self.outbox.held_bytes());
                 let (unread, unconfirmed) = (self.write_deadline(), self.outbox.unconfirmed_until(&self.shared.core));
@@ -217,8 +250,14 @@ impl Connection {
                     );
                     return Ok(());
                 }
-                let deadline =
-                    unread.into_iter().chain(unconfirmed).chain(waiting).chain(retry).chain(self.gathers_until).min();
+                let deadline = unread
+                    .into_iter()
+                    .chain(unconfirmed)
+                    .chain(waiting)
+                    .chain(retry)
+                    .chain(self.gathers_until)
+                    .chain(overflows_at)
+                    .min();
                 let event = poll_fn(|context| self.poll_event(next_wait, may_read, context));
                 match deadline {
                     None => event.await?,
@@ -236,12 +275,13 @@ impl Connection {
                 }
             };
             if matches!(event, ConnectionEvent::Notified) && std::mem::take(&mut self.waits) && self.is_blocked() {
-                // Release the script queue ticket, so that a client that does not read its replies cannot block others.
+                // Release the ticket for the next request, so that a client that does not read its replies cannot block others.
                 self.session.let_go();
             }
             match event {
                 // The client has closed its sending side, but may still read the pending replies.
-                ConnectionEvent::Read(0) => next_wait = NextWait::Close,
+                ConnectionEvent::Read(0) if next_wait == NextWait::Read => next_wait = NextWait::Close,
+                ConnectionEvent::Read(0) => self.is_at_end = true,
                 ConnectionEvent::Read(length) => {
                     self.write_pushes(false)?;
                     next_wait = self.process_read(length).await;
@@ -278,7 +318,10 @@ impl Connection {
         }
         // Keep reading during a blocking command, because the client may disconnect or send more requests.
         let waits = || self.outbox.is_waiting() && self.input.len() < AHEAD_BYTES_MAX;
-        if (next_wait == NextWait::Read || next_wait == NextWait::Unblock && waits())
+        // A client that is not reading may be unable to until it has written its whole pipeline.
+        let writes_first = || self.is_waiting && !self.is_far_ahead();
+        if (next_wait == NextWait::Read
+            || next_wait == NextWait::Unblock && !self.is_at_end && (waits() || writes_first()))
             && may_read
             && let Poll::Ready(length) = self.poll_read(context)
         {
@@ -379,7 +422,7 @@ impl Connection {
             || self.awaits_buffer_space.get()
             || self.paused_until.is_some_and(|until| Instant::now() < until)
             || self.outbox.must_wait()
-            || self.outbox.unwritten_bytes() > self.shared.buffers.unread_bytes_max
+            || self.outbox.unwritten_bytes() > self.shared.buffers.unread_bytes_max << u8::from(self.is_overflowing)
     }
 
     /// Runs the requests in the `length` bytes that were just read.
@@ -409,17 +452,30 @@ impl Connection {
     }
 
     fn process_buffered(&mut self) -> NextWait {
-        let mut input = std::mem::take(&mut self.input);
-        let (consumed, next_wait) = self.process(&input);
-        if consumed == input.len() {
-            // Free the buffer once a large request has finished.
-            input = if input.capacity() > (64 << 10) { Vec::new() } else { input };
-            input.clear();
-        } else if consumed > 0 {
-            input.drain(..consumed);
-        }
+        let input = std::mem::take(&mut self.input);
+        let (consumed, next_wait) = self.process(&input[self.input_start..]);
         self.input = input;
+        self.consume_input(consumed);
         next_wait
+    }
+
+    fn consume_input(&mut self, length: usize) {
+        self.input_start += length;
+        // Moving the rest only once it is the smaller half keeps the total cost linear.
+        if self.input_start >= self.input.len() - self.input_start {
+            self.input.drain(..std::mem::take(&mut self.input_start));
+            // Free the buffer once a large request or pipeline has finished.
+            if self.input.capacity() > 4 * self.input.len() + LARGE_BYTES
+                || self.input.is_empty() && self.input.capacity() > 64 << 10
+            {
+                self.input.shrink_to_fit();
+            }
+        }
+    }
+
+    /// Returns `true` if the client has sent as many bytes ahead of its unread replies as it may.
+    fn is_far_ahead(&self) -> bool {
+        self.input.len() - self.input_start >= self.shared.buffers.unread_bytes_max
     }
 
     /// Runs the complete requests in `input`. Returns the number of bytes consumed and the next condition to wait for.
@@ -447,8 +503,9 @@ impl Connection {
             match advance.step {
                 Step::NeedInput { .. } => return (consumed, NextWait::Read),
                 Step::OutputFull => {
+                    // The caller's next write reports the error.
                     if self.write().is_err() {
-                        return (consumed, NextWait::Close);
+                        return (consumed, NextWait::Unblock);
                     }
                     // Replies behind a forwarded request cannot be written yet, so start a new buffer for later
                     // replies.
@@ -510,6 +567,11 @@ impl Connection {
 
     /// Writes ready replies until none are left or the socket would block.
     fn write(&mut self) -> io::Result<()> {
+        if self.is_gone {
+            self.is_waiting = false;
+            self.outbox.written(self.outbox.ready_bytes(), &self.worker.spares);
+            return Ok(());
+        }
         self.gathers_until.take_if(|until| {
             self.is_waiting
                 || self.outbox.is_cut
@@ -560,29 +622,8 @@ impl Connection {
         tracing::warn!(client = remote, unread_bytes = self.outbox.ready_bytes(), "client closed: {reason}");
     }
 
-    async fn send_file(mut self) -> io::Result<()> {
+    async fn send_file(&mut self) -> io::Result<()> {
         let (session, worker) = (&self.session, &self.worker);
         rdb_sync::send(&mut self.stream, worker, || session.is_killed() || worker.is_stopping()).await
-    }
-
-    /// Completes and writes the outstanding replies during shutdown, for at most `FINISH_TIMEOUT`.
-    async fn finish(mut self) -> io::Result<()> {
-        self.gathers_until = None;
-        let drain = async {
-            loop {
-                self.settle();
-                self.outbox.give_up_waiting();
-                self.write()?;
-                if self.outbox.is_empty() {
-                    return Ok(());
-                }
-                if self.is_waiting {
-                    self.stream.stream().writable().await?;
-                } else {
-                    poll_fn(|_| if self.notify.take() { Poll::Ready(()) } else { Poll::Pending }).await;
-                }
-            }
-        };
-        tokio::time::timeout(FINISH_TIMEOUT, drain).await.unwrap_or(Ok(()))
     }
 }

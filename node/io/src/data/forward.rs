@@ -24,8 +24,8 @@ use crate::net::stream::Stream;
 use crate::state::BufferAccount;
 use crate::sys::waker::TaskNotify;
 use dcache_core::clients::Wake;
-use dcache_core::gateway::request_id;
-use dcache_core::{Fanout, ForwardError, SubRequest};
+use dcache_core::gateway::{SCRIPTS, request_id};
+use dcache_core::{Fanout, ForwardError, RemoteCall, SubRequest};
 use dcache_protocol::NodeId;
 use dcache_protocol::peer::{
     DataHeader, DataReply, DataStatus, FRAME_BYTES_MAX, LinkKind, ServedTimes, decode_data_reply,
@@ -140,8 +140,8 @@ pub struct Links {
 }
 
 impl Links {
-    /// Sends all sub-requests of `fanout`. Those that cannot be sent fail immediately. Script threads call `wake` when
-    /// the fan-out's script has finished.
+    /// Sends all sub-requests of `fanout`. Those that cannot be sent fail immediately. `wake` is called when
+    /// the fan-out's job has finished.
     pub fn send(
         &self,
         fanout: Fanout,
@@ -191,7 +191,7 @@ impl Links {
             is_barrier: false,
             notify: notify.clone(),
         }));
-        self.link(sub_request.to, worker).send(sub_request, 0, &open, line, false);
+        self.link(sub_request.to, worker).send(sub_request, Sender::Fanout(open.clone(), 0), line, false);
         poll_fn(|context| {
             notify.attach(context);
             match open.borrow_mut().replies[0].take() {
@@ -200,6 +200,11 @@ impl Links {
             }
         })
         .await
+    }
+
+    /// Sends the request of a round or a script.
+    pub fn call(&self, call: Arc<RemoteCall>, worker: &Rc<Worker>) {
+        self.link(call.sub_request.to, worker).send(&call.sub_request, Sender::Call(call.clone()), SCRIPTS, false);
     }
 
     fn send_sub_requests(&self, fanout: &Fanout, open: &Rc<RefCell<OpenFanout>>, wake: &Wake, worker: &Rc<Worker>) {
@@ -212,8 +217,7 @@ impl Links {
                 true => open.borrow_mut().set_reply(index, Err(ForwardError::NotOwner)),
                 false => self.link(sub_request.to, worker).send(
                     sub_request,
-                    index,
-                    open,
+                    Sender::Fanout(open.clone(), index),
                     fanout.client(),
                     fanout.follows(index),
                 ),
@@ -241,8 +245,23 @@ struct OpenSubRequest {
     deadline: Instant,
     /// Stream offset of the end of this request's frame.
     ends_at: u64,
-    index: usize,
-    fanout: Rc<RefCell<OpenFanout>>,
+    sender: Sender,
+}
+
+/// The recipient of a sub-request's reply.
+enum Sender {
+    /// A fan-out, and the sub-request's index in it.
+    Fanout(Rc<RefCell<OpenFanout>>, usize),
+    Call(Arc<RemoteCall>),
+}
+
+impl Sender {
+    fn set_reply(&self, reply: SubReply) {
+        match self {
+            Sender::Fanout(fanout, index) => fanout.borrow_mut().set_reply(*index, reply),
+            Sender::Call(call) => call.settle(reply),
+        }
+    }
 }
 
 /// A pipelined connection to one node.
@@ -273,9 +292,9 @@ impl Link {
 
     /// Queues a sub-request. The peer runs requests with the same `line` in send order; line 0 is unordered. If
     /// `follows` is set, the peer refuses the request if it has refused the previous one on that line.
-    fn send(&self, sub_request: &SubRequest, index: usize, fanout: &Rc<RefCell<OpenFanout>>, line: u64, follows: bool) {
+    fn send(&self, sub_request: &SubRequest, sender: Sender, line: u64, follows: bool) {
         if self.failed_at.get().is_some() {
-            fanout.borrow_mut().set_reply(index, Err(ForwardError::Unreachable));
+            sender.set_reply(Err(ForwardError::Unreachable));
             return;
         }
         let mut unsent = self.unsent.borrow_mut();
@@ -283,7 +302,7 @@ impl Link {
             if sub_request.extra_timeout.is_zero() { self.open.borrow_mut() } else { self.patient.borrow_mut() };
         let too_much = unsent.len() + sub_request.request.len() > UNSENT_BYTES_MAX || open.len() >= OPEN_MAX;
         if too_much || sub_request.request.len() + DataHeader::BYTES > FRAME_BYTES_MAX {
-            fanout.borrow_mut().set_reply(index, Err(ForwardError::Overloaded));
+            sender.set_reply(Err(ForwardError::Overloaded));
             return;
         }
         let id = request_id(line, follows, self.next_id.get());
@@ -296,7 +315,7 @@ impl Link {
             + self.forward_timeout
             + Duration::from_millis((sub_request.request.len() >> 16) as u64)
             + sub_request.extra_timeout;
-        open.push_back(OpenSubRequest { id, deadline, ends_at: self.end.get(), index, fanout: fanout.clone() });
+        open.push_back(OpenSubRequest { id, deadline, ends_at: self.end.get(), sender });
         self.wake.notify_one();
     }
 
@@ -306,9 +325,10 @@ impl Link {
             let place = open.iter().position(|sub_request| sub_request.id == id);
             // If no request matches, the reply arrived after its deadline and is dropped.
             if let Some(sub_request) = place.and_then(|place| open.remove(place)) {
-                let mut fanout = sub_request.fanout.borrow_mut();
-                times.into_iter().for_each(|times| fanout.served_in(times));
-                fanout.set_reply(sub_request.index, reply);
+                if let (Some(times), Sender::Fanout(fanout, _)) = (times, &sub_request.sender) {
+                    fanout.borrow_mut().served_in(times);
+                }
+                sub_request.sender.set_reply(reply);
                 return;
             }
         }
@@ -323,7 +343,8 @@ impl Link {
     /// Fails the requests whose deadline has passed. Returns `false` if the stream itself appears to be dead.
     fn expire(&self, now: Instant) -> bool {
         // An overdue script does not block later requests, so it is no sign of a dead stream.
-        expire_in(&mut self.patient.borrow_mut(), self.written.get(), now);
+        // The link stays open and may still send the request, so its outcome is unknown.
+        expire_in(&mut self.patient.borrow_mut(), u64::MAX, now);
         expire_in(&mut self.open.borrow_mut(), self.written.get(), now)
     }
 
@@ -342,7 +363,7 @@ impl Link {
         for sub_request in sub_requests {
             let certain = sub_request.ends_at > self.written.get();
             let error = if certain { ForwardError::Unreachable } else { ForwardError::LinkLost };
-            sub_request.fanout.borrow_mut().set_reply(sub_request.index, Err(error));
+            sub_request.sender.set_reply(Err(error));
         }
     }
 }
@@ -355,7 +376,7 @@ fn expire_in(open: &mut VecDeque<OpenSubRequest>, written: u64, now: Instant) ->
         let Some(sub_request) = open.pop_front() else { break };
         is_none = false;
         let error = if sub_request.ends_at > written { ForwardError::Unreachable } else { ForwardError::TimedOut };
-        sub_request.fanout.borrow_mut().set_reply(sub_request.index, Err(error));
+        sub_request.sender.set_reply(Err(error));
     }
     is_none
 }
@@ -389,7 +410,10 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
         tokio::select! {
             stream = &mut opening => break stream?,
             // Requests also time out while the connection is being opened.
-            _ = timer.tick() => drop(link.expire(Instant::now())),
+            // The link then fails, so that a request that was reported as unsent is never sent.
+            _ = timer.tick() => if !link.expire(Instant::now()) {
+                return Err(io::Error::from(io::ErrorKind::TimedOut));
+            },
         }
     };
     let has_shut_down = || worker.shared.core.view().has_shut_down(to);
@@ -519,8 +543,12 @@ mod tests {
             notify: Arc::default(),
         }));
         let now = Instant::now();
-        let sub_request =
-            |index| OpenSubRequest { id: index as u64, deadline: now, ends_at: 0, index, fanout: fanout.clone() };
+        let sub_request = |index| OpenSubRequest {
+            id: index as u64,
+            deadline: now,
+            ends_at: 0,
+            sender: Sender::Fanout(fanout.clone(), index),
+        };
         link.patient.borrow_mut().push_back(sub_request(0));
         assert!(link.expire(now));
         assert_eq!(fanout.borrow().missing, 1);

@@ -1,17 +1,15 @@
 //! Sends pub/sub and client tracking traffic to other nodes.
 //!
 //! The messages come from `notifications/interests.rs` in `dcache-core`. The first worker sends them over its data
-//! links, with at most one request in flight per node. It also forwards the requests that scripts make to other nodes,
-//! because script threads have no links.
+//! links, with at most one request in flight per node.
 
 use crate::data::worker::Worker;
 use dcache_core::SubRequest;
-use dcache_core::gateway::SCRIPTS;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::Notify;
 
-/// Sends pending notifications and script requests until the worker stops.
+/// Sends pending notifications until the worker stops.
 pub async fn run(worker: Rc<Worker>) {
     let due = Arc::new(Notify::new());
     let core = worker.shared.core.clone();
@@ -22,12 +20,6 @@ pub async fn run(worker: Rc<Worker>) {
     loop {
         for sub_request in core.interest_requests() {
             tokio::task::spawn_local(send(sub_request, worker.clone(), due.clone()));
-        }
-        for call in core.scripts().take_calls() {
-            let worker = worker.clone();
-            tokio::task::spawn_local(async move {
-                call.settle(worker.links.request(&call.sub_request, SCRIPTS, &worker).await)
-            });
         }
         tokio::select! {
             () = due.notified() => {}

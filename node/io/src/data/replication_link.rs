@@ -151,7 +151,8 @@ async fn receive(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
             true => Ok(()),
             false => Err(io::Error::from(io::ErrorKind::InvalidData)),
         })?;
-        shared.replication_links.flush(&shared.core);
+        shared.replication_links.write_queued(&shared.core);
+        worker.flush_replication();
         // Yield to clients. Awaiting a socket that is already ready does not yield, and a full sync keeps it ready for
         // seconds.
         tokio::task::yield_now().await;

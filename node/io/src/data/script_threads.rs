@@ -62,7 +62,7 @@ pub fn start(shared: &Arc<Shared>) -> io::Result<()> {
 }
 
 /// The host functions that every script machine uses to sleep and to log.
-pub const OUTSIDE: Outside = Outside { pause: std::thread::sleep, log };
+pub const OUTSIDE: Outside = Outside { pause: std::thread::park_timeout, log };
 
 /// Stack size for threads that run scripts. Deeply nested Lua tables are traversed recursively.
 pub const STACK_BYTES: usize = 8 << 20;
@@ -72,7 +72,8 @@ fn run(shared: &Arc<Shared>, index: usize, parked: &ParkedThreads) {
     loop {
         parked.sleep(index);
         while machine.run_next() {
-            if shared.core.replication().has_changed() {
+            // Any other flush is left to the worker that sends the reply.
+            if shared.core.replication().has_changed() && shared.core.replication().is_awaited() {
                 shared.replication_links.flush(&shared.core);
             }
         }

@@ -77,6 +77,7 @@ pub struct Worker {
     machine: RefCell<Machine>,
     /// Signalled when there are writes to send to replicas.
     changed: Notify,
+    is_flush_scheduled: Cell<bool>,
     /// Batches the wake-ups that other threads send to this worker's tasks.
     pub batch_waker: Arc<BatchWaker>,
     /// A shared timer for tasks that poll periodically, so that together they wake the thread only once per tick.
@@ -126,11 +127,11 @@ impl Worker {
         self.machine.borrow_mut().run_here(job)
     }
 
-    /// Runs a script inline if possible, and otherwise submits it to a script thread.
+    /// Runs a job inline if it is a short script, and otherwise submits it.
     pub fn run_script(&self, job: &Arc<Job>, wake: &Wake) {
         match self.run_short(job) {
             true => self.flush_replication(),
-            false => self.shared.core.scripts().submit(job, wake.clone()),
+            false => self.shared.core.submit(self.index, job, wake.clone()),
         }
     }
 
@@ -147,9 +148,10 @@ impl Worker {
         WorkerListing { worker: self.clone(), id }
     }
 
-    /// Schedules pending replication messages to be sent after the tasks that are currently ready have run.
+    /// Schedules pending replication messages to be sent once they are due, and after the tasks that are ready now.
     pub fn flush_replication(&self) {
-        if self.shared.core.replication().has_changed() {
+        let replication = self.shared.core.replication();
+        if replication.has_changed() && (!self.is_flush_scheduled.replace(true) || replication.is_awaited()) {
             self.changed.notify_one();
         }
     }
@@ -291,6 +293,7 @@ fn run(
         round: Round::default(),
         machine: RefCell::new(machine),
         changed: Notify::new(),
+        is_flush_scheduled: Cell::new(false),
         batch_waker: Arc::default(),
         pulse: Pulse::default(),
         stopping: Cell::new(false),
@@ -305,13 +308,8 @@ fn run(
         }
         let batch_waker = worker.batch_waker.clone();
         tokio::task::spawn_local(async move { batch_waker.run().await });
-        let sender = worker.clone();
-        tokio::task::spawn_local(async move {
-            loop {
-                sender.changed.notified().await;
-                sender.shared.replication_links.flush(&sender.shared.core);
-            }
-        });
+        tokio::task::spawn_local(flush_when_due(worker.clone()));
+        tokio::task::spawn_local(drive_rounds(worker.clone()));
         let mut stop = worker.shared.stop.clone();
         let (mut iterated_at, mut iterations) = (Instant::now(), 0);
         loop {
@@ -344,7 +342,8 @@ fn run(
         }
         worker.stop();
         let ended = async {
-            while !worker.connections.borrow().is_empty() {
+            while !worker.connections.borrow().is_empty() || worker.shared.core.has_rounds(index) {
+                worker.shared.core.maintain_rounds(index);
                 tokio::time::sleep(Duration::from_millis(5)).await;
             }
         };
@@ -352,6 +351,34 @@ fn run(
             tracing::warn!(worker = index, "closing connections that did not finish before the shutdown timeout");
         }
     });
+}
+
+/// Sends new log entries to the replicas, at the pace that the node allows.
+async fn flush_when_due(worker: Rc<Worker>) {
+    let core = &worker.shared.core;
+    loop {
+        worker.changed.notified().await;
+        let delay = core.replication().until_flush();
+        if !delay.is_zero() {
+            // The wait ends early if a client starts to wait for the replicas.
+            let _ = tokio::time::timeout(delay, worker.changed.notified()).await;
+        }
+        worker.is_flush_scheduled.set(false);
+        worker.shared.replication_links.flush(core);
+    }
+}
+
+/// Polls the worker's rounds, and sends their messages and those of script threads.
+async fn drive_rounds(worker: Rc<Worker>) {
+    let (core, due) = (&worker.shared.core, Arc::new(Notify::new()));
+    let notify = due.clone();
+    core.on_rounds(worker.index, Arc::new(move || notify.notify_one()));
+    loop {
+        core.poll_rounds(worker.index).into_iter().for_each(|call| worker.links.call(call, &worker));
+        worker.flush_replication();
+        tokio::task::coop::consume_budget().await;
+        due.notified().await;
+    }
 }
 
 fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>) {

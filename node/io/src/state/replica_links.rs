@@ -47,6 +47,11 @@ impl ReplicationLinks {
     /// Writes the pending replication messages of all partitions to their links.
     pub fn flush(&self, core: &dcache_core::Node) {
         core.replication().flush();
+        self.write_queued(core);
+    }
+
+    /// Writes the messages that are already queued, such as acknowledgements, without adding new log entries.
+    pub fn write_queued(&self, core: &dcache_core::Node) {
         for (node, queue) in core.replication().queues.filled() {
             self.of(node, &queue).write();
         }

@@ -153,6 +153,12 @@ pub struct Traffic {
     pub forward_errors: u64,
     /// Requests that this node served for other nodes.
     pub served_for_peers: u64,
+    /// Waits for other nodes, for forwarded requests and for transactions across nodes.
+    #[serde(default)]
+    pub round_trips: u64,
+    /// Attempts of transactions and scripts that were undone and repeated.
+    #[serde(default)]
+    pub round_retries: u64,
     /// Reads that this node served from one of its replicas.
     #[serde(rename = "copyReads", default)]
     pub replica_reads: u64,

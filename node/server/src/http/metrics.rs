@@ -104,6 +104,12 @@ fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
         ),
         ("dcache_copy_reads_total", "Reads served by replicas.", traffic.replica_reads),
         ("dcache_served_for_peers_total", "Requests served on behalf of other nodes.", traffic.served_for_peers),
+        ("dcache_round_trips_total", "Waits for other nodes on behalf of clients.", traffic.round_trips),
+        (
+            "dcache_round_retries_total",
+            "Attempts of transactions and scripts that were repeated.",
+            traffic.round_retries,
+        ),
     ];
     counters.into_iter().for_each(|(name, help, value)| metrics.one(name, Counter, help, value));
     // Existing dashboards use this name. As a counter it would belong to the metric family `dcache_connections` and

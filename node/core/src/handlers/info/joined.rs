@@ -20,6 +20,8 @@ const ADDED: &[&str] = &[
     "dcache_copy_reads",
     "dcache_forward_errors",
     "dcache_forwarded",
+    "dcache_round_retries",
+    "dcache_round_trips",
     "dcache_served_for_peers",
     "dcache_workers",
     "evicted_keys",

@@ -57,7 +57,10 @@ impl Node {
 
     /// Publishes a message from a script. Other nodes receive it asynchronously. Returns the number of local
     /// subscribers that received it.
-    pub(crate) fn publish_soon(&self, channel: &[u8], message: &[u8]) -> usize {
+    pub(crate) fn publish_as(&self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> usize {
+        if kind == SubscriptionKind::Shard {
+            return self.deliver(kind, channel, message);
+        }
         let count = self.spread(channel, message);
         self.wake_if_waiting();
         count
@@ -65,6 +68,11 @@ impl Node {
 
     pub(crate) fn deliver(&self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> usize {
         self.interests.subscriptions.deliver(kind, channel, message, &|client, push| self.post(client, push))
+    }
+
+    /// Returns the number of local subscriptions that a message would reach.
+    pub(crate) fn count_receivers(&self, kind: SubscriptionKind, channel: &[u8]) -> usize {
+        self.interests.subscriptions.deliver(kind, channel, b"", &|_, _| {})
     }
 
     /// Delivers a keyspace event from another node. Clients on the cluster port are skipped: as with Redis Cluster,

@@ -8,11 +8,9 @@ use crate::memcached::dump::Dump;
 use crate::memcached::{BAD_FORMAT, RELATIVE_SECONDS_MAX, error_line, number_of, stats};
 use crate::monitoring::memcached::MemcachedCounter;
 use crate::node::Node;
-use crate::script::job::EncodedRequest;
-use crate::script::run::job_of;
+use crate::script::job::{EncodedRequest, Job};
 use crate::view::View;
 use dcache_keyspace::number::parse_integer;
-use dcache_protocol::SLOTS;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Version;
@@ -149,10 +147,8 @@ impl Session {
             return write_line("OK\r\n");
         }
         let row = command::lookup(b"flushdb").expect("FLUSHDB is a command");
-        let scripts = &node.scripts.queue;
-        let all: Vec<u16> = if scripts.is_used() { (0..SLOTS).collect() } else { Vec::new() };
-        let Some(_turn) = scripts.enter_within(self.worker, &all) else {
-            return RequestOutcome::NotServing(crate::script::run::busy(node.scripts.busy_text()));
+        let Some(_turn) = node.enter_all(self.worker) else {
+            return RequestOutcome::NotServing(node.scripts.busy_error());
         };
         match gateway::flush(node, view, self.origin(row, view, begun, is_silent), &mut Vec::new()) {
             Err(why @ (WireError::NotServing | WireError::NoLease)) => RequestOutcome::NotServing(why),
@@ -191,6 +187,6 @@ impl Session {
             tracks: false,
             remote: None,
         };
-        Fanout::script(self.origin(row, view, begun, is_silent), job_of(node, request, row, args), true)
+        Fanout::script(self.origin(row, view, begun, is_silent), Job::of(node, view, request, row, args), true)
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Command semantics are outside this crate.
 
-use super::{Group, Keep, Op, Precision, Stream, StreamId};
+use super::{Group, Keep, Node, Op, Precision, Stream, StreamId};
 use crate::value::edit::{Edit, Undo};
 use crate::value::large::Collection;
 use crate::value::packed::{put_item, take_item};
@@ -54,6 +54,17 @@ impl Stream {
             }
             Op::Acked { group, id } => self.change_group(group, |group| group.remove_pending(id)),
             _ => {}
+        }
+    }
+
+    /// Encodes the operations that restore the entries of `nodes` that have been trimmed from this stream.
+    pub(in crate::value) fn encode_trimmed(&self, nodes: &[Node], ops: &mut Vec<u8>) {
+        let first = (!self.is_empty()).then(|| self.first_id());
+        let entries = nodes.iter().flat_map(|node| node.entries().enumerate());
+        for (index, entry) in entries.take_while(|(_, entry)| first.is_none_or(|first| entry.id < first)) {
+            let mut fields = Vec::new();
+            items(&entry.fields().collect::<Vec<_>>(), &mut fields);
+            Op::Entry { id: entry.id, begins: index == 0, added: None, fields: &fields }.encode(ops);
         }
     }
 

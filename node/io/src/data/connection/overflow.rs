@@ -6,7 +6,8 @@
 use dcache_core::ListenerKind;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 
-const ERROR: &str = "the pipeline is too large, and this request did not run: read replies sooner, or send fewer requests at once";
+const ERROR: &str =
+    "the pipeline is too large, and this request did not run: read replies sooner, or send fewer requests at once";
 
 /// Number of errors that are queued at a time.
 const ERRORS_AT_ONCE: u64 = 512;
@@ -22,8 +23,14 @@ pub struct Overflow {
 impl Overflow {
     pub fn new(listener_kind: ListenerKind) -> Overflow {
         match listener_kind {
-            ListenerKind::Memcached => Overflow { parser: None, error: format!("SERVER_ERROR {ERROR}\r\n"), unanswered: 1 },
-            _ => Overflow { parser: Some(Parser::new(Limits::default())), error: format!("-ERR {ERROR}\r\n"), unanswered: 0 },
+            ListenerKind::Memcached => {
+                Overflow { parser: None, error: format!("SERVER_ERROR {ERROR}\r\n"), unanswered: 1 }
+            }
+            _ => Overflow {
+                parser: Some(Parser::new(Limits::default())),
+                error: format!("-ERR {ERROR}\r\n"),
+                unanswered: 0,
+            },
         }
     }
 

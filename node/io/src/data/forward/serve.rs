@@ -53,6 +53,7 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
     let mut account = BufferAccount::new(worker.shared.clone());
     loop {
         responder.settle();
+        worker.flush_replication();
         responder.write(stream)?;
         input.yield_now().await;
         account.set(responder.replies.capacity() + input.capacity() + responder.lines.waiting_bytes);
@@ -80,7 +81,6 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
             }
             worker.shared.still_admits(peer)?;
             input.all(|frames| responder.serve_all(frames))?;
-            worker.flush_replication();
         }
     }
 }
@@ -93,7 +93,7 @@ struct Responder<'a> {
     /// Encoded reply frames that have not been written yet.
     replies: Vec<u8>,
     held: VecDeque<HeldReply>,
-    /// Requests running on script threads, with their request IDs.
+    /// Requests that run as jobs or wait for their keys, with their request IDs.
     jobs: VecDeque<(u64, Arc<Job>)>,
     lines: RequestQueues,
     refused: RefusedLines,
@@ -112,7 +112,7 @@ impl Responder<'_> {
         for frames in frames.chunks(PREFETCHED_MAX) {
             if frames.len() > 1 {
                 let requests = frames.iter().filter_map(|frame| DataHeader::decode(frame));
-                core.prefetch_for_peer(self.worker.index, requests.map(|(header, request)| (header.database, request)));
+                core.prefetch_for_peer(requests.map(|(header, request)| (header.database, request)));
             }
             for frame in frames {
                 let (header, request) = DataHeader::decode(frame).ok_or_else(malformed)?;
@@ -194,9 +194,9 @@ impl Responder<'_> {
         if !job.reply.is_settled() {
             return Some(job);
         }
-        match core.settled(&job) {
+        match core.settled(self.worker.index, &job) {
             Settled::Again(again) => {
-                core.scripts().submit(&again, self.wake.clone());
+                core.submit(self.worker.index, &again, self.wake.clone());
                 return Some(again);
             }
             Settled::Replied(status, bytes, commit_waits) if commit_waits.is_empty() => {
@@ -262,17 +262,17 @@ fn close_reply(report_threshold: Duration, start: usize, stages: Stages, replies
     }
 }
 
-/// Requests queued behind an earlier request from the same client that is still on a script thread.
+/// Requests queued behind an earlier request from the same client that is still a job.
 #[derive(Default)]
 struct RequestQueues {
-    /// The lines (per-client ordering channels) that have a request on a script thread. Each line has at most one.
+    /// The lines (per-client ordering channels) that have a job. Each line has at most one.
     busy: HashSet<u64>,
     waiting: VecDeque<(DataHeader, Vec<u8>)>,
     waiting_bytes: usize,
 }
 
 impl RequestQueues {
-    /// Returns `true` if the line of request `id` is blocked by a script.
+    /// Returns `true` if the line of request `id` is blocked by a job.
     ///
     /// Once [`RequestQueues::next`] returns `None`, only busy lines have queued requests, so a request on any other
     /// line can run immediately.

@@ -1,0 +1,190 @@
+//! The commit protocol of rounds, as pure state machines. `node/ROUNDS.md` explains it, and `round.rs` drives it.
+//!
+//! A *round* is one attempt to run a request atomically on several nodes. Its *coordinator* gives each owner a *share*.
+//! The round's [`Deciders`] determine the outcome, so that the shares can finish without their coordinator.
+
+pub(crate) mod message;
+#[cfg(test)]
+mod tests;
+
+use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_protocol::{Incarnation, NodeId, PartitionId};
+use message::Status;
+use std::cmp::Ordering;
+use std::time::Duration;
+
+/// A sequence of rounds of one coordinator, of which at most one is open.
+///
+/// A lane is reused only after its round has aborted or has ended on every node. Nodes therefore need to remember just
+/// the last round of each lane.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LaneId {
+    pub number: u32,
+    pub node: NodeId,
+    pub incarnation: Incarnation,
+}
+
+/// The identity of a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct RoundId {
+    pub lane: LaneId,
+    pub seq: u64,
+}
+
+/// The outcome of a round: the calls with a lower index take effect. Only pipelines are cut in the middle.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Cut(pub u32);
+
+impl Cut {
+    pub const ABORT: Cut = Cut(0);
+    pub const COMMIT: Cut = Cut(u32::MAX);
+}
+
+/// The partition whose log holds the outcome of a strong round, and the only term in which it may commit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Anchor {
+    pub partition: PartitionId,
+    pub term: u64,
+}
+
+/// The authority on a round's outcome.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Deciders {
+    /// The round is committed once any of these nodes has accepted the commit, and aborted once all have promised not
+    /// to. The coordinator is never among them.
+    Nodes(Vec<NodeId>),
+    /// The round is committed once its record is committed in the anchor's log.
+    Anchor(Anchor),
+}
+
+impl Deciders {
+    pub fn anchor(&self) -> Option<Anchor> {
+        if let Deciders::Anchor(anchor) = self { Some(*anchor) } else { None }
+    }
+}
+
+/// A node's position on the last round that it has seen in a lane.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Stance {
+    /// The node accepts steps and a commit from the coordinator.
+    #[default]
+    Open,
+    /// The node accepts neither, and acts only on a known outcome.
+    Promised,
+    Decided(Cut),
+}
+
+/// A node's record of one lane.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Ballot {
+    pub seq: u64,
+    pub stance: Stance,
+}
+
+impl Ballot {
+    /// Moves on to round `seq` if it is new, and returns how it compares with the round seen before. Any share that
+    /// remains of the older of the two must abort.
+    pub fn observe(&mut self, seq: u64) -> Ordering {
+        let order = seq.cmp(&self.seq);
+        if order.is_gt() {
+            *self = Ballot { seq, stance: Stance::Open };
+        }
+        order
+    }
+
+    /// Handles the coordinator's commit.
+    pub fn commit(&mut self, cut: Cut) {
+        if self.stance == Stance::Open || is_broken(Rule::PromisesAreKept) {
+            self.stance = Stance::Decided(cut);
+        }
+    }
+
+    /// Promises not to commit, unless the outcome is already known.
+    pub fn promise(&mut self) {
+        if self.stance == Stance::Open {
+            self.stance = Stance::Promised;
+        }
+    }
+
+    /// Adopts an outcome that the deciders have reached.
+    pub fn learn(&mut self, cut: Cut) {
+        if !matches!(self.stance, Stance::Decided(_)) {
+            self.stance = Stance::Decided(cut);
+        }
+    }
+
+    pub fn status(self) -> Status {
+        match self.stance {
+            Stance::Open => Status::Open,
+            Stance::Promised => Status::Promised,
+            Stance::Decided(cut) => Status::Decided(cut),
+        }
+    }
+}
+
+/// The answers of the deciding nodes.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Tally {
+    /// The nodes that may have committed.
+    pub waiting: Vec<NodeId>,
+    known: Option<Cut>,
+}
+
+impl Tally {
+    pub fn new(waiting: Vec<NodeId>) -> Tally {
+        Tally { waiting, known: None }
+    }
+
+    pub fn record(&mut self, node: NodeId, status: Status) {
+        match status {
+            Status::Promised => self.waiting.retain(|other| *other != node),
+            status => self.known = self.known.or(status.outcome()),
+        }
+    }
+
+    pub fn outcome(&self) -> Option<Cut> {
+        self.known.or(self.waiting.is_empty().then_some(Cut::ABORT))
+    }
+}
+
+/// A coordinator's lanes.
+#[derive(Debug, Default)]
+pub(crate) struct Lanes {
+    lanes: Vec<Ballot>,
+    free: Vec<u32>,
+    /// Lanes whose committed round may not have ended everywhere, with the time at which they were closed.
+    retired: Vec<(u32, Duration)>,
+}
+
+impl Lanes {
+    /// Opens a round, and returns its lane and sequence number.
+    pub fn open(&mut self) -> (u32, u64) {
+        let number = self.free.pop().unwrap_or_else(|| {
+            self.lanes.push(Ballot::default());
+            self.lanes.len() as u32 - 1
+        });
+        let lane = &mut self.lanes[number as usize];
+        lane.observe(lane.seq + 1);
+        (number, lane.seq)
+    }
+
+    pub fn decide(&mut self, id: RoundId, cut: Cut) {
+        self.lanes[id.lane.number as usize].learn(cut);
+    }
+
+    /// Closes a decided round. `is_needed` is set if a node may still have to learn that it committed.
+    pub fn close(&mut self, id: RoundId, is_needed: bool, now: Duration) {
+        if is_needed { self.retired.push((id.lane.number, now)) } else { self.free.push(id.lane.number) }
+    }
+
+    /// Reuses the lanes that were retired before `time`.
+    pub fn forget_before(&mut self, time: Duration) {
+        self.free.extend(self.retired.extract_if(.., |(_, at)| *at < time).map(|(number, _)| number));
+    }
+
+    /// Returns the answer for a node that still holds a share of round `id`.
+    pub fn status(&self, id: RoundId) -> Status {
+        let lane = self.lanes.get(id.lane.number as usize).filter(|lane| lane.seq == id.seq);
+        lane.map_or(Status::Decided(Cut::ABORT), |lane| lane.status())
+    }
+}

@@ -1,0 +1,327 @@
+//! The messages of rounds and their encoding. They travel on data links in place of RESP.
+//!
+//! ```text
+//! request    0 │ kind u8 │ fields                  RESP never starts with 0
+//! round      node u64 │ incarnation u64 │ lane u32 │ seq u64
+//! anchor     0, or 1 │ partition u16 │ term u64
+//! call       index u32 │ database u16 │ length u32 │ RESP request
+//! response   (length u32 │ RESP reply)* │ number u32 │ status u8
+//! ```
+//!
+//! Integers are little-endian. A reply of length 0 stands for a call whose partition the node has lost.
+
+use super::{Anchor, Cut, Deciders, LaneId, RoundId};
+use bytes::{Buf, BufMut};
+use dcache_protocol::{Incarnation, NodeId, PartitionId};
+use std::time::Duration;
+
+/// The way in which a step takes its intents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Locking {
+    /// All of them, without waiting.
+    Try = 0,
+    /// Those of as many leading calls as possible, without waiting. Each call has one key.
+    Prefix = 1,
+    /// All of them, in turn. The coordinator visits the nodes in the order of their IDs.
+    Ordered = 2,
+    /// All of them, waiting only where no deadlock is possible.
+    Overtake = 3,
+}
+
+/// The time at which a step's calls run.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Timing {
+    /// When the round commits.
+    Deferred = 0,
+    /// At once, with undo data.
+    Tentative = 1,
+    /// At once, without undo data.
+    Irreversible = 2,
+}
+
+/// The work for one node in one round trip. Each field is a sequence of encoded items.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Work<T> {
+    /// Whole slots to take, besides the intents of the calls.
+    pub slots: T,
+    /// Watched keys, each encoded as a call that holds the fingerprint and the key.
+    pub watched: T,
+    pub calls: T,
+}
+
+impl Work<Vec<u8>> {
+    pub fn add_slot(&mut self, slot: u16) {
+        self.slots.put_u16_le(slot);
+    }
+
+    pub fn add_watched(&mut self, database: u16, key: &[u8], fingerprint: u64) {
+        Call { index: 0, database, request: &[&fingerprint.to_le_bytes(), key].concat() }.encode(&mut self.watched);
+    }
+
+    pub fn borrow(&self) -> Work<&[u8]> {
+        Work { slots: &self.slots, watched: &self.watched, calls: &self.calls }
+    }
+}
+
+impl<'a> Work<&'a [u8]> {
+    pub fn slots(mut self) -> impl Iterator<Item = u16> {
+        std::iter::from_fn(move || self.slots.try_get_u16_le().ok())
+    }
+
+    /// Returns the database, name and fingerprint of each watched key.
+    pub fn watched(self) -> impl Iterator<Item = (u16, &'a [u8], u64)> {
+        calls_in(self.watched).filter_map(|Call { database, mut request, .. }| {
+            request.try_get_u64_le().ok().map(|fingerprint| (database, request, fingerprint))
+        })
+    }
+}
+
+/// A command whose keys are all on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Call<'a> {
+    /// The command's position in its pipeline, which is compared with the [`Cut`].
+    pub index: u32,
+    pub database: u16,
+    pub request: &'a [u8],
+}
+
+impl Call<'_> {
+    #[inline]
+    pub fn encode(self, out: &mut Vec<u8>) {
+        out.reserve(10 + self.request.len());
+        out.extend_from_slice(&self.index.to_le_bytes());
+        out.extend_from_slice(&self.database.to_le_bytes());
+        put_bytes(self.request, out);
+    }
+}
+
+/// Decodes a sequence of calls.
+#[inline]
+pub(crate) fn calls_in(mut bytes: &[u8]) -> impl Iterator<Item = Call<'_>> {
+    std::iter::from_fn(move || {
+        let (&[a, b, c, d, e, f], rest) = bytes.split_first_chunk()?;
+        bytes = rest;
+        let (index, database) = (u32::from_le_bytes([a, b, c, d]), u16::from_le_bytes([e, f]));
+        Some(Call { index, database, request: take_bytes(&mut bytes)? })
+    })
+}
+
+/// A request to create or extend a node's share of a round.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Step<'a> {
+    pub id: RoundId,
+    pub deciders: Deciders,
+    /// Time for which the coordinator may be silent before the share is finished without it.
+    pub patience: Duration,
+    pub locking: Locking,
+    pub timing: Timing,
+    /// Whether the node has no share yet. If this is not set and it has none, it has lost its share.
+    pub is_first: bool,
+    /// Whether to commit as well, because all other shares are ready.
+    pub commits: bool,
+    pub work: Work<&'a [u8]>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Message<'a> {
+    /// Runs as many leading calls as possible, outside any round.
+    Batch(&'a [u8]),
+    Step(Step<'a>),
+    /// Asks a decider to commit.
+    Commit(RoundId, Option<Anchor>, Cut),
+    /// Announces the outcome.
+    Finish(RoundId, Cut),
+    /// Asks a decider for the outcome, or else for a promise not to commit.
+    Query(RoundId, Option<Anchor>),
+    /// Asks the coordinator whether the round is still open.
+    Probe(RoundId),
+}
+
+impl<'a> Message<'a> {
+    /// Returns whether a forwarded request is a message rather than RESP.
+    #[inline]
+    pub fn is_one(bytes: &[u8]) -> bool {
+        bytes.first() == Some(&0)
+    }
+
+    pub fn encode(&self) -> Vec<u8> {
+        let (kind, id, anchor, number, work) = match self {
+            Message::Batch(calls) => return [&[0, 0], *calls].concat(),
+            Message::Step(step) => (1, step.id, step.deciders.anchor(), step.patience.as_millis() as u32, step.work),
+            Message::Commit(id, anchor, cut) => (2, *id, *anchor, cut.0, Work::default()),
+            Message::Finish(id, cut) => (3, *id, None, cut.0, Work::default()),
+            Message::Query(id, anchor) => (4, *id, *anchor, 0, Work::default()),
+            Message::Probe(id) => (5, *id, None, 0, Work::default()),
+        };
+        let mut out = Vec::with_capacity(96 + work.calls.len());
+        out.extend([0, kind]);
+        put_round(id, anchor, &mut out);
+        out.put_u32_le(number);
+        if let Message::Step(step) = self {
+            out.extend([step.locking as u8, step.timing as u8, step.is_first.into(), step.commits.into()]);
+            if let Deciders::Nodes(nodes) = &step.deciders {
+                out.put_u16_le(nodes.len() as u16);
+                nodes.iter().for_each(|node| out.put_u64_le(node.0));
+            }
+            [work.slots, work.watched, work.calls].iter().for_each(|bytes| put_bytes(bytes, &mut out));
+        }
+        out
+    }
+
+    pub fn decode(bytes: &'a [u8]) -> Option<Message<'a>> {
+        let (&[0, kind], mut rest) = bytes.split_first_chunk()? else { return None };
+        if kind == 0 {
+            return Some(Message::Batch(rest));
+        }
+        let ((id, anchor), number) = (take_round(&mut rest)?, rest.try_get_u32_le().ok()?);
+        match kind {
+            1 => Step::decode(id, anchor, Duration::from_millis(number.into()), rest).map(Message::Step),
+            2 => Some(Message::Commit(id, anchor, Cut(number))),
+            3 => Some(Message::Finish(id, Cut(number))),
+            4 => Some(Message::Query(id, anchor)),
+            5 => Some(Message::Probe(id)),
+            _ => None,
+        }
+    }
+}
+
+impl<'a> Step<'a> {
+    fn decode(id: RoundId, anchor: Option<Anchor>, patience: Duration, bytes: &'a [u8]) -> Option<Step<'a>> {
+        let (&[locking, timing, is_first, commits], mut rest) = bytes.split_first_chunk()?;
+        let locking =
+            *[Locking::Try, Locking::Prefix, Locking::Ordered, Locking::Overtake].get(usize::from(locking))?;
+        let timing = *[Timing::Deferred, Timing::Tentative, Timing::Irreversible].get(usize::from(timing))?;
+        let deciders = match anchor {
+            Some(anchor) => Deciders::Anchor(anchor),
+            None => {
+                let nodes = (0..rest.try_get_u16_le().ok()?).map(|_| rest.try_get_u64_le().ok().map(NodeId));
+                Deciders::Nodes(nodes.collect::<Option<_>>()?)
+            }
+        };
+        let work =
+            Work { slots: take_bytes(&mut rest)?, watched: take_bytes(&mut rest)?, calls: take_bytes(&mut rest)? };
+        Some(Step { id, deciders, patience, locking, timing, is_first: is_first != 0, commits: commits != 0, work })
+    }
+}
+
+/// The result of a [`Message`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Status {
+    /// A batch has run. Holds the microseconds since a round of several nodes last wrote to one of its slots.
+    Ran(u32),
+    /// A step has succeeded for the calls before this cut.
+    Ready(Cut),
+    /// Another request holds one of the keys.
+    Conflict,
+    /// The node cannot serve the request now.
+    NotServing,
+    /// A watched key has changed.
+    Changed,
+    /// The undo data would be too large.
+    TooLarge,
+    /// The request must fail. The response holds the error's text instead of replies.
+    Failed,
+    Open,
+    Promised,
+    Decided(Cut),
+    /// Like `Decided`, and the node's share has ended, so the node will not ask about the round again.
+    Ended(Cut),
+}
+
+impl Status {
+    pub fn outcome(self) -> Option<Cut> {
+        if let Status::Decided(cut) | Status::Ended(cut) = self { Some(cut) } else { None }
+    }
+
+    /// Completes a response.
+    pub fn encode(self, out: &mut Vec<u8>) {
+        let (code, number) = match self {
+            Status::Ran(age) => (b'a', age),
+            Status::Ready(cut) => (b'r', cut.0),
+            Status::Conflict => (b'c', 0),
+            Status::NotServing => (b'n', 0),
+            Status::Changed => (b'w', 0),
+            Status::TooLarge => (b'l', 0),
+            Status::Failed => (b'f', 0),
+            Status::Open => (b'o', 0),
+            Status::Promised => (b'p', 0),
+            Status::Decided(cut) => (b'd', cut.0),
+            Status::Ended(cut) => (b'e', cut.0),
+        };
+        out.put_u32_le(number);
+        out.push(code);
+    }
+}
+
+/// A decoded response.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Response {
+    pub status: Status,
+    /// The replies, which [`take_bytes`] reads one at a time.
+    pub replies: Vec<u8>,
+}
+
+impl Response {
+    /// Returns `None` for anything else, such as the error that replaces a response that replicas did not confirm.
+    pub fn decode(mut replies: Vec<u8>) -> Option<Response> {
+        let &[number @ .., code] = replies.last_chunk::<5>()?;
+        let number = u32::from_le_bytes(number);
+        let status = match code {
+            b'a' => Status::Ran(number),
+            b'r' => Status::Ready(Cut(number)),
+            b'c' => Status::Conflict,
+            b'n' => Status::NotServing,
+            b'w' => Status::Changed,
+            b'l' => Status::TooLarge,
+            b'f' => Status::Failed,
+            b'o' => Status::Open,
+            b'p' => Status::Promised,
+            b'd' => Status::Decided(Cut(number)),
+            b'e' => Status::Ended(Cut(number)),
+            _ => return None,
+        };
+        replies.truncate(replies.len() - 5);
+        Some(Response { status, replies })
+    }
+}
+
+pub(crate) fn put_round(id: RoundId, anchor: Option<Anchor>, out: &mut Vec<u8>) {
+    out.put_u64_le(id.lane.node.0);
+    out.put_u64_le(id.lane.incarnation.0);
+    out.put_u32_le(id.lane.number);
+    out.put_u64_le(id.seq);
+    out.push(anchor.is_some().into());
+    if let Some(anchor) = anchor {
+        out.put_u16_le(anchor.partition.0);
+        out.put_u64_le(anchor.term);
+    }
+}
+
+pub(crate) fn take_round(bytes: &mut &[u8]) -> Option<(RoundId, Option<Anchor>)> {
+    let (node, incarnation) = (NodeId(bytes.try_get_u64_le().ok()?), Incarnation(bytes.try_get_u64_le().ok()?));
+    let lane = LaneId { number: bytes.try_get_u32_le().ok()?, node, incarnation };
+    let id = RoundId { lane, seq: bytes.try_get_u64_le().ok()? };
+    if bytes.try_get_u8().ok()? == 0 {
+        return Some((id, None));
+    }
+    Some((
+        id,
+        Some(Anchor { partition: PartitionId(bytes.try_get_u16_le().ok()?), term: bytes.try_get_u64_le().ok()? }),
+    ))
+}
+
+/// Appends `bytes` with a length prefix.
+#[inline]
+pub(crate) fn put_bytes(bytes: &[u8], out: &mut Vec<u8>) {
+    out.extend_from_slice(&(bytes.len() as u32).to_le_bytes());
+    out.extend_from_slice(bytes);
+}
+
+/// Removes a length-prefixed item from the front of `bytes`.
+#[inline]
+pub(crate) fn take_bytes<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+    let (length, rest) = bytes.split_first_chunk()?;
+    let (item, rest) = rest.split_at_checked(u32::from_le_bytes(*length) as usize)?;
+    *bytes = rest;
+    Some(item)
+}

@@ -1,0 +1,189 @@
+//! Decides whether a forwarded request runs at once, waits for its keys, or becomes a job.
+//!
+//! A request that waits is *parked*: it keeps its place in the queues, and the worker repeats it when its turn comes.
+//! Other clients' requests on the same link do not wait for it.
+
+use super::serve::{Served, dispatch, with_forwarded};
+use super::{LINE_SHIFT, SCRIPTS, blocking};
+use crate::command::{self, Command, Gateway, keys_of};
+use crate::commit::message::Message;
+use crate::intent::Denial;
+use crate::isolation::Admission;
+use crate::node::Node;
+use crate::replication::commit_wait::CommitWait;
+use crate::round::participant;
+use crate::round::tasks::Context;
+use crate::script::job::{EncodedRequest, Job, JobState, Kind};
+use crate::script::{PEER_WAITS, ScriptReply};
+use crate::transaction::{self, Footprint};
+use crate::{memcached, route};
+use dcache_protocol::error::WireError;
+use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand};
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::slot_in;
+use std::sync::Arc;
+
+/// The way in which a forwarded request runs.
+enum Way<'a> {
+    /// It needs no intents, or is about to be refused.
+    Now,
+    Admitted(Admission<'a>),
+    Job(&'static Command),
+    Move(Arc<Job>),
+}
+
+/// Runs a forwarded request, or returns the job that will. `is_own` is set if this node is the request's gateway.
+pub(super) fn serve_in_turn(
+    cx: &Context<'_>,
+    (header, is_own): (DataHeader, bool),
+    request: &[u8],
+    out: &mut Vec<u8>,
+    commit_waits: &mut Vec<CommitWait>,
+) -> Served {
+    if Message::is_one(request) {
+        return participant::serve(cx, header, request, out, commit_waits)
+            .map_or(Served::Now(DataStatus::Replied), Served::Later);
+    }
+    let Context { node, view, thread, .. } = *cx;
+    node.stats().worker(thread).served_for_peers.add(u64::from(!is_own));
+    let served = with_forwarded(header, request, out, |args, out| {
+        let _turn = match way_of(cx, header, is_own, args) {
+            Way::Now => None,
+            Way::Admitted(Admission::Now(turn)) => Some(turn),
+            Way::Admitted(Admission::Queued(claim)) => {
+                let (job, wake) = Job::parked(header, request, cx.now);
+                claim.wait(cx.now + PEER_WAITS, false, wake);
+                *job.ticket.lock() = Some(claim);
+                return Served::Later(job);
+            }
+            Way::Admitted(Admission::Denied(Denial::Busy(text))) => {
+                Reply::new(out, header.version()).error(&text);
+                return Served::Now(DataStatus::Replied);
+            }
+            Way::Admitted(Admission::Denied(_)) => return Served::Now(DataStatus::NotOwner),
+            Way::Move(job) => return Served::Later(job),
+            Way::Job(command) => {
+                let permissions = view.users.numbered(header.user).cloned();
+                if header.user != 0 && permissions.is_none() {
+                    // This node has not learned of the user yet.
+                    return Served::Now(DataStatus::NotOwner);
+                }
+                let request = EncodedRequest { permissions, ..EncodedRequest::of_peer(header, request) };
+                return Served::Later(Job::of(node, view, request, command, args));
+            }
+        };
+        Served::Now(dispatch(node, view, thread, header, args, out, commit_waits))
+    });
+    served.unwrap_or(Served::Now(DataStatus::Replied))
+}
+
+fn way_of<'a>(cx: &Context<'a>, header: DataHeader, is_own: bool, args: Args<'_>) -> Way<'a> {
+    let (Context { node, view, thread, .. }, database) = (*cx, header.database);
+    let admit = |command, args| Way::Admitted(node.admit(view, thread, command, args, database));
+    // Any owner of one of the keys can coordinate a round.
+    let may_coordinate = |has_key: bool| view.has_rounds() && (is_own || has_key);
+    let refused = Way::Admitted(Admission::Denied(Denial::Conflict));
+    let command = match args.get(0).and_then(PeerCommand::of) {
+        Some(PeerCommand::Exec) => {
+            let (watched, requests) = transaction::parts_of(database, args);
+            let footprint = Footprint::of(node, view, (database, false), watched, requests);
+            if footprint.is_inline(view) {
+                return Way::Admitted(node.admit_with(thread, &footprint.into_intents()));
+            }
+            let is_here = footprint.ownership(view).all(|is_mine| is_mine)
+                || may_coordinate(footprint.ownership(view).any(|is_mine| is_mine));
+            return if is_here { Way::Job(&transaction::ROW) } else { refused };
+        }
+        Some(PeerCommand::Block) => {
+            let Ok((requester, command, args)) = blocking::parts_of(args) else { return Way::Now };
+            if !blocking::moves_in_round(node, view, command, args, database) {
+                return admit(command, args);
+            }
+            return blocking::move_job(node, view, header, requester, command, args).map_or(Way::Now, Way::Move);
+        }
+        Some(PeerCommand::Watch) if args.len() >= 2 => {
+            return Way::Admitted(node.admit_with(thread, &[node.intent_on(database, &args[1], true)]));
+        }
+        Some(PeerCommand::Memcached) if args.len() >= 3 => {
+            return admit(memcached::row_of(&args[2], args.iter().skip(3)), args);
+        }
+        Some(_) => None,
+        None => command::find(args),
+    };
+    let Some(command) = command else { return Way::Now };
+    let slots = || keys_of(command, args).map(|key| slot_in(database, key));
+    let is_script = command.gateway == Gateway::Script;
+    if is_script || matches!(command.gateway, Gateway::Split(_) | Gateway::SameSlot) {
+        if !route::is_all_mine(view, command, args, database) {
+            let is_composed = is_own && command.gateway == Gateway::SameSlot;
+            return if is_composed || may_coordinate(slots().any(|slot| view.is_mine(slot))) {
+                Way::Job(command)
+            } else {
+                refused
+            };
+        }
+        if is_script
+            || node.needs_round(view, command, args, database)
+            || route::reads_other_nodes(view, command, args, database)
+        {
+            return Way::Job(command);
+        }
+    }
+    let is_of_script = header.id >> LINE_SHIFT == SCRIPTS;
+    if is_of_script && slots().any(|slot| node.intents.admits_scripts(slot.number())) {
+        Way::Now
+    } else {
+        admit(command, args)
+    }
+}
+
+/// The outcome of a job that ran a forwarded request.
+#[derive(Debug)]
+pub enum Settled {
+    /// The status, reply and commit waits to return to the peer.
+    Replied(DataStatus, Vec<u8>, Vec<CommitWait>),
+    /// This job must be run in place of the original.
+    Again(Arc<Job>),
+}
+
+impl Node {
+    /// Returns the outcome of a job from [`Node::serve_peer`]. Call it as soon as the job's result has been set.
+    pub fn settled(&self, worker: usize, job: &Job) -> Settled {
+        match self.result_of(worker, job) {
+            Ok(JobState::Finished(made)) => Settled::Replied(DataStatus::Replied, made.bytes, made.commit_waits),
+            Ok(JobState::Refused(error)) if !matches!(error, WireError::NotServing | WireError::NoLease) => {
+                let mut out = Vec::new();
+                Reply::new(&mut out, Version::Resp2).error(&error);
+                Settled::Replied(DataStatus::Replied, out, Vec::new())
+            }
+            Ok(_) => Settled::Replied(DataStatus::NotOwner, Vec::new(), Vec::new()),
+            Err(again) => Settled::Again(again),
+        }
+    }
+
+    /// Takes a job's result. A parked request runs now; if it must wait again, its next job is returned as the error.
+    pub(super) fn result_of(&self, worker: usize, job: &Job) -> Result<JobState, Arc<Job>> {
+        let Kind::Parked(header) = job.kind else { return Ok(job.reply.take()) };
+        let (view, request, mut reply) = (self.view(), &job.request().bytes, ScriptReply::default());
+        let cx = Context::new(self, &view, worker);
+        self.check_lease(cx.now);
+        job.begin(cx.now);
+        let ScriptReply { bytes, commit_waits } = &mut reply;
+        let ticket = job.ticket.lock().take();
+        let status = match ticket.map(|claim| self.resume(worker, claim)) {
+            // The claim of a step belongs to its share.
+            None => {
+                participant::serve(&cx, header, request, bytes, commit_waits).map_or(Ok(DataStatus::Replied), Err)?
+            }
+            Some(Admission::Now(_turn)) => super::serve(self, &view, worker, header, request, bytes, commit_waits),
+            Some(Admission::Denied(busy @ Denial::Busy(_))) => return Ok(JobState::Refused(busy.into())),
+            Some(_) => DataStatus::NotOwner,
+        };
+        Ok(if status == DataStatus::Replied {
+            JobState::Finished(reply)
+        } else {
+            JobState::Refused(WireError::NotServing)
+        })
+    }
+}

@@ -1,0 +1,174 @@
+//! The owner's side of a blocking command: runs it, or registers its client as a waiter.
+//!
+//! A `BLMOVE` whose destination is on another node waits on the owner of its source, holding nothing. When its turn
+//! comes, that node runs it as a round.
+
+use super::NOTHING;
+use crate::blocking::Requester;
+use crate::clients::listener_kind::ListenerKind;
+use crate::command::{self, Command, Flags, Gateway};
+use crate::gateway::run_served;
+use crate::handlers::ClientState;
+use crate::handlers::run::Invocation;
+use crate::node::Node;
+use crate::replication::commit_wait::CommitWait;
+use crate::route;
+use crate::script::job::{EncodedRequest, Job};
+use crate::transaction::with_request;
+use crate::view::View;
+use dcache_engine::Kind;
+use dcache_protocol::error::WireError;
+use dcache_protocol::peer::DataHeader;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::resp::reply::Version;
+use dcache_protocol::slot_in;
+use std::sync::Arc;
+
+/// Returns whether a blocking command moves an element from a local key, and needs a round to do so.
+pub(crate) fn moves_in_round(
+    node: &Node,
+    view: &View,
+    command: &'static Command,
+    args: Args<'_>,
+    database: u16,
+) -> bool {
+    let is_local_move =
+        command.gateway == Gateway::SameSlot && view.has_rounds() && view.is_mine(slot_in(database, &args[1]));
+    is_local_move
+        && (!route::is_all_mine(view, command, args, database) || node.needs_round(view, command, args, database))
+}
+
+/// Returns the job for such a move, if its source has an element for this client. The job replies with a null if
+/// another client takes the element first.
+pub(crate) fn move_job(
+    node: &Node,
+    view: &View,
+    header: DataHeader,
+    requester: Requester,
+    command: &'static Command,
+    args: Args<'_>,
+) -> Option<Arc<Job>> {
+    let source = (header.database, Box::from(&args[1]));
+    command::blocking::timeout_of(args.iter().next_back()?).ok().and(node.inspect_key(&source))?;
+    if node.promised(header.database, command, args, node.blocking.age_of(requester)).contains(&source.1) {
+        return None;
+    }
+    node.blocking.withdraw(requester.node, requester.token);
+    Some(Job::of(node, view, EncodedRequest::of_peer(header, &args.encoded()), command, args))
+}
+
+/// Decodes a [`dcache_protocol::peer::PeerCommand::Block`] into the waiter and its request.
+pub(crate) fn parts_of(args: Args<'_>) -> Result<(Requester, &'static Command, Args<'_>), WireError> {
+    let malformed = || WireError::Other("ERR malformed peer request".into());
+    let text = |index: usize| std::str::from_utf8(args.get(index).unwrap_or_default()).unwrap_or_default();
+    let requester = Requester {
+        node: text(1).parse().map_err(|_| malformed())?,
+        incarnation: text(2).parse().map_err(|_| malformed())?,
+        token: text(3).parse().map_err(|_| malformed())?,
+    };
+    let args = args.from(4);
+    let command = command::resolve(args)?;
+    if !command.flags.has(Flags::BLOCKING) || command.keys.is_empty() {
+        return Err(malformed());
+    }
+    Ok((requester, command, args))
+}
+
+/// Runs a blocking command for another node's client.
+#[allow(clippy::too_many_arguments)]
+pub(crate) fn handle_block(
+    node: &Node,
+    view: &View,
+    worker: usize,
+    database: u16,
+    version: Version,
+    args: Args<'_>,
+    out: &mut Vec<u8>,
+    commit_waits: &mut Vec<CommitWait>,
+) -> Result<(), WireError> {
+    let (requester, command, args) = parts_of(args)?;
+    try_or_wait(node, view, worker, database, version, requester, (command, args), out, commit_waits)
+}
+
+/// Runs a blocking command locally. If there is no data, registers the client as a waiter.
+#[allow(clippy::too_many_arguments)]
+pub(super) fn try_or_wait(
+    node: &Node,
+    view: &View,
+    worker: usize,
+    database: u16,
+    version: Version,
+    requester: Requester,
+    (command, args): (&'static Command, Args<'_>),
+    out: &mut Vec<u8>,
+    commit_waits: &mut Vec<CommitWait>,
+) -> Result<(), WireError> {
+    // Such a move is only validated and registered here.
+    let only_waits = moves_in_round(node, view, command, args, database);
+    let enter =
+        || node.enter(worker, command, args, database).filter(|_| route::is_all_mine(view, command, args, database));
+    let _turn = if only_waits { None } else { Some(enter().ok_or(WireError::NotServing)?) };
+    let may_wait = requester.token != 0;
+    let mut state = ClientState::of_peer(database, version);
+    if may_wait {
+        state.promised = node.promised(database, command, args, node.blocking.age_of(requester));
+    }
+    let (start, is_early) = (out.len(), !state.promised.is_empty());
+    state.promised.extend(only_waits.then(|| Box::from(&args[1])));
+    let mut run = |command: &'static Command, args: Args<'_>, out: &mut Vec<u8>, commit_waits: &mut Vec<CommitWait>| {
+        let ran = if only_waits {
+            let (listener_kind, now, now_ms) = (ListenerKind::Peer, node.now(), node.unix_ms());
+            Invocation {
+                node,
+                view,
+                listener_kind,
+                command,
+                args,
+                database,
+                place: None,
+                now,
+                now_ms,
+                defers_events: false,
+            }
+            .run_unguarded(&mut state, out)
+        } else {
+            run_served(node, view, worker, command, args, &mut state, out, commit_waits)
+        };
+        let waits_for = state.waits_for.take().filter(|_| ran.is_ok());
+        if waits_for.is_none() && !matches!(ran, Err(WireError::NotServing | WireError::NoLease)) {
+            node.blocking.withdraw(requester.node, requester.token);
+            // Wake waiters even after an error: an element that this client did not take goes to the next one.
+            node.after_write(view, worker, command, args);
+        }
+        ran.map(|()| waits_for)
+    };
+    let Some(waits_for) = run(command, args, out, commit_waits)? else { return Ok(()) };
+    out.truncate(start);
+    if may_wait {
+        node.blocking.register(requester, database, &waits_for, is_early, node.now())?;
+        // A write between the attempt and the registration did not notify this waiter. For a stream, only running the
+        // command again reveals new entries.
+        if waits_for.kind == Kind::Stream {
+            let mut again = |command, args: Args<'_>| run(command, args, out, commit_waits);
+            let found = match &waits_for.request {
+                Some(request) => with_request(request, again).unwrap_or(Err(WireError::Syntax)),
+                None => again(command, args),
+            };
+            if found?.is_none() {
+                return Ok(());
+            }
+            out.truncate(start);
+        } else {
+            let keys = waits_for.keys.iter().map(|key| (database, key.clone())).collect();
+            node.serve_waiters(view, worker, keys);
+        }
+    }
+    // Round up, so that the timeout never expires early.
+    let ms = waits_for.until.map(|until| until.saturating_sub(node.now()).as_nanos().div_ceil(1_000_000));
+    match ms {
+        None => out.extend_from_slice(&[NOTHING, b"-1\r\n"].concat()),
+        Some(ms) => out.extend_from_slice(&[NOTHING, ms.to_string().as_bytes(), b"\r\n"].concat()),
+    }
+    out.extend_from_slice(waits_for.request.as_deref().unwrap_or_default());
+    Ok(())
+}

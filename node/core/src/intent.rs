@@ -1,0 +1,340 @@
+//! Intents: the locks with which transactions, scripts and multi-key commands isolate their keys on one node.
+//!
+//! An [`Intent`] covers one key or a whole slot. A [`Claim`] is the set of intents that one request holds or waits for;
+//! `intent/table.rs` has the queues.
+//!
+//! Single-key commands take no intent. Their thread *announces* the slot, checks that no intent conflicts, runs the
+//! command and withdraws the announcement. A claim is first entered in the table and then waits for the announced
+//! commands to finish, so at least one side sees the other. Without intents, this costs two stores and one load.
+
+mod table;
+#[cfg(test)]
+mod tests;
+
+use parking_lot::Mutex;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release, SeqCst};
+use std::sync::atomic::{AtomicU32, fence};
+use std::time::Duration;
+use table::{Counts, Table};
+
+type Wake = Arc<dyn Fn() + Send + Sync>;
+
+/// The announcement of a command that uses several slots, and the mask for the slot part of an announcement.
+const MANY: u32 = 0xffff;
+
+/// Number of a claim's intents in one slot above which it takes the whole slot, to keep the queues short.
+const KEYS_PER_SLOT: usize = 8;
+
+/// A lock on one key or one slot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Intent {
+    pub slot: u16,
+    /// The key's hash, or 0 for the whole slot.
+    pub key: u64,
+    /// Whether other readers are admitted.
+    pub is_shared: bool,
+}
+
+impl Intent {
+    /// Returns an exclusive intent on a whole slot.
+    pub fn on_slot(slot: u16) -> Intent {
+        Intent { slot, key: 0, is_shared: false }
+    }
+
+    /// Returns whether two intents in the same slot exclude each other.
+    fn conflicts_with(self, other: Intent) -> bool {
+        (self.key == other.key || self.key == 0 || other.key == 0) && !(self.is_shared && other.is_shared)
+    }
+
+    fn covers(self, other: Intent) -> bool {
+        (self.key == other.key || self.key == 0) && (other.is_shared || !self.is_shared)
+    }
+}
+
+/// The kind of request that holds a claim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Holder {
+    /// Never waits for another intent or for a thread once it holds one, so any request may wait for it.
+    #[default]
+    Brief,
+    /// May wait for intents on other nodes.
+    Round,
+    /// A job for a script thread on this node, with a number that identifies it.
+    Script(usize),
+}
+
+/// The behaviour of a claim that meets a conflict.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum OnConflict {
+    Fail,
+    /// Waits for its turn. The claim must be empty, and its round may hold intents only on nodes with lower IDs.
+    Queue,
+    /// Overtakes the queue and waits for [`Holder::Brief`] claims, but fails if another kind is in the way.
+    Overtake,
+}
+
+/// The reason why a claim did not get its intents.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Denial {
+    Conflict,
+    /// The partition is about to be switched over.
+    Draining,
+    TimedOut,
+    /// A script that holds one of the slots has exceeded the busy limit. Holds the error message.
+    Busy(&'static str),
+}
+
+/// The progress of a claim's latest request for intents.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Grant {
+    #[default]
+    Granted,
+    Waiting,
+    Denied(Denial),
+}
+
+/// A thread's announcement. Only that thread writes it.
+#[derive(Debug, Default)]
+#[repr(align(128))]
+pub(crate) struct Announcement {
+    /// The slot plus one, 0 for none, or [`MANY`]. The upper half distinguishes consecutive commands.
+    slot: AtomicU32,
+    commands: AtomicU32,
+    /// The claim that the thread acts for, or 0.
+    claim: AtomicU32,
+}
+
+impl Announcement {
+    /// Withdraws an announcement made by [`Intents::enter_free`].
+    #[inline]
+    pub fn leave(&self) {
+        self.slot.store(0, Release);
+    }
+}
+
+/// A guard during which a thread may use the keys that it has entered or claimed.
+#[must_use]
+pub(crate) struct Turn<'a> {
+    cell: &'a AtomicU32,
+    before: u32,
+    _claim: Option<Claim>,
+}
+
+impl Drop for Turn<'_> {
+    fn drop(&mut self) {
+        self.cell.store(self.before, Release);
+    }
+}
+
+/// All intents on one node.
+#[derive(Debug)]
+pub(crate) struct Intents {
+    counts: Arc<Counts>,
+    announcements: Box<[Announcement]>,
+    /// LOCK: a leaf lock. Waiters are woken after it has been released.
+    table: Mutex<Table>,
+}
+
+impl Intents {
+    pub fn new(threads: usize) -> Intents {
+        let counts = Arc::new(Counts::new());
+        let announcements = (0..threads).map(|_| Announcement::default()).collect();
+        Intents { table: Mutex::new(Table::new(Arc::clone(&counts))), counts, announcements }
+    }
+
+    /// Returns whether any claim exists.
+    pub fn are_used(&self) -> bool {
+        self.counts.claims.load(SeqCst) > 0
+    }
+
+    #[inline]
+    pub fn announcement(&self, thread: usize) -> &Announcement {
+        &self.announcements[thread.min(self.announcements.len() - 1)]
+    }
+
+    /// Announces `slot` and returns whether it has no intents. The caller must call [`Announcement::leave`] either way.
+    #[inline]
+    pub fn enter_free(&self, announcement: &Announcement, slot: u16) -> bool {
+        announcement.slot.store(u32::from(slot) + 1, SeqCst);
+        self.counts.of(slot).load(SeqCst) == 0
+    }
+
+    /// Announces a command, or returns `None` if one of its `intents` conflicts with a claim other than the one that
+    /// the thread acts for. `only_slot` is the command's slot if it has just one. Calls may be nested.
+    #[inline]
+    pub fn enter(
+        &self,
+        thread: usize,
+        only_slot: Option<u16>,
+        intents: impl Iterator<Item = Intent>,
+    ) -> Option<Turn<'_>> {
+        let own = self.announcement(thread);
+        let before = own.slot.load(Relaxed);
+        let number = own.commands.load(Relaxed).wrapping_add(1);
+        own.commands.store(number, Relaxed);
+        let fresh = number << 16 | only_slot.map_or(MANY, |slot| u32::from(slot) + 1);
+        own.slot.store(if before == 0 { fresh } else { before | MANY }, SeqCst);
+        let turn = Turn { cell: &own.slot, before, _claim: None };
+        let has_intents = |slot| self.counts.of(slot).load(SeqCst) > 0;
+        if !only_slot.map_or_else(|| self.are_used(), has_intents) {
+            return Some(turn);
+        }
+        let mut contended = intents.filter(|intent| has_intents(intent.slot));
+        contended.all(|intent| self.table.lock().admits(own.claim.load(Relaxed), intent)).then_some(turn)
+    }
+
+    /// Returns whether `slot` is held by a script that has called [`Claim::admit_scripts`].
+    pub fn admits_scripts(&self, slot: u16) -> bool {
+        self.table.lock().admits_scripts(slot)
+    }
+
+    /// Creates an empty claim.
+    pub fn claim(self: &Arc<Intents>, holder: Holder) -> Claim {
+        Claim { intents: Arc::clone(self), id: 0, holder }
+    }
+
+    /// Lets `thread` use the keys of a granted claim.
+    pub fn act_for(&self, thread: usize, claim: &Claim) -> Turn<'_> {
+        let cell = &self.announcement(thread).claim;
+        let before = cell.load(Relaxed);
+        cell.store(claim.id, Relaxed);
+        Turn { cell, before, _claim: None }
+    }
+
+    /// Waits for announced commands and acts for a granted claim, which is released with the guard.
+    pub fn take_turn(&self, thread: usize, claim: Claim) -> Turn<'_> {
+        self.await_announced(thread);
+        let mut turn = self.act_for(thread, &claim);
+        turn._claim = Some(claim);
+        turn
+    }
+
+    /// Waits for the commands that other threads may have started before a claim was granted. The calling thread must
+    /// have no announcement, or two threads could wait for each other.
+    pub fn await_announced(&self, thread: usize) {
+        debug_assert_eq!(self.announcement(thread).slot.load(Relaxed), 0);
+        fence(SeqCst);
+        for other in &self.announcements {
+            let first = other.slot.load(Acquire);
+            let is_running = |now: u32| match now & MANY {
+                0 => false,
+                slot => now >> 16 == first >> 16 && (slot == MANY || self.counts.of(slot as u16 - 1).load(Relaxed) > 0),
+            };
+            let mut spins = 0u32;
+            while first != 0 && is_running(other.slot.load(Acquire)) {
+                spins = spins.saturating_add(1);
+                if spins < 64 { std::hint::spin_loop() } else { std::thread::yield_now() }
+            }
+        }
+    }
+
+    /// Denies the waiting claims that have passed their deadline, or that are behind one of the `overdue` scripts.
+    pub fn sweep(&self, now: Duration, overdue: &[(Holder, &'static str)]) {
+        self.change(|table| table.sweep(now, overdue));
+    }
+
+    /// Makes `slots` drain before a switchover; call it repeatedly. Returns `true` once they have no intents. None are
+    /// granted from then until [`Intents::reopen`].
+    pub fn drain(&self, slots: RangeInclusive<u16>, now: Duration) -> bool {
+        self.table.lock().drain(slots, now)
+    }
+
+    /// Ends the effect of [`Intents::drain`].
+    pub fn reopen(&self, slots: &RangeInclusive<u16>) {
+        self.table.lock().reopen(slots);
+    }
+
+    fn change<T>(&self, change: impl FnOnce(&mut Table) -> T) -> T {
+        let mut table = self.table.lock();
+        let result = change(&mut table);
+        let woken = std::mem::take(&mut table.woken);
+        drop(table);
+        woken.iter().for_each(|wake| wake());
+        result
+    }
+}
+
+/// The intents of one request. Dropping the claim releases them.
+pub(crate) struct Claim {
+    intents: Arc<Intents>,
+    /// The claim's number in the table, or 0 until it first asks for intents.
+    id: u32,
+    holder: Holder,
+}
+
+impl std::fmt::Debug for Claim {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "Claim({})", self.id)
+    }
+}
+
+impl Claim {
+    /// Asks for more intents. Before their keys are used, call [`Intents::await_announced`].
+    pub fn acquire(&mut self, wanted: &[Intent], on_conflict: OnConflict) -> Grant {
+        let merged = (wanted.len() > 2 * KEYS_PER_SLOT).then(|| merged(wanted));
+        self.intents.change(|table| {
+            table.register(&mut self.id, self.holder);
+            table.acquire(self.id, merged.as_deref().unwrap_or(wanted), on_conflict)
+        })
+    }
+
+    /// Takes intents in order until one is unavailable, and returns how many it took.
+    pub fn acquire_prefix(&mut self, wanted: &[Intent]) -> usize {
+        let mut table = self.intents.table.lock();
+        table.register(&mut self.id, self.holder);
+        wanted.iter().take_while(|intent| table.try_hold(self.id, **intent).is_ok()).count()
+    }
+
+    pub fn grant(&self) -> Grant {
+        if self.id == 0 { Grant::Granted } else { self.intents.table.lock().grant(self.id) }
+    }
+
+    /// Calls `wake` once the claim is no longer waiting, which may be now. The claim is denied at `deadline`. If
+    /// `outlasts_scripts` is set, the deadline does not apply while a local script is in the way.
+    pub fn wait(&self, deadline: Duration, outlasts_scripts: bool, wake: Wake) {
+        self.waiter()(deadline, outlasts_scripts, wake);
+    }
+
+    /// Returns [`Claim::wait`] as a function that does not borrow the claim. The claim must exist when it is called.
+    pub fn waiter(&self) -> impl FnOnce(Duration, bool, Wake) + use<> {
+        let (intents, id) = (Arc::clone(&self.intents), self.id);
+        move |deadline, outlasts_scripts, wake| intents.change(|table| table.wait(id, deadline, outlasts_scripts, wake))
+    }
+
+    /// Lets the calls of other scripts use this claim's slots. In a cluster without rounds, scripts cannot restart and
+    /// would otherwise deadlock.
+    pub fn admit_scripts(&mut self) {
+        let mut table = self.intents.table.lock();
+        table.register(&mut self.id, self.holder);
+        table.admit_scripts(self.id);
+    }
+
+    /// Releases all intents.
+    pub fn release(&mut self) {
+        if self.id != 0 {
+            self.intents.change(|table| table.release(std::mem::take(&mut self.id)));
+        }
+    }
+}
+
+impl Drop for Claim {
+    fn drop(&mut self) {
+        self.release();
+    }
+}
+
+/// Removes duplicates, and replaces many intents in one slot by an intent on the slot.
+fn merged(wanted: &[Intent]) -> Vec<Intent> {
+    let (mut sorted, mut merged) = (wanted.to_vec(), Vec::new());
+    sorted.sort_unstable();
+    sorted.dedup();
+    for group in sorted.chunk_by(|one, other| one.slot == other.slot) {
+        match group.len() > KEYS_PER_SLOT {
+            true => merged.push(Intent::on_slot(group[0].slot)),
+            false => merged.extend_from_slice(group),
+        }
+    }
+    merged
+}

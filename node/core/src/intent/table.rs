@@ -1,0 +1,380 @@
+//! The queues of intents, one per slot.
+//!
+//! ```text
+//! slot 7 ─► [ held ] [ held ] [ overtaking ] [ queued ] [ queued ]
+//! ```
+//!
+//! A waiting claim is granted when none of its entries has a conflicting entry ahead of it. A claim joins all of its
+//! queues at once, so two queued claims have the same order in every queue and cannot deadlock.
+
+use super::{Denial, Grant, Holder, Intent, KEYS_PER_SLOT, OnConflict, Wake};
+use dcache_protocol::SLOTS;
+use std::collections::VecDeque;
+use std::ops::RangeInclusive;
+use std::sync::Arc;
+use std::sync::atomic::AtomicU32;
+use std::sync::atomic::Ordering::{Relaxed, Release};
+use std::time::Duration;
+
+/// A draining partition refuses new claims for this part of every second. A long script therefore delays a switchover
+/// without making the partition unavailable.
+const DRAIN_MS_PER_SECOND: u32 = 250;
+
+/// Time after the last call to [`Table::drain`] at which its switchover counts as cancelled.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
+
+/// Capacity that an unused queue or claim keeps allocated.
+const ENTRIES_KEPT: usize = 16;
+
+/// The number of claims, and of entries in each slot. Written under the table's lock and read without it.
+#[derive(Debug)]
+pub(super) struct Counts {
+    slots: [AtomicU32; SLOTS as usize],
+    pub claims: AtomicU32,
+}
+
+impl Counts {
+    pub fn new() -> Counts {
+        Counts { slots: [const { AtomicU32::new(0) }; SLOTS as usize], claims: AtomicU32::new(0) }
+    }
+
+    #[inline]
+    pub fn of(&self, slot: u16) -> &AtomicU32 {
+        &self.slots[usize::from(slot % SLOTS)]
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Held,
+    Overtaking,
+    Queued,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Entry {
+    intent: Intent,
+    claim: u32,
+    stage: Stage,
+}
+
+#[derive(Default)]
+struct ClaimState {
+    holder: Holder,
+    grant: Grant,
+    /// The slot of each held entry.
+    held: Vec<u16>,
+    /// The intents of the waiting entries, and the index of the one that was last found blocked.
+    wanted: Vec<Intent>,
+    blocked_at: usize,
+    waiter: Option<Waiter>,
+    /// The error for requests behind this claim, once its script has exceeded the busy limit.
+    busy: Option<&'static str>,
+    admits_scripts: bool,
+}
+
+struct Waiter {
+    deadline: Duration,
+    outlasts_scripts: bool,
+    wake: Wake,
+}
+
+#[derive(Debug)]
+struct Drain {
+    slots: RangeInclusive<u16>,
+    since: Duration,
+    renewed: Duration,
+    is_empty: bool,
+}
+
+pub(super) struct Table {
+    counts: Arc<Counts>,
+    /// Each slot's index in `queues`. Slots without entries share queue 0, which is always empty.
+    queue_of: Vec<u16>,
+    queues: Vec<VecDeque<Entry>>,
+    spare_queues: Vec<u16>,
+    /// The claims by number. Number 0 is not used.
+    claims: Vec<ClaimState>,
+    spare_claims: Vec<u32>,
+    drains: Vec<Drain>,
+    /// The callbacks to run once the table is unlocked.
+    pub woken: Vec<Wake>,
+}
+
+impl std::fmt::Debug for Table {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_list().entries(self.queues.iter().flatten()).finish()
+    }
+}
+
+impl Table {
+    pub fn new(counts: Arc<Counts>) -> Table {
+        let (spare_queues, spare_claims, drains, woken) = Default::default();
+        let (queues, claims) = (vec![VecDeque::new()], vec![ClaimState::default()]);
+        Table { counts, queue_of: vec![0; SLOTS.into()], queues, spare_queues, claims, spare_claims, drains, woken }
+    }
+
+    /// Gives a claim a number, unless it has one.
+    pub fn register(&mut self, id: &mut u32, holder: Holder) {
+        if *id == 0 {
+            *id = self.spare_claims.pop().unwrap_or_else(|| {
+                self.claims.push(ClaimState::default());
+                self.claims.len() as u32 - 1
+            });
+            self.claims[*id as usize].holder = holder;
+            self.counts.claims.store(self.counts.claims.load(Relaxed) + 1, Relaxed);
+        }
+    }
+
+    pub fn grant(&self, id: u32) -> Grant {
+        self.claims[id as usize].grant
+    }
+
+    /// Returns whether a command with `intent` may run now, on a thread that acts for claim `id`.
+    pub fn admits(&self, id: u32, intent: Intent) -> bool {
+        self.blocker(id, intent).is_none()
+    }
+
+    pub fn admit_scripts(&mut self, id: u32) {
+        self.claims[id as usize].admits_scripts = true;
+    }
+
+    pub fn admits_scripts(&self, slot: u16) -> bool {
+        self.queue(slot).front().is_some_and(|first| self.claims[first.claim as usize].admits_scripts)
+    }
+
+    /// Takes an intent if no other claim holds or awaits a conflicting one.
+    #[inline]
+    pub fn try_hold(&mut self, id: u32, intent: Intent) -> Result<(), Denial> {
+        let (queue, mut own) = (self.queue(intent.slot), 0);
+        for entry in queue {
+            match entry.claim == id {
+                true if entry.intent.covers(intent) => return Ok(()),
+                true => own += 1,
+                false if entry.intent.conflicts_with(intent) => return Err(Denial::Conflict),
+                false => {}
+            }
+        }
+        if self.is_draining(intent.slot) {
+            return Err(Denial::Draining);
+        }
+        let takes_slot = own >= KEYS_PER_SLOT && own == queue.len();
+        self.insert(id, if takes_slot { Intent::on_slot(intent.slot) } else { intent }, Stage::Held);
+        Ok(())
+    }
+
+    pub fn acquire(&mut self, id: u32, wanted: &[Intent], on_conflict: OnConflict) -> Grant {
+        let result = match (wanted.iter().try_for_each(|intent| self.try_hold(id, *intent)), on_conflict) {
+            (Err(_), OnConflict::Overtake) => wanted.iter().try_for_each(|intent| self.overtake(id, *intent)),
+            (Err(_), OnConflict::Queue) => self.enqueue(id, wanted),
+            (result, _) => result,
+        };
+        let claim = &mut self.claims[id as usize];
+        claim.grant = if claim.wanted.is_empty() { Grant::Granted } else { Grant::Waiting };
+        if let Err(denial) = result {
+            self.deny(id, denial);
+        }
+        self.grant(id)
+    }
+
+    fn enqueue(&mut self, id: u32, wanted: &[Intent]) -> Result<(), Denial> {
+        self.drop_held(id);
+        for intent in wanted {
+            if let Some(text) = self.blocker(id, *intent).and_then(|blocker| blocker.busy) {
+                return Err(Denial::Busy(text));
+            }
+            if self.is_draining(intent.slot) {
+                return Err(Denial::Draining);
+            }
+            self.insert(id, *intent, Stage::Queued);
+        }
+        Ok(())
+    }
+
+    fn overtake(&mut self, id: u32, intent: Intent) -> Result<(), Denial> {
+        let mut stage = Stage::Held;
+        for entry in self.queue(intent.slot).iter().take_while(|entry| entry.stage != Stage::Queued) {
+            if entry.claim == id && entry.intent.covers(intent) {
+                return Ok(());
+            }
+            if entry.claim != id && entry.intent.conflicts_with(intent) {
+                if self.claims[entry.claim as usize].holder != Holder::Brief {
+                    return Err(Denial::Conflict);
+                }
+                stage = Stage::Overtaking;
+            }
+        }
+        // A request that is already in the partition may finish there.
+        let held = &self.claims[id as usize].held;
+        let is_inside = |drain: &Drain| held.iter().any(|slot| drain.slots.contains(slot));
+        if self.is_draining(intent.slot) && !self.drain_of(intent.slot).is_some_and(is_inside) {
+            return Err(Denial::Draining);
+        }
+        self.insert(id, intent, stage);
+        Ok(())
+    }
+
+    pub fn wait(&mut self, id: u32, deadline: Duration, outlasts_scripts: bool, wake: Wake) {
+        let claim = &mut self.claims[id as usize];
+        match (claim.grant, &claim.waiter) {
+            (Grant::Waiting, Some(_)) => {}
+            (Grant::Waiting, None) => claim.waiter = Some(Waiter { deadline, outlasts_scripts, wake }),
+            _ => self.woken.push(wake),
+        }
+    }
+
+    pub fn release(&mut self, id: u32) {
+        if self.grant(id) == Grant::Waiting {
+            self.deny(id, Denial::Conflict);
+        }
+        self.drop_held(id);
+        let claim = &mut self.claims[id as usize];
+        claim.held.shrink_to(ENTRIES_KEPT);
+        (claim.holder, claim.grant, claim.busy, claim.admits_scripts) = Default::default();
+        self.spare_claims.push(id);
+        self.counts.claims.store(self.counts.claims.load(Relaxed) - 1, Release);
+    }
+
+    pub fn sweep(&mut self, now: Duration, overdue: &[(Holder, &'static str)]) {
+        self.drains.retain(|drain| drain.is_empty || now.saturating_sub(drain.renewed) < DRAIN_TIMEOUT);
+        for (holder, text) in overdue {
+            self.claims.iter_mut().filter(|claim| claim.holder == *holder).for_each(|claim| claim.busy = Some(text));
+        }
+        for id in 1..self.claims.len() as u32 {
+            let claim = &self.claims[id as usize];
+            let Some(waiter) = claim.waiter.as_ref().filter(|waiter| now >= waiter.deadline || !overdue.is_empty())
+            else {
+                continue;
+            };
+            let blockers = || claim.wanted.iter().filter_map(|intent| self.blocker(id, *intent));
+            let is_behind_script = || blockers().any(|blocker| matches!(blocker.holder, Holder::Script(_)));
+            if let Some(text) = blockers().find_map(|blocker| blocker.busy) {
+                self.deny(id, Denial::Busy(text));
+            } else if now >= waiter.deadline && !(waiter.outlasts_scripts && is_behind_script()) {
+                self.deny(id, Denial::TimedOut);
+            }
+        }
+    }
+
+    pub fn drain(&mut self, slots: RangeInclusive<u16>, now: Duration) -> bool {
+        let since = self.drain_of(*slots.start()).map_or(now, |drain| drain.since);
+        let is_empty = slots.clone().all(|slot| self.queue(slot).is_empty());
+        self.reopen(&slots);
+        self.drains.push(Drain { slots, since, renewed: now, is_empty });
+        is_empty
+    }
+
+    pub fn reopen(&mut self, slots: &RangeInclusive<u16>) {
+        self.drains.retain(|drain| drain.slots != *slots);
+    }
+
+    fn drain_of(&self, slot: u16) -> Option<&Drain> {
+        self.drains.iter().find(|drain| drain.slots.contains(&slot))
+    }
+
+    fn is_draining(&self, slot: u16) -> bool {
+        let phase = |drain: &Drain| drain.renewed.saturating_sub(drain.since).subsec_millis();
+        self.drain_of(slot).is_some_and(|drain| drain.is_empty || phase(drain) < DRAIN_MS_PER_SECOND)
+    }
+
+    fn queue(&self, slot: u16) -> &VecDeque<Entry> {
+        &self.queues[usize::from(self.queue_of[usize::from(slot)])]
+    }
+
+    /// Returns the first other claim that conflicts with `intent` and is ahead of the entry of claim `id` for it.
+    fn blocker(&self, id: u32, intent: Intent) -> Option<&ClaimState> {
+        let mut ahead =
+            self.queue(intent.slot).iter().take_while(|entry| entry.claim != id || !entry.intent.covers(intent));
+        let entry = ahead.find(|entry| entry.claim != id && entry.intent.conflicts_with(intent))?;
+        Some(&self.claims[entry.claim as usize])
+    }
+
+    #[inline]
+    fn insert(&mut self, claim: u32, intent: Intent, stage: Stage) {
+        let index = &mut self.queue_of[usize::from(intent.slot)];
+        if *index == 0 {
+            *index = self.spare_queues.pop().unwrap_or_else(|| {
+                self.queues.push(VecDeque::new());
+                self.queues.len() as u16 - 1
+            });
+        }
+        let (queue, entry) = (&mut self.queues[usize::from(*index)], Entry { intent, claim, stage });
+        match stage {
+            Stage::Held => queue.push_front(entry),
+            Stage::Overtaking => queue.insert(queue.partition_point(|other| other.stage != Stage::Queued), entry),
+            Stage::Queued => queue.push_back(entry),
+        }
+        self.counts.of(intent.slot).store(queue.len() as u32, Release);
+        let claim = &mut self.claims[claim as usize];
+        if stage == Stage::Held { claim.held.push(intent.slot) } else { claim.wanted.push(intent) }
+    }
+
+    /// Removes one held or waiting entry of a claim. Returns whether other entries in the slot are waiting.
+    #[inline]
+    fn remove(&mut self, id: u32, slot: u16, is_held: bool) -> bool {
+        let index = &mut self.queue_of[usize::from(slot)];
+        let queue = &mut self.queues[usize::from(*index)];
+        match queue.iter().position(|entry| entry.claim == id && (entry.stage == Stage::Held) == is_held) {
+            Some(0) => queue.pop_front(),
+            Some(at) => queue.remove(at),
+            None => unreachable!("a claim lists exactly its entries"),
+        };
+        self.counts.of(slot).store(queue.len() as u32, Release);
+        if queue.is_empty() {
+            if queue.capacity() > ENTRIES_KEPT {
+                *queue = VecDeque::new();
+            }
+            self.spare_queues.push(std::mem::take(index));
+        }
+        queue.back().is_some_and(|last| last.stage != Stage::Held)
+    }
+
+    fn drop_held(&mut self, id: u32) {
+        let mut slots = std::mem::take(&mut self.claims[id as usize].held);
+        slots.retain(|slot| self.remove(id, *slot, true));
+        slots.drain(..).for_each(|slot| self.advance(slot));
+        self.claims[id as usize].held = slots;
+    }
+
+    fn deny(&mut self, id: u32, denial: Denial) {
+        let mut wanted = self.stop_waiting(id, Grant::Denied(denial));
+        wanted.retain(|intent| self.remove(id, intent.slot, false));
+        wanted.iter().for_each(|intent| self.advance(intent.slot));
+    }
+
+    /// Wakes a waiting claim and returns the intents that it waited for.
+    fn stop_waiting(&mut self, id: u32, grant: Grant) -> Vec<Intent> {
+        let claim = &mut self.claims[id as usize];
+        (claim.grant, claim.blocked_at) = (grant, 0);
+        self.woken.extend(claim.waiter.take().map(|waiter| waiter.wake));
+        std::mem::take(&mut claim.wanted)
+    }
+
+    /// Grants the claims in a slot's queue that are no longer blocked.
+    fn advance(&mut self, slot: u16) {
+        let mut at = 0;
+        while let Some(entry) = self.queue(slot).get(at).copied() {
+            if entry.stage != Stage::Held {
+                self.grant_if_free(entry.claim);
+            }
+            if entry.intent == Intent::on_slot(slot) {
+                return;
+            }
+            at += 1;
+        }
+    }
+
+    fn grant_if_free(&mut self, id: u32) {
+        let ClaimState { wanted, blocked_at, .. } = &self.claims[id as usize];
+        // Resuming at the last conflict keeps the total work linear for a claim with many intents.
+        let mut indexes = (*blocked_at..wanted.len()).chain(0..*blocked_at);
+        if let Some(index) = indexes.find(|index| !self.admits(id, wanted[*index])) {
+            return self.claims[id as usize].blocked_at = index;
+        }
+        for intent in self.stop_waiting(id, Grant::Granted) {
+            // Insert first, so that the slot never appears to be free.
+            self.insert(id, intent, Stage::Held);
+            self.remove(id, intent.slot, false);
+        }
+    }
+}

@@ -1,0 +1,169 @@
+//! Decides which intents a request needs on this node, and admits it.
+//!
+//! | request | admission |
+//! |---|---|
+//! | one key; `MGET`, `EXISTS` and `TOUCH` in eventual namespaces; a flush | announced; queued only after a conflict |
+//! | any other command with several keys; a transaction | claims its keys |
+//! | the same, if it writes and has strong keys in several partitions | runs as a round |
+
+use crate::command::{Command, Gateway, InternalFlags, key_indexes, keys_of};
+use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict, Turn};
+use crate::node::Node;
+use crate::route;
+use crate::view::View;
+use dcache_protocol::error::WireError;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::{PartitionId, SLOTS, slot_in};
+
+/// The result of asking for a request's turn.
+pub(crate) enum Admission<'a> {
+    Now(Turn<'a>),
+    /// The claim is queued. Pass it to [`Node::resume`] when it is woken.
+    Queued(Claim),
+    Denied(Denial),
+}
+
+impl From<Denial> for WireError {
+    fn from(denial: Denial) -> WireError {
+        match denial {
+            Denial::Draining => WireError::NotServing,
+            Denial::Busy(text) => WireError::Other(text.into()),
+            Denial::Conflict | Denial::TimedOut => {
+                WireError::TryAgain { reason: "keys are held by other transactions: nothing ran".into() }
+            }
+        }
+    }
+}
+
+/// The partitions in which a request has keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Spread {
+    first: Option<PartitionId>,
+    pub has_several: bool,
+    /// A replicated partition in which one of the keys is strong. A local one is preferred.
+    pub strong: Option<PartitionId>,
+}
+
+impl Spread {
+    /// Adds a key. Does nothing in a cluster without strong namespaces or without rounds.
+    #[inline]
+    pub fn add(&mut self, node: &Node, view: &View, database: u16, key: &[u8]) {
+        if !node.replication().has_strong() || !view.has_rounds() {
+            return;
+        }
+        let slot = slot_in(database, key);
+        let partition = view.partition_of(slot);
+        self.has_several |= *self.first.get_or_insert(partition) != partition;
+        let is_strong = view.is_replicated(partition) && node.replication().is_strong(view.namespace_of(database, key));
+        if is_strong && (self.strong.is_none() || view.is_mine(slot)) {
+            self.strong = Some(partition);
+        }
+    }
+
+    /// Returns whether a failover could split a write to these keys although some of them are strong.
+    pub fn needs_anchor(self) -> bool {
+        self.has_several && self.strong.is_some()
+    }
+}
+
+impl Node {
+    /// Returns the intent on a key. It covers the same name in every database, as `MOVE` and `COPY` need.
+    #[inline]
+    pub(crate) fn intent_on(&self, database: u16, key: &[u8], is_shared: bool) -> Intent {
+        Intent { slot: slot_in(database, key).number(), key: self.engine().hash(0, key), is_shared }
+    }
+
+    /// Returns the intents that a command needs.
+    pub(crate) fn intents_of<'a>(
+        &'a self,
+        command: &'static Command,
+        args: Args<'a>,
+        database: u16,
+    ) -> impl Iterator<Item = Intent> + 'a {
+        let slots = match route::implied_slot(command, database) {
+            Some(slot) => slot.number()..slot.number() + 1,
+            None if command.internal_flags.has(InternalFlags::FLUSHES) => 0..SLOTS,
+            None => 0..0,
+        };
+        let keys = keys_of(command, args).map(move |key| self.intent_on(database, key, command.is_read()));
+        slots.map(Intent::on_slot).chain(keys)
+    }
+
+    pub(crate) fn spread_of(&self, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> Spread {
+        let mut spread = Spread::default();
+        if self.replication().has_strong() {
+            keys_of(command, args).for_each(|key| spread.add(self, view, database, key));
+        }
+        spread
+    }
+
+    /// Returns whether a command must run as a round even if this node owns all of its keys.
+    #[inline]
+    pub(crate) fn needs_round(&self, view: &View, command: &'static Command, args: Args<'_>, database: u16) -> bool {
+        let writes_several = matches!(command.gateway, Gateway::Split(_) | Gateway::SameSlot) && command.is_write();
+        writes_several && self.spread_of(view, command, args, database).needs_anchor()
+    }
+
+    /// Announces a command. Returns `None` if another request holds one of its keys.
+    pub(crate) fn enter(
+        &self,
+        thread: usize,
+        command: &'static Command,
+        args: Args<'_>,
+        database: u16,
+    ) -> Option<Turn<'_>> {
+        let key = command.first_key(args).filter(|_| command.gateway == Gateway::Single);
+        let only_slot = key.map(|key| slot_in(database, key).number());
+        self.intents.enter(thread, only_slot, self.intents_of(command, args, database))
+    }
+
+    /// Like [`Node::enter`], for a write to each of `keys`.
+    pub(crate) fn enter_keys(&self, thread: usize, database: u16, keys: &[&[u8]]) -> Option<Turn<'_>> {
+        self.intents.enter(thread, None, keys.iter().map(|key| self.intent_on(database, key, false)))
+    }
+
+    /// Like [`Node::enter`], for a flush.
+    pub(crate) fn enter_all(&self, thread: usize) -> Option<Turn<'_>> {
+        self.intents.enter(thread, None, (0..SLOTS).map(Intent::on_slot))
+    }
+
+    /// Admits a command that will run on the calling thread.
+    pub(crate) fn admit(
+        &self,
+        view: &View,
+        thread: usize,
+        command: &'static Command,
+        args: Args<'_>,
+        database: u16,
+    ) -> Admission<'_> {
+        let is_atomic = match command.gateway {
+            Gateway::Split(_) if command.is_read() => self.spread_of(view, command, args, database).strong.is_some(),
+            gateway => matches!(gateway, Gateway::Split(_) | Gateway::SameSlot | Gateway::InTurn),
+        };
+        let needs_claim = is_atomic && key_indexes(command, args).nth(1).is_some();
+        if !needs_claim && let Some(turn) = self.enter(thread, command, args, database) {
+            return Admission::Now(turn);
+        }
+        let mut intents = Vec::with_capacity(args.len());
+        intents.extend(self.intents_of(command, args, database));
+        self.admit_with(thread, &intents)
+    }
+
+    /// Admits a request that needs `intents`.
+    pub(crate) fn admit_with(&self, thread: usize, intents: &[Intent]) -> Admission<'_> {
+        let mut claim = self.intents.claim(Holder::Brief);
+        match claim.acquire(intents, OnConflict::Queue) {
+            Grant::Granted => Admission::Now(self.intents.take_turn(thread, claim)),
+            _ => self.resume(thread, claim),
+        }
+    }
+
+    /// Checks a queued claim again.
+    pub(crate) fn resume(&self, thread: usize, claim: Claim) -> Admission<'_> {
+        match claim.grant() {
+            Grant::Granted => Admission::Now(self.intents.take_turn(thread, claim)),
+            Grant::Waiting => Admission::Queued(claim),
+            Grant::Denied(denial) => Admission::Denied(denial),
+        }
+    }
+}

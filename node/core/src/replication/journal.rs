@@ -1,0 +1,147 @@
+//! The engine's journal: turns each change into an effect for the partition's log, and each removal into an event.
+
+use super::effect::Effect;
+use super::{BACKUP, NOTHING, RECORDED, REPLICATED, Replication, STRONG};
+use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_engine::{Cause, EntryChange, Journal, NamespaceId, Tags};
+use dcache_keyspace::events::{EventClass, KeyEvent};
+use dcache_protocol::NodeId;
+use dcache_protocol::namespace::{DATABASES, PINNED};
+use std::sync::atomic::Ordering::{Acquire, Relaxed};
+
+impl Journal for Replication {
+    fn gone(&self, database: u16, key: &[u8], cause: Cause) {
+        let (class, name) = match cause {
+            Cause::Deleted => return,
+            Cause::Expired => (EventClass::EXPIRED, "expired"),
+            Cause::Invalidated => (EventClass::GENERIC, "del"),
+            Cause::Evicted => (EventClass::EVICTED, "evicted"),
+        };
+        // Skip memcached's metadata entries, which are removed with their value and are not keys.
+        let database = database & !PINNED;
+        if database < DATABASES && self.events.is_of_use(class) {
+            self.events.note(KeyEvent { class, name, database, key: key.into(), by: 0 });
+        }
+    }
+
+    fn stale(&self, database: u16, key: &[u8]) {
+        let (class, database) = (EventClass::STALE, database & !PINNED);
+        if database < DATABASES && self.events.is_of_use(class) {
+            self.events.note(KeyEvent { class, name: "stale", database, key: key.into(), by: 0 });
+        }
+    }
+
+    fn fields_gone(&self, database: u16, key: &[u8], is_last: bool) {
+        let events = [(EventClass::HASH, "hexpired"), (EventClass::GENERIC, "del")];
+        for (class, name) in events.into_iter().take(1 + usize::from(is_last)) {
+            if self.events.is_of_use(class) {
+                self.events.note(KeyEvent { class, name, database: database % DATABASES, key: key.into(), by: 0 });
+            }
+        }
+    }
+
+    /// Logs a change. The engine calls this before it changes an entry in a journaled slot, and skips the change if
+    /// this returns `false`.
+    fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
+        let cause = if let EntryChange::Remove { cause, .. } = change { Some(cause) } else { None };
+        self.with_effect(slot, change, |namespace, key, effect| self.log_effect(slot, namespace, key, effect, cause))
+    }
+
+    fn save_undo(&self, slot: u16, undo: EntryChange<'_>) -> bool {
+        self.save_undo_of_thread(slot, undo)
+    }
+}
+
+impl Replication {
+    /// Calls `take` with the namespace, the key's hash and the effect of a change.
+    #[inline]
+    pub(super) fn with_effect(
+        &self,
+        slot: u16,
+        change: EntryChange<'_>,
+        take: impl FnOnce(NamespaceId, u64, (Tags<'_>, Effect<'_>)) -> bool,
+    ) -> bool {
+        let mut ops = Vec::new();
+        let (mut tags_of_value, mut time) = (Tags::NONE, Default::default());
+        let (namespace, key, effect) = match change {
+            EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace } => {
+                tags_of_value = tags.or_time(self.invalidations.newest_retired(), &mut time);
+                (namespace, hash, Effect::set((database, slot), key, value, expires_at_ms, &mut ops))
+            }
+            EntryChange::Tags { database, key, hash, tags, namespace } => {
+                (namespace, hash, Effect::Tags { database, slot, key, tags })
+            }
+            EntryChange::Edit { database, key, hash, ops, namespace } => {
+                (namespace, hash, Effect::Edit { database, slot, key, ops })
+            }
+            EntryChange::Splice { database, key, hash, at, bytes, namespace } => {
+                (namespace, hash, Effect::Splice { database, slot, key, at, bytes })
+            }
+            EntryChange::Expiry { database, key, hash, expires_at_ms, namespace } => {
+                (namespace, hash, Effect::Expiry { database, slot, key, expires_at_ms })
+            }
+            EntryChange::Remove { database, key, hash, namespace, .. } => {
+                (namespace, hash, Effect::Remove { database, slot, key })
+            }
+        };
+        take(namespace, key, (tags_of_value, effect))
+    }
+
+    /// Returns `false` if the change must not be made. `cause` is set for a removal.
+    #[inline]
+    fn log_effect(
+        &self,
+        slot: u16,
+        namespace: NamespaceId,
+        key: u64,
+        effect: (Tags<'_>, Effect<'_>),
+        cause: Option<Cause>,
+    ) -> bool {
+        let Some((number, partition)) = self.of_slot(slot) else { return true };
+        let role = partition.role.load(Relaxed);
+        if role == NOTHING {
+            // Either this node has just dropped the partition, or the partition has no replicas and is being saved to
+            // disk.
+            let serves = partition.alone.load(Acquire) != 0;
+            if serves {
+                partition.tap_unlogged(effect);
+            }
+            return serves;
+        }
+        if role == BACKUP {
+            // A replica reports only evictions, which it makes when it runs out of memory. It now lacks data that the
+            // primary has.
+            partition.fresh_at.store(0, Relaxed);
+            match &mut partition.state.lock().replica {
+                Some(replica) => replica.note_lossy(),
+                None => partition.spoil_awaited(),
+            }
+            return true;
+        }
+        let kind = self.kinds[usize::from(namespace.0)].load(Relaxed);
+        let is_expiry = cause == Some(Cause::Expired);
+        if is_expiry && is_broken(Rule::ExpiryIsLogged) {
+            return true;
+        }
+        if kind & REPLICATED == 0 {
+            return match partition.addressee.load(Acquire) {
+                0 => {
+                    let serves = partition.serving.load(Acquire) != 0;
+                    if serves {
+                        partition.tap_unlogged(effect);
+                    }
+                    serves
+                }
+                node => self.append(number, partition, None, Some(NodeId(node)), effect).is_some(),
+            };
+        }
+        let is_strong = kind & STRONG != 0;
+        let Some(position) = self.append(number, partition, is_strong.then_some(key), None, effect) else {
+            return false;
+        };
+        if is_strong && cause != Some(Cause::Evicted) {
+            RECORDED.with_borrow_mut(|recorded| recorded.push((number, position)));
+        }
+        true
+    }
+}

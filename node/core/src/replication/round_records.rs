@@ -1,0 +1,231 @@
+//! The records of rounds in a partition's log, with which a new primary finishes its predecessor's transactions.
+//!
+//! ```text
+//! undo     13 │ 0 │ round │ anchor │ index u32 │ effect      precedes a tentative change; no effect for a read
+//! end      13 │ 1 │ round │ 0                                the round's changes are final, or have been undone
+//! commit   13 │ 2 │ round │ 0                                in the anchor's log: the round is committed
+//! ```
+//!
+//! Like effects, records are idempotent and are part of a full sync. They are not written to disk. A primary serves no
+//! keys of a partition while it has *inherited* rounds: open ones for which it holds no intents.
+
+use super::commit_wait::CommitWait;
+use super::{NOTHING, Partition, PartitionState, Replication};
+use crate::commit::message::{put_bytes, put_round, take_bytes, take_round};
+use crate::commit::{Anchor, LaneId, RoundId};
+use bytes::{Buf, BufMut, Bytes};
+use dcache_protocol::PartitionId;
+use dcache_protocol::error::WireError;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::time::Duration;
+
+/// The first byte of a record, which no effect uses.
+const RECORD: u8 = 13;
+
+const UNDO: u8 = 0;
+const END: u8 = 1;
+const COMMIT: u8 = 2;
+
+/// Returns whether a log entry is a record instead of an effect.
+#[inline]
+pub(super) fn is_record(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&RECORD)
+}
+
+fn record(kind: u8, id: RoundId, anchor: Option<Anchor>) -> Vec<u8> {
+    let mut bytes = Vec::with_capacity(48);
+    bytes.extend([RECORD, kind]);
+    put_round(id, anchor, &mut bytes);
+    bytes
+}
+
+fn undo_record(id: RoundId, anchor: Option<Anchor>, index: u32, effect: &[u8]) -> Vec<u8> {
+    let mut bytes = record(UNDO, id, anchor);
+    bytes.put_u32_le(index);
+    bytes.extend_from_slice(effect);
+    bytes
+}
+
+/// The state that one partition's records describe.
+#[derive(Debug, Default)]
+pub(super) struct RoundRecords {
+    open: BTreeMap<RoundId, OpenRound>,
+    /// The last committed round of each lane, and the time at which `forget_commits_before` first saw it.
+    committed: BTreeMap<LaneId, (u64, Option<Duration>)>,
+    /// The term and position of the last record that alone made changes final. Strong reads wait for it.
+    pub last_commit: (u64, u64),
+}
+
+#[derive(Debug, Default)]
+struct OpenRound {
+    anchor: Option<Anchor>,
+    undo: BTreeMap<u32, Bytes>,
+    is_inherited: bool,
+}
+
+impl RoundRecords {
+    fn apply(&mut self, record: &Bytes, is_inherited: bool) -> Option<()> {
+        let (&[_, kind], mut rest) = record.split_first_chunk()?;
+        let (id, anchor) = take_round(&mut rest)?;
+        match kind {
+            UNDO => {
+                let round = self.open.entry(id).or_insert(OpenRound { anchor, is_inherited, ..OpenRound::default() });
+                round.undo.insert(rest.try_get_u32_le().ok()?, record.slice_ref(rest));
+            }
+            END => drop(self.open.remove(&id)),
+            _ => drop(self.committed.insert(id.lane, (id.seq, None))),
+        }
+        Some(())
+    }
+
+    /// Appends all records to a full-sync chunk, after its effects.
+    pub fn push_to_chunk(&self, chunk: &mut Vec<u8>) {
+        for (id, round) in &self.open {
+            round.undo.iter().for_each(|(index, undo)| put_bytes(&undo_record(*id, round.anchor, *index, undo), chunk));
+        }
+        for (&lane, &(seq, _)) in &self.committed {
+            put_bytes(&record(COMMIT, RoundId { lane, seq }, None), chunk);
+        }
+    }
+}
+
+impl Partition {
+    fn change_records(&self, state: &mut PartitionState, change: impl FnOnce(&mut RoundRecords)) {
+        change(&mut state.rounds);
+        self.has_inherited.store(state.rounds.open.values().any(|round| round.is_inherited), Release);
+    }
+
+    /// Applies a record from the primary.
+    pub(super) fn receive_record(&self, record: &[u8]) {
+        self.change_records(&mut self.state.lock(), |records| _ = records.apply(&Bytes::copy_from_slice(record), true));
+    }
+
+    /// Applies the records in a full-sync chunk.
+    pub(super) fn load_records(&self, mut chunk: &[u8]) {
+        let items = std::iter::from_fn(|| take_bytes(&mut chunk));
+        items.filter(|item| is_record(item)).for_each(|record| self.receive_record(record));
+    }
+
+    /// Records that this node is no longer the primary, so its shares may no longer change the partition.
+    pub(super) fn end_tenure(&self, keeps_data: bool) {
+        self.tenure.fetch_add(1, Release);
+        self.change_records(&mut self.state.lock(), |records| match keeps_data {
+            true => records.open.values_mut().for_each(|round| round.is_inherited = true),
+            false => *records = RoundRecords::default(),
+        });
+    }
+}
+
+/// The entry to wait for, or `None` if the partition has no replicas. Fails if this node is not serving the partition.
+type Logged = Result<Option<CommitWait>, WireError>;
+
+impl Replication {
+    /// Returns a number that changes when this node stops being a partition's primary.
+    pub(crate) fn tenure(&self, number: PartitionId) -> u64 {
+        self.of(number).map_or(0, |partition| partition.tenure.load(Acquire))
+    }
+
+    /// Returns whether the engine would accept a change to a partition of which this node is the primary.
+    pub(crate) fn accepts_changes(&self, number: PartitionId) -> bool {
+        self.of(number)
+            .is_none_or(|partition| partition.role.load(Relaxed) == NOTHING || partition.serving.load(Acquire) != 0)
+    }
+
+    /// Returns whether a round may use a partition that this node owns.
+    pub(crate) fn is_open(&self, number: PartitionId) -> bool {
+        self.accepts_changes(number) && !self.has_inherited(number)
+    }
+
+    #[inline]
+    pub(super) fn has_inherited(&self, number: PartitionId) -> bool {
+        self.of(number).is_some_and(|partition| partition.has_inherited.load(Acquire))
+    }
+
+    /// Returns the inherited rounds of the partitions that this node serves.
+    pub(crate) fn inherited_rounds(&self) -> Vec<(PartitionId, RoundId, Option<Anchor>)> {
+        let mut found = Vec::new();
+        for (partition, number) in self.partitions.get().iter().flat_map(|all| &all.list).zip(0..) {
+            if partition.has_inherited.load(Acquire) && partition.serving.load(Acquire) != 0 {
+                let state = partition.state.lock();
+                let inherited = state.rounds.open.iter().filter(|(_, round)| round.is_inherited);
+                found.extend(inherited.map(|(id, round)| (PartitionId(number), *id, round.anchor)));
+            }
+        }
+        found
+    }
+
+    /// Makes an open round inherited, because its intents are about to be released.
+    pub(super) fn abandon(&self, number: PartitionId, id: RoundId) {
+        let Some(partition) = self.of(number) else { return };
+        let inherit =
+            |records: &mut RoundRecords| _ = records.open.entry(id).and_modify(|round| round.is_inherited = true);
+        partition.change_records(&mut partition.state.lock(), inherit);
+    }
+
+    /// Returns the effects that undo an open round, in the order in which to apply them.
+    pub(super) fn logged_undo(&self, number: PartitionId, id: RoundId) -> Vec<Bytes> {
+        let Some(state) = self.of(number).map(|partition| partition.state.lock()) else { return Vec::new() };
+        state.rounds.open.get(&id).iter().flat_map(|round| round.undo.values().rev().cloned()).collect()
+    }
+
+    pub(super) fn log_undo(
+        &self,
+        number: PartitionId,
+        id: RoundId,
+        anchor: Option<Anchor>,
+        index: u32,
+        effect: &[u8],
+    ) -> Logged {
+        self.log(number, undo_record(id, anchor, index, effect), None, false)
+    }
+
+    /// Logs the end of a round. `commits` is set if nothing else records that the round is committed.
+    pub(super) fn log_end(&self, number: PartitionId, id: RoundId, commits: bool) -> Logged {
+        self.log(number, record(END, id, None), None, commits)
+    }
+
+    /// Commits a round in its anchor's log.
+    pub(crate) fn log_commit(&self, anchor: Anchor, id: RoundId) -> Logged {
+        self.log(anchor.partition, record(COMMIT, id, None), Some(anchor.term), false)
+    }
+
+    /// Returns whether the anchor's log has the commit record of a round, and the entry that makes this answer final.
+    pub(crate) fn is_committed(&self, anchor: Anchor, id: RoundId) -> Result<(bool, Option<CommitWait>), WireError> {
+        let partition = self.of(anchor.partition).ok_or(WireError::NotServing)?;
+        // Only a node that is still the primary can get an empty entry committed.
+        let term = partition.serving.load(Acquire).max(anchor.term);
+        let wait = self.log(anchor.partition, Vec::new(), Some(term), false)?;
+        let state = partition.state.lock();
+        let is_committed = state.rounds.committed.get(&id.lane).is_some_and(|(seq, _)| *seq == id.seq);
+        if partition.serving.load(Acquire) == term { Ok((is_committed, wait)) } else { Err(WireError::NotServing) }
+    }
+
+    /// Drops the commit records that are older than `time`.
+    pub(crate) fn forget_commits_before(&self, time: Duration, now: Duration) {
+        for partition in self.partitions.get().iter().flat_map(|all| &all.list) {
+            partition.state.lock().rounds.committed.retain(|_, (_, seen)| *seen.get_or_insert(now) >= time);
+        }
+    }
+
+    fn log(&self, number: PartitionId, record: Vec<u8>, only_in_term: Option<u64>, commits: bool) -> Logged {
+        let (partition, record) = (self.of(number).ok_or(WireError::NotServing)?, Bytes::from(record));
+        let mut state = partition.state.lock();
+        let term = partition.serving.load(Relaxed);
+        if term == 0 || only_in_term.is_some_and(|only| only != term) {
+            return Err(WireError::NotServing);
+        }
+        let written = state.replica.as_mut().map(|replica| replica.write(Duration::ZERO, None, record.clone()));
+        let seq = written.transpose().map_err(|_| WireError::NotServing)?;
+        partition.change_records(&mut state, |records| _ = records.apply(&record, false));
+        let Some(seq) = seq else { return Ok(None) };
+        if commits {
+            state.rounds.last_commit = (term, seq);
+        }
+        partition.is_unsettled.store(true, Relaxed);
+        drop(state);
+        partition.is_busy.store(true, Relaxed);
+        self.note_changed(number, partition);
+        Ok(Some(CommitWait { partition: number, term, seq, start: 0, end: 0, is_read: false }))
+    }
+}

@@ -1,0 +1,241 @@
+//! Undo logs for changes that are made before their round has committed.
+//!
+//! A tentative change is applied and replicated like any other, and so is its undo. Undo data is a sequence of effects.
+//! It is either kept in memory, or *logged* in the partition (`round_records.rs`) so that it survives a failover.
+
+use super::apply::Applier;
+use super::commit_wait::CommitWait;
+use super::effect::{self, Effect};
+use super::{PRIMARY, Partition, Replication};
+use crate::commit::message::take_bytes;
+use crate::commit::{Anchor, LaneId, RoundId};
+use crate::node::Node;
+use crate::view::View;
+use dcache_engine::{EntryChange, ValueRef, saves_undo, set_saves_undo};
+use dcache_protocol::control::LossCause;
+use dcache_protocol::error::WireError;
+use dcache_protocol::{PartitionId, Slot};
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Maximum size of one round's undo data on one node.
+const BYTES_MAX: u64 = 64 << 20;
+
+thread_local! {
+    /// The log that receives this thread's undo data.
+    static ACTIVE: RefCell<Option<Box<UndoLog>>> = const { RefCell::new(None) };
+}
+
+/// The undo data of one round on this node.
+#[derive(Debug, Default)]
+pub(crate) struct UndoLog {
+    /// The round under which undo data for replicated keys is logged. If `None`, it is kept in memory.
+    pub logged_as: Option<(RoundId, Option<Anchor>)>,
+    /// The unlogged effects, oldest first, encoded as a chunk.
+    effects: Vec<u8>,
+    /// The partitions that have records of the round, each with the last record's position until it is taken.
+    logged: BTreeMap<PartitionId, Option<CommitWait>>,
+    /// The hashes of the keys that were saved whole. Their later changes need no undo data.
+    saved_keys: BTreeSet<u64>,
+    count: u32,
+    bytes: u64,
+    /// Whether changes are rejected because of [`BYTES_MAX`].
+    pub is_full: bool,
+    /// Whether to apply such changes without undo data instead.
+    is_best_effort: bool,
+}
+
+impl UndoLog {
+    /// Runs commands and saves undo data for their changes in `log`.
+    pub fn record<T>(log: &mut Option<Box<UndoLog>>, run: impl FnOnce() -> T) -> T {
+        ACTIVE.set(Some(log.take().unwrap_or_default()));
+        set_saves_undo(true);
+        let result = run();
+        set_saves_undo(false);
+        *log = ACTIVE.take();
+        result
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.count == 0
+    }
+
+    /// Returns whether a failover would keep some of the changes even if the round aborts.
+    pub fn has_unlogged(&self) -> bool {
+        !self.effects.is_empty()
+    }
+
+    /// Logs that the round uses a partition, so that a new primary waits for its outcome.
+    pub fn enlist(&mut self, replication: &Replication, number: PartitionId) -> Result<(), WireError> {
+        if let Some((id, anchor)) = self.logged_as.filter(|_| !self.logged.contains_key(&number)) {
+            self.logged.insert(number, replication.log_undo(number, id, anchor, 0, &[])?);
+        }
+        Ok(())
+    }
+
+    /// Takes the positions of the records that were logged since the last call.
+    pub fn take_waits(&mut self) -> impl Iterator<Item = CommitWait> {
+        self.logged.values_mut().filter_map(Option::take)
+    }
+
+    fn save(&mut self, replication: &Replication, slot: u16, undo: EntryChange<'_>) -> bool {
+        let (is_whole, bytes) = match undo {
+            EntryChange::Set { hash, .. } if self.saved_keys.contains(&hash) => return true,
+            EntryChange::Set { value, .. } => (true, value.bytes()),
+            EntryChange::Remove { .. } => (true, 0),
+            _ => (false, 0),
+        };
+        self.is_full |= self.bytes + bytes > BYTES_MAX;
+        if self.is_full {
+            return self.is_best_effort;
+        }
+        replication.with_effect(slot, undo, |namespace, hash, tagged| {
+            let is_saved = if is_whole { !self.saved_keys.insert(hash) } else { self.saved_keys.contains(&hash) };
+            if is_saved {
+                return true;
+            }
+            let start = self.effects.len();
+            effect::push_to_chunk(tagged, &mut self.effects);
+            self.bytes += (self.effects.len() - start) as u64;
+            self.count += 1;
+            let Some((id, anchor)) = self.logged_as.filter(|_| replication.is_replicated(namespace)) else {
+                return true;
+            };
+            let Some((number, partition)) = replication.of_slot(slot) else { return true };
+            if partition.role.load(Relaxed) != PRIMARY && !self.logged.contains_key(&number) {
+                return true;
+            }
+            let logged = replication.log_undo(number, id, anchor, self.count, &self.effects[start + 4..]);
+            self.effects.truncate(start);
+            logged.map(|wait| self.logged.insert(number, wait)).is_ok()
+        })
+    }
+
+    /// Makes the changes final, or undoes them, in the partitions for which `is_held` is true. Fails if one of those
+    /// accepts no changes now, and must then be called again.
+    pub fn end(
+        &mut self,
+        node: &Node,
+        view: &View,
+        ending: Ending,
+        is_held: impl Fn(PartitionId) -> bool,
+        commit_waits: &mut Vec<CommitWait>,
+    ) -> Result<(), WireError> {
+        // The logged changes are the later ones, so they are undone first.
+        while let (Some((id, _)), Some(first)) = (self.logged_as, self.logged.first_entry()) {
+            if is_held(*first.key()) {
+                commit_waits.extend(node.end_logged_round(view, *first.key(), id, ending)?);
+            }
+            first.remove();
+        }
+        if ending == Ending::Abort {
+            let mut chunk = &self.effects[..];
+            let effects: Vec<&[u8]> = std::iter::from_fn(|| take_bytes(&mut chunk)).collect();
+            effects.iter().rev().try_for_each(|effect| node.undo(view, effect, &is_held))?;
+        }
+        Ok(())
+    }
+}
+
+/// The way in which a round's tentative changes end.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Ending {
+    Abort,
+    /// The round's deciders have committed it.
+    Commit,
+    /// The round uses one partition and needs no deciders: it is committed by its end record.
+    CommitAlone,
+}
+
+impl Replication {
+    pub(super) fn save_undo_of_thread(&self, slot: u16, undo: EntryChange<'_>) -> bool {
+        ACTIVE.with_borrow_mut(|log| log.as_mut().is_none_or(|log| log.save(self, slot, undo)))
+    }
+}
+
+impl Node {
+    /// Runs changes to one partition so that a failover keeps all of them or none. The caller holds their intents.
+    pub(crate) fn all_or_nothing(
+        &self,
+        view: &View,
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+        run: impl FnOnce(&mut Vec<u8>, &mut Vec<CommitWait>) -> Result<(), WireError>,
+    ) -> Result<(), WireError> {
+        if saves_undo() || !view.has_rounds() {
+            return run(out, commit_waits);
+        }
+        let lane = LaneId { number: u32::MAX, node: self.config.id, incarnation: self.config.incarnation };
+        let id = RoundId { lane, seq: self.replication.local_rounds.fetch_add(1, Relaxed) };
+        let mut log =
+            Some(Box::new(UndoLog { logged_as: Some((id, None)), is_best_effort: true, ..UndoLog::default() }));
+        let (start, held) = (out.len(), commit_waits.len());
+        let mut result = UndoLog::record(&mut log, || run(out, commit_waits));
+        for (&number, begun) in log.iter().flat_map(|log| &log.logged) {
+            let is_same_term = begun.is_none_or(|begun| begun.term == self.replication.serving(number));
+            match is_same_term.then(|| self.replication.log_end(number, id, true)) {
+                Some(Ok(wait)) => commit_waits.extend(wait),
+                _ => {
+                    self.replication.abandon(number, id);
+                    out.truncate(start);
+                    commit_waits.truncate(held);
+                    result = Err(WireError::NotConfirmed { reason: "the partition's primary changed".into() });
+                }
+            }
+        }
+        // No part of the reply is valid unless all of it is.
+        let is_read = commit_waits[held..].iter().all(|wait| wait.is_read);
+        commit_waits[held..].iter_mut().for_each(|wait| *wait = CommitWait { start, end: out.len(), is_read, ..*wait });
+        result
+    }
+
+    /// Ends a round that has records in a partition. Returns the position of the end record.
+    pub(crate) fn end_logged_round(
+        &self,
+        view: &View,
+        number: PartitionId,
+        id: RoundId,
+        ending: Ending,
+    ) -> Result<Option<CommitWait>, WireError> {
+        if ending == Ending::Abort {
+            self.replication.logged_undo(number, id).iter().try_for_each(|effect| self.undo(view, effect, |_| true))?;
+        }
+        self.replication.log_end(number, id, ending == Ending::CommitAlone)
+    }
+
+    /// Applies one encoded undo effect. If other writes have taken the memory for the old value, the key is lost.
+    fn undo(&self, view: &View, bytes: &[u8], is_held: impl Fn(PartitionId) -> bool) -> Result<(), WireError> {
+        let Some((tags, effect)) = effect::decode_tagged(bytes) else { return Ok(()) };
+        let Some((database, slot, key)) = effect.place() else { return Ok(()) };
+        let Some(number) = Slot::new(slot).map(|slot| view.partition_of(slot)) else { return Ok(()) };
+        let unconfigured = self.replication.of(number).is_none().then(|| Partition::new(PartitionId(0).slots(1)));
+        let Some(partition) = self.replication.of(number).or(unconfigured.as_ref()) else { return Ok(()) };
+        // This lock keeps the partition's role from changing.
+        let _order = partition.order.lock();
+        if !is_held(number) {
+            return Ok(());
+        }
+        if !self.replication.accepts_changes(number) {
+            return Err(WireError::NotServing);
+        }
+        let (engine, now_ms) = (self.engine(), self.unix_ms());
+        // A write without a reservation can reuse the entry's place, so it often succeeds even on a full node.
+        let overwrite = |value, expires_at_ms| {
+            let mut guard = engine.lock(slot);
+            guard.tag_as_received(database, key, tags);
+            guard.set(database, key, value, expires_at_ms, view.namespace_of(database, key), now_ms).is_ok()
+        };
+        let is_done = match effect {
+            Effect::Edit { ops, .. } => engine.lock(slot).revert(database, key, ops, now_ms).is_ok(),
+            Effect::Set { value, expires_at_ms, .. } => overwrite(ValueRef::String(value), expires_at_ms),
+            Effect::Block { block, expires_at_ms, .. } => overwrite(ValueRef::Packed(block), expires_at_ms),
+            _ => false,
+        };
+        let mut applier = Applier { engine, view, now_ms, partition, me: view.me, stagings: partition.stagings.lock() };
+        if !is_done && !applier.apply((tags, effect)) {
+            self.lost_keys().add(LossCause::NoMemory, 1);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,85 @@
+//! Rounds: requests that take effect at one instant on several nodes. `node/ROUNDS.md` describes the protocol.
+//!
+//! ```text
+//! pipeline.rs   atomic.rs   script/round.rs      what to run, and when to retry
+//!          └── coordinator.rs ──┘                one attempt: waves of steps, then the outcome
+//!                    │ commit/message.rs
+//!              participant.rs ─ recovery.rs      a node's shares; finishing them without the coordinator
+//!                 share.rs                       intents, deferred calls and undo data
+//! ```
+//!
+//! A round is driven by a task on a worker (`tasks.rs`), so it finishes even if its client disconnects.
+
+pub(crate) mod atomic;
+mod calls;
+pub(crate) mod compose;
+pub(crate) mod coordinator;
+mod inquiry;
+pub(crate) mod participant;
+pub(crate) mod pipeline;
+pub(crate) mod plan;
+mod recovery;
+pub(crate) mod retry;
+mod scratch;
+pub(crate) mod share;
+pub(crate) mod tasks;
+#[cfg(test)]
+mod tests;
+
+pub use tasks::RemoteCall;
+
+use crate::commit::Lanes;
+use crate::node::Node;
+use parking_lot::Mutex;
+use std::time::Duration;
+
+/// Time after which a node that is being waited for is asked whether it is alive.
+const PROBE_AFTER: Duration = Duration::from_millis(25);
+
+/// Time for which such a question may go unanswered, at the default failure timeout.
+const PATIENCE: Duration = Duration::from_millis(50);
+
+/// Delay before a message or an attempt is repeated.
+const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The state of all rounds on one node.
+pub(crate) struct Rounds {
+    executors: Box<[tasks::Executor]>,
+    /// The lanes of the rounds that this node coordinates.
+    lanes: Mutex<Lanes>,
+    ledger: participant::Ledger,
+    recovery: Mutex<recovery::Recovery>,
+    pings: inquiry::Pings,
+    stamps: calls::Stamps,
+}
+
+impl std::fmt::Debug for Rounds {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Rounds").field("lanes", &self.lanes).finish_non_exhaustive()
+    }
+}
+
+impl Rounds {
+    pub fn new(workers: usize) -> Rounds {
+        let (lanes, ledger, recovery, pings, stamps) = Default::default();
+        let executors = (0..workers.max(1)).map(|_| tasks::Executor::default()).collect();
+        Rounds { executors, lanes, ledger, recovery, pings, stamps }
+    }
+}
+
+impl Node {
+    /// Returns whether any request holds or awaits an intent on this node.
+    pub fn has_intents(&self) -> bool {
+        self.intents.are_used()
+    }
+
+    /// Lets a worker's rounds check their timeouts. [`Node::maintain`] includes this.
+    pub fn maintain_rounds(&self, worker: usize) {
+        if worker == 0 {
+            self.recover_rounds();
+        }
+        if self.rounds.executor(worker).wake_all() || self.has_intents() {
+            self.mark_active();
+        }
+    }
+}

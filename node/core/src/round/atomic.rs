@@ -1,0 +1,239 @@
+//! Atomic requests whose calls are all known in advance: `MSET`, `DEL`, `MGET`, and `EXEC` without scripts.
+//!
+//! The first attempt takes its intents on all nodes at once and never waits. After a conflict, the next one visits the
+//! nodes in order and waits for its turn on each, so it meets no further conflict.
+//!
+//! A read in eventual namespaces first runs without intents. Its result stands unless a round has committed a write to
+//! one of its slots while it ran.
+
+use super::coordinator::{Part, Round, poll_batches};
+use super::plan::Plan;
+use super::retry::{Retries, Setback};
+use super::tasks::{Context, Task};
+use crate::command::{self, Command, Gateway, InternalFlags, keys_of};
+use crate::commit::Cut;
+use crate::commit::message::{Locking, Response, Status, Timing};
+use crate::intent::Holder;
+use crate::isolation::Spread;
+use crate::monitoring::stats::CommandOutcome;
+use crate::script::job::JobState;
+use crate::script::{Job, ScriptReply};
+use crate::transaction::{self, with_args};
+use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_protocol::error::WireError;
+use dcache_protocol::namespace::DATABASES;
+use dcache_protocol::peer::{DataHeader, PeerCommand};
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::resp::reply::Reply;
+use dcache_protocol::{Eviction, slot_in};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Size of a command above which a node may be unable to make room for its values.
+const LARGE_BYTES: usize = 1 << 20;
+
+/// The task for one atomic request.
+pub(crate) struct AtomicRequest {
+    job: Arc<Job>,
+    retries: Retries,
+    may_read_unlocked: bool,
+    may_undo: bool,
+    is_transaction: bool,
+    attempt: Option<Attempt>,
+}
+
+struct Attempt {
+    plan: Plan,
+    header: DataHeader,
+    mode: (Locking, Timing),
+    /// `None` for a read without intents.
+    round: Option<Round>,
+    began: Duration,
+    /// Whether running the request twice does no harm.
+    is_repeatable: bool,
+}
+
+/// The properties of a request that determine how it runs.
+#[derive(Default)]
+struct Survey {
+    plan: Plan,
+    spread: Spread,
+    writes: bool,
+    flushes: bool,
+    is_absolute: bool,
+    /// Whether a node could reject its part for lack of memory.
+    may_not_fit: bool,
+}
+
+impl Survey {
+    fn add(
+        &mut self,
+        cx: &Context<'_>,
+        database: u16,
+        command: &'static Command,
+        args: Args<'_>,
+        request: &[u8],
+    ) -> Result<(), WireError> {
+        keys_of(command, args).for_each(|key| self.spread.add(cx.node, cx.view, database, key));
+        self.writes |= command.is_write();
+        self.flushes |= command.internal_flags.has(InternalFlags::FLUSHES);
+        self.plan.add(cx.view, database, command, args, request).map_err(|error| match error {
+            // The keys have moved apart, so the request must be routed again.
+            WireError::CrossSlot => WireError::NotServing,
+            error => error,
+        })
+    }
+}
+
+impl AtomicRequest {
+    pub fn new(job: Arc<Job>) -> AtomicRequest {
+        let (retries, attempt) = Default::default();
+        AtomicRequest { job, retries, may_read_unlocked: true, may_undo: true, is_transaction: false, attempt }
+    }
+
+    fn survey(&mut self, cx: &Context<'_>) -> Result<Survey, WireError> {
+        let (view, request, mut survey) = (cx.view, self.job.request(), Survey::default());
+        let database = view.database(request.database % DATABASES);
+        let surveyed = with_args(&request.bytes, |args| {
+            self.is_transaction = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
+            if !self.is_transaction {
+                let command = command::resolve(args)?;
+                let never_evicts = |key| view.namespace(view.namespace_of(database, key)).eviction == Eviction::None;
+                survey.is_absolute = command.is_absolute(args);
+                survey.may_not_fit = command.may_allocate()
+                    && (request.bytes.len() > LARGE_BYTES || keys_of(command, args).any(never_evicts));
+                return survey.add(cx, database, command, args, &request.bytes);
+            }
+            let (watched, requests) = transaction::parts_of(database, args);
+            for (database, key, fingerprint) in watched {
+                survey.spread.add(cx.node, view, database, key);
+                survey.plan.work_for(view, slot_in(database, key))?.add_watched(database, key, fingerprint);
+            }
+            transaction::try_each(view, database, requests, |queued| {
+                survey.add(cx, queued.database, queued.command, queued.args, queued.bytes)
+            })
+        });
+        surveyed.unwrap_or(Err(WireError::Syntax)).map(|()| survey)
+    }
+
+    /// Plans the next attempt, or returns `None` if it must wait.
+    fn begin(&mut self, cx: &Context<'_>) -> Result<Option<Attempt>, WireError> {
+        if !self.retries.is_due(cx) {
+            return Ok(None);
+        }
+        let Survey { plan, spread, writes, flushes, is_absolute, may_not_fit } = self.survey(cx)?;
+        let is_unlocked = self.may_read_unlocked && !writes && !self.is_transaction && spread.strong.is_none();
+        if !is_unlocked && !self.retries.may_start(cx, plan.parts.iter().map(|part| part.node))? {
+            return Ok(None);
+        }
+        let is_tentative = self.may_undo && writes && !flushes && (spread.strong.is_some() || may_not_fit);
+        let timing = if is_tentative { Timing::Tentative } else { Timing::Deferred };
+        let (locking, holder) = match self.retries.conflicts {
+            0 => (Locking::Try, Holder::Brief),
+            _ => (Locking::Ordered, Holder::Round),
+        };
+        let mut round = (!is_unlocked).then(|| Round::new(cx.node, holder, cx.now, self.retries.patience(cx)));
+        if let (Some(round), Some(partition), true) = (&mut round, spread.strong, is_tentative) {
+            round.anchor_in(cx, partition);
+        }
+        let header = self.job.request().header(cx.view, plan.covers_nodes());
+        let is_repeatable = !writes || is_absolute && spread.strong.is_none() && cx.view.has_replicas();
+        Ok(Some(Attempt { plan, header, mode: (locking, timing), round, began: cx.now, is_repeatable }))
+    }
+
+    /// Returns the reply, or `None` while the request is in progress.
+    fn advance(&mut self, cx: &Context<'_>) -> Result<Option<ScriptReply>, WireError> {
+        loop {
+            if self.attempt.is_none() {
+                self.attempt = self.begin(cx)?;
+            }
+            let Some(result) = self.attempt.as_mut().and_then(|attempt| attempt.poll(cx, self.is_transaction)) else {
+                return Ok(None);
+            };
+            self.attempt.take().and_then(|attempt| attempt.round).into_iter().for_each(|round| round.detach(cx));
+            let setback = match result {
+                Ok(reply) => return Ok(Some(reply)),
+                Err(Setback::Changed) => return Ok(Some(ScriptReply::null_array(self.job.request().version))),
+                Err(Setback::Failed(WireError::Other(text))) if self.is_transaction => {
+                    return Err(WireError::Other(format!("EXECABORT Transaction discarded because of: {text}")));
+                }
+                Err(setback) => setback,
+            };
+            self.may_read_unlocked &= setback != Setback::Conflict;
+            self.may_undo &= setback != Setback::CannotUndo;
+            self.retries.note(cx, setback)?;
+        }
+    }
+}
+
+impl Task for AtomicRequest {
+    fn poll(&mut self, cx: &Context<'_>) -> bool {
+        let Some(result) = self.advance(cx).transpose() else { return false };
+        self.job.complete(result.map_or_else(JobState::Refused, JobState::Finished));
+        true
+    }
+}
+
+impl Attempt {
+    fn poll(&mut self, cx: &Context<'_>, is_transaction: bool) -> Option<Result<ScriptReply, Setback>> {
+        let (version, is_tentative) = (self.header.version(), self.mode.1 == Timing::Tentative);
+        let Some(round) = &mut self.round else {
+            return poll_batches(cx, self.header, &mut self.plan.parts).then(|| self.unlocked_result(cx));
+        };
+        let mut bytes = Vec::new();
+        if round.is_open() {
+            round.poll_wave(cx, self.header, self.mode, &mut self.plan.parts).then_some(())?;
+            if is_tentative && !is_transaction && round.setback.is_none() {
+                // A command that fails on one node must not take effect on the others.
+                self.plan.merge(cx, version, &mut Vec::new(), |_, reply| {
+                    let text = reply.strip_prefix(b"-").map(|text| String::from_utf8_lossy(text.trim_ascii_end()));
+                    round.setback = text.map(|text| Setback::Failed(WireError::Other(text.into())));
+                });
+            }
+            round.finish(cx, Cut::COMMIT);
+        }
+        let ended = round.poll_end(cx);
+        if round.is_committed(cx.node) && (is_tentative || ended.is_some()) {
+            if !is_tentative {
+                round.take_deferred(cx, &mut self.plan.parts);
+            }
+            if is_transaction {
+                Reply::new(&mut bytes, version).array(self.plan.len());
+            }
+            let count = |command, reply: &[u8]| _ = is_transaction.then(|| count(cx, command, reply));
+            if self.plan.merge(cx, version, &mut bytes, count).is_some() {
+                return Some(Ok(ScriptReply { bytes, commit_waits: std::mem::take(&mut round.local.commit_waits) }));
+            }
+        }
+        Some(Err(match ended {
+            None if !round.is_overdue(cx) => return None,
+            Some(Cut::ABORT) if round.doubt.is_none() => round.setback.take().unwrap_or(Setback::Abandoned),
+            _ if self.is_repeatable && (ended.is_some() || !self.plan.writes()) => Setback::Abandoned,
+            _ => Setback::Failed(round.unconfirmed(cx)),
+        }))
+    }
+
+    fn unlocked_result(&self, cx: &Context<'_>) -> Result<ScriptReply, Setback> {
+        self.plan.parts.iter().find_map(Part::setback).map_or(Ok(()), Err)?;
+        // The margin covers a difference in the rates of the nodes' clocks.
+        let took = cx.since(self.began).as_micros() * 17 / 16 + 2;
+        let is_recent = |part: &Part| matches!(part.result, Some(Ok(Response { status: Status::Ran(age), .. })) if u128::from(age) <= took);
+        if self.plan.parts.iter().any(is_recent) && !is_broken(Rule::ReadsCheckStamps) {
+            return Err(Setback::Conflict);
+        }
+        let mut reply = ScriptReply::default();
+        self.plan.merge(cx, self.header.version(), &mut reply.bytes, |_, _| {}).ok_or(Setback::Conflict)?;
+        Ok(reply)
+    }
+}
+
+/// Counts a command of a transaction. `SELECT` is counted when the session repeats it.
+fn count(cx: &Context<'_>, command: &'static Command, reply: &[u8]) {
+    let outcome = if reply.starts_with(b"-") { CommandOutcome::Failed } else { CommandOutcome::Replied };
+    if outcome == CommandOutcome::Failed {
+        cx.node.record_error(cx.thread, reply, Some(command), None);
+    }
+    if command.gateway != Gateway::Local {
+        cx.node.stats().worker(cx.thread).record(usize::from(command.id), Duration::ZERO, outcome, 1);
+    }
+}

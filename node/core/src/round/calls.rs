@@ -1,0 +1,261 @@
+//! Parses and runs the calls that a coordinator sends to their owner, and serves batches, which need no round.
+
+use super::tasks::Context;
+use crate::access::Access;
+use crate::clients::listener_kind::ListenerKind;
+use crate::command::{self, Categories, Command, Flags, Gateway};
+use crate::commit::message::{Status, calls_in};
+use crate::handlers::ClientState;
+use crate::handlers::run::Invocation;
+use crate::replication::commit_wait::CommitWait;
+use crate::route;
+use dcache_engine::ValueRef;
+use dcache_keyspace::KeyPlace;
+use dcache_protocol::error::WireError;
+use dcache_protocol::namespace::DATABASES;
+use dcache_protocol::peer::DataHeader;
+use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress};
+use dcache_protocol::resp::reply::Reply;
+use dcache_protocol::{SLOTS, slot_in};
+use std::cell::RefCell;
+use std::sync::OnceLock;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::time::Duration;
+
+/// Size of the replies after which a node accepts no further calls of a pipeline.
+pub(super) const REPLY_BYTES_MAX: usize = 1 << 20;
+
+/// Number of calls whose keys are prefetched together.
+const PREFETCHED_MAX: usize = 32;
+
+/// Limits on the buffers that a thread keeps for reuse: their number, and the encoded size of the calls in each.
+const SPARES_MAX: usize = 64;
+const SPARE_BYTES_MAX: usize = 4 << 10;
+
+thread_local! {
+    static SPARES: RefCell<Vec<Calls>> = const { RefCell::new(Vec::new()) };
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct ParsedCall {
+    pub index: u32,
+    pub database: u16,
+    pub command: &'static Command,
+    pub place: Option<KeyPlace>,
+    /// The request's offset and length in [`Calls::bytes`].
+    at: usize,
+    pub length: usize,
+    kept: ArgsLocation,
+}
+
+/// The calls of one message.
+#[derive(Debug)]
+pub(super) struct Calls {
+    bytes: Vec<u8>,
+    parser: Parser,
+    pub list: Vec<ParsedCall>,
+}
+
+impl Calls {
+    /// Parses encoded calls. Returns `None` if one of them is not a command that can be forwarded.
+    pub fn parse(cx: &Context<'_>, encoded: &[u8]) -> Option<Calls> {
+        let empty = || Calls { bytes: Vec::new(), parser: Parser::new(Limits::default()), list: Vec::new() };
+        let mut calls = SPARES.with_borrow_mut(Vec::pop).unwrap_or_else(empty);
+        calls.bytes.extend_from_slice(encoded);
+        let mut recent = None;
+        for call in calls_in(encoded) {
+            let length = call.request.len();
+            if calls.parser.parse_more(call.request) != Ok(Progress::Request { consumed: length }) {
+                return None;
+            }
+            let kept = calls.parser.last();
+            let args = calls.parser.args_of(kept, call.request);
+            let command = match recent {
+                Some(command) if kept.is_alike => command,
+                _ => {
+                    let command = command::find(args).filter(|command| is_forwardable(command))?;
+                    recent = command.is_named_alone(args.len()).then_some(command);
+                    command
+                }
+            };
+            let place = command.first_key(args).map(|key| KeyPlace::new(cx.node.engine(), call.database, key));
+            let at = call.request.as_ptr().addr() - encoded.as_ptr().addr();
+            calls.list.push(ParsedCall {
+                index: call.index,
+                database: call.database,
+                command,
+                place,
+                at,
+                length,
+                kept,
+            });
+        }
+        Some(calls)
+    }
+
+    /// Keeps the buffers for the next message.
+    pub fn recycle(mut self) {
+        if self.bytes.capacity() <= SPARE_BYTES_MAX {
+            self.bytes.clear();
+            self.list.clear();
+            self.parser.forget();
+            SPARES.with_borrow_mut(|spares| spares.extend((spares.len() < SPARES_MAX).then_some(self)));
+        }
+    }
+
+    #[inline]
+    pub fn args(&self, call: &ParsedCall) -> Args<'_> {
+        self.parser.args_of(call.kept, &self.bytes[call.at..])
+    }
+
+    /// Iterates over the calls, and prefetches their keys a few calls ahead.
+    pub fn prefetched<'a>(&'a self, cx: &'a Context<'_>) -> impl Iterator<Item = &'a ParsedCall> {
+        let prefetch = |calls: &&[ParsedCall]| {
+            let (mut keys, mut count) = ([(0, 0); PREFETCHED_MAX], 0);
+            for place in calls.iter().filter_map(|call| call.place) {
+                keys[count] = (place.slot.number(), place.hash);
+                count += 1;
+            }
+            if count > 1 {
+                cx.node.engine().prefetch(&keys[..count]);
+            }
+        };
+        self.list.chunks(PREFETCHED_MAX).inspect(prefetch).flatten()
+    }
+
+    #[inline]
+    pub fn is_mine(&self, cx: &Context<'_>, call: &ParsedCall) -> bool {
+        let is_mine = match call.only_place() {
+            Some(place) => cx.view.is_mine(place.slot),
+            None => route::is_all_mine(cx.view, call.command, self.args(call), call.database),
+        };
+        is_mine && cx.view.database(call.database % DATABASES) == call.database
+    }
+
+    /// Prepares to run a call, and counts it for its partition.
+    #[inline]
+    pub fn invocation<'a>(&'a self, cx: &Context<'a>, call: &ParsedCall, now_ms: u64) -> Invocation<'a> {
+        let (Context { node, view, now, .. }, ParsedCall { command, database, place, .. }) = (*cx, *call);
+        if let Some(place) = place {
+            node.stats().worker(cx.thread).record_partition(view.partition_of(place.slot).index());
+        }
+        let (args, listener_kind) = (self.args(call), ListenerKind::Peer);
+        Invocation { node, view, listener_kind, command, args, database, place, now, now_ms, defers_events: false }
+    }
+
+    /// Estimates the size of the reply to a single-key call, or returns `None` if the reply is always short.
+    pub fn reply_bytes(&self, cx: &Context<'_>, call: &ParsedCall, now_ms: u64) -> Option<usize> {
+        let (args, command) = (self.args(call), call.command);
+        if command.is_absolute(args) || command.groups.has(Categories::KEYSPACE) && command.name != "dump" {
+            return None;
+        }
+        let mut guard = cx.node.engine().lock(call.place?.slot.number());
+        let Some(entry) = guard.peek_held(call.database, command.first_key(args)?, now_ms) else { return Some(0) };
+        let bytes = entry.value().bytes() as usize;
+        // A fast command returns few elements of a large collection.
+        let is_partial = command.flags.has(Flags::FAST) && matches!(entry.value(), ValueRef::Large(_));
+        Some(if is_partial { bytes.min(REPLY_BYTES_MAX / 64) } else { bytes })
+    }
+}
+
+impl ParsedCall {
+    /// Returns the place of the call's key if its command always has exactly one.
+    #[inline]
+    pub fn only_place(&self) -> Option<KeyPlace> {
+        self.place.filter(|_| self.command.gateway == Gateway::Single)
+    }
+}
+
+fn is_forwardable(command: &Command) -> bool {
+    use Gateway::{Everywhere, InTurn, SameSlot, Single, Split};
+    matches!(command.gateway, Single | Split(_) | SameSlot | InTurn | Everywhere(_))
+}
+
+/// Returns the state in which a client's calls run, or `None` if this node's metadata is too old for them.
+pub(super) fn state_of(cx: &Context<'_>, header: DataHeader) -> Option<ClientState> {
+    let mut state = ClientState::of_peer(0, header.version());
+    // Only for a local client is the header's ID that of the client.
+    (state.id, state.host, state.writer) = (header.id, header.host, header.writer);
+    if header.user != 0 {
+        state.access = Access::checked(Some(cx.view.users.numbered(header.user)?));
+    }
+    (cx.view.epoch().0 >= header.epoch).then_some(state)
+}
+
+/// Appends the length-prefixed reply or error of `run`. Returns `false`, and appends nothing, if the node was not
+/// serving the keys.
+#[inline]
+pub(super) fn put_reply(
+    state: &mut ClientState,
+    out: &mut Vec<u8>,
+    run: impl FnOnce(&mut ClientState, &mut Vec<u8>) -> Result<(), WireError>,
+) -> bool {
+    let start = out.len();
+    out.extend_from_slice(&[0; 4]);
+    match run(state, out) {
+        Ok(()) => {}
+        Err(WireError::NotServing | WireError::NoLease) => {
+            out.truncate(start);
+            return false;
+        }
+        Err(error) => Reply::new(out, state.version).error(&error),
+    }
+    let length = (out.len() - start - 4) as u32;
+    out[start..start + 4].copy_from_slice(&length.to_le_bytes());
+    true
+}
+
+/// Runs calls in order until one would have to wait. Returns the status and the number of calls that ran.
+pub(super) fn run_batch(
+    cx: &Context<'_>,
+    header: DataHeader,
+    encoded: &[u8],
+    out: &mut Vec<u8>,
+    commit_waits: &mut Vec<CommitWait>,
+) -> (Status, u64) {
+    let (Some(calls), Some(mut state)) = (Calls::parse(cx, encoded), state_of(cx, header)) else {
+        return (Status::NotServing, 0);
+    };
+    let (node, limit, now_ms) = (cx.node, out.len() + REPLY_BYTES_MAX, cx.node.time.entry_ms(cx.now));
+    let (mut count, mut newest) = (0, None);
+    for call in calls.prefetched(cx).take_while(|call| calls.is_mine(cx, call)) {
+        let (ParsedCall { command, database, .. }, args) = (*call, calls.args(call));
+        let intents = std::iter::once(()).flat_map(|()| node.intents_of(command, args, database));
+        let only_slot = call.only_place().map(|place| place.slot.number());
+        let Some(_turn) = node.intents.enter(cx.thread, only_slot, intents) else { break };
+        if !put_reply(&mut state, out, |state, out| calls.invocation(cx, call, now_ms).run(state, out, commit_waits)) {
+            break;
+        }
+        node.after_write(cx.view, cx.thread, command, args);
+        if only_slot.is_none() {
+            let slots = command::keys_of(command, args).map(|key| slot_in(database, key).number());
+            newest = newest.max(node.rounds.stamps.newest(slots));
+        }
+        count += 1;
+        if out.len() >= limit {
+            break;
+        }
+    }
+    calls.recycle();
+    let age = newest.and_then(|stamp| u32::try_from(cx.since(stamp).as_micros()).ok());
+    (Status::Ran(age.unwrap_or(u32::MAX)), count)
+}
+
+/// The time at which a round of several nodes last committed a write to each slot, in microseconds.
+#[derive(Default)]
+pub(super) struct Stamps(OnceLock<Box<[AtomicU64]>>);
+
+impl Stamps {
+    pub fn set(&self, slots: &[u16], now: Duration) {
+        for slot in slots {
+            let stamps = self.0.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
+            stamps[usize::from(*slot)].fetch_max(now.as_micros() as u64 + 1, Relaxed);
+        }
+    }
+
+    fn newest(&self, slots: impl Iterator<Item = u16>) -> Option<Duration> {
+        let stamps = self.0.get()?;
+        let newest = slots.map(|slot| stamps[usize::from(slot)].load(Relaxed)).max();
+        newest.filter(|stamp| *stamp > 0).map(Duration::from_micros)
+    }
+}

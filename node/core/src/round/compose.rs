@@ -1,0 +1,197 @@
+//! Commands that carry data between keys on different nodes, expressed as calls to the keys' owners.
+//!
+//! ```text
+//! LMOVE a b LEFT RIGHT    LINDEX a 0 ─► RPUSH b item ─► LPOP a
+//! RENAME a b              DUMP a ─► RESTORE b ─► DEL a
+//! SINTERSTORE d a b       DUMP a, b and d ─► the scratch node runs the command ─► RESTORE d
+//! ```
+//!
+//! They run on a script thread, in a round that isolates them like a script. The destination is written first, so that
+//! an error there leaves the source unchanged.
+
+use super::scratch::{Dumped, ScratchOutcome};
+use crate::command::{Command, Gateway, InternalFlags, key, keys_of, string};
+use crate::gateway::blocking::{join_streams, reads_streams, requests_in_turn};
+use crate::node::{Node, ScratchNode};
+use crate::view::View;
+use dcache_protocol::error::WireError;
+use dcache_protocol::level::TAGS;
+use dcache_protocol::resp::parse::{Args, Limits};
+use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::resp::value::{Value, encode_request, parse_value};
+use std::collections::{BTreeMap, BTreeSet};
+
+/// Runs encoded requests in a database, in one round trip, and returns their encoded replies.
+pub(crate) type Wave<'a> = dyn FnMut(u16, &[Vec<u8>]) -> Result<Vec<Vec<u8>>, WireError> + 'a;
+
+/// A command that is about to run on keys of several nodes.
+pub(crate) struct Composed<'a, 'w> {
+    pub node: &'a Node,
+    pub view: &'a View,
+    pub command: &'static Command,
+    pub args: Args<'a>,
+    pub database: u16,
+    pub version: Version,
+    pub wave: &'a mut Wave<'w>,
+}
+
+impl Composed<'_, '_> {
+    /// Runs the command and appends its reply.
+    pub fn run(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let (args, mut reply) = (self.args, Reply::new(out, self.version));
+        match self.command.name {
+            "lmove" | "blmove" => self.move_item(is_left(&args[3])?, is_left(&args[4])?, &mut reply)?,
+            "rpoplpush" | "brpoplpush" => self.move_item(false, true, &mut reply)?,
+            "smove" => reply.integer(self.move_member()?.into()),
+            "msetnx" => reply.integer(self.set_all_new()?.into()),
+            "rename" => self.rename(true).map(|_| reply.ok())?,
+            "renamenx" => reply.integer(self.rename(false)?.into()),
+            "copy" => {
+                let (database, replaces) = key::copy_options(args, self.view.by_key(), self.database)?;
+                reply.integer((self.copy(database, replaces)? == Some(true)).into());
+            }
+            _ if self.command.gateway == Gateway::InTurn => self.try_in_turn(out)?,
+            _ if self.command.internal_flags.has(InternalFlags::TAGS_OF_PARTS) => reply.raw(&self.set_with_tags()?),
+            _ => reply.raw(&self.compute()?),
+        }
+        Ok(())
+    }
+
+    /// Runs requests and decodes their replies. An error reply becomes the command's error.
+    fn ask(&mut self, database: u16, requests: &[Vec<u8>]) -> Result<Vec<Value>, WireError> {
+        (self.wave)(database, requests)?.into_iter().map(|reply| decoded(&reply)).collect()
+    }
+
+    fn call(&mut self, args: &[&[u8]]) -> Result<Value, WireError> {
+        Ok(self.ask(self.database, &[encoded(args)])?.pop().unwrap_or(Value::Null))
+    }
+
+    fn move_item(&mut self, from_left: bool, to_left: bool, reply: &mut Reply<'_>) -> Result<(), WireError> {
+        let args = self.args;
+        match self.call(&[b"LINDEX", &args[1], if from_left { b"0" } else { b"-1" }])? {
+            Value::Bulk(item) => {
+                self.call(&[if to_left { b"LPUSH" } else { b"RPUSH" }, &args[2], &item])?;
+                self.call(&[if from_left { b"LPOP" } else { b"RPOP" }, &args[1]])?;
+                reply.bulk(&item);
+            }
+            _ => reply.null(),
+        }
+        Ok(())
+    }
+
+    fn move_member(&mut self) -> Result<bool, WireError> {
+        let args = self.args;
+        let found =
+            self.ask(self.database, &[encoded(&[b"SCARD", &args[1]]), encoded(&[b"SISMEMBER", &args[1], &args[3]])])?;
+        let is_member = found.last() == Some(&Value::Integer(1));
+        if is_member {
+            self.call(&[b"SADD", &args[2], &args[3]])?;
+            self.call(&[b"SREM", &args[1], &args[3]])?;
+        } else if found.first() != Some(&Value::Integer(0)) {
+            // If the source exists, a destination of the wrong type is an error.
+            self.call(&[b"SCARD", &args[2]])?;
+        }
+        Ok(is_member)
+    }
+
+    fn set_all_new(&mut self) -> Result<bool, WireError> {
+        let exists: Vec<&[u8]> = [&b"EXISTS"[..]].into_iter().chain(keys_of(self.command, self.args)).collect();
+        let are_new = self.call(&exists)? == Value::Integer(0);
+        if are_new {
+            self.call(&[&b"MSET"[..]].into_iter().chain(self.args.iter().skip(1)).collect::<Vec<_>>())?;
+        }
+        Ok(are_new)
+    }
+
+    fn rename(&mut self, replaces: bool) -> Result<bool, WireError> {
+        let (args, is_copied) = (self.args, self.copy(self.database, replaces)?);
+        if is_copied == Some(true) {
+            self.call(&[b"DEL", &args[1]])?;
+        }
+        is_copied.ok_or(WireError::NoSuchKey)
+    }
+
+    /// Copies the first key to the second, with its expiry and tags. Returns `None` if there is no such key.
+    fn copy(&mut self, database: u16, replaces: bool) -> Result<Option<bool>, WireError> {
+        let args = self.args;
+        // Read the tags first, so that an invalidation between the reads is newer than their invalidation time.
+        let tags = (self.view.level() >= TAGS).then(|| encoded(&[b"TAG", b"DUMP", &args[1]]));
+        let mut replies =
+            self.ask(self.database, &tags.into_iter().chain(Dumped::requests(&args[1])).collect::<Vec<_>>())?;
+        let Some(value) = Dumped::pop(&mut replies) else { return Ok(None) };
+        // A tag dump without a colon holds only an invalidation time and no tags.
+        let tags = replies.first().and_then(Value::as_bytes).filter(|dump| dump.contains(&b':'));
+        let options: Vec<&[u8]> =
+            tags.into_iter().flat_map(|dump| [b"TAGDUMP", dump]).chain(replaces.then_some(&b"REPLACE"[..])).collect();
+        match self.ask(database, &[value.restore(&args[2], &options)]) {
+            Err(WireError::Other(text)) if text.starts_with("BUSYKEY") => Ok(Some(false)),
+            restored => restored.map(|_| Some(true)),
+        }
+    }
+
+    /// Runs a command such as `LMPOP` or `XREAD` on one owner after the other, without blocking.
+    fn try_in_turn(&mut self, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let mut found = Vec::new();
+        for request in requests_in_turn(self.view, self.database, self.command, self.args)? {
+            let reply = (self.wave)(self.database, &[request])?.concat();
+            if decoded(&reply)?.as_slice().is_some() || reply.starts_with(b"%") {
+                found.push(reply);
+            }
+            if !found.is_empty() && !reads_streams(self.command) {
+                break;
+            }
+        }
+        match &found[..] {
+            [] => Reply::new(out, self.version).null_array(),
+            [reply] => out.extend_from_slice(reply),
+            all => join_streams(all, self.version, out)?,
+        }
+        Ok(())
+    }
+
+    /// Runs `SET … TAGSOF n key…` with the keys replaced by their tags.
+    fn set_with_tags(&mut self) -> Result<Vec<u8>, WireError> {
+        dcache_keyspace::tag::check_level(self.view.level())?;
+        let (args, keys) = (self.args, string::parts_of_set(self.args));
+        let dumps = self
+            .ask(self.database, &keys.clone().map(|key| encoded(&[b"TAG", b"DUMP", &args[key]])).collect::<Vec<_>>())?;
+        let mut set: Vec<&[u8]> = args.iter().take(keys.start - 2).chain(args.iter().skip(keys.end)).collect();
+        set.extend(dumps.iter().flat_map(|dump| [b"TAGDUMP", dump.as_bytes().unwrap_or_default()]));
+        Ok((self.wave)(self.database, &[encoded(&set)])?.concat())
+    }
+
+    /// Fetches all keys, runs the command on the scratch node, and writes back what it changed.
+    fn compute(&mut self) -> Result<Vec<u8>, WireError> {
+        let scratch = self.node.scratch.get_or_init(|| ScratchNode::of(self.node));
+        let mut wanted: BTreeSet<Vec<u8>> = keys_of(self.command, self.args).map(<[u8]>::to_vec).collect();
+        let mut values = BTreeMap::new();
+        loop {
+            let mut replies =
+                self.ask(self.database, &wanted.iter().flat_map(|key| Dumped::requests(key)).collect::<Vec<_>>())?;
+            values.extend(wanted.into_iter().rev().map(|key| (key, Dumped::pop(&mut replies))));
+            match scratch.run(self.command, self.args, self.version, &values)? {
+                ScratchOutcome::Wants(keys) => wanted = keys,
+                ScratchOutcome::Computed { reply, writes } => return self.ask(self.database, &writes).map(|_| reply),
+            }
+        }
+    }
+}
+
+fn is_left(end: &[u8]) -> Result<bool, WireError> {
+    let is_left = end.eq_ignore_ascii_case(b"left");
+    if is_left || end.eq_ignore_ascii_case(b"right") { Ok(is_left) } else { Err(WireError::Syntax) }
+}
+
+pub(super) fn encoded(args: &[&[u8]]) -> Vec<u8> {
+    let mut request = Vec::new();
+    encode_request(args, &mut request);
+    request
+}
+
+pub(super) fn decoded(reply: &[u8]) -> Result<Value, WireError> {
+    match parse_value(reply, &Limits { args_max: usize::MAX, ..Limits::default() }) {
+        Ok(Some((Value::Error(text), _))) => Err(WireError::Other(text)),
+        Ok(Some((value, _))) => Ok(value),
+        _ => Err(crate::gateway::merge::malformed()),
+    }
+}

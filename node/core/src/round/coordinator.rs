@@ -1,0 +1,421 @@
+//! The coordinator's side of one round.
+//!
+//! ```text
+//! poll_wave, once or more ─► commit or abort ─► poll_outcome ─► poll_end
+//!  a step for each owner      ask the deciders                   every share applies the outcome
+//! ```
+//!
+//! The coordinator may abort until it has asked a decider to commit. From then on, it can only learn the outcome.
+
+use super::PROBE_AFTER;
+use super::inquiry::{Inquiry, holder_of};
+use super::retry::Setback;
+use super::share::Share;
+use super::tasks::{Confirmation, Context, RemoteCall, Task};
+use crate::commit::message::{Locking, Message, Response, Status, Step, Timing, Work, calls_in};
+use crate::commit::{Anchor, Cut, Deciders, LaneId, RoundId};
+use crate::intent::Holder;
+use crate::node::Node;
+use crate::sub_request::ForwardError;
+use dcache_protocol::error::WireError;
+use dcache_protocol::peer::DataHeader;
+use dcache_protocol::{NodeId, PartitionId};
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The rate, in bytes per millisecond, at which a node is assumed to receive and run calls at the least.
+const BYTES_PER_MS: usize = 16 << 10;
+
+/// One node's work in a wave, and its result.
+#[derive(Debug)]
+pub(crate) struct Part {
+    pub node: NodeId,
+    pub work: Work<Vec<u8>>,
+    sent: Option<(Arc<RemoteCall>, Duration)>,
+    pub result: Option<Result<Response, ForwardError>>,
+}
+
+impl Part {
+    /// Returns the work of `node`, adding a part for it if necessary.
+    #[inline]
+    pub fn work_of(parts: &mut Vec<Part>, node: NodeId) -> &mut Work<Vec<u8>> {
+        let index = parts.iter().position(|part| part.node == node).unwrap_or_else(|| {
+            let work = Work { calls: Vec::with_capacity(1024), ..Work::default() };
+            parts.push(Part { node, work, sent: None, result: None });
+            parts.len() - 1
+        });
+        &mut parts[index].work
+    }
+
+    pub fn setback(&self) -> Option<Setback> {
+        Setback::of(self.node, self.result.as_ref()?)
+    }
+
+    pub fn replies(&self) -> &[u8] {
+        self.result.iter().flatten().next().map_or(&[], |response| &response.replies)
+    }
+
+    fn send(&mut self, cx: &Context<'_>, call: Arc<RemoteCall>) {
+        cx.node.stats().worker(cx.thread).forwarded.add(calls_in(&self.work.calls).count() as u64);
+        self.sent = Some((call, cx.now));
+    }
+
+    fn collect(&mut self, cx: &Context<'_>) {
+        self.result = self.sent.as_ref().and_then(|(call, _)| call.take());
+        if let Some(Err(_)) = self.result {
+            cx.node.stats().worker(cx.thread).forward_errors.add(1);
+        }
+    }
+}
+
+/// Runs each part as a batch, outside any round. Returns `true` once all have a result.
+pub(super) fn poll_batches(cx: &Context<'_>, header: DataHeader, parts: &mut [Part]) -> bool {
+    if parts.iter().all(|part| part.sent.is_none()) {
+        cx.count_round_trip();
+    }
+    for part in parts.iter_mut().filter(|part| part.result.is_none()) {
+        if part.node == cx.view.me {
+            let mut replies = Vec::with_capacity(1024);
+            let (status, _) = super::calls::run_batch(cx, header, &part.work.calls, &mut replies, &mut Vec::new());
+            part.result = Some(Ok(Response { status, replies }));
+        } else if part.sent.is_none() {
+            part.send(cx, cx.send_as(header, part.node, &Message::Batch(&part.work.calls), Duration::ZERO));
+        } else {
+            part.collect(cx);
+        }
+    }
+    parts.iter().all(|part| part.result.is_some())
+}
+
+/// Another node that may hold a share.
+#[derive(Debug)]
+struct Remote {
+    node: NodeId,
+    /// The unanswered commit or finish message, and the last answer to either.
+    call: Option<Arc<RemoteCall>>,
+    answer: Option<Result<Response, ForwardError>>,
+    is_told: bool,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Open,
+    /// The local share's records are being replicated.
+    Confirming(Box<Confirmation>),
+    Deciding(Inquiry),
+    Decided(Cut),
+    /// The local share has ended. In a strong round, its end records are being replicated.
+    Ending(Cut, Option<Box<Confirmation>>),
+    Closed(Cut),
+}
+
+#[derive(Debug)]
+pub(crate) struct Round {
+    id: Option<RoundId>,
+    pub deciders: Option<Deciders>,
+    pub local: Share,
+    local_replies: Vec<u8>,
+    remotes: Vec<Remote>,
+    stage: Stage,
+    patience: Duration,
+    /// Additional time for the largest step so far.
+    allowance: Duration,
+    /// Time at which the round began or, later, was asked to commit.
+    since: Duration,
+    /// A node that may have kept changes of the round even if it was aborted.
+    pub doubt: Option<NodeId>,
+    /// The reason for an abort.
+    pub setback: Option<Setback>,
+}
+
+impl Round {
+    pub fn new(node: &Node, holder: Holder, now: Duration, patience: Duration) -> Round {
+        let (id, deciders, local_replies, remotes, allowance, doubt, setback) = Default::default();
+        let (local, stage) = (Share::new(node, holder), Stage::Open);
+        Round { id, deciders, local, local_replies, remotes, stage, patience, allowance, since: now, doubt, setback }
+    }
+
+    fn id(&mut self, node: &Node) -> RoundId {
+        *self.id.get_or_insert_with(|| {
+            let ((number, seq), config) = (node.rounds.lanes.lock().open(), node.config());
+            RoundId { lane: LaneId { number, node: config.id, incarnation: config.incarnation }, seq }
+        })
+    }
+
+    pub fn anchor(&self) -> Option<Anchor> {
+        self.deciders.as_ref()?.anchor()
+    }
+
+    /// Makes the round strong. It must have no deciders yet, and must go on to use `partition`.
+    pub fn anchor_in(&mut self, cx: &Context<'_>, partition: PartitionId) {
+        let (id, anchor) =
+            (self.id(cx.node), Anchor { partition, term: cx.view.metadata.table[partition.index()].term });
+        self.deciders = Some(Deciders::Anchor(anchor));
+        self.local.log_as(id, Some(anchor));
+    }
+
+    pub fn involves(&self, node: NodeId) -> bool {
+        self.remotes.iter().any(|remote| remote.node == node)
+    }
+
+    /// Returns whether the round can commit without a message or a wait.
+    pub fn is_alone(&self) -> bool {
+        self.remotes.is_empty()
+            && (self.anchor().is_none() || self.local.partitions() <= 1 || !self.local.has_changes())
+    }
+
+    pub fn is_open(&self) -> bool {
+        matches!(self.stage, Stage::Open)
+    }
+
+    /// Sends a step to the node of each part. Returns `true` once all have a result, or once one has a setback, which
+    /// is then the round's. The setbacks of a pipeline's parts are left to the caller.
+    pub fn poll_wave(
+        &mut self,
+        cx: &Context<'_>,
+        header: DataHeader,
+        mode: (Locking, Timing),
+        parts: &mut [Part],
+    ) -> bool {
+        let ((locking, timing), me) = (mode, cx.view.me);
+        parts.sort_by_key(|part| (locking != Locking::Ordered && part.node != me, part.node));
+        let others = || parts.iter().map(|part| part.node).filter(|node| *node != me);
+        // The only other node can reserve and commit in one step, because the local share is ready by then.
+        let commits = mode == (Locking::Try, Timing::Deferred) && others().count() == 1;
+        if self.deciders.is_none() && others().next().is_some() {
+            self.deciders = Some(Deciders::Nodes(others().collect()));
+        }
+        let (mut is_done, mut has_sent) = (true, false);
+        for part in parts.iter_mut().filter(|part| part.result.is_none()) {
+            self.allowance = self.allowance.max(Duration::from_millis((part.work.calls.len() / BYTES_PER_MS) as u64));
+            if part.node == me {
+                let mut replies = Vec::new();
+                let Some(status) = self.local.step(cx, header, mode, part.work.borrow(), &mut replies) else {
+                    self.local.claim.wait(cx.now + cx.node.failure_timeout().gateway_retry(), true, cx.waker());
+                    return false;
+                };
+                part.result = Some(Ok(Response { status, replies }));
+            } else if let Some((_, sent)) = part.sent {
+                part.collect(cx);
+                if part.result.is_none() && self.is_silent(cx, part.node, sent) {
+                    part.result = Some(Err(ForwardError::TimedOut));
+                }
+            } else if let Some(deciders) = self.deciders.clone() {
+                let (id, patience, is_first) =
+                    (self.id(cx.node), self.patience + self.allowance, !self.involves(part.node));
+                let step =
+                    Step { id, deciders, patience, locking, timing, is_first, commits, work: part.work.borrow() };
+                let may_wait = matches!(locking, Locking::Ordered | Locking::Overtake);
+                let wait = if may_wait { cx.node.failure_timeout().gateway_retry() } else { Duration::ZERO };
+                let call = cx.send_as(header, part.node, &Message::Step(step), wait + self.allowance);
+                let commit = commits.then(|| Arc::clone(&call));
+                self.remotes.extend(is_first.then_some(Remote {
+                    node: part.node,
+                    call: commit,
+                    answer: None,
+                    is_told: false,
+                }));
+                part.send(cx, call);
+                if !std::mem::replace(&mut has_sent, true) {
+                    cx.count_round_trip();
+                }
+            }
+            match part.setback() {
+                // The pipeline is cut before this node's calls, so its share, if it has one, never runs.
+                Some(_) if locking == Locking::Prefix => self.remotes.retain(|remote| remote.node != part.node),
+                Some(setback) => {
+                    self.setback = Some(setback);
+                    return true;
+                }
+                None if part.result.is_none() && locking == Locking::Ordered => return false,
+                None => is_done &= part.result.is_some() || commits,
+            }
+        }
+        is_done
+    }
+
+    fn is_silent(&mut self, cx: &Context<'_>, node: NodeId, sent: Duration) -> bool {
+        let Some(waited) = cx.since(sent).checked_sub(PROBE_AFTER) else { return false };
+        // The longer a round has run, the more a needless abort costs.
+        let patience = self.patience + self.allowance + sent.saturating_sub(self.since) / 4;
+        cx.node.rounds.pings.silence(cx, node, self.id(cx.node)).min(waited) >= patience
+    }
+
+    /// Asks the deciders to commit the calls before `cut`, or aborts if the round has had a setback.
+    pub fn finish(&mut self, cx: &Context<'_>, cut: Cut) {
+        self.since = cx.now;
+        let has_asked = self.remotes.iter().any(|remote| remote.call.is_some());
+        let is_strong = self.anchor().is_some() && !self.is_alone();
+        let mut is_prepared = || self.local.is_intact(cx.node) && (!is_strong || self.local.enlist(cx).is_ok());
+        if self.setback.is_none() && !has_asked && !is_prepared() {
+            self.setback = Some(Setback::NotServing(cx.view.me));
+        }
+        if self.setback.is_some() || cut == Cut::ABORT {
+            return self.decide(cx, Cut::ABORT);
+        }
+        if is_strong {
+            let waits = std::mem::take(&mut self.local.commit_waits);
+            return self.stage = Stage::Confirming(Box::new(Confirmation::new(cx, waits)));
+        }
+        let (Some(id), Some(deciders), false) = (self.id, &self.deciders, self.remotes.is_empty()) else {
+            self.deciders = None;
+            return self.decide(cx, cut);
+        };
+        let mut inquiry = Inquiry::new(cx, id, deciders);
+        // A decider that is not asked cannot commit.
+        inquiry.tally.waiting.retain(|node| self.involves(*node));
+        if !has_asked {
+            cx.count_round_trip();
+            for remote in self.remotes.iter_mut().filter(|remote| inquiry.tally.waiting.contains(&remote.node)) {
+                let commit = Message::Commit(id, None, cut);
+                remote.call = Some(cx.send_as(DataHeader::new(0, 2), remote.node, &commit, self.allowance));
+            }
+        }
+        self.stage = Stage::Deciding(inquiry);
+    }
+
+    fn decide(&mut self, cx: &Context<'_>, cut: Cut) {
+        self.id.iter().for_each(|id| cx.node.rounds.lanes.lock().decide(*id, cut));
+        self.stage = Stage::Decided(cut);
+    }
+
+    /// Returns the outcome once it is known.
+    pub fn poll_outcome(&mut self, cx: &Context<'_>) -> Option<Cut> {
+        self.collect_answers();
+        let anchor = self.anchor();
+        let cut = match &mut self.stage {
+            Stage::Open => return None,
+            Stage::Confirming(confirmation) => {
+                let holder = confirmation.poll(cx)?.then(|| holder_of(cx, anchor?)).flatten();
+                if let (Some(holder), Some(id), Some(deciders)) = (holder, self.id, &self.deciders) {
+                    let mut inquiry = Inquiry::new(cx, id, deciders);
+                    inquiry.calls.push(cx.send(holder, &Message::Commit(id, anchor, Cut::COMMIT)));
+                    cx.count_round_trip();
+                    self.stage = Stage::Deciding(inquiry);
+                    return None;
+                }
+                Cut::ABORT
+            }
+            Stage::Deciding(inquiry) => inquiry
+                .poll(cx, |node| self.remotes.iter().any(|remote| remote.node == node && remote.call.is_some()))?,
+            Stage::Decided(cut) | Stage::Ending(cut, _) | Stage::Closed(cut) => return Some(*cut),
+        };
+        self.decide(cx, cut);
+        Some(cut)
+    }
+
+    fn collect_answers(&mut self) {
+        for remote in &mut self.remotes {
+            let Some(answer) = remote.call.as_ref().and_then(|call| call.take()) else { continue };
+            let vote = match &answer {
+                Ok(response) => Some(response.status.outcome().map_or(Status::Promised, Status::Decided)),
+                Err(ForwardError::LinkLost | ForwardError::TimedOut) => None,
+                Err(_) => Some(Status::Promised),
+            };
+            match (vote, &mut self.stage) {
+                (Some(vote), Stage::Deciding(inquiry)) => inquiry.tally.record(remote.node, vote),
+                (Some(Status::Promised | Status::Decided(Cut::ABORT)), _) => {}
+                // The node may have committed before it was marked down.
+                _ => self.doubt = Some(remote.node),
+            }
+            if vote == Some(Status::Promised) {
+                self.setback = Setback::of(remote.node, &answer);
+            }
+            (remote.call, remote.answer) = (None, Some(answer));
+        }
+    }
+
+    /// Applies the outcome everywhere. Returns it once there is nothing left to wait for.
+    pub fn poll_end(&mut self, cx: &Context<'_>) -> Option<Cut> {
+        let cut = self.poll_outcome(cx)?;
+        for remote in self.remotes.iter_mut().filter(|remote| remote.call.is_none() && !remote.is_told) {
+            remote.is_told = true;
+            let knows = matches!(&remote.answer, Some(Ok(response)) if response.status.outcome().is_some());
+            if let Some(id) = self.id.filter(|_| !knows) {
+                // A node that misses this message asks for the outcome.
+                let call = cx.send_as(DataHeader::new(0, 2), remote.node, &Message::Finish(id, cut), self.allowance);
+                remote.call = Some(call).filter(|_| cut != Cut::ABORT);
+            }
+        }
+        if matches!(self.stage, Stage::Decided(_))
+            && self.local.end(cx, cut, self.deciders.is_some(), &mut self.local_replies)
+        {
+            self.doubt = self.doubt.or(self.local.has_leaked(cx.node).then_some(cx.view.me));
+            let waits =
+                (self.anchor().is_some() && cut != Cut::ABORT).then(|| std::mem::take(&mut self.local.commit_waits));
+            self.stage = Stage::Ending(cut, waits.map(|waits| Box::new(Confirmation::new(cx, waits))));
+        }
+        match &mut self.stage {
+            Stage::Ending(_, confirmation) if self.remotes.iter().all(|remote| remote.call.is_none()) => {
+                let is_durable = confirmation.as_mut().map_or(Some(true), |confirmation| confirmation.poll(cx))?;
+                if let Some(id) = self.id {
+                    let has_ended =
+                        |remote: &Remote| matches!(remote.answer, Some(Ok(Response { status: Status::Ended(_), .. })));
+                    let is_over = is_durable && self.remotes.iter().all(has_ended) && self.local.is_intact(cx.node);
+                    cx.node.rounds.lanes.lock().close(id, cut != Cut::ABORT && !is_over, cx.now);
+                }
+                self.stage = Stage::Closed(cut);
+                Some(cut)
+            }
+            Stage::Closed(_) => Some(cut),
+            _ => None,
+        }
+    }
+
+    /// Returns whether the replies of tentative calls are final, so that the client need not wait for the other shares.
+    pub fn is_committed(&self, node: &Node) -> bool {
+        let has_ended = matches!(self.stage, Stage::Ending(Cut::COMMIT, _) | Stage::Closed(Cut::COMMIT));
+        // Without deciders, only the end record commits the round, and a former primary has not written it.
+        has_ended && (self.deciders.is_some() || self.local.is_intact(node))
+    }
+
+    /// Returns whether the client has waited long enough for the outcome.
+    pub fn is_overdue(&self, cx: &Context<'_>) -> bool {
+        cx.since(self.since) >= cx.node.failure_timeout().gateway_retry() + self.allowance
+    }
+
+    /// Returns the error for a round whose outcome or replies are unknown.
+    pub fn unconfirmed(&self, cx: &Context<'_>) -> WireError {
+        let is_silent =
+            |remote: &&Remote| !matches!(remote.answer, Some(Ok(Response { status: Status::Ended(_), .. })));
+        let node = self.remotes.iter().find(is_silent).map_or(cx.view.me, |remote| remote.node);
+        let name = cx.view.node(node).map_or_else(|| node.to_string(), |node| node.name.clone());
+        let reason = match self.anchor() {
+            Some(_) => "the transaction runs completely or not at all".into(),
+            None => {
+                format!("node {name} did not reply, and its part of the transaction may be missing or be the only one")
+            }
+        };
+        WireError::NotConfirmed { reason }
+    }
+
+    /// Replaces the result of each part with the replies to its deferred calls. A node that has not sent them has none.
+    pub fn take_deferred(&mut self, cx: &Context<'_>, parts: &mut [Part]) {
+        for part in parts {
+            part.result = match self.remotes.iter_mut().find(|remote| remote.node == part.node) {
+                Some(remote) => remote.answer.take().inspect(|answer| {
+                    remote.answer = Some(
+                        answer.as_ref().map(|old| Response { replies: Vec::new(), ..*old }).map_err(|error| *error),
+                    );
+                }),
+                None if part.node == cx.view.me => {
+                    Some(Ok(Response { status: Status::Open, replies: std::mem::take(&mut self.local_replies) }))
+                }
+                None => None,
+            };
+        }
+    }
+
+    /// Lets the round end in the background, unless it already has.
+    pub fn detach(self, cx: &Context<'_>) {
+        if !matches!(self.stage, Stage::Closed(_)) {
+            cx.spawn(self);
+        }
+    }
+}
+
+impl Task for Round {
+    fn poll(&mut self, cx: &Context<'_>) -> bool {
+        self.poll_end(cx).is_some()
+    }
+}

@@ -1,0 +1,224 @@
+//! Serves the messages of other nodes' rounds, and keeps this node's shares of them.
+
+use super::calls::run_batch;
+use super::share::Share;
+use super::tasks::Context;
+use crate::commit::message::{Locking, Message, Status, Step, Timing, calls_in};
+use crate::commit::{Anchor, Ballot, Cut, Deciders, LaneId, RoundId, Stance};
+use crate::intent::Holder;
+use crate::replication::commit_wait::CommitWait;
+use crate::script::Job;
+use dcache_protocol::peer::DataHeader;
+use parking_lot::{Mutex, RwLock};
+use std::cmp::Ordering;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// The lanes that this node has seen. LOCK: a lane is locked before the engine, the partitions and the intents.
+#[derive(Default)]
+pub(super) struct Ledger(pub RwLock<BTreeMap<LaneId, Arc<Mutex<Lane>>>>);
+
+impl Ledger {
+    fn lane(&self, id: LaneId) -> Arc<Mutex<Lane>> {
+        let known = self.0.read().get(&id).cloned();
+        known.unwrap_or_else(|| Arc::clone(self.0.write().entry(id).or_default()))
+    }
+}
+
+/// This node's part in the last round of a lane.
+#[derive(Default)]
+pub(super) struct Lane {
+    pub ballot: Ballot,
+    pub held: Option<Box<HeldShare>>,
+    /// The response to the share's end, if that happened before the coordinator asked for it.
+    pub unclaimed: Option<(Status, Vec<u8>, Vec<CommitWait>)>,
+    /// Time of the last message about the round.
+    pub heard: Duration,
+}
+
+pub(super) struct HeldShare {
+    share: Share,
+    pub deciders: Deciders,
+    pub patience: Duration,
+    pub began: Duration,
+    had_lease: bool,
+    /// Whether a step has succeeded, so that the coordinator may count on this share.
+    pub is_ready: bool,
+    /// Whether a task is checking on the coordinator.
+    pub is_watched: bool,
+}
+
+/// Handles a message and appends the response. If the message must wait for intents, appends nothing and returns a job
+/// that repeats it.
+pub(crate) fn serve(
+    cx: &Context<'_>,
+    header: DataHeader,
+    bytes: &[u8],
+    out: &mut Vec<u8>,
+    commit_waits: &mut Vec<CommitWait>,
+) -> Option<Arc<Job>> {
+    let (rounds, header) = (&cx.node.rounds, DataHeader { id: 0, ..header });
+    let in_lane = |id: RoundId, act: &mut dyn FnMut(&mut Lane) -> Status| {
+        let lane = rounds.ledger.lane(id.lane);
+        let mut lane = lane.lock();
+        if lane.observe(cx, id.seq) { act(&mut lane) } else { Status::Decided(Cut::ABORT) }
+    };
+    let (served, mut parked) = (&cx.node.stats().worker(cx.thread).served_for_peers, None);
+    let status = match Message::decode(bytes) {
+        Some(Message::Batch(calls)) => {
+            let (status, count) = run_batch(cx, header, calls, out, commit_waits);
+            served.add(count);
+            status
+        }
+        Some(Message::Step(step)) => in_lane(step.id, &mut |lane| {
+            let status = lane.step(cx, header, &step, out, commit_waits);
+            match (status, &lane.held) {
+                (None, Some(held)) => {
+                    let (job, wake) = Job::parked(header, bytes, cx.now);
+                    held.share.claim.wait(cx.now + cx.node.failure_timeout().gateway_retry(), false, wake);
+                    parked = Some(job);
+                }
+                _ => served.add(calls_in(step.work.calls).count() as u64),
+            }
+            status.unwrap_or(Status::Open)
+        }),
+        Some(Message::Commit(id, None, cut)) => in_lane(id, &mut |lane| lane.commit(cx, cut, out, commit_waits)),
+        Some(Message::Commit(id, Some(anchor), _)) => {
+            in_lane(id, &mut |lane| lane.record(cx, id, anchor, commit_waits))
+        }
+        Some(Message::Finish(id, cut)) => in_lane(id, &mut |lane| {
+            lane.ballot.learn(cut);
+            lane.end(cx, out, commit_waits)
+        }),
+        Some(Message::Query(id, anchor)) => in_lane(id, &mut |lane| {
+            lane.ballot.promise();
+            let Some(anchor) = anchor else { return lane.ballot.status() };
+            let Ok((is_committed, wait)) = cx.node.replication().is_committed(anchor, id) else {
+                return Status::NotServing;
+            };
+            commit_waits.extend(wait);
+            Status::Decided(if is_committed { Cut::COMMIT } else { Cut::ABORT })
+        }),
+        Some(Message::Probe(id)) if id.lane.incarnation == cx.node.config().incarnation => {
+            rounds.lanes.lock().status(id)
+        }
+        Some(Message::Probe(_)) | None => Status::NotServing,
+    };
+    if parked.is_none() {
+        status.encode(out);
+    }
+    parked
+}
+
+impl Lane {
+    /// Notes a message about round `seq`. Returns `false` if a later round has replaced that one.
+    fn observe(&mut self, cx: &Context<'_>, seq: u64) -> bool {
+        match self.ballot.observe(seq) {
+            Ordering::Less => return false,
+            Ordering::Equal => {}
+            Ordering::Greater => {
+                self.unclaimed = None;
+                self.drop_share(cx);
+            }
+        }
+        self.heard = cx.now;
+        true
+    }
+
+    /// Aborts the share. The round must be unable to commit it.
+    pub fn drop_share(&mut self, cx: &Context<'_>) {
+        if let Some(held) = self.held.take() {
+            held.share.abort(cx);
+        }
+    }
+
+    fn step(
+        &mut self,
+        cx: &Context<'_>,
+        header: DataHeader,
+        step: &Step<'_>,
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+    ) -> Option<Status> {
+        // A decider that is down in this node's view would count as having promised.
+        let knows_deciders = match &step.deciders {
+            Deciders::Nodes(nodes) => nodes.iter().all(|node| cx.view.process_of(*node).is_some()),
+            Deciders::Anchor(_) => true,
+        };
+        let mut status = if self.ballot.stance == Stance::Open { Status::NotServing } else { Status::Promised };
+        if self.ballot.stance == Stance::Open && knows_deciders && (step.is_first || self.held.is_some()) {
+            let held = self.held.get_or_insert_with(|| HeldShare::new(cx, step));
+            held.patience = step.patience;
+            status = held.share.step(cx, header, (step.locking, step.timing), step.work, out)?;
+            if matches!(status, Status::Ready(_)) && step.deciders.anchor().is_some() && held.share.enlist(cx).is_err()
+            {
+                status = Status::NotServing;
+            }
+            if let Status::Ready(cut) = status {
+                held.is_ready = true;
+                commit_waits.append(&mut held.share.commit_waits);
+                return Some(if step.commits { self.commit(cx, cut, out, commit_waits) } else { status });
+            }
+        }
+        self.ballot.promise();
+        self.drop_share(cx);
+        Some(status)
+    }
+
+    fn commit(&mut self, cx: &Context<'_>, cut: Cut, out: &mut Vec<u8>, commit_waits: &mut Vec<CommitWait>) -> Status {
+        // Once its lease has expired, this node may have been marked down and counted as having promised.
+        let may_commit =
+            |held: &HeldShare| held.share.is_intact(cx.node) && (!held.had_lease || cx.node.has_lease(cx.now));
+        if self.held.as_deref().is_some_and(may_commit) {
+            self.ballot.commit(cut)
+        } else {
+            self.ballot.promise()
+        }
+        self.end(cx, out, commit_waits)
+    }
+
+    /// Writes the commit record of a strong round. The share ends later, once the record is known to be committed.
+    fn record(&mut self, cx: &Context<'_>, id: RoundId, anchor: Anchor, commit_waits: &mut Vec<CommitWait>) -> Status {
+        let mut trial = self.ballot;
+        trial.commit(Cut::COMMIT);
+        if trial.stance != Stance::Decided(Cut::COMMIT) || self.held.is_none() && id.lane.node != cx.view.me {
+            return Status::Decided(Cut::ABORT);
+        }
+        // The coordinator asks only once, so a round whose record is not written now has aborted.
+        let Ok(wait) = cx.node.replication().log_commit(anchor, id) else { return Status::Decided(Cut::ABORT) };
+        commit_waits.extend(wait);
+        Status::Decided(Cut::COMMIT)
+    }
+
+    /// Ends the share if the outcome is known, and appends the replies of its deferred calls.
+    pub fn end(&mut self, cx: &Context<'_>, out: &mut Vec<u8>, commit_waits: &mut Vec<CommitWait>) -> Status {
+        if let Some((status, replies, waits)) = self.unclaimed.take() {
+            out.extend(replies);
+            commit_waits.extend(waits);
+            return status;
+        }
+        if let Stance::Decided(cut) = self.ballot.stance
+            && let Some(held) = self.held.take_if(|held| held.share.end(cx, cut, true, out))
+        {
+            commit_waits.extend(&held.share.commit_waits);
+            if held.share.is_intact(cx.node) {
+                return Status::Ended(cut);
+            }
+        }
+        self.ballot.status()
+    }
+}
+
+impl HeldShare {
+    fn new(cx: &Context<'_>, step: &Step<'_>) -> Box<HeldShare> {
+        let is_brief = matches!(step.locking, Locking::Try | Locking::Prefix);
+        let mut share = Share::new(cx.node, if is_brief { Holder::Brief } else { Holder::Round });
+        // The coordinator may retry after this node fails, so a new primary must be able to undo the share.
+        if step.timing == Timing::Tentative {
+            share.log_as(step.id, step.deciders.anchor());
+        }
+        let (deciders, patience, had_lease) = (step.deciders.clone(), step.patience, cx.node.has_lease(cx.now));
+        Box::new(HeldShare { share, deciders, patience, began: cx.now, had_lease, is_ready: false, is_watched: false })
+    }
+}

@@ -1,0 +1,158 @@
+//! Splits commands into calls for the owners of their keys, and merges the replies.
+
+use super::coordinator::Part;
+use super::tasks::Context;
+use crate::command::{Command, Gateway, Gather, Merge, keys_of};
+use crate::commit::message::{Call, Work, take_bytes};
+use crate::gateway::merge;
+use crate::route::{self, Route};
+use crate::view::View;
+use dcache_protocol::error::WireError;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::resp::value::encode_request;
+use dcache_protocol::{NodeId, Slot, slot_in};
+
+/// The work of each node for a sequence of commands.
+#[derive(Debug, Default)]
+pub(crate) struct Plan {
+    pub parts: Vec<Part>,
+    commands: Vec<(&'static Command, Sources)>,
+}
+
+/// The nodes whose next replies make up the reply to a command.
+#[derive(Debug)]
+enum Sources {
+    /// The command needs no node, and its reply is `OK`.
+    None,
+    One(NodeId),
+    /// Each node has the keys at these positions.
+    Split(Merge, Vec<(NodeId, Vec<usize>)>),
+    All(Gather, Vec<NodeId>),
+}
+
+/// Returns the node that serves `slot`.
+pub(crate) fn owner_of(view: &View, slot: Slot) -> Result<NodeId, WireError> {
+    Ok(if let Route::Remote(node) = route::to_owner(view, slot)? { node.id } else { view.me })
+}
+
+impl Plan {
+    /// Returns the work of the node that serves `slot`.
+    pub fn work_for(&mut self, view: &View, slot: Slot) -> Result<&mut Work<Vec<u8>>, WireError> {
+        Ok(Part::work_of(&mut self.parts, owner_of(view, slot)?))
+    }
+
+    /// Adds a command. `request` is its encoded form. Fails with `CrossSlot` if it has keys on several nodes and cannot
+    /// be split.
+    pub fn add(
+        &mut self,
+        view: &View,
+        database: u16,
+        command: &'static Command,
+        args: Args<'_>,
+        request: &[u8],
+    ) -> Result<(), WireError> {
+        let mut call = |node, request: &[u8]| {
+            Call { index: 0, database, request }.encode(&mut Part::work_of(&mut self.parts, node).calls)
+        };
+        let sources = match (command.gateway, route::implied_slot(command, database)) {
+            (Gateway::Local, _) => Sources::None,
+            (Gateway::Everywhere(gather), None) => {
+                let owners = view.owners_by_tag();
+                if let Some(owner) = owners.iter().find(|owner| !view.is_reachable(owner) || owner.is_waited_for) {
+                    return Err(route::down(owner));
+                }
+                owners.iter().for_each(|owner| call(owner.id, request));
+                Sources::All(gather, owners.iter().map(|owner| owner.id).collect())
+            }
+            (Gateway::Split(merge), _) => {
+                let (groups, width) = (by_owner(view, database, command, args)?, usize::from(command.keys[0].step));
+                let (mut fragment, mut encoded) = (Vec::with_capacity(args.len()), Vec::with_capacity(request.len()));
+                for (node, places) in &groups {
+                    let indexes = places.iter().flat_map(|place| 1 + place * width..1 + (place + 1) * width);
+                    fragment.extend(std::iter::once(0).chain(indexes).filter_map(|index| args.get(index)));
+                    encode_request(&fragment, &mut encoded);
+                    call(*node, &encoded);
+                    fragment.clear();
+                    encoded.clear();
+                }
+                Sources::Split(merge, groups)
+            }
+            (_, implied) => {
+                let slots = implied.into_iter().chain(keys_of(command, args).map(|key| slot_in(database, key)));
+                let mut owners = slots.map(|slot| owner_of(view, slot));
+                let node = owners.next().unwrap_or(Ok(view.me))?;
+                if !owners.all(|other| other == Ok(node)) {
+                    return Err(WireError::CrossSlot);
+                }
+                call(node, request);
+                Sources::One(node)
+            }
+        };
+        self.commands.push((command, sources));
+        Ok(())
+    }
+
+    pub fn len(&self) -> usize {
+        self.commands.len()
+    }
+
+    pub fn writes(&self) -> bool {
+        self.commands.iter().any(|(command, _)| command.is_write())
+    }
+
+    /// Returns whether a command covers all of each node's slots, so that the nodes must agree on who has which.
+    pub fn covers_nodes(&self) -> bool {
+        self.commands.iter().any(|(_, sources)| matches!(sources, Sources::All(..)))
+    }
+
+    /// Appends the reply to each command, and passes it to `merged`. Returns `None` if a node's reply is missing.
+    pub fn merge(
+        &self,
+        cx: &Context<'_>,
+        version: Version,
+        out: &mut Vec<u8>,
+        mut merged: impl FnMut(&'static Command, &[u8]),
+    ) -> Option<()> {
+        let mut unread: Vec<(NodeId, &[u8])> = self.parts.iter().map(|part| (part.node, part.replies())).collect();
+        out.reserve(unread.iter().map(|(_, replies)| replies.len()).sum());
+        let mut next = |node: &NodeId| {
+            take_bytes(&mut unread.iter_mut().find(|(other, _)| other == node)?.1).filter(|reply| !reply.is_empty())
+        };
+        for (command, sources) in &self.commands {
+            let start = out.len();
+            match sources {
+                Sources::None => Reply::new(out, version).ok(),
+                Sources::One(node) => out.extend_from_slice(next(node)?),
+                Sources::Split(rule, groups) => {
+                    let fragments = groups.iter().map(|(node, places)| Some((&places[..], next(node)?)));
+                    merge::merged(*rule, &fragments.collect::<Option<Vec<_>>>()?, version, out).ok()?;
+                }
+                Sources::All(rule, nodes) => {
+                    let replies = nodes.iter().map(|node| Some(next(node)?.to_vec()));
+                    merge::gathered(cx.node, *rule, &replies.collect::<Option<Vec<_>>>()?, version, out).ok()?;
+                }
+            }
+            merged(command, &out[start..]);
+        }
+        Some(())
+    }
+}
+
+/// Groups the positions of a command's keys by owner.
+fn by_owner(
+    view: &View,
+    database: u16,
+    command: &'static Command,
+    args: Args<'_>,
+) -> Result<Vec<(NodeId, Vec<usize>)>, WireError> {
+    let mut groups: Vec<(NodeId, Vec<usize>)> = Vec::new();
+    for (place, key) in keys_of(command, args).enumerate() {
+        let owner = owner_of(view, slot_in(database, key))?;
+        match groups.iter_mut().find(|(node, _)| *node == owner) {
+            Some((_, places)) => places.push(place),
+            None => groups.push((owner, vec![place])),
+        }
+    }
+    Ok(groups)
+}

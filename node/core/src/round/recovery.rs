@@ -1,0 +1,144 @@
+//! Finishes the rounds whose coordinator or former primary cannot, and forgets old outcomes.
+
+use super::PROBE_AFTER;
+use super::inquiry::Inquiry;
+use super::participant::Lane;
+use super::tasks::{Context, RemoteCall, Task};
+use crate::commit::message::{Message, Status};
+use crate::commit::{Anchor, Cut, Deciders, RoundId, Stance};
+use crate::node::Node;
+use crate::replication::undo::Ending;
+use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_protocol::{PartitionId, SLOTS};
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Outcomes are kept for this long, and for as long as a partition was unavailable within that time.
+const OUTCOME_RETENTION: Duration = Duration::from_secs(3600);
+
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(10);
+
+#[derive(Default)]
+pub(super) struct Recovery {
+    /// The inherited rounds that have a task.
+    inherited: BTreeSet<(PartitionId, RoundId)>,
+    cleaned_at: Duration,
+    /// The last time at which a partition was found unavailable.
+    degraded_at: Duration,
+}
+
+impl Node {
+    /// Starts a task for each inherited round, and for each share whose coordinator has gone quiet.
+    pub(super) fn recover_rounds(&self) {
+        let (rounds, now) = (&self.rounds, self.now());
+        let mut recovery = rounds.recovery.lock();
+        for (partition, id, anchor) in self.replication().inherited_rounds() {
+            if recovery.inherited.insert((partition, id)) {
+                rounds.spawn(0, Inherited { partition, id, anchor, inquiry: None });
+            }
+        }
+        if self.has_intents() {
+            for (lane_id, shared) in rounds.ledger.0.read().iter() {
+                let Some(mut lane) = shared.try_lock().filter(|lane| now >= lane.heard + PROBE_AFTER) else { continue };
+                if lane.held.as_mut().is_some_and(|held| !std::mem::replace(&mut held.is_watched, true)) {
+                    let (id, probed_at) = (RoundId { lane: *lane_id, seq: lane.ballot.seq }, lane.heard);
+                    rounds.spawn(0, Watch { lane: Arc::clone(shared), id, probe: None, probed_at, inquiry: None });
+                }
+            }
+        }
+        if now < recovery.cleaned_at + CLEANUP_INTERVAL {
+            return;
+        }
+        let view = self.view();
+        if view.slots_served() < SLOTS || view.nodes().iter().any(|node| node.is_waited_for) {
+            recovery.degraded_at = now;
+        }
+        recovery.cleaned_at = now;
+        let before = now.checked_sub(OUTCOME_RETENTION).filter(|at| *at > recovery.degraded_at).unwrap_or_default();
+        rounds.ledger.0.write().retain(|_, shared| {
+            let Some(mut lane) = shared.try_lock().filter(|_| Arc::strong_count(shared) == 1) else { return true };
+            if now > lane.heard + self.failure_timeout().gateway_retry() {
+                lane.unclaimed = None;
+            }
+            lane.held.is_some() || lane.heard >= before
+        });
+        rounds.lanes.lock().forget_before(before);
+        self.replication().forget_commits_before(before, now);
+    }
+}
+
+/// Checks on the coordinator of a share, and asks the deciders if it does not answer.
+struct Watch {
+    lane: Arc<Mutex<Lane>>,
+    id: RoundId,
+    probe: Option<Arc<RemoteCall>>,
+    probed_at: Duration,
+    inquiry: Option<Inquiry>,
+}
+
+impl Task for Watch {
+    fn poll(&mut self, cx: &Context<'_>) -> bool {
+        let Some(mut lane) = self.lane.try_lock() else { return false };
+        let Lane { ballot, held: Some(held), heard, .. } = &mut *lane else { return true };
+        if ballot.seq != self.id.seq {
+            return true;
+        }
+        let last_sign = self.probed_at.max(*heard);
+        // The longer a round has run, the more a needless abort costs.
+        let patience = held.patience + last_sign.saturating_sub(held.began) / 4;
+        match self.probe.as_ref().map(|probe| probe.take()) {
+            Some(Some(result)) => {
+                self.probe = None;
+                match result.map(|response| response.status) {
+                    Ok(Status::Open) => {}
+                    Ok(Status::Decided(cut)) => ballot.learn(cut),
+                    _ => ballot.promise(),
+                }
+            }
+            Some(None) if cx.since(last_sign) >= patience => ballot.promise(),
+            None if cx.since(last_sign) >= PROBE_AFTER.max(patience / 2) => {
+                (self.probe, self.probed_at) = (Some(cx.send(self.id.lane.node, &Message::Probe(self.id))), cx.now);
+            }
+            _ => {}
+        }
+        if ballot.stance == Stance::Promised {
+            if !held.is_ready || is_broken(Rule::SharesAskDeciders) {
+                lane.drop_share(cx);
+                return true;
+            }
+            let inquiry = self.inquiry.get_or_insert_with(|| Inquiry::new(cx, self.id, &held.deciders));
+            inquiry.poll(cx, |_| false).into_iter().for_each(|cut| ballot.learn(cut));
+        }
+        let (mut replies, mut waits) = (Vec::new(), Vec::new());
+        let status = lane.end(cx, &mut replies, &mut waits);
+        lane.unclaimed = lane.held.is_none().then_some((status, replies, waits));
+        lane.held.is_none()
+    }
+}
+
+/// Ends a round that an earlier primary left open in a partition. Without an anchor, its changes there are undone.
+struct Inherited {
+    partition: PartitionId,
+    id: RoundId,
+    anchor: Option<Anchor>,
+    inquiry: Option<Inquiry>,
+}
+
+impl Task for Inherited {
+    fn poll(&mut self, cx: &Context<'_>) -> bool {
+        let outcome = self.anchor.map_or(Some(Cut::ABORT), |anchor| {
+            self.inquiry.get_or_insert_with(|| Inquiry::new(cx, self.id, &Deciders::Anchor(anchor))).poll(cx, |_| false)
+        });
+        let ending = match outcome {
+            None => return false,
+            Some(Cut::ABORT) if !is_broken(Rule::InheritedRoundsAreUndone) => Ending::Abort,
+            Some(_) => Ending::Commit,
+        };
+        // If this fails, the round stays in the log, and the next node to serve the partition starts again.
+        let _ = cx.node.end_logged_round(cx.view, self.partition, self.id, ending);
+        cx.node.rounds.recovery.lock().inherited.remove(&(self.partition, self.id));
+        true
+    }
+}

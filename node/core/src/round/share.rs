@@ -1,0 +1,349 @@
+//! One node's share of a round: its intents, and the calls that it has deferred or run tentatively.
+
+use super::calls::{Calls, ParsedCall, REPLY_BYTES_MAX, put_reply, state_of};
+use super::tasks::{Context, Task};
+use crate::blocking::WaitedKey;
+use crate::command::keys_of;
+use crate::commit::message::{Locking, Status, Timing, Work, put_bytes};
+use crate::commit::{Anchor, Cut, RoundId};
+use crate::handlers::ClientState;
+use crate::handlers::run::Invocation;
+use crate::intent::{Claim, Denial, Grant, Holder, Intent, OnConflict};
+use crate::node::Node;
+use crate::replication::commit_wait::CommitWait;
+use crate::replication::guard::GuardedRequest;
+use crate::replication::undo::{Ending, UndoLog};
+use crate::transaction::number_of;
+use crate::view::View;
+use dcache_keyspace::events::{KeyEvent, hold_back};
+use dcache_protocol::error::WireError;
+use dcache_protocol::peer::DataHeader;
+use dcache_protocol::{PartitionId, Slot, slot_in};
+
+#[derive(Debug)]
+pub(crate) struct Share {
+    pub claim: Claim,
+    /// Whether the last step is waiting for its intents.
+    is_waiting: bool,
+    /// The partitions in use, in ascending order, each with this node's tenure at its first use.
+    tenures: Vec<(PartitionId, u64)>,
+    /// The slots to stamp if the round commits.
+    pub stamped: Vec<u16>,
+    deferred: Option<(Calls, DataHeader)>,
+    undo: Option<Box<UndoLog>>,
+    /// The events of the tentative changes, and the changed keys on which clients are blocked.
+    events: Vec<KeyEvent>,
+    ready: Vec<WaitedKey>,
+    /// The time that all tentative calls see.
+    now_ms: Option<u64>,
+    /// The log entries on which the results so far depend.
+    pub commit_waits: Vec<CommitWait>,
+}
+
+impl Share {
+    pub fn new(node: &Node, holder: Holder) -> Share {
+        let (is_waiting, tenures, stamped, deferred, undo, events, ready, now_ms, commit_waits) = Default::default();
+        let claim = node.intents.claim(holder);
+        Share { claim, is_waiting, tenures, stamped, deferred, undo, events, ready, now_ms, commit_waits }
+    }
+
+    /// Logs all further undo data in the partitions.
+    pub fn log_as(&mut self, id: RoundId, anchor: Option<Anchor>) {
+        self.undo.get_or_insert_default().logged_as = Some((id, anchor));
+    }
+
+    pub fn has_changes(&self) -> bool {
+        self.undo.as_ref().is_some_and(|undo| !undo.is_empty())
+    }
+
+    pub fn is_undo_full(&self) -> bool {
+        self.undo.as_ref().is_some_and(|undo| undo.is_full)
+    }
+
+    pub fn partitions(&self) -> usize {
+        self.tenures.len()
+    }
+
+    /// Returns whether this node is still the primary of all partitions in use.
+    pub fn is_intact(&self, node: &Node) -> bool {
+        self.tenures.iter().all(|(partition, tenure)| node.replication().tenure(*partition) == *tenure)
+    }
+
+    /// Returns whether a new primary may have kept changes that this share can no longer undo.
+    pub fn has_leaked(&self, node: &Node) -> bool {
+        self.undo.as_ref().is_some_and(|undo| undo.has_unlogged()) && !self.is_intact(node)
+    }
+
+    fn holds(tenures: &[(PartitionId, u64)], node: &Node, partition: PartitionId) -> bool {
+        let found = tenures.binary_search_by_key(&partition, |(number, _)| *number);
+        found.ok().is_none_or(|at| tenures[at].1 == node.replication().tenure(partition))
+    }
+
+    /// Records that the share uses a slot on which it has an intent.
+    pub fn touch(&mut self, node: &Node, view: &View, slot: u16) {
+        let Some(partition) = Slot::new(slot).filter(|slot| view.is_mine(*slot)).map(|slot| view.partition_of(slot))
+        else {
+            return;
+        };
+        if let Err(at) = self.tenures.binary_search_by_key(&partition, |(number, _)| *number) {
+            self.tenures.insert(at, (partition, node.replication().tenure(partition)));
+        }
+    }
+
+    /// Logs the round in every replicated partition in use, and adds its records to the commit waits.
+    pub fn enlist(&mut self, cx: &Context<'_>) -> Result<(), WireError> {
+        let Some(undo) = &mut self.undo else { return Ok(()) };
+        let mut replicated = self.tenures.iter().filter(|(partition, _)| cx.view.is_replicated(*partition));
+        replicated.try_for_each(|(partition, _)| undo.enlist(cx.node.replication(), *partition))?;
+        self.commit_waits.extend(undo.take_waits());
+        if self.is_intact(cx.node) { Ok(()) } else { Err(WireError::NotServing) }
+    }
+
+    /// Takes the intents of `work`, checks it, and runs or defers its calls. Returns `None` if the claim is waiting; the
+    /// same step must then be repeated. After any status but `Ready`, the round must abort.
+    pub fn step(
+        &mut self,
+        cx: &Context<'_>,
+        header: DataHeader,
+        (locking, timing): (Locking, Timing),
+        work: Work<&[u8]>,
+        out: &mut Vec<u8>,
+    ) -> Option<Status> {
+        let start = out.len();
+        self.try_step(cx, header, (locking, timing), work, out).unwrap_or_else(|error| {
+            out.truncate(start);
+            Some(match error {
+                _ if self.is_undo_full() => Status::TooLarge,
+                WireError::NotServing | WireError::NoLease => Status::NotServing,
+                error => {
+                    out.extend_from_slice(error.to_string().as_bytes());
+                    Status::Failed
+                }
+            })
+        })
+    }
+
+    fn try_step(
+        &mut self,
+        cx: &Context<'_>,
+        header: DataHeader,
+        (locking, timing): (Locking, Timing),
+        work: Work<&[u8]>,
+        out: &mut Vec<u8>,
+    ) -> Result<Option<Status>, WireError> {
+        let node = cx.node;
+        let resumed = self.is_waiting.then(|| self.claim.grant());
+        if resumed == Some(Grant::Waiting) {
+            return Ok(None);
+        }
+        let mut calls = Calls::parse(cx, work.calls).ok_or(WireError::Syntax)?;
+        let mut state = state_of(cx, header).ok_or(WireError::NotServing)?;
+        let now_ms = node.time.entry_ms(cx.now);
+        let on_conflict = match locking {
+            Locking::Prefix => {
+                let cut = self.take_prefix(cx, &mut calls, now_ms);
+                self.deferred = Some((calls, header));
+                return Ok(Some(Status::Ready(cut)));
+            }
+            Locking::Try => OnConflict::Fail,
+            Locking::Ordered => OnConflict::Queue,
+            Locking::Overtake => OnConflict::Overtake,
+        };
+        let mut intents: Vec<Intent> = work.slots().map(Intent::on_slot).collect();
+        intents.extend(work.watched().map(|(database, key, _)| node.intent_on(database, key, true)));
+        let is_mine = |intent: &Intent| Slot::new(intent.slot).is_some_and(|slot| cx.view.is_mine(slot));
+        if !intents.iter().all(is_mine) || !calls.list.iter().all(|call| calls.is_mine(cx, call)) {
+            return Err(WireError::NotServing);
+        }
+        for call in &calls.list {
+            intents.extend(node.intents_of(call.command, calls.args(call), call.database).filter(is_mine));
+        }
+        let grant = resumed.unwrap_or_else(|| self.claim.acquire(&intents, on_conflict));
+        self.is_waiting = grant == Grant::Waiting;
+        match grant {
+            Grant::Granted => node.intents.await_announced(cx.thread),
+            Grant::Waiting => return Ok(None),
+            Grant::Denied(Denial::Conflict | Denial::TimedOut) => return Ok(Some(Status::Conflict)),
+            Grant::Denied(denial) => return Err(denial.into()),
+        }
+        intents.iter().for_each(|intent| self.touch(node, cx.view, intent.slot));
+        self.stamped.extend(intents.iter().filter(|intent| !intent.is_shared).map(|intent| intent.slot));
+        if !self.is_intact(node) || !self.tenures.iter().all(|(partition, _)| node.replication().is_open(*partition)) {
+            return Err(WireError::NotServing);
+        }
+        if work.watched().any(|(database, key, fingerprint)| number_of(node, database, key) != fingerprint) {
+            return Ok(Some(Status::Changed));
+        }
+        // A script gets such errors as the replies to its calls.
+        for call in calls.list.iter().filter(|_| locking != Locking::Overtake) {
+            check(cx, &calls, call)?;
+            if node.is_out_of_memory_for(cx.view, call.command, calls.args(call), call.database) {
+                return Err(WireError::OutOfMemory);
+            }
+        }
+        if timing == Timing::Deferred {
+            self.deferred = Some((calls, header));
+            return Ok(Some(Status::Ready(Cut::COMMIT)));
+        }
+        let now_ms = *self.now_ms.get_or_insert(now_ms);
+        for call in calls.prefetched(cx) {
+            let invocation = calls.invocation(cx, call, now_ms);
+            if !put_reply(&mut state, out, |state, out| self.run(&invocation, timing, state, out)) {
+                return Err(WireError::NotServing);
+            }
+        }
+        calls.recycle();
+        Ok(Some(Status::Ready(Cut::COMMIT)))
+    }
+
+    /// Takes the intents of a pipeline's leading calls, drops the other calls, and returns the first dropped index.
+    fn take_prefix(&mut self, cx: &Context<'_>, calls: &mut Calls, now_ms: u64) -> Cut {
+        let (mut intents, mut request_bytes, mut reply_bytes) = (Vec::with_capacity(calls.list.len()), 0, 0);
+        for call in calls.list.iter().take_while(|call| calls.is_mine(cx, call)) {
+            let Some(place) = call.place.filter(|_| reply_bytes < REPLY_BYTES_MAX) else { break };
+            // An earlier call may store the value that this one returns.
+            reply_bytes += calls.reply_bytes(cx, call, now_ms).map_or(0, |bytes| bytes + request_bytes);
+            request_bytes = request_bytes.max(call.length);
+            let is_shared = call.command.is_read();
+            intents.push(match call.database {
+                0 => Intent { slot: place.slot.number(), key: place.hash, is_shared },
+                other => {
+                    cx.node.intent_on(other, call.command.first_key(calls.args(call)).unwrap_or_default(), is_shared)
+                }
+            });
+        }
+        let held = self.claim.acquire_prefix(&intents);
+        cx.node.intents.await_announced(cx.thread);
+        self.tenures.reserve(held);
+        intents[..held].iter().for_each(|intent| self.touch(cx.node, cx.view, intent.slot));
+        let count = calls.list[..held].iter().take_while(|call| check(cx, calls, call).is_ok()).count();
+        calls.list.drain(count..).next().map_or(Cut::COMMIT, |call| Cut(call.index))
+    }
+
+    /// Runs a command on keys that the share holds, before the round has committed.
+    #[inline]
+    pub fn run(
+        &mut self,
+        invocation: &Invocation<'_>,
+        timing: Timing,
+        state: &mut ClientState,
+        out: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
+        let Invocation { node, command, args, .. } = *invocation;
+        let mut run = || invocation.run(state, out, &mut self.commit_waits);
+        let result = match timing == Timing::Tentative && command.is_write() {
+            true if node.keyspace.events.has_subscribers() => {
+                hold_back(&mut self.events, || UndoLog::record(&mut self.undo, run))
+            }
+            true => UndoLog::record(&mut self.undo, run),
+            false => run(),
+        };
+        if command.is_write() && node.blocking.has_waiters() {
+            node.blocking.waited(command, args, &mut self.ready);
+        }
+        match result {
+            // The command ran in part, which the undo will reverse.
+            Err(WireError::TryAgain { .. }) if timing == Timing::Tentative => Err(WireError::NotServing),
+            _ if self.is_undo_full() => Err(WireError::NotServing),
+            result => result,
+        }
+    }
+
+    /// Applies the round's outcome and releases the intents. Appends the replies of the deferred calls before `cut`.
+    /// Returns `false` if a partition accepts no changes at the moment, in which case it must be called again.
+    pub fn end(&mut self, cx: &Context<'_>, cut: Cut, has_deciders: bool, out: &mut Vec<u8>) -> bool {
+        let (node, tenures) = (cx.node, &self.tenures);
+        let holds = |partition| Share::holds(tenures, node, partition);
+        let is_paused =
+            |(partition, _): &(PartitionId, u64)| !node.replication().accepts_changes(*partition) && holds(*partition);
+        if self.deferred.is_some() && cut != Cut::ABORT && tenures.iter().any(is_paused) {
+            return false;
+        }
+        if let Some(undo) = &mut self.undo {
+            let ending = match cut {
+                Cut::ABORT => Ending::Abort,
+                _ if has_deciders => Ending::Commit,
+                _ => Ending::CommitAlone,
+            };
+            let mut waits = Vec::new();
+            let ended = undo.end(node, cx.view, ending, holds, &mut waits);
+            if matches!(undo.logged_as, Some((_, Some(_)))) {
+                self.commit_waits.append(&mut waits);
+            }
+            if ended.is_err() {
+                return false;
+            }
+        }
+        if cut != Cut::ABORT {
+            self.run_deferred(cx, cut, out);
+            if has_deciders && !self.stamped.is_empty() {
+                node.rounds.stamps.set(&self.stamped, node.now());
+            }
+            self.publish_events(node);
+        }
+        if !self.ready.is_empty() {
+            let _turn = node.intents.act_for(cx.thread, &self.claim);
+            node.serve_waiters(cx.view, cx.thread, std::mem::take(&mut self.ready));
+        }
+        self.claim.release();
+        true
+    }
+
+    /// Ends the share of an aborted round, in the background if necessary.
+    pub fn abort(mut self, cx: &Context<'_>) {
+        if !self.poll(cx) {
+            cx.spawn(self);
+        }
+    }
+
+    fn run_deferred(&mut self, cx: &Context<'_>, cut: Cut, out: &mut Vec<u8>) {
+        let Some((calls, header)) = self.deferred.take() else { return };
+        let Some(mut state) = state_of(cx, header) else { return };
+        let (node, now_ms, is_intact) = (cx.node, cx.node.time.entry_ms(cx.now), self.is_intact(cx.node));
+        let _turn = node.intents.act_for(cx.thread, &self.claim);
+        for call in calls.prefetched(cx).take_while(|call| call.index < cut.0) {
+            let invocation = calls.invocation(cx, call, now_ms);
+            let Invocation { command, args, database, .. } = invocation;
+            let holds = |key| Share::holds(&self.tenures, node, cx.view.partition_of(slot_in(database, key)));
+            // The lease was checked when the intents were taken. Losing it since must not split the round.
+            let is_guarded = call.place.is_none() || node.spread_of(cx.view, command, args, database).strong.is_some();
+            let run = |state: &mut ClientState, out: &mut Vec<u8>| match is_guarded {
+                true => invocation.run(state, out, &mut self.commit_waits),
+                false => invocation.run_unguarded(state, out),
+            };
+            if !((is_intact || keys_of(command, args).all(holds)) && put_reply(&mut state, out, run)) {
+                put_bytes(&[], out);
+            }
+            // Only a pipeline, which stamps nothing, serves blocked clients between its commands.
+            if self.stamped.is_empty() {
+                node.after_write(cx.view, cx.thread, command, args);
+            } else if command.is_write() && node.blocking.has_waiters() {
+                node.blocking.waited(command, args, &mut self.ready);
+            }
+        }
+        calls.recycle();
+    }
+
+    fn publish_events(&mut self, node: &Node) {
+        let count = self.events.len();
+        for (event, number) in self.events.drain(..).zip(1..) {
+            node.keyspace.events.note(event);
+            if number == count || node.keyspace.events.are_many() {
+                node.publish_key_events();
+            }
+        }
+    }
+}
+
+/// As a task, a share keeps trying to abort.
+impl Task for Share {
+    fn poll(&mut self, cx: &Context<'_>) -> bool {
+        self.end(cx, Cut::ABORT, true, &mut Vec::new())
+    }
+}
+
+/// Checks the lease, the term and the number of replicas for a call, without running it.
+fn check(cx: &Context<'_>, calls: &Calls, call: &ParsedCall) -> Result<(), WireError> {
+    let (Context { node, view, now, .. }, ParsedCall { command, database, place, .. }) = (*cx, *call);
+    GuardedRequest { node, view, now, command, args: calls.args(call), database, place }.begin().map(drop)
+}

@@ -1,0 +1,287 @@
+//! The rounds of jobs on script threads: how they start, commit and restart.
+//!
+//! ```text
+//! queue for the declared local slots ─► run on a thread ─► commit ─► reply
+//!                                        ▲        │ conflict
+//!     queue for every slot seen so far, ─┘        ▼
+//!     on one node after the other ◄──────────── undo
+//! ```
+//!
+//! A job occupies a thread only while it runs, and then never waits for another job. Jobs therefore cannot deadlock,
+//! either on intents or on threads.
+
+use super::job::{Job, JobState};
+use super::{PEER_WAITS, Scripts};
+use crate::clients::subscribed::SubscriptionKind;
+use crate::commit::Cut;
+use crate::commit::message::{Locking, Timing};
+use crate::intent::{Denial, Grant, Intent, OnConflict};
+use crate::node::Node;
+use crate::round::coordinator::{Part, Round};
+use crate::round::plan::Plan;
+use crate::round::retry::{Retries, Setback};
+use crate::round::tasks::{Context, Task};
+use dcache_protocol::error::WireError;
+use dcache_protocol::namespace::PINNED;
+use dcache_protocol::{PartitionId, SLOTS, Slot};
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+/// Number of conflicts after which a job takes every slot of the cluster, so that it cannot meet another.
+const CONFLICTS_MAX: u32 = 12;
+
+/// The knowledge that one attempt passes on to the next.
+#[derive(Debug, Default)]
+pub(super) struct History {
+    retries: Retries,
+    /// The undeclared slots that the job has used or asked for.
+    pub slots: BTreeSet<u16>,
+    /// A partition in which the job uses a strong key.
+    pub strong: Option<PartitionId>,
+    /// Whether the job runs with every slot and without undo data.
+    pub is_exclusive: bool,
+}
+
+/// One attempt to run a job.
+#[derive(Debug)]
+pub(crate) struct Attempt {
+    pub(super) round: Round,
+    /// The local slots that the attempt holds, in ascending order.
+    pub(super) held: Vec<u16>,
+    pub(super) timing: Timing,
+    pub(super) history: History,
+    /// The messages to publish after the commit, and their total size.
+    pub(super) messages: Vec<(SubscriptionKind, Vec<u8>, Vec<u8>)>,
+    pub(super) message_bytes: usize,
+}
+
+impl Attempt {
+    fn new(cx: &Context<'_>, job: &Job, history: History, held: Vec<u16>, timing: Timing) -> Box<Attempt> {
+        let round = Round::new(cx.node, job.holder(), cx.now, history.retries.patience(cx));
+        let timing = if history.is_exclusive { Timing::Irreversible } else { timing };
+        Box::new(Attempt { round, held, timing, history, messages: Vec::new(), message_bytes: 0 })
+    }
+
+    /// Starts the first attempt by asking for the job's declared local slots.
+    pub(super) fn first(cx: &Context<'_>, job: &Job, on_conflict: OnConflict) -> (Box<Attempt>, Grant) {
+        let held: Vec<u16> = job.slots.iter().copied().filter(|slot| is_mine(cx, *slot)).collect();
+        // Such a job meets no conflict after its first write, so it needs no undo data.
+        let is_contained =
+            job.script.as_ref().is_some_and(|script| script.is_straight || job.request().database & PINNED != 0);
+        let needs_undo = !is_contained || held.len() < job.slots.len() || job.spread.strong.is_some();
+        let history = History { strong: job.spread.strong, ..History::default() };
+        let mut attempt =
+            Attempt::new(cx, job, history, held, if needs_undo { Timing::Tentative } else { Timing::Irreversible });
+        let claim = &mut attempt.round.local.claim;
+        let grant = match attempt.held[..] {
+            [] => Grant::Granted,
+            [slot] => claim.acquire(&[Intent::on_slot(slot)], on_conflict),
+            _ => claim.acquire(&attempt.held.iter().copied().map(Intent::on_slot).collect::<Vec<_>>(), on_conflict),
+        };
+        (attempt, grant)
+    }
+
+    /// Prepares to run, once the attempt holds its slots.
+    pub(super) fn begin(&mut self, cx: &Context<'_>) {
+        cx.node.intents.await_announced(cx.thread);
+        self.held.iter().for_each(|slot| self.round.local.touch(cx.node, cx.view, *slot));
+        let is_local = |partition: &PartitionId| cx.view.is_mine(partition.slots(cx.view.metadata.partitions).first);
+        if let Some(partition) = self.history.strong.filter(is_local).filter(|_| self.round.deciders.is_none()) {
+            self.round.anchor_in(cx, partition);
+        }
+    }
+
+    /// Returns whether the job can still be restarted.
+    pub(super) fn can_undo(&self, job: &Job) -> bool {
+        self.timing == Timing::Tentative || !job.has_written()
+    }
+
+    /// Aborts an attempt that has had no effect.
+    pub(super) fn discard(mut self: Box<Attempt>, cx: &Context<'_>) {
+        self.round.finish(cx, Cut::ABORT);
+        self.round.poll_end(cx);
+        self.round.detach(cx);
+    }
+
+    /// Commits the attempt, or restarts the job after a setback. Returns `true` if the job's result has been set, in
+    /// which case the caller must wake it.
+    pub(super) fn conclude(mut self: Box<Attempt>, cx: &Context<'_>, job: &Arc<Job>, mut result: JobState) -> bool {
+        if self.round.setback.is_some() && !self.can_undo(job) && self.round.is_alone() {
+            let reason = match self.round.setback.take() {
+                Some(Setback::Conflict) => "keys are held by other transactions: part of the script ran",
+                _ => "Hash slot is changing hands: part of the script ran",
+            };
+            result = JobState::Refused(WireError::TryAgain { reason: reason.into() });
+        }
+        let is_alone = self.round.is_alone();
+        if !is_alone && job.has_written() {
+            self.round.local.stamped.extend(&self.held);
+        }
+        let mut ending = Ending { job: Arc::clone(job), attempt: Some(self), result };
+        if is_alone && ending.advance(cx) {
+            return job.reply.is_settled();
+        }
+        cx.spawn(ending);
+        false
+    }
+}
+
+fn is_mine(cx: &Context<'_>, slot: u16) -> bool {
+    Slot::new(slot).is_some_and(|slot| cx.view.is_mine(slot))
+}
+
+impl Node {
+    /// Queues a job for its declared local slots, and then for a script thread.
+    pub(super) fn queue_for_thread(&self, thread: usize, job: &Arc<Job>) {
+        let view = self.view();
+        let cx = Context::new(self, &view, thread);
+        let (attempt, grant) = Attempt::first(&cx, job, OnConflict::Queue);
+        let wait = attempt.round.local.claim.waiter();
+        *job.attempt.lock() = Some(attempt);
+        if grant == Grant::Granted {
+            return self.scripts.run_soon(job);
+        }
+        let (scripts, job, is_of_peer) = (Arc::clone(&self.scripts), Arc::clone(job), job.request().is_of_peer);
+        let timeout = if is_of_peer { PEER_WAITS } else { self.failure_timeout().gateway_retry() };
+        wait(cx.now + timeout, !is_of_peer, Arc::new(move || scripts.stop_waiting(&job)));
+    }
+}
+
+impl Scripts {
+    fn stop_waiting(&self, job: &Arc<Job>) {
+        let grant = job.attempt.lock().as_ref().map(|attempt| attempt.round.local.claim.grant());
+        let Some(Grant::Denied(denial)) = grant else { return self.run_soon(job) };
+        job.leave_line();
+        drop(job.attempt.lock().take());
+        let is_retried = denial == Denial::TimedOut && job.request().is_of_peer;
+        job.complete(JobState::Refused(if is_retried { WireError::NotServing } else { denial.into() }));
+    }
+}
+
+/// The task that commits or aborts an attempt that has run.
+struct Ending {
+    job: Arc<Job>,
+    attempt: Option<Box<Attempt>>,
+    result: JobState,
+}
+
+impl Ending {
+    /// Returns `true` once the job has its result or has been restarted.
+    fn advance(&mut self, cx: &Context<'_>) -> bool {
+        let (job, Some(attempt)) = (&self.job, &mut self.attempt) else { return true };
+        let can_undo = attempt.can_undo(job);
+        let Attempt { round, messages, history, held, .. } = &mut **attempt;
+        if round.is_open() {
+            round.finish(cx, Cut::COMMIT);
+        }
+        // Both must happen before the intents are released, or later requests could overtake them.
+        let ended = round.poll_outcome(cx).and_then(|cut| {
+            match cut {
+                Cut::ABORT => job.leave_line(),
+                _ => messages
+                    .drain(..)
+                    .for_each(|(kind, channel, message)| _ = cx.node.publish_as(kind, &channel, &message)),
+            }
+            round.poll_end(cx)
+        });
+        match ended {
+            _ if round.is_committed(cx.node) => {
+                if let JobState::Finished(reply) = &mut self.result {
+                    reply.commit_waits.append(&mut round.local.commit_waits);
+                }
+                job.reply.settle(std::mem::take(&mut self.result));
+            }
+            None if !round.is_overdue(cx) => return false,
+            Some(Cut::ABORT) if !job.has_written() || can_undo && round.doubt.is_none() => {
+                history.slots.extend(held.drain(..));
+                restart(cx, job, std::mem::take(history), round.setback.take().unwrap_or(Setback::Abandoned));
+            }
+            _ if can_undo => job.reply.settle(JobState::Refused(round.unconfirmed(cx))),
+            _ => {
+                job.reply.settle(JobState::Refused(WireError::NotConfirmed { reason: "part of the script ran".into() }))
+            }
+        }
+        self.attempt.take().into_iter().for_each(|attempt| attempt.round.detach(cx));
+        true
+    }
+}
+
+impl Task for Ending {
+    fn poll(&mut self, cx: &Context<'_>) -> bool {
+        let is_done = self.advance(cx);
+        self.job.wake_if_settled();
+        is_done
+    }
+}
+
+/// Schedules another attempt, or sets the job's result.
+fn restart(cx: &Context<'_>, job: &Arc<Job>, mut history: History, setback: Setback) {
+    job.set_written(false);
+    history.is_exclusive |= setback == Setback::CannotUndo;
+    let noted = match setback {
+        Setback::Changed => {
+            return job.reply.settle(JobState::Finished(super::ScriptReply::null_array(job.request().version)));
+        }
+        // The gateway routes the request again.
+        Setback::NotServing(node) if node == cx.view.me => Err(WireError::NotServing),
+        setback => history.retries.note(cx, setback),
+    };
+    match noted {
+        Ok(()) => cx.spawn(Restart { job: Arc::clone(job), history, begun: None }),
+        Err(error) => job.reply.settle(JobState::Refused(error)),
+    }
+}
+
+/// The task that takes all known slots of a job, in the order of their nodes, before the job runs again.
+struct Restart {
+    job: Arc<Job>,
+    history: History,
+    begun: Option<(Box<Attempt>, Vec<Part>)>,
+}
+
+impl Restart {
+    fn begin(&mut self, cx: &Context<'_>) -> Result<(), WireError> {
+        let (history, job, mut plan) = (&mut self.history, &self.job, Plan::default());
+        let mut slots: BTreeSet<u16> = history.slots.iter().chain(&job.slots).copied().collect();
+        if history.is_exclusive || history.retries.conflicts >= CONFLICTS_MAX {
+            let is_served =
+                |slot: &u16| Slot::new(*slot).is_some_and(|slot| crate::route::to_owner(cx.view, slot).is_ok());
+            slots.extend((0..SLOTS).filter(is_served));
+        }
+        let is_local = job.request().is_one_slot || !cx.view.has_rounds();
+        for slot in slots.iter().filter(|slot| !is_local || is_mine(cx, **slot)).filter_map(|slot| Slot::new(*slot)) {
+            plan.work_for(cx.view, slot)?.add_slot(slot.number());
+        }
+        if history.retries.may_start(cx, plan.parts.iter().map(|part| part.node))? {
+            let held = slots.into_iter().filter(|slot| is_mine(cx, *slot)).collect();
+            let mut attempt = Attempt::new(cx, job, std::mem::take(history), held, Timing::Tentative);
+            attempt.history.strong.into_iter().for_each(|partition| attempt.round.anchor_in(cx, partition));
+            self.begun = Some((attempt, plan.parts));
+        }
+        Ok(())
+    }
+}
+
+impl Task for Restart {
+    fn poll(&mut self, cx: &Context<'_>) -> bool {
+        if self.begun.is_none()
+            && self.history.retries.is_due(cx)
+            && let Err(error) = self.begin(cx)
+        {
+            self.job.complete(JobState::Refused(error));
+            return true;
+        }
+        let header = self.job.request().header(cx.view, false);
+        let is_done = |(attempt, parts): &mut (Box<Attempt>, Vec<Part>)| {
+            attempt.round.poll_wave(cx, header, (Locking::Ordered, attempt.timing), parts)
+        };
+        let Some((attempt, _)) = self.begun.take_if(is_done) else { return false };
+        if attempt.round.setback.is_none() {
+            *self.job.attempt.lock() = Some(attempt);
+            cx.node.scripts.run_soon(&self.job);
+        } else if attempt.conclude(cx, &self.job, JobState::Waiting) {
+            self.job.wake();
+        }
+        true
+    }
+}

@@ -1,0 +1,298 @@
+//! Runs one command of a script or transaction within its job's attempt, wherever its keys are.
+//!
+//! The attempt takes each slot when it is first used. A command on local keys then runs directly, and one on remote
+//! keys costs a round trip, for which the thread blocks. `NotServing` from any function here means that the attempt has
+//! had a setback and must stop.
+
+use super::attempt::Attempt;
+use super::job::{AbortReason, Job};
+use super::machine::{ScriptHost, stopped};
+use crate::clients::listener_kind::ListenerKind;
+use crate::clients::subscribed::SubscriptionKind;
+use crate::command::{Command, InternalFlags, keys_of};
+use crate::commit::Deciders;
+use crate::commit::message::{Locking, Timing};
+use crate::handlers::ClientState;
+use crate::handlers::run::Invocation;
+use crate::intent::{Denial, Grant, Intent, OnConflict};
+use crate::isolation::Spread;
+use crate::round::compose::Composed;
+use crate::round::plan::{Plan, owner_of};
+use crate::round::retry::Setback;
+use crate::round::tasks::Context;
+use crate::route::{self, Route};
+use crate::transaction::with_request;
+use crate::view::View;
+use dcache_keyspace::KeyPlace;
+use dcache_protocol::error::WireError;
+use dcache_protocol::peer::DataHeader;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::{Slot, slot_in};
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+/// Interval at which a blocked thread checks its timeouts.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Maximum size of the messages that wait for a commit.
+const MESSAGE_BYTES_MAX: usize = 64 << 20;
+
+/// A job on its thread.
+pub(super) struct Execution<'a> {
+    pub host: &'a ScriptHost,
+    pub view: &'a View,
+    pub job: &'a Job,
+    pub attempt: &'a mut Attempt,
+    pub state: &'a mut ClientState,
+}
+
+impl<'a> Execution<'a> {
+    /// Returns where a command runs.
+    #[inline]
+    pub fn route(&self, command: &'static Command, args: Args<'_>) -> Result<Route<'a>, WireError> {
+        if self.view.owns_everything() || self.job.request().is_one_slot {
+            return Ok(Route::Local);
+        }
+        let database = self.state.database;
+        let first = command.first_key(args).map(|key| slot_in(database, key));
+        route::route(self.view, ListenerKind::Gateway, command, args, (database, first), Duration::ZERO)
+    }
+
+    /// Runs a command and appends its reply.
+    #[inline]
+    pub fn execute(
+        &mut self,
+        route: Route<'_>,
+        command: &'static Command,
+        args: Args<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<(), WireError> {
+        let (node, database) = (&*self.host.node, self.state.database);
+        let flushes = command.internal_flags.has(InternalFlags::FLUSHES);
+        let is_contained =
+            || self.attempt.timing == Timing::Irreversible && route::implied_slot(command, database).is_some();
+        if flushes && !self.attempt.history.is_exclusive && self.attempt.can_undo(self.job) && !is_contained() {
+            return self.fail(Setback::CannotUndo);
+        }
+        match route {
+            Route::Local => self.run_here(command, args, out),
+            _ if self.host.is_worker() => self.fail(Setback::Conflict),
+            Route::Together | Route::InTurn => {
+                let (view, version) = (self.view, self.state.version);
+                let wave = &mut |database, requests: &[Vec<u8>]| self.run_all(database, requests);
+                Composed { node, view, command, args, database, version, wave }.run(out)
+            }
+            Route::Everywhere(_) if !flushes => self.run_unlocked(command, args, out),
+            _ if !self.view.has_rounds() => self.run_unlocked(command, args, out),
+            _ => self
+                .run_all(database, &[args.encoded()])
+                .map(|replies| replies.iter().for_each(|reply| out.extend_from_slice(reply))),
+        }
+    }
+
+    /// Publishes a message once the job has committed, and returns the number of local subscribers.
+    pub fn publish(&mut self, kind: SubscriptionKind, channel: &[u8], message: &[u8]) -> Result<usize, WireError> {
+        if self.attempt.history.is_exclusive || !self.attempt.can_undo(self.job) && self.attempt.messages.is_empty() {
+            return Ok(self.host.node.publish_as(kind, channel, message));
+        }
+        self.attempt.message_bytes += channel.len() + message.len() + 64;
+        if self.attempt.message_bytes > MESSAGE_BYTES_MAX {
+            return self.fail(Setback::CannotUndo);
+        }
+        self.attempt.messages.push((kind, channel.to_vec(), message.to_vec()));
+        Ok(self.host.node.count_receivers(kind, channel))
+    }
+
+    /// Takes the watched keys of a transaction, and checks that they have not changed.
+    pub fn check_watched(&mut self, watched: &[(u16, &[u8], u64)]) -> Result<(), WireError> {
+        let mut plan = Plan::default();
+        for (database, key, fingerprint) in watched {
+            self.use_key(*database, key)?;
+            plan.work_for(self.view, slot_in(*database, key))?.add_watched(*database, key, *fingerprint);
+        }
+        self.run_plan(&mut plan)
+    }
+
+    /// Stops the attempt if `error` reports an unavailable key, so that the job does not commit without that key.
+    pub fn stop_if_down(&mut self, error: WireError) -> WireError {
+        if matches!(error, WireError::ClusterDown { .. }) && self.attempt.can_undo(self.job) {
+            self.attempt.round.setback.get_or_insert(Setback::Failed(error));
+            return WireError::NotServing;
+        }
+        error
+    }
+
+    /// Routes and runs a command outside a script.
+    pub fn run(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let route = self.route(command, args).map_err(|error| self.stop_if_down(error))?;
+        self.execute(route, command, args, out)
+    }
+
+    fn fail<T>(&mut self, setback: Setback) -> Result<T, WireError> {
+        self.attempt.round.setback.get_or_insert(setback);
+        Err(WireError::NotServing)
+    }
+
+    /// Blocks the thread until `poll` returns a result or the script is aborted.
+    pub fn block_on<T>(
+        &mut self,
+        mut poll: impl FnMut(&mut Attempt, &Context<'_>) -> Option<T>,
+    ) -> Result<T, WireError> {
+        let (host, mut is_blocked) = (self.host, false);
+        let result = loop {
+            let result = poll(
+                self.attempt,
+                &Context { wake: Some(&host.wake), ..Context::new(&host.node, self.view, host.worker) },
+            );
+            if result.is_some() || self.job.end() != AbortReason::Not {
+                break result;
+            }
+            if !std::mem::replace(&mut is_blocked, true) {
+                host.wake_completed();
+                host.node.scripts.set_blocked(true);
+            }
+            host.pause(POLL_INTERVAL);
+        };
+        if is_blocked {
+            host.node.scripts.set_blocked(false);
+        }
+        result.map_or_else(|| self.fail(Setback::Failed(WireError::Other(stopped(self.job).into()))), Ok)
+    }
+
+    /// Makes the round strong if the key is.
+    #[inline]
+    fn use_key(&mut self, database: u16, key: &[u8]) -> Result<(), WireError> {
+        let mut spread = Spread::default();
+        spread.add(&self.host.node, self.view, database, key);
+        let Some(partition) = spread.strong.filter(|_| self.attempt.round.anchor().is_none()) else { return Ok(()) };
+        if !self.attempt.can_undo(self.job) {
+            return Ok(());
+        }
+        self.attempt.history.strong = Some(partition);
+        self.attempt.history.slots.insert(slot_in(database, key).number());
+        // The shares on other nodes rely on the deciders that they were given.
+        if self.attempt.round.deciders.is_some() || self.host.is_worker() {
+            return self.fail(Setback::Conflict);
+        }
+        self.keep_undo_data();
+        self.attempt.round.anchor_in(&Context::new(&self.host.node, self.view, self.host.worker), partition);
+        Ok(())
+    }
+
+    fn keep_undo_data(&mut self) {
+        if !self.job.has_written() && !self.attempt.history.is_exclusive {
+            self.attempt.timing = Timing::Tentative;
+        }
+    }
+
+    /// Takes a local slot, unless the attempt holds it.
+    #[inline]
+    pub fn hold(&mut self, slot: Slot) -> Result<(), WireError> {
+        if !self.view.is_mine(slot) {
+            return self.fail(Setback::NotServing(self.view.me));
+        }
+        self.attempt.held.binary_search(&slot.number()).map(drop).or_else(|at| self.acquire(slot.number(), at))
+    }
+
+    fn acquire(&mut self, slot: u16, at: usize) -> Result<(), WireError> {
+        let (node, wanted, can_undo) = (&*self.host.node, [Intent::on_slot(slot)], self.attempt.can_undo(self.job));
+        let mut grant = self.attempt.round.local.claim.acquire(&wanted, OnConflict::Overtake);
+        // A worker must not block, because the holder may need that worker.
+        if grant != Grant::Granted && !self.host.is_worker() {
+            let deadline = node.now() + node.failure_timeout().gateway_retry();
+            grant = self.block_on(|attempt, cx| {
+                let claim = &mut attempt.round.local.claim;
+                // A job that cannot restart keeps asking.
+                let insists = !can_undo && cx.now < deadline;
+                match claim.grant() {
+                    Grant::Denied(_) if insists && node.intents.admits_scripts(slot) => return Some(Grant::Granted),
+                    Grant::Denied(_) if insists => _ = claim.acquire(&wanted, OnConflict::Overtake),
+                    Grant::Waiting => claim.wait(deadline, false, cx.waker()),
+                    grant => return Some(grant),
+                }
+                None
+            })?;
+        }
+        self.attempt.held.insert(at, slot);
+        match grant {
+            Grant::Granted => node.intents.await_announced(self.host.worker),
+            Grant::Denied(Denial::Draining) => return self.fail(Setback::NotServing(self.view.me)),
+            _ => return self.fail(Setback::Conflict),
+        }
+        self.attempt.round.local.touch(node, self.view, slot);
+        Ok(())
+    }
+
+    #[inline]
+    fn run_here(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
+        let (node, view, database) = (&*self.host.node, self.view, self.state.database);
+        let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), database, key));
+        for (index, key) in keys_of(command, args).enumerate() {
+            self.use_key(database, key)?;
+            self.hold(place.filter(|_| index == 0).map_or_else(|| slot_in(database, key), |place| place.slot))?;
+        }
+        route::implied_slot(command, database).map_or(Ok(()), |slot| self.hold(slot))?;
+        let listener_kind = if self.job.request().is_one_slot { ListenerKind::Cluster } else { ListenerKind::Gateway };
+        let (now, now_ms) = (if view.has_replicas() { node.now() } else { Duration::ZERO }, self.host.now_ms.get());
+        let invocation =
+            Invocation { node, view, listener_kind, command, args, database, place, now, now_ms, defers_events: false };
+        let had_written = self.job.set_written(self.job.has_written() || command.is_write());
+        match self.attempt.round.local.run(&invocation, self.attempt.timing, self.state, out) {
+            Err(_) if self.attempt.round.local.is_undo_full() => self.fail(Setback::CannotUndo),
+            Err(why @ (WireError::NotServing | WireError::NoLease)) => {
+                self.job.set_written(had_written || self.attempt.round.local.has_changes());
+                self.fail(Setback::Failed(why))
+            }
+            result => result,
+        }
+    }
+
+    /// Runs encoded commands in one round trip. The keys of each must be on one node, unless it can be split.
+    fn run_all(&mut self, database: u16, requests: &[Vec<u8>]) -> Result<Vec<Vec<u8>>, WireError> {
+        let (mut plan, mut replies) = (Plan::default(), Vec::new());
+        for request in requests {
+            let planned = with_request(request, |command, args| {
+                if !self.view.has_rounds() {
+                    let mut reply = Vec::new();
+                    return self.run(command, args, &mut reply).map(|()| replies.push(reply));
+                }
+                for key in keys_of(command, args) {
+                    let slot = slot_in(database, key);
+                    plan.work_for(self.view, slot)?.add_slot(slot.number());
+                    self.attempt.history.slots.insert(slot.number());
+                    self.use_key(database, key)?;
+                }
+                plan.add(self.view, database, command, args, request)
+            });
+            planned.unwrap_or(Err(WireError::Syntax)).map_err(|error| self.stop_if_down(error))?;
+        }
+        self.run_plan(&mut plan)?;
+        let cx = Context::new(&self.host.node, self.view, self.host.worker);
+        let merged = plan.merge(&cx, self.state.version, &mut Vec::new(), |_, reply| replies.push(reply.to_vec()));
+        merged.map_or_else(|| self.fail(Setback::Abandoned), |()| Ok(replies))
+    }
+
+    fn run_plan(&mut self, plan: &mut Plan) -> Result<(), WireError> {
+        let (view, job) = (self.view, self.job);
+        let declared = || job.slots.iter().filter_map(|slot| Some((owner_of(view, Slot::new(*slot)?).ok()?, *slot)));
+        let round = &mut self.attempt.round;
+        // A node's first step also takes the declared slots there, so that any conflict comes early.
+        for part in plan.parts.iter_mut().filter(|part| part.node != view.me && !round.involves(part.node)) {
+            declared().filter(|(node, _)| *node == part.node).for_each(|(_, slot)| part.work.add_slot(slot));
+        }
+        if round.deciders.is_none() && plan.parts.iter().any(|part| part.node != view.me) {
+            // Nodes that are not deciders learn the outcome one round trip later.
+            let likely: BTreeSet<_> =
+                declared().map(|(node, _)| node).chain(plan.parts.iter().map(|part| part.node)).collect();
+            round.deciders = Some(Deciders::Nodes(likely.into_iter().filter(|node| *node != view.me).collect()));
+            self.keep_undo_data();
+        }
+        job.set_written(job.has_written() || plan.writes());
+        let header =
+            DataHeader { resp: self.state.version.number(), ..job.request().header(view, plan.covers_nodes()) };
+        self.block_on(|attempt, cx| {
+            attempt.round.poll_wave(cx, header, (Locking::Overtake, attempt.timing), &mut plan.parts).then_some(())
+        })?;
+        if self.attempt.round.setback.is_some() { Err(WireError::NotServing) } else { Ok(()) }
+    }
+}

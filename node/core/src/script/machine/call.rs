@@ -1,0 +1,155 @@
+//! `redis.call`: checks that a script may run a command, runs it, and counts it.
+
+use super::{RunningScript, ScriptHost, ScriptRules};
+use crate::clients::subscribed::SubscriptionKind;
+use crate::command::{self, Command, Flags, Gateway, InternalFlags};
+use crate::monitoring::stages::Stages;
+use crate::monitoring::stats::CommandOutcome;
+use crate::route::Route;
+use crate::script::execute::Execution;
+use dcache_protocol::error::WireError;
+use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
+use dcache_protocol::resp::reply::{Reply, Version};
+use dcache_protocol::slot_in;
+use mlua::Lua;
+use std::time::Duration;
+
+const UNKNOWN: &str = "ERR Unknown Redis command called from script";
+
+impl ScriptHost {
+    /// Runs one command for the script. Returns `Ok(Some(message))` if the command was refused, and `Err` if the script
+    /// must be aborted.
+    pub fn call(&self, lua: &Lua, request: &[u8], reply: &mut Vec<u8>) -> mlua::Result<Option<String>> {
+        let mut parser = self.parser.borrow_mut();
+        if !matches!(parser.parse(request), Ok(Progress::Request { .. })) {
+            *parser = Parser::new(Limits::default());
+            return Ok(Some("ERR the request exceeds the protocol limits".into()));
+        }
+        let args = parser.args(request);
+        let Some(command) = command::find(args) else { return Ok(Some(misfit(args).into())) };
+        let mut running = self.running.borrow_mut();
+        let Some(running) = running.as_mut() else {
+            return Ok(Some("ERR redis.call/pcall can only be called inside a script invocation".into()));
+        };
+        if self.is_abandoned.get() {
+            return Err(self.end(lua));
+        }
+        if let Some(why) = refusal(command, running.rules).or_else(|| self.denial(command, args, running)) {
+            return Ok(Some(why));
+        }
+        if running.is_one_slot
+            && let Some(why) = self.slot_refusal(command, args, running)
+        {
+            return Ok(Some(why.into()));
+        }
+        let RunningScript { job, state, rules, .. } = running;
+        state.version = self.version.get();
+        match self.execution(job, state, |execution| self.run(execution, *rules, command, args, reply)) {
+            Ok(refusal) => Ok(refusal),
+            Err(WireError::NotServing | WireError::NoLease) => Err(self.end(lua)),
+            Err(error) => {
+                reply.clear();
+                Reply::new(reply, Version::Resp2).error(&error);
+                Ok(None)
+            }
+        }
+    }
+
+    fn run(
+        &self,
+        execution: &mut Execution<'_>,
+        rules: ScriptRules,
+        command: &'static Command,
+        args: Args<'_>,
+        reply: &mut Vec<u8>,
+    ) -> Result<Option<String>, WireError> {
+        let (node, job, database) = (&*self.node, execution.job, execution.state.database);
+        let count =
+            |outcome| node.stats().worker(self.worker).record(usize::from(command.id), Duration::ZERO, outcome, 1);
+        let route = execution.route(command, args).map_err(|error| execution.stop_if_down(error))?;
+        // A script without a shebang can hit the memory limit only before its first write, as in Redis.
+        if rules.is_plain
+            && !job.has_written()
+            && route == Route::Local
+            && node.is_out_of_memory_for(execution.view, command, args, database)
+        {
+            count(CommandOutcome::Rejected);
+            return Ok(Some(WireError::OutOfMemory.to_string()));
+        }
+        if command.is_read() && job.request().tracks {
+            node.remember(job.request().client, command, args);
+        }
+        if node.keyspace.events.are_requests_watched() {
+            node.show_script_request(database, args);
+        }
+        // Time the script's individual commands only if the slow log threshold is low enough that every request is
+        // timed. Otherwise only the script as a whole is checked for the slow log.
+        let begun = node.slow.bounds().are_exact().then(|| node.now());
+        let mut publish = |kind| {
+            execution
+                .publish(kind, &args[1], &args[2])
+                .map(|count| Reply::new(reply, Version::Resp2).integer(count as i64))
+        };
+        let result = match command.name {
+            "publish" => publish(SubscriptionKind::Channel),
+            "spublish" => publish(SubscriptionKind::Shard),
+            _ => execution.execute(route, command, args, reply),
+        };
+        match (&result, route) {
+            // A fan-out counts its own command.
+            (Err(WireError::NotServing | WireError::NoLease), _) | (_, Route::Everywhere(_)) => {}
+            (Ok(()), _) => count(CommandOutcome::Replied),
+            (Err(_), _) => count(CommandOutcome::Failed),
+        }
+        if let Some(begun) = begun
+            && let Some(client) = node.clients().find(job.request().client)
+        {
+            node.note_slow(&client, command, args, Stages::run(node.now().saturating_sub(begun)));
+        }
+        result.map(|()| None)
+    }
+
+    /// Applies Redis Cluster's rules for the keys of a script on the cluster port.
+    fn slot_refusal(
+        &self,
+        command: &'static Command,
+        args: Args<'_>,
+        running: &mut RunningScript,
+    ) -> Option<&'static str> {
+        let (view, rules) = (self.node.view_of_worker(self.worker), running.rules);
+        for slot in command::keys_of(command, args).map(|key| slot_in(running.state.database, key)) {
+            if !view.is_mine(slot) && !running.job.slots.contains(&slot.number()) {
+                return Some("ERR Script attempted to access a non local key in a cluster node");
+            }
+            if !rules.is_plain
+                && !rules.allows_cross_slot
+                && *running.first_slot.get_or_insert(slot.number()) != slot.number()
+            {
+                return Some("ERR Script attempted to access keys that do not hash to the same slot");
+            }
+        }
+        None
+    }
+}
+
+fn refusal(command: &Command, rules: ScriptRules) -> Option<String> {
+    let is_broadcast = command.gateway == Gateway::Broadcast && !command.internal_flags.has(InternalFlags::MESSAGES);
+    if command.flags.has(Flags::NOSCRIPT)
+        || is_broadcast
+        || matches!(command.gateway, Gateway::Script | Gateway::Proposed)
+    {
+        return Some("ERR This Redis command is not allowed from script".into());
+    }
+    if (command.is_write() || command.is_passed_on()) && rules.is_read_only {
+        return Some("ERR Write commands are not allowed from read-only scripts.".into());
+    }
+    None
+}
+
+fn misfit(args: Args<'_>) -> &'static str {
+    let Some(known) = command::lookup(args.get(0).unwrap_or_default()) else { return UNKNOWN };
+    match args.get(1) {
+        Some(name) if known.is_container && command::lookup_subcommand(known, name).is_none() => UNKNOWN,
+        _ => "ERR Wrong number of args calling Redis command from script",
+    }
+}

@@ -1,0 +1,313 @@
+//! Forwards consecutive single-key requests together ([`crate::round::pipeline`]).
+//!
+//! The requests stay in the client's input until their replies have arrived. The session then passes over them again:
+//! it copies the reply of each request that has one, and runs any other in the ordinary way. Local reads, the request at
+//! which a round was cut, and retries after a failure therefore need no code of their own.
+
+use super::batch::Ahead;
+use super::plain::Common;
+use super::request::Request;
+use super::{OUTPUT_BYTES_MAX, Replies, Session, Step};
+use crate::access::AccessChecks;
+use crate::access::permissions::Scope;
+use crate::command::{Categories, Command, Gateway};
+use crate::commit::message::{Call, calls_in, take_bytes};
+use crate::gateway::{self, Fanout};
+use crate::monitoring::stages::Stages;
+use crate::monitoring::stats::CommandOutcome;
+use crate::round::coordinator::Part;
+use crate::round::pipeline::{Pipeline, PipelineReplies};
+use crate::round::plan::owner_of;
+use crate::script::job::{Job, JobState};
+use crate::sub_request::ForwardError;
+use dcache_protocol::NodeId;
+use dcache_protocol::namespace::PINNED;
+use dcache_protocol::peer::DataHeader;
+use dcache_protocol::resp::parse::Args;
+use dcache_protocol::resp::reply::Reply;
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+/// Limits on the requests that are forwarded together.
+pub(super) const REQUESTS_MAX: usize = 1024;
+const BYTES_MAX: usize = 256 << 10;
+const REQUESTS_MIN: usize = 16;
+
+/// A round that runs fewer requests than this has cost more round trips than it saved.
+const USEFUL_REQUESTS: usize = 4;
+
+/// A session's forwarded requests, and its limits for the next ones.
+#[derive(Debug, Default)]
+pub(super) struct Pipelining {
+    sent: Option<Box<Sent>>,
+    /// Number of requests to forward at once, if the last attempt ran fewer than it sent.
+    window: Option<usize>,
+    /// Number of consecutive rounds that were not useful, and of chances for a round to pass up because of them.
+    failures: u8,
+    rounds_to_skip: u16,
+}
+
+#[derive(Debug)]
+struct Sent {
+    /// The job, until its result has been taken.
+    job: Option<Arc<Job>>,
+    /// The position of the first request in the batch.
+    first: usize,
+    writes: bool,
+    since: Duration,
+    parts: Vec<Part>,
+    /// The result of each request, up to the last one that has or may have run.
+    results: Vec<Forwarded>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum Forwarded {
+    NotRun,
+    /// The index of a part, and the place of the reply among its replies.
+    Replied(usize, Range<usize>),
+    Unknown(NodeId),
+}
+
+/// The requests at the front of the input that can be forwarded together.
+#[derive(Default)]
+struct Run {
+    /// The owner of each request's key.
+    owners: Vec<NodeId>,
+    writes: bool,
+}
+
+/// The result of [`Session::run_pipelined`].
+pub(super) enum Pipelined {
+    /// The current request must run in the ordinary way.
+    No,
+    Replied,
+    Stop(Step),
+}
+
+impl Pipelining {
+    /// Returns whether requests have run whose replies are not in the output yet.
+    #[inline]
+    pub fn is_active(&self) -> bool {
+        self.sent.is_some()
+    }
+}
+
+impl Session {
+    /// Replies to the current request if it has been forwarded, or forwards it together with those behind it.
+    pub(super) fn run_pipelined(
+        &mut self,
+        common: &Common<'_>,
+        input: &[u8],
+        consumed: &mut usize,
+        out: &mut Vec<u8>,
+    ) -> Pipelined {
+        let Some(mut sent) = self.pipelining.sent.take() else { return self.forward_run(common, &input[*consumed..]) };
+        if let Some(JobState::Pipelined(replies)) = sent.job.take().map(|job| job.reply.take()) {
+            self.receive(common, &mut sent, replies, &input[*consumed..]);
+        }
+        let (before, mut next) = (*consumed, self.batch.position() - sent.first);
+        while sent.results.get(next).is_some_and(|result| *result != Forwarded::NotRun) {
+            if *consumed > before && (out.len() >= OUTPUT_BYTES_MAX || !self.batch.next_if(|_| true)) {
+                break;
+            }
+            let (ahead, args) = self.batch.request(&input[*consumed..]);
+            let start = out.len();
+            match &sent.results[next] {
+                Forwarded::Replied(part, at) => out.extend_from_slice(&sent.parts[*part].replies()[at.clone()]),
+                // Clients of a pinned database expect a lost connection, as `Fanout::finish` explains.
+                _ if self.state.database & PINNED != 0 => return Pipelined::Stop(Step::Close),
+                Forwarded::Unknown(node) => {
+                    let error = gateway::explain(common.view, Some(*node), ForwardError::LinkLost, true, false);
+                    Reply::new(out, self.state.version).error(&error);
+                }
+                Forwarded::NotRun => break,
+            }
+            self.observe(common, ahead, args, &out[start..]);
+            *consumed += ahead.bytes();
+            next += 1;
+        }
+        self.pipelining.sent = Some(sent).filter(|sent| next < sent.results.len());
+        if *consumed > before { Pipelined::Replied } else { Pipelined::No }
+    }
+
+    fn forward_run(&mut self, common: &Common<'_>, input: &[u8]) -> Pipelined {
+        let (Common { node, view, bounds, .. }, state, first) = (*common, &self.state, self.batch.position());
+        let is_usual = !state.is_special && state.replies == Replies::All && state.ticket.is_none() && !state.no_touch;
+        // These need every request on its own.
+        let is_observed = node.keyspace.events.are_requests_watched() || bounds.are_exact() || node.tracer.is_on();
+        if first < self.batch.forwards_from || !is_usual || is_observed || self.paused_since.is_some() {
+            return Pipelined::No;
+        }
+        let Run { mut owners, writes } = self.survey(common, input);
+        let leading = owners.iter().take_while(|owner| **owner == owners[0]).count();
+        let mut needs_round = writes && owners[leading..].iter().any(|owner| *owner != owners[leading]);
+        if needs_round && self.pipelining.rounds_to_skip > 0 {
+            (needs_round, self.pipelining.rounds_to_skip) = (false, self.pipelining.rounds_to_skip - 1);
+        }
+        if writes && !needs_round {
+            owners.truncate(leading);
+        }
+        if owners.len() < 2 || owners.iter().all(|owner| *owner == view.me) {
+            self.batch.forwards_from = first + owners.len().max(1);
+            return Pipelined::No;
+        }
+        if state.has_open_requests() {
+            self.batch.put_back();
+            return Pipelined::Stop(Step::BlockedByScript);
+        }
+        let (mut parts, database) = (Vec::with_capacity(4), state.database);
+        for ((owner, (_, _, request)), index) in owners.iter().zip(self.batch.remaining(input)).zip(0..) {
+            if needs_round || *owner != view.me {
+                Call { index, database, request }.encode(&mut Part::work_of(&mut parts, *owner).calls);
+            }
+        }
+        let (ahead, args) = self.batch.request(input);
+        let Some(command) = ahead.command else { return Pipelined::No };
+        let origin = self.request_of(common, ahead, args).origin(command, state);
+        let header =
+            DataHeader { id: state.id, host: origin.host, ..DataHeader::new(database, state.version.number()) };
+        let (job, results) = (Job::signal(origin.started), vec![Forwarded::NotRun; owners.len()]);
+        node.rounds.spawn(self.worker, Pipeline::new(Arc::clone(&job), header, parts, needs_round));
+        let sent =
+            Sent { job: Some(Arc::clone(&job)), first, writes, since: origin.started, parts: Vec::new(), results };
+        self.pipelining.sent = Some(Box::new(sent));
+        self.batch.put_back();
+        Pipelined::Stop(Step::Forward(Fanout::pipeline(origin, job)))
+    }
+
+    fn survey(&self, common: &Common<'_>, input: &[u8]) -> Run {
+        let (Common { node, view, .. }, state, database) = (*common, &self.state, self.state.database);
+        let (replication, permissions) = (node.replication(), state.access.permissions());
+        let has_special_keys = replication.has_strong() || replication.allows_replica_reads() || state.reads_replicas;
+        let (mut run, mut bytes, mut grows) = (Run::default(), 0, false);
+        if matches!(state.access.limits, AccessChecks::Login) {
+            return run;
+        }
+        let requests = self.batch.remaining(input).take(self.pipelining.window.unwrap_or(REQUESTS_MAX));
+        for (ahead, args, request) in requests {
+            let (Some(command), Some(place)) = (ahead.command, ahead.place) else { break };
+            bytes += request.len();
+            let has_one_key = command.is_plain() || matches!(command.gateway, Gateway::Split(_)) && args.len() == 2;
+            let is_special_key = || {
+                let namespace = view.namespace_of(database, &args[1]);
+                replication.is_strong(namespace)
+                    || command.is_read() && replication.may_read_replicas(namespace, state.reads_replicas)
+            };
+            let is_denied = permissions
+                .iter()
+                .any(|rules| rules.check(command, args, Scope::new(view.by_key(), database)).is_err());
+            // A short request can create a huge string, and the owner could not foresee the size of its reads.
+            let is_unbounded = grows && !may_grow_string(command) && !command.is_absolute(args);
+            if !has_one_key
+                || place.database != database
+                || bytes > BYTES_MAX
+                || is_denied
+                || is_unbounded
+                || has_special_keys && is_special_key()
+            {
+                break;
+            }
+            let Ok(owner) = owner_of(view, place.slot) else { break };
+            if run.owners.is_empty() {
+                run.owners.reserve(REQUESTS_MIN);
+            }
+            run.owners.push(owner);
+            if !command.is_read() {
+                (run.writes, grows) = (true, grows || may_grow_string(command));
+            }
+        }
+        run
+    }
+
+    /// Matches the replies with their requests, counts those, and adapts the limits.
+    fn receive(&mut self, common: &Common<'_>, sent: &mut Sent, replies: PipelineReplies, input: &[u8]) {
+        let (Common { node, view, stats, bounds, .. }, count) = (*common, sent.results.len());
+        let mut complete = count;
+        for (number, part) in replies.parts.iter().enumerate() {
+            let mut unread = part.replies();
+            for Call { index, .. } in calls_in(&part.work.calls) {
+                let reply = take_bytes(&mut unread).unwrap_or_default();
+                let end = part.replies().len() - unread.len();
+                if reply.is_empty() {
+                    complete = complete.min(index as usize);
+                }
+                sent.results[index as usize] = match reply.len() {
+                    0 if index < replies.attempted.0 => Forwarded::Unknown(part.node),
+                    0 => break,
+                    length => Forwarded::Replied(number, end - length..end),
+                };
+            }
+        }
+        sent.parts = replies.parts;
+        let stages = Stages { node: node.now().saturating_sub(sent.since), ..Stages::default() };
+        let record = |(command, count): (&Command, u64)| {
+            stats.count(command.id.into(), CommandOutcome::Replied, count);
+            stats.time(command.id.into(), &stages, count);
+        };
+        let mut alike: Option<(&Command, u64)> = None;
+        for (result, (ahead, args, _)) in sent.results.iter_mut().zip(self.batch.remaining(input)) {
+            let (Some(command), Some(place)) = (ahead.command, ahead.place) else { continue };
+            let is_repeatable =
+                || command.is_read() || command.is_absolute(args) && view.is_replicated_slot(place.slot);
+            if *result == Forwarded::NotRun || matches!(result, Forwarded::Unknown(_)) && is_repeatable() {
+                *result = Forwarded::NotRun;
+                continue;
+            }
+            if command.is_write() {
+                self.state.written.note(view.partition_of(place.slot));
+                node.note_remote_write(view, command, args, self.state.database, self.state.id);
+            }
+            // The requests were slow together, so the first stands for all.
+            if alike.is_none() && stages.total() >= bounds.took {
+                node.note_spike(command, stages.total());
+                node.note_slow(&self.client, command, args, stages);
+            }
+            alike.take_if(|(last, _)| last.id != command.id).into_iter().for_each(record);
+            alike.get_or_insert((command, 0)).1 += 1;
+        }
+        if let Some(last) = alike {
+            self.client.command.store(u32::from(last.0.id) + 1, std::sync::atomic::Ordering::Relaxed);
+            record(last);
+        }
+        while sent.results.pop_if(|result| *result == Forwarded::NotRun).is_some() {}
+        self.batch.mark_replied(sent.results.iter().map(|result| *result != Forwarded::NotRun));
+        // The request at the cut runs alone, and waits for its turn.
+        self.batch.forwards_from = sent.first + (complete + 1).min(count);
+        let limits = &mut self.pipelining;
+        limits.window = match complete < count {
+            true => Some((2 * complete).max(REQUESTS_MIN)),
+            false => limits.window.map(|window| 2 * window).filter(|window| *window < REQUESTS_MAX),
+        };
+        if sent.writes && limits.rounds_to_skip == 0 {
+            limits.failures = if complete < count.min(USEFUL_REQUESTS) { (limits.failures + 1).min(10) } else { 0 };
+            limits.rounds_to_skip = (1 << limits.failures) / 4;
+        }
+    }
+
+    /// Reports a forwarded request to the error counters, the large-request log and the sampler.
+    #[inline]
+    fn observe(&self, common: &Common<'_>, ahead: &Ahead, args: Args<'_>, reply: &[u8]) {
+        if let (Some(b'-'), Some(command)) = (reply.first(), ahead.command) {
+            common.stats.fail(command.id.into(), 1);
+            common.node.record_error(self.worker, reply, Some(command), Some(&self.client));
+        }
+        if ahead.bytes() >= common.bounds.request_bytes || reply.len() >= common.bounds.reply_bytes {
+            self.request_of(common, ahead, args).note_large(&self.client, ahead.bytes(), reply.len());
+        }
+        if let Some(weight) = common.sampler.sample() {
+            self.request_of(common, ahead, args).keep_sampled(&self.state, weight, reply);
+        }
+    }
+
+    fn request_of<'a>(&self, common: &Common<'a>, ahead: &'a Ahead, args: Args<'a>) -> Request<'a> {
+        let (Common { node, view, stats, .. }, Session { listener_kind, worker, .. }) = (*common, self);
+        let (started, queue, listener_kind, worker) = (node.now(), Duration::ZERO, *listener_kind, *worker);
+        let now_ms = node.time.entry_ms(started);
+        Request { node, view, stats, listener_kind, worker, args, ahead, started, queue, now_ms, defers_events: false }
+    }
+}
+
+fn may_grow_string(command: &Command) -> bool {
+    command.groups.has(Categories::BITMAP) || command.name == "setrange"
+}

@@ -1,0 +1,83 @@
+//! The keys that a transaction uses, and the kind of execution that they call for.
+
+use super::try_each;
+use crate::clients::listener_kind::ListenerKind;
+use crate::command::{Gateway, Gather, InternalFlags, keys_of};
+use crate::intent::Intent;
+use crate::isolation::Spread;
+use crate::node::Node;
+use crate::route::{self, Route};
+use crate::view::View;
+use dcache_protocol::Slot;
+use std::time::Duration;
+
+#[derive(Debug, Default)]
+pub(crate) struct Footprint {
+    pub intents: Vec<Intent>,
+    pub spread: Spread,
+    pub writes: bool,
+    /// Whether a request is a script, or needs values from several nodes.
+    pub needs_thread: bool,
+    /// Whether a request runs on every node, as `DBSIZE` does.
+    pub covers_nodes: bool,
+    flushes: bool,
+}
+
+impl Footprint {
+    /// `is_one_slot` is set on the cluster port, where every request concerns this node alone.
+    pub fn of<'a>(
+        node: &Node,
+        view: &View,
+        (database, is_one_slot): (u16, bool),
+        watched: impl Iterator<Item = (u16, &'a [u8], u64)>,
+        requests: impl Iterator<Item = &'a [u8]>,
+    ) -> Footprint {
+        let mut all = Footprint::default();
+        for (database, key, _) in watched {
+            all.intents.push(node.intent_on(database, key, true));
+            all.spread.add(node, view, database, key);
+        }
+        // A request that cannot be parsed fails when it runs.
+        let _ = try_each(view, database, requests, |queued| {
+            let (command, args, database) = (queued.command, queued.args, queued.database);
+            let flushes =
+                command.internal_flags.has(InternalFlags::FLUSHES) && route::implied_slot(command, database).is_none();
+            all.flushes |= flushes;
+            all.writes |= command.may_write();
+            if command.gateway != Gateway::Broadcast && !flushes {
+                all.intents.extend(node.intents_of(command, args, database));
+                keys_of(command, args).for_each(|key| all.spread.add(node, view, database, key));
+            }
+            let route = || route::route(view, ListenerKind::Gateway, command, args, (database, None), Duration::ZERO);
+            match command.gateway {
+                Gateway::Script => all.needs_thread = true,
+                _ if is_one_slot || !view.has_rounds() => {}
+                Gateway::SameSlot | Gateway::InTurn => {
+                    all.needs_thread |= matches!(route(), Ok(Route::Together | Route::InTurn))
+                }
+                Gateway::Everywhere(Gather::Sum | Gather::Ok | Gather::Concat) => {
+                    all.covers_nodes |= route::is_everywhere(view, command, database);
+                }
+                _ => {}
+            }
+            Ok(())
+        });
+        all
+    }
+
+    /// Returns, for each key, whether this node owns it.
+    pub fn ownership(&self, view: &View) -> impl Iterator<Item = bool> {
+        self.intents.iter().map(|intent| Slot::new(intent.slot).is_some_and(|slot| view.is_mine(slot)))
+    }
+
+    /// Returns whether the transaction can run at once on a worker of this node, given its intents.
+    pub fn is_inline(&self, view: &View) -> bool {
+        let needs_round = self.covers_nodes || self.writes && self.spread.needs_anchor();
+        !self.needs_thread && !needs_round && self.ownership(view).all(|is_mine| is_mine)
+    }
+
+    /// Returns the intents for running inline.
+    pub fn into_intents(self) -> Vec<Intent> {
+        if self.flushes { Slot::all().map(|slot| Intent::on_slot(slot.number())).collect() } else { self.intents }
+    }
+}

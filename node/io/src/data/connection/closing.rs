@@ -1,0 +1,104 @@
+//! The end of a connection: finishes the work that has been accepted, whether or not the client is still there.
+
+use super::overflow::Overflow;
+use super::{BUFFER_POLL_INTERVAL, Connection, ConnectionEvent, NextWait, WRITE_STALL_OVER_BOUND};
+use std::future::poll_fn;
+use std::io;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// Time allowed for a client to read its remaining replies during shutdown.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
+
+impl Connection {
+    /// Runs the requests that were received from a client that has gone, and discards their replies.
+    pub(super) async fn run_accepted(&mut self) {
+        self.is_gone = true;
+        // Nothing is written, so nothing can fail.
+        let _ = self.drain().await;
+    }
+
+    /// Completes and writes the outstanding replies during shutdown, for at most `FINISH_TIMEOUT`.
+    pub(super) async fn finish(&mut self) -> io::Result<()> {
+        self.session.close();
+        timeout(FINISH_TIMEOUT, self.drain()).await.unwrap_or(Ok(()))
+    }
+
+    /// Runs the buffered requests that the session still accepts, until all replies are written.
+    async fn drain(&mut self) -> io::Result<()> {
+        while !self.outbox.is_cut {
+            if self.is_gone {
+                self.abandon_blocking_command();
+            }
+            self.settle();
+            self.abandon_blocking_command();
+            self.waits = false;
+            let next_wait = self.process_buffered();
+            self.gathers_until = None;
+            self.write()?;
+            if next_wait != NextWait::Unblock && self.outbox.is_empty() {
+                break;
+            }
+            self.pause(NextWait::Close).await?;
+        }
+        Ok(())
+    }
+
+    /// Ends a blocking command. The requests behind it never run.
+    fn abandon_blocking_command(&mut self) {
+        if self.outbox.is_waiting() {
+            self.outbox.give_up_waiting();
+            self.session.close();
+        }
+    }
+
+    /// Waits briefly for the next event.
+    async fn pause(&mut self, next_wait: NextWait) -> io::Result<ConnectionEvent> {
+        self.account.set(self.input.capacity() + self.outbox.held_bytes());
+        self.outbox.give_up_unconfirmed(&self.shared.core);
+        let event = poll_fn(|context| self.poll_event(next_wait, true, context));
+        timeout(BUFFER_POLL_INTERVAL, event).await.unwrap_or(Ok(ConnectionEvent::Notified))
+    }
+
+    /// Fails the remaining requests of a client that has filled both of its buffers, and then closes the connection.
+    pub(super) async fn reject_rest(&mut self) -> io::Result<()> {
+        self.session.close();
+        self.is_overflowing = true;
+        let mut overflow = Overflow::new(self.listener_kind);
+        loop {
+            self.settle();
+            self.waits = false;
+            let is_discarding = !self.session.has_unfinished_work();
+            if is_discarding {
+                let length = overflow.discard(&self.input[self.input_start..]);
+                self.consume_input(length);
+            } else {
+                self.process_buffered();
+            }
+            self.write()?;
+            while is_discarding && self.outbox.is_empty() {
+                if overflow.is_answered() {
+                    self.cut(&self.shared.cut.stalled, "its pipeline exceeded the buffer limits");
+                    return Ok(());
+                }
+                overflow.write_errors(self.outbox.tail(&self.worker.spares));
+                self.write()?;
+            }
+            if self.progress_at.elapsed() > WRITE_STALL_OVER_BOUND && self.is_waiting
+                || self.outbox.is_cut
+                || self.session.is_killed()
+            {
+                self.cut(&self.shared.cut.stalled, "it did not read its replies in time");
+                return Ok(());
+            }
+            let (was_empty, reads) = (self.input.is_empty(), is_discarding && !self.is_at_end);
+            match self.pause(if reads { NextWait::Read } else { NextWait::Close }).await? {
+                ConnectionEvent::Read(0) => self.is_at_end = true,
+                ConnectionEvent::Read(length) if was_empty => {
+                    self.input.extend_from_slice(&self.worker.scratch.borrow().input[..length])
+                }
+                _ => {}
+            }
+        }
+    }
+}
