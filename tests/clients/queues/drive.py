@@ -1,0 +1,149 @@
+"""Runs one library and checks that every job runs exactly once: drive.py LIBRARY JOBS GATEWAY,... COMMAND...
+
+COMMAND is started as four consumers and one producer, spread over the gateways. `harness.py` and `harness.cjs` read the settings
+from the environment. The processes report on standard output, so the check does not depend on the server under test:
+
+    @ready          the process is set up; once all are, each receives a line on standard input
+    @done JOB PART  a job ran; PART numbers the steps of a flow or the recipients of a message
+    @error TEXT     the library raised or logged an error
+
+The producer must exit with status 0. Consumers are killed at the end. Other output is shown only after a failure.
+"""
+
+import contextlib
+import os
+import queue
+import signal
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections import deque
+
+from wire import Wire, info
+
+CONSUMERS = 4
+PARTS = {"bullmq-flow": 2, "channels_redis": CONSUMERS}
+# Seconds allowed between reports. The whole run is allowed this plus TIMEOUT_PER_JOB for each job.
+PROGRESS_TIMEOUT = 60.0
+TIMEOUT_PER_JOB = 0.1
+# Seconds to watch for duplicates and errors after the last job.
+GRACE_PERIOD = 1.0
+
+
+class Failure(Exception):
+    """A library error, a duplicate job or a missed deadline."""
+
+
+class Run(contextlib.ExitStack):
+    """The processes of one library and their reports. Leaving the context kills them."""
+
+    def __init__(self, jobs: int, parts: int) -> None:
+        super().__init__()
+        self.pending = {f"{job} {part}" for job in range(jobs) for part in range(parts)}
+        self.deadline = time.monotonic() + PROGRESS_TIMEOUT + jobs * TIMEOUT_PER_JOB
+        self.processes: list[subprocess.Popen[str]] = []
+        self.reports: queue.SimpleQueue[tuple[str, str]] = queue.SimpleQueue()
+        self.output: deque[str] = deque(maxlen=20)
+        self.ready = 0
+        self.producer_finished = False
+
+    def spawn(self, name: str, command: list[str], settings: dict[str, str]) -> None:
+        process = subprocess.Popen(command, env=os.environ | settings, stdin=subprocess.PIPE, stdout=subprocess.PIPE,
+                                   stderr=subprocess.STDOUT, text=True, errors="replace", start_new_session=True)
+        self.callback(kill_group, process)
+        self.processes.append(process)
+        threading.Thread(target=self.read_output, args=(name, process), daemon=True).start()
+
+    def read_output(self, name: str, process: subprocess.Popen[str]) -> None:
+        assert process.stdout
+        for line in process.stdout:
+            if line.startswith("@"):
+                self.reports.put((name, line.rstrip()))
+            else:
+                self.output.append(f"  {name}: {line.rstrip()[:300]}\n")
+        self.reports.put((name, f"@exit {process.wait()}"))
+
+    def start(self) -> None:
+        for process in self.processes:
+            # A process that has exited is reported by `read_output`.
+            with contextlib.suppress(BrokenPipeError):
+                assert process.stdin
+                os.write(process.stdin.fileno(), b"start\n")
+
+    def receive(self, timeout: float) -> bool:
+        """Handles the next report. Returns False if none arrives within `timeout` seconds."""
+        try:
+            name, line = self.reports.get(timeout=timeout)
+        except queue.Empty:
+            return False
+        kind, _, text = line.partition(" ")
+        if kind == "@ready":
+            self.ready += 1
+        elif kind == "@done":
+            if text not in self.pending:
+                raise Failure(f"{name}: duplicate or unknown job and part: {text}")
+            self.pending.remove(text)
+        elif line == "@exit 0":
+            self.producer_finished |= name == "producer"
+        else:
+            raise Failure(f"{name}: {line[1:400]}")
+        return True
+
+    def await_progress(self) -> None:
+        remaining = self.deadline - time.monotonic()
+        if remaining <= 0 or not self.receive(min(remaining, PROGRESS_TIMEOUT)):
+            raise Failure(f"timed out with {self.ready} processes ready and {len(self.pending)} jobs or parts missing: "
+                          f"{sorted(self.pending)[:5]}")
+
+
+def kill_group(process: subprocess.Popen[str]) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        os.killpg(process.pid, signal.SIGKILL)
+    process.wait()
+
+
+def round_counters(wire: Wire) -> dict[str, int]:
+    stats = info(wire("INFO", "stats"))
+    return {name: int(stats[name]) for name in ("round_trips", "round_retries") if name in stats}
+
+
+def check(run: Run, jobs: int, gateways: list[str], command: list[str]) -> str:
+    """Runs the jobs and returns a summary, or raises `Failure`."""
+    wire = Wire(gateways[0])
+    if (reply := wire("FLUSHALL")) != "OK":
+        raise Failure(f"FLUSHALL: {reply}")
+    marker = os.path.join(run.enter_context(tempfile.TemporaryDirectory()), "critical-section")
+    for index in range(CONSUMERS + 1):
+        settings = {"GATEWAY": gateways[index % len(gateways)], "JOBS": str(jobs), "CONSUMERS": str(CONSUMERS),
+                    "INDEX": str(index), "MARKER": marker}
+        run.spawn(f"consumer {index}" if index < CONSUMERS else "producer", command, settings)
+    while run.ready < len(run.processes):
+        run.await_progress()
+
+    before, started = round_counters(wire), time.monotonic()
+    run.start()
+    while run.pending or not run.producer_finished:
+        run.await_progress()
+    seconds, after = time.monotonic() - started, round_counters(wire)
+    while run.receive(GRACE_PERIOD):
+        pass
+    costs = "".join(f"  {(after[name] - before[name]) / jobs:6.2f} {name}/job" for name in before)
+    return f"{jobs} jobs {seconds:6.1f} s{costs}"
+
+
+def main() -> None:
+    library, jobs, gateways, *command = sys.argv[1:]
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))
+    with Run(int(jobs), PARTS.get(library, 1)) as run:
+        try:
+            print(f"ok     {library:18}", check(run, int(jobs), gateways.split(","), command))
+        except (Failure, OSError, EOFError) as failure:
+            print(f"FAILED {library:18}", failure, flush=True)
+            sys.stderr.writelines(run.output.copy())
+            sys.exit(1)
+
+
+if __name__ == "__main__":
+    main()
