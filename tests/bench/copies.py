@@ -36,7 +36,7 @@ NAMESPACES = {"none": "n:", "eventual": "e:", "strong": "s:"}
 class Cluster:
     """Nodes in the background of a home of their own, gone with it."""
 
-    def __init__(self, dcache, memory="1GiB", copies=1, count: int = 3, partitions: int = 1024):
+    def __init__(self, dcache, memory="1GiB", copies=1, count: int = 3, partitions: int = 1024, namespaces: bool = True):
         self.dcache = os.path.realpath(dcache)
         self.home = tempfile.mkdtemp(prefix="copies-bench-")
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("DCACHE_")}
@@ -45,9 +45,10 @@ class Cluster:
         try:
             self.nodes = self.run_json("cluster", "init", "--local", str(count), "--copies", str(copies), "--name", "bench", "--detach",
                                        "--memory", memory, "--partitions", str(partitions))["nodes"]
-            self.run("namespace", "set", "none", "--prefix", "n:", "--replicas", "0")
-            self.run("namespace", "set", "eventual", "--prefix", "e:")
-            self.run("namespace", "set", "strong", "--prefix", "s:", "--consistency", "strong")
+            if namespaces:
+                self.run("namespace", "set", "none", "--prefix", "n:", "--replicas", "0")
+                self.run("namespace", "set", "eventual", "--prefix", "e:")
+                self.run("namespace", "set", "strong", "--prefix", "s:", "--consistency", "strong")
             self.wait_until_healthy()
             self.doors = [node["addresses"]["cluster"] for node in self.status()["nodes"]]
             self.gateways = [node["addresses"]["gateway"] for node in self.status()["nodes"]]
