@@ -92,7 +92,7 @@ class Setup:
     def round_trips(self) -> int | None:
         """Returns the cluster's count of round trips between nodes, or None if INFO lacks it."""
         for line in self.run("redis-cli", "INFO", "stats").splitlines():
-            if line.startswith("round_trips:"):
+            if line.startswith("dcache_round_trips:"):
                 return int(line.partition(":")[2])
         return None
 

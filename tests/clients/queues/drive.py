@@ -106,7 +106,7 @@ def kill_group(process: subprocess.Popen[str]) -> None:
 
 def round_counters(wire: Wire) -> dict[str, int]:
     stats = info(wire("INFO", "stats"))
-    return {name: int(stats[name]) for name in ("round_trips", "round_retries") if name in stats}
+    return {name: int(stats[f"dcache_{name}"]) for name in ("round_trips", "round_retries") if f"dcache_{name}" in stats}
 
 
 def check(run: Run, jobs: int, gateways: list[str], command: list[str]) -> str:

@@ -19,7 +19,7 @@ use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand};
-use dcache_protocol::resp::parse::Args;
+use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::Reply;
 use std::sync::Arc;
 
@@ -94,8 +94,11 @@ pub(super) fn with_forwarded<T>(
 ) -> Option<T> {
     let result = with_args(request, |args| run(args, out));
     if result.is_none() {
-        Reply::new(out, header.version())
-            .error(&"ERR Protocol error: a forwarded frame must contain exactly one request");
+        let mut reply = Reply::new(out, header.version());
+        match Parser::new(Limits::default()).parse(request) {
+            Err(error) => reply.error(&format_args!("ERR {error}")),
+            Ok(_) => reply.error(&"ERR Protocol error: a forwarded frame must contain exactly one request"),
+        }
     }
     result
 }

@@ -108,7 +108,7 @@ fn split_replies_preserve_key_order() {
     let mut request = vec!["MSET"];
     request.extend(pairs.iter().flat_map(|(key, value)| [key.as_str(), value.as_str()]));
     assert_eq!(client.call(&request), "+OK\r\n");
-    assert_eq!(cluster.carried.get(), 2, "one sub-request per remote node");
+    assert_eq!(cluster.carried.get(), 4, "one step and one commit per remote node");
 
     let mut wanted: Vec<&str> = keys.iter().rev().map(String::as_str).collect();
     wanted.insert(5, "nosuch");
@@ -156,10 +156,9 @@ fn mset_with_missing_value_sets_nothing() {
 }
 
 #[test]
-fn unsplittable_commands_need_keys_on_one_node() {
+fn unsplittable_commands_run_on_any_nodes() {
     let cluster = Cluster::new(3);
     let mut client = gateway(&cluster);
-    let cross = "-CROSSSLOT Keys in request don't hash to the same slot\r\n";
     for number in 0..3 {
         let [a, b] = [0, 1].map(|salt| key_of(number, 3, salt));
         assert_eq!(client.call(&["SET", &a, "v"]), "+OK\r\n");
@@ -167,8 +166,8 @@ fn unsplittable_commands_need_keys_on_one_node() {
         assert_eq!(client.call(&["GET", &b]), "$1\r\nv\r\n");
         assert_eq!(client.call(&["MSETNX", &a, "1", &b, "2"]), ":0\r\n");
         let elsewhere = key_of((number + 1) % 3, 3, 5);
-        assert_eq!(client.call(&["SMOVE", &b, &elsewhere, "v"]), cross);
-        assert_eq!(client.call(&["MSETNX", &a, "1", &elsewhere, "2"]), cross);
+        assert!(client.call(&["SMOVE", &b, &elsewhere, "v"]).starts_with("-WRONGTYPE"));
+        assert_eq!(client.call(&["MSETNX", &a, "1", &elsewhere, "2"]), ":1\r\n");
     }
 }
 
@@ -326,10 +325,9 @@ fn single_destination_commands_work_across_nodes() {
         assert_eq!(client.request(&format!("ZMPOP 2 {a} {b} MAX")), format!("*2|${}|{b}|*1|*2|$1|x|$1|1|", b.len()));
         client.run(&format!("DEL {c}"));
         client.run(&format!("SADD {a} 1"));
-        // Commands that write several keys atomically are rejected.
-        for request in [format!("LMOVE {c} {a} LEFT LEFT"), format!("SMOVE {a} {b} 1"), format!("MSETNX {a} 1 {b} 1")] {
-            assert!(client.request(&request).starts_with("-CROSSSLOT "), "{request}");
-        }
+        assert_eq!(client.request(&format!("LMOVE {c} {a} LEFT LEFT")), "$-1|");
+        assert_eq!(client.request(&format!("SMOVE {a} {c} 1")), ":1|");
+        assert_eq!(client.request(&format!("MSETNX {a} 1 {b} 1 {c} 1")), ":0|");
     }
 }
 

@@ -1,1 +1,137 @@
+use super::*;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
 
+fn write(slot: u16, key: u64) -> Intent {
+    Intent { slot, key, is_shared: false }
+}
+
+fn read(slot: u16, key: u64) -> Intent {
+    Intent { slot, key, is_shared: true }
+}
+
+fn intents() -> Arc<Intents> {
+    Arc::new(Intents::new(4))
+}
+
+fn queued(intents: &Arc<Intents>, holder: Holder, wanted: &[Intent]) -> Claim {
+    let mut claim = intents.claim(holder);
+    claim.acquire(wanted, OnConflict::Queue);
+    claim
+}
+
+fn admits(intents: &Intents, intent: Intent) -> bool {
+    intents.enter(0, Some(intent.slot), std::iter::once(intent)).is_some()
+}
+
+#[test]
+fn intent_excludes_only_conflicting_commands() {
+    let intents = intents();
+    let claim = queued(&intents, Holder::Brief, &[write(1, 1), read(1, 2), Intent::on_slot(2)]);
+    let admitted = [read(1, 1), read(1, 2), write(1, 2), write(1, 3), read(2, 9)].map(|it| admits(&intents, it));
+    assert_eq!(admitted, [false, true, false, true, false]);
+    let turn = intents.act_for(0, &claim);
+    assert!(admits(&intents, write(1, 1)), "the holder may use its keys");
+    drop((turn, claim));
+    assert!(!intents.are_used());
+}
+
+#[test]
+fn readers_do_not_starve_a_queued_writer() {
+    let intents = intents();
+    let [reader, writer, later] =
+        [read(1, 1), write(1, 1), read(1, 1)].map(|it| queued(&intents, Holder::Brief, &[it]));
+    assert_eq!([writer.grant(), later.grant()], [Grant::Waiting; 2]);
+    drop(reader);
+    assert_eq!([writer.grant(), later.grant()], [Grant::Granted, Grant::Waiting]);
+    drop(writer);
+    assert_eq!(later.grant(), Grant::Granted);
+}
+
+#[test]
+fn running_script_overtakes_claims_that_wait_for_it() {
+    let intents = intents();
+    let brief = queued(&intents, Holder::Brief, &[write(7, 1)]);
+    let mut script = queued(&intents, Holder::Script(1), &[Intent::on_slot(9)]);
+    let behind = queued(&intents, Holder::Script(2), &[Intent::on_slot(7), Intent::on_slot(9)]);
+    assert_eq!(script.acquire(&[Intent::on_slot(7)], OnConflict::Overtake), Grant::Waiting);
+    drop(brief);
+    assert_eq!([script.grant(), behind.grant()], [Grant::Granted, Grant::Waiting]);
+    drop(script);
+    assert_eq!(behind.grant(), Grant::Granted);
+    let denied = intents.claim(Holder::Script(3)).acquire(&[write(7, 1)], OnConflict::Overtake);
+    assert_eq!(denied, Grant::Denied(Denial::Conflict), "two scripts could wait for each other");
+}
+
+#[test]
+fn waiting_claim_is_denied_at_its_deadline() {
+    let (intents, is_woken) = (intents(), Arc::new(AtomicBool::new(false)));
+    let [_holder, waiter] = [(); 2].map(|()| queued(&intents, Holder::Round, &[write(1, 1)]));
+    let flag = Arc::clone(&is_woken);
+    waiter.wait(Duration::from_secs(2), true, Arc::new(move || flag.store(true, Relaxed)));
+    intents.sweep(Duration::from_secs(1), &[]);
+    assert!(!is_woken.load(Relaxed));
+    intents.sweep(Duration::from_secs(2), &[]);
+    assert_eq!((is_woken.load(Relaxed), waiter.grant()), (true, Grant::Denied(Denial::TimedOut)));
+}
+
+#[test]
+fn draining_partition_refuses_new_claims() {
+    let intents = intents();
+    let holder = queued(&intents, Holder::Round, &[write(1, 1)]);
+    let grant = |slot| queued(&intents, Holder::Brief, &[write(slot, 2)]).grant();
+    assert!(!intents.drain(0..=9, Duration::ZERO));
+    assert_eq!([grant(2), grant(10)], [Grant::Denied(Denial::Draining), Grant::Granted]);
+    drop(holder);
+    assert!(intents.drain(0..=9, Duration::from_millis(900)));
+    assert_eq!(grant(2), Grant::Denied(Denial::Draining));
+    intents.reopen(&(0..=9));
+    assert_eq!(grant(2), Grant::Granted);
+}
+
+#[test]
+fn random_claims_are_exclusive_and_never_deadlock() {
+    let (intents, mut state) = (intents(), 1u64);
+    let mut below = |bound: u64| {
+        state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (state >> 33) % bound
+    };
+    let mut claims: Vec<(Claim, Vec<Intent>)> = Vec::new();
+    for _ in 0..20_000 {
+        if below(12) < claims.len() as u64 {
+            claims.remove(below(claims.len() as u64) as usize);
+        } else {
+            let count = if below(20) == 0 { 40 } else { 1 + below(4) };
+            let random = |_| Intent { slot: below(3) as u16, key: below(12), is_shared: below(2) == 0 };
+            let wanted: Vec<Intent> = (0..count).map(random).collect();
+            claims.push((queued(&intents, Holder::Round, &wanted), wanted));
+        }
+        assert!(claims.first().is_none_or(|(oldest, _)| oldest.grant() == Grant::Granted), "{intents:?}");
+        let mut held: Vec<Intent> = Vec::new();
+        for (_, wanted) in claims.iter().filter(|(claim, _)| claim.grant() == Grant::Granted) {
+            let is_taken = |one: &Intent| held.iter().any(|other| one.slot == other.slot && one.conflicts_with(*other));
+            assert!(!wanted.iter().any(is_taken), "{intents:?}");
+            held.extend(wanted);
+        }
+    }
+    claims.clear();
+    assert!(!intents.are_used());
+}
+
+#[test]
+fn claims_exclude_announced_commands_of_other_threads() {
+    const TURNS: usize = 20_000;
+    let (intents, counter) = (intents(), AtomicUsize::new(0));
+    // This loses an update if two threads run it at once.
+    let increment = || counter.store(std::hint::black_box(counter.load(Relaxed)) + 1, Relaxed);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            let turns = std::iter::repeat_with(|| intents.enter(1, Some(1), std::iter::once(write(1, 1))));
+            turns.flatten().take(TURNS).for_each(|_turn| increment());
+        });
+        for _ in 0..TURNS {
+            let _turn = intents.take_turn(0, queued(&intents, Holder::Brief, &[write(1, 1)]));
+            increment();
+        }
+    });
+    assert_eq!(counter.into_inner(), 2 * TURNS);
+}

@@ -119,10 +119,7 @@ impl Composed<'_, '_> {
         let mut replies =
             self.ask(self.database, &tags.into_iter().chain(Dumped::requests(&args[1])).collect::<Vec<_>>())?;
         let Some(value) = Dumped::pop(&mut replies) else { return Ok(None) };
-        // A tag dump without a colon holds only an invalidation time and no tags.
-        let tags = replies.first().and_then(Value::as_bytes).filter(|dump| dump.contains(&b':'));
-        let options: Vec<&[u8]> =
-            tags.into_iter().flat_map(|dump| [b"TAGDUMP", dump]).chain(replaces.then_some(&b"REPLACE"[..])).collect();
+        let options = restore_options(replies.first(), replaces);
         match self.ask(database, &[value.restore(&args[2], &options)]) {
             Err(WireError::Other(text)) if text.starts_with("BUSYKEY") => Ok(Some(false)),
             restored => restored.map(|_| Some(true)),
@@ -164,17 +161,26 @@ impl Composed<'_, '_> {
     fn compute(&mut self) -> Result<Vec<u8>, WireError> {
         let scratch = self.node.scratch.get_or_init(|| ScratchNode::of(self.node));
         let mut wanted: BTreeSet<Vec<u8>> = keys_of(self.command, self.args).map(<[u8]>::to_vec).collect();
-        let mut values = BTreeMap::new();
+        let (args, mut values) = (self.args, BTreeMap::new());
+        let keeps_tags = self.command.internal_flags.has(InternalFlags::KEEPS_TAGS) && self.view.level() >= TAGS;
+        let tags = keeps_tags.then(|| self.call(&[b"TAG", b"DUMP", &args[1]])).transpose()?;
         loop {
             let mut replies =
                 self.ask(self.database, &wanted.iter().flat_map(|key| Dumped::requests(key)).collect::<Vec<_>>())?;
             values.extend(wanted.into_iter().rev().map(|key| (key, Dumped::pop(&mut replies))));
-            match scratch.run(self.command, self.args, self.version, &values)? {
+            match scratch.run(self.command, self.args, self.version, &values, &restore_options(tags.as_ref(), true))? {
                 ScratchOutcome::Wants(keys) => wanted = keys,
                 ScratchOutcome::Computed { reply, writes } => return self.ask(self.database, &writes).map(|_| reply),
             }
         }
     }
+}
+
+/// Returns the options of a `RESTORE` that applies the reply to `TAG DUMP`.
+fn restore_options(tags: Option<&Value>, replaces: bool) -> Vec<&[u8]> {
+    // A tag dump without a colon holds only an invalidation time and no tags.
+    let tags = tags.and_then(Value::as_bytes).filter(|dump| dump.contains(&b':'));
+    tags.into_iter().flat_map(|dump| [b"TAGDUMP", dump]).chain(replaces.then_some(&b"REPLACE"[..])).collect()
 }
 
 fn is_left(end: &[u8]) -> Result<bool, WireError> {

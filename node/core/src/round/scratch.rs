@@ -73,6 +73,7 @@ impl ScratchNode {
         args: Args<'_>,
         version: Version,
         values: &BTreeMap<Vec<u8>, Option<Dumped>>,
+        restore_options: &[&[u8]],
     ) -> Result<ScratchOutcome, WireError> {
         let scratch = self.0.lock();
         let scratch = Cleared(&scratch);
@@ -106,7 +107,7 @@ impl ScratchNode {
             let replies = Dumped::requests(key).into_iter().map(|request| scratch.request(&request));
             match Dumped::pop(&mut replies.collect::<Result<_, _>>()?) {
                 after if values.get(key) == Some(&after) => {}
-                Some(after) => writes.push(after.restore(key, &[b"REPLACE"])),
+                Some(after) => writes.push(after.restore(key, restore_options)),
                 None => writes.push(encoded(&[b"DEL", key])),
             }
         }

@@ -1,1 +1,193 @@
+//! Tests of rounds on three nodes without replicas. The simulator covers failovers.
 
+mod undo;
+
+use crate::clients::listener_kind::ListenerKind::Gateway;
+use crate::sub_request::ForwardError;
+use crate::tests::fixture::{Caller, Cluster, hold, id, key_of};
+use std::time::Duration;
+
+/// Returns one key of each node.
+fn keys() -> [String; 3] {
+    [0, 1, 2].map(|node| key_of(node, 3, 0))
+}
+
+fn round_trips(cluster: &Cluster) -> u64 {
+    cluster.nodes.iter().map(|node| node.stats().totals().round_trips).sum()
+}
+
+fn pipeline(client: &mut Caller<'_>, lines: &str) -> String {
+    client.request(&lines.replace('|', "\r\n"))
+}
+
+fn await_release(cluster: &Cluster) {
+    cluster.run_until(|| cluster.nodes.iter().all(|node| !node.has_intents() && !node.has_rounds(0)));
+}
+
+#[test]
+fn requests_take_a_fixed_number_of_round_trips() {
+    let ([a, b, c], cluster) = (keys(), Cluster::new(3));
+    let mut client = cluster.client(0, Gateway);
+    let each = |command: &str| (0..1000).map(|n| command.replace('#', &n.to_string()) + "|").collect::<String>();
+    for (lines, trips) in [
+        (format!("MGET {a} {b} {c}"), 1),
+        (format!("MSET {a} 1 {b} 1"), 1),
+        (format!("MSET {a} 1 {b} 1 {c} 1"), 2),
+        (format!("{}PING", each("SET k# v")), 2),
+        (format!("{}PING", each("GET k#")), 1),
+        (format!("MULTI|{}EXEC", each("SET k# v")), 2),
+    ] {
+        let (before, carried) = (round_trips(&cluster), cluster.carried.get());
+        assert!(!pipeline(&mut client, &lines).contains("|-"));
+        assert_eq!(round_trips(&cluster) - before, trips, "{lines:.40}");
+        assert!(cluster.carried.get() - carried <= 2 * trips as usize, "{lines:.40}");
+    }
+}
+
+#[test]
+fn concurrent_msets_and_mgets_see_no_mix() {
+    let ([a, b, c], cluster) = (keys(), Cluster::new(3));
+    let mut clients = [0, 1, 2].map(|node| cluster.client(node, Gateway));
+    let is_whole = |reply: &str| ["0", "1", "2"].iter().any(|v| reply == format!("*3|$1|{v}|$1|{v}|$1|{v}|"));
+    for (first, second) in (0..4).flat_map(|first| (0..6).map(move |second| (first, second))) {
+        clients[0].call(&["MSET", &a, "0", &b, "0", &c, "0"]);
+        let one = clients[0].start(&["MSET", &a, "1", &b, "1", &c, "1"]);
+        (0..first).for_each(|_| _ = cluster.hop());
+        let two = clients[1].start(&["MSET", &c, "2", &b, "2", &a, "2"]);
+        (0..second).for_each(|_| _ = cluster.hop());
+        assert!(is_whole(&clients[2].request(&format!("MGET {a} {b} {c}"))));
+        assert_eq!([clients[0].finish(one), clients[1].finish(two)], ["+OK|", "+OK|"]);
+        assert!(is_whole(&clients[2].request(&format!("MGET {a} {b} {c}"))));
+    }
+    await_release(&cluster);
+}
+
+#[test]
+fn round_finishes_after_its_client_leaves() {
+    let ([a, b, c], cluster) = (keys(), Cluster::new(3));
+    let mut client = cluster.client(0, Gateway);
+    pipeline(&mut client, &format!("MULTI|INCR {a}|INCR {b}|INCR {c}"));
+    drop((client.start(&["EXEC"]), client));
+    await_release(&cluster);
+    assert_eq!(cluster.client(1, Gateway).request(&format!("EXISTS {a} {b} {c}")), ":3|");
+}
+
+#[test]
+fn watch_covers_keys_of_all_nodes() {
+    let (keys, cluster) = (keys(), Cluster::new(3));
+    let (mut client, mut other, [a, b, c]) = (cluster.client(0, Gateway), cluster.client(1, Gateway), &keys);
+    for (changed, end) in [(&a[..], "*-1|"), (b, "*-1|"), (c, "*-1|"), ("other", "*2|:2|:2|")] {
+        client.call(&["WATCH", a, b, c]);
+        other.call(&["INCR", changed]);
+        assert_eq!(
+            pipeline(&mut client, &format!("MULTI|INCR {a}|INCR {c}|EXEC")),
+            format!("+OK|+QUEUED|+QUEUED|{end}")
+        );
+    }
+}
+
+#[test]
+fn stopped_coordinator_blocks_keys_only_briefly() {
+    for hops in 1..3 {
+        let ([a, b, c], cluster) = (keys(), Cluster::new(3));
+        let (mut client, mut other) = (cluster.client(0, Gateway), cluster.client(1, Gateway));
+        pipeline(&mut client, &format!("MULTI|INCR {a}|INCR {b}|INCR {c}"));
+        let (exec, before) = (client.start(&["EXEC"]), other.node.now());
+        (0..hops).for_each(|_| _ = cluster.hop());
+        cluster.set_stopped(0, true);
+        assert_eq!(other.request(&format!("EXISTS {b} {c}")), if hops == 1 { ":0|" } else { ":2|" });
+        assert!(other.node.now() - before < Duration::from_millis(150));
+        cluster.set_stopped(0, false);
+        assert_eq!(client.finish(exec), "*3|:1|:1|:1|");
+        await_release(&cluster);
+    }
+}
+
+#[test]
+fn owner_that_misses_the_commit_learns_it() {
+    let ([a, b, c], cluster) = (keys(), Cluster::new(3));
+    let _mset = cluster.client(0, Gateway).start(&["MSET", &a, "1", &b, "1", &c, "1"]);
+    cluster.hop();
+    cluster.broken.borrow_mut().insert(id(2), ForwardError::LinkLost);
+    cluster.hop();
+    cluster.set_stopped(0, true);
+    assert_eq!(cluster.client(2, Gateway).request(&format!("GET {c}")), "$1|1|");
+}
+
+#[test]
+fn stopped_owner_does_not_block_other_owners() {
+    let ([a, b, c], cluster) = (keys(), Cluster::new(3));
+    let (mut client, mut other) = (cluster.client(0, Gateway), cluster.client(1, Gateway));
+    cluster.set_stopped(2, true);
+    let (mset, before) = (client.start(&["MSET", &a, "1", &b, "1", &c, "1"]), other.node.now());
+    cluster.hop();
+    assert_eq!(other.request(&format!("EXISTS {a} {b}")), ":0|");
+    assert!(other.node.now() - before < Duration::from_millis(150));
+    assert!(client.finish(mset).starts_with("-CLUSTERDOWN"));
+    cluster.set_stopped(2, false);
+    assert_eq!(other.request(&format!("EXISTS {a} {b} {c}")), ":0|");
+}
+
+#[test]
+fn pipeline_is_cut_at_a_held_key() {
+    let ([a, b, c], cluster) = (keys(), Cluster::new(3));
+    let (mut client, held) = (cluster.client(0, Gateway), hold(&cluster.nodes[2], &c));
+    let input = format!("INCR {b}\r\nINCR {a}\r\nINCR {c}\r\nINCR {a}\r\nINCR {b}\r\n");
+    let advance = client.session.advance(&client.node, input.as_bytes(), &mut Vec::new());
+    let crate::Step::Forward(fanout) = advance.step else { panic!("{advance:?}") };
+    assert_eq!(client.finish(fanout), "");
+    assert_eq!(cluster.client(1, Gateway).request(&format!("MGET {a} {b}")), "*2|$1|1|$1|1|");
+    drop(held);
+    assert_eq!(client.send(input.as_bytes()), b":1\r\n:1\r\n:1\r\n:2\r\n:2\r\n");
+}
+
+#[test]
+fn only_one_of_two_renames_succeeds() {
+    let ([a, b, c], cluster) = (keys(), Cluster::new(3));
+    let (mut one, mut two) = (cluster.client(2, Gateway), cluster.client(2, Gateway));
+    one.call(&["SET", &c, "job"]);
+    let (first, second) = (one.start(&["RENAME", &c, &a]), two.start(&["RENAME", &c, &b]));
+    assert_eq!([one.finish(first), two.finish(second)], ["+OK|", "-ERR no such key|"]);
+}
+
+#[test]
+fn blocking_move_crosses_nodes() {
+    for gateway in 0..3 {
+        let ([_, b, c], cluster) = (keys(), Cluster::new(3));
+        let (mut worker, mut producer) = (cluster.client(gateway, Gateway), cluster.client(0, Gateway));
+        producer.call(&["RPUSH", &b, "one"]);
+        assert_eq!(worker.request(&format!("BLMOVE {b} {c} LEFT RIGHT 0")), "$3|one|");
+        assert_eq!(producer.request(&format!("LRANGE {c} 0 -1")), "*1|$3|one|");
+        assert_eq!(worker.request(&format!("BLMOVE {b} {c} LEFT RIGHT 0")), "");
+        assert!(worker.blocked.is_some());
+        await_release(&cluster);
+    }
+}
+
+#[test]
+fn restarted_script_takes_effect_and_publishes_once() {
+    let ([a, b, c], cluster) = (keys(), Cluster::new(3));
+    let (mut client, mut subscriber) = (cluster.client(0, Gateway), cluster.client(0, Gateway));
+    subscriber.run("SUBSCRIBE done");
+    let script = "redis.call('publish', 'done', 'x') local n = {} \
+        for i, key in ipairs(ARGV) do n[i] = redis.call('incr', key) end return n";
+    let held = hold(&cluster.nodes[2], &c);
+    let fanout = client.start(&["EVAL", script, "0", &a, &b, &c]);
+    cluster.run_until(|| client.node.stats().totals().round_retries == 1);
+    assert_eq!((subscriber.pushes(), cluster.nodes[0].items(), cluster.nodes[1].items()), (String::new(), 0, 0));
+    drop(held);
+    assert_eq!(client.finish(fanout), "*3|:1|:1|:1|");
+    assert_eq!(subscriber.pushes(), "*3|$7|message|$4|done|$1|x|");
+    await_release(&cluster);
+}
+
+#[test]
+fn cluster_with_an_older_node_starts_no_round() {
+    let ([a, b, c], cluster) = (keys(), Cluster::without_rounds(3));
+    let mut client = cluster.client(0, Gateway);
+    let lines = format!("MSET {a} 1 {b} 1|INCR {b}|INCR {c}|INCR {a}|MULTI|DEL {a}|INCR {b}|EXEC|RENAME {b} {c}");
+    assert_eq!(pipeline(&mut client, &lines), "+OK|:2|:1|:2|+OK|+QUEUED|+QUEUED|*2|:1|:3|+OK|");
+    assert!(cluster.nodes.iter().all(|node| node.rounds.ledger.0.read().is_empty()));
+    assert!(client.run(&format!("LMOVE {a} {b} LEFT LEFT")).contains("need all nodes upgraded"));
+    assert!(pipeline(&mut client, &format!("WATCH {a}|MULTI|INCR {b}|EXEC")).contains("need all nodes upgraded"));
+}

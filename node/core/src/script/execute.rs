@@ -76,6 +76,9 @@ impl<'a> Execution<'a> {
         }
         match route {
             Route::Local => self.run_here(command, args, out),
+            _ if self.attempt.held.iter().filter_map(|slot| Slot::new(*slot)).any(|slot| !self.view.is_mine(slot)) => {
+                self.fail(Setback::NotServing(self.view.me))
+            }
             _ if self.host.is_worker() => self.fail(Setback::Conflict),
             Route::Together | Route::InTurn => {
                 let (view, version) = (self.view, self.state.version);

@@ -190,13 +190,13 @@ fn evalsha_finds_script_cached_on_another_node() {
 }
 
 #[test]
-fn cross_slot_scripts_need_keys_on_one_node() {
+fn only_the_cluster_port_refuses_cross_slot_scripts() {
     let alone = Cluster::new(1);
     let script = "redis.call('set', KEYS[1], 1) return redis.call('get', 'x' .. KEYS[2])";
     assert_eq!(eval(&mut alone.client(0, ListenerKind::Gateway), script, &["a", "b"]), "$-1|");
     let cluster = Cluster::new(3);
     let crosses = "-CROSSSLOT Keys in request don't hash to the same slot|";
-    assert_eq!(eval(&mut cluster.client(0, ListenerKind::Gateway), script, &["a", "b"]), crosses);
+    assert_eq!(eval(&mut cluster.client(0, ListenerKind::Gateway), script, &["a", "b"]), "$-1|");
     assert_eq!(eval(&mut cluster.client(0, ListenerKind::Cluster), script, &["a", "b"]), crosses);
     let there = format!("return redis.call('get', '{}')", key_of(1, 3, 0));
     assert_eq!(
@@ -234,7 +234,7 @@ fn request_on_script_slot_waits_then_gets_busy() {
     let (_, step, _) = begin(&mut one, &["EVAL", "return redis.call('set', KEYS[1], 'by a script')", "1", "k"]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let job = fanout.job().expect("a job").clone();
-    node.scripts().submit(&job, Arc::new(|| {}));
+    node.submit(0, &job, Arc::new(|| {}));
 
     let (rest, step, out) = begin(&mut two, &["GET", "k"]);
     assert!(matches!(step, Step::BlockedByScript) && out.is_empty(), "{step:?}");
@@ -257,22 +257,21 @@ fn request_on_script_slot_waits_then_gets_busy() {
     let (_, step, _) = begin(&mut one, &["EVAL", "return 1", "1", "k"]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let job = fanout.job().expect("a job").clone();
-    node.scripts().submit(&job, Arc::new(|| {}));
+    node.submit(0, &job, Arc::new(|| {}));
     let taken = node.scripts().queue.take().expect("the job is runnable");
-    assert!(taken.start());
     node.scripts().begin(0, &taken, node.now());
     assert_eq!(two.request("SCRIPT KILL"), "-NOTBUSY No scripts in execution right now.|");
     let (rest, step, _) = begin(&mut two, &["GET", "k"]);
     assert!(matches!(step, Step::BlockedByScript), "{step:?}");
     pass(Duration::from_secs(6));
-    node.scripts().sweep(node.now());
+    node.maintain(0, 1);
     let mut out = Vec::new();
     two.session.advance(&node, &rest, &mut out);
     assert_eq!(String::from_utf8_lossy(&out), format!("-{}\r\n", super::BUSY));
     assert_eq!(two.request("SCRIPT KILL"), "+OK|");
     assert_eq!(taken.end(), super::job::AbortReason::Killed);
     node.scripts().end(0);
-    node.scripts().finish(&taken);
+    drop(taken.attempt.lock().take());
     assert_eq!(two.request("GET k"), "$11|by a script|");
 }
 
@@ -285,7 +284,7 @@ fn time_limit_aborts_script_despite_pcall() {
     let (_, step, _) = begin(&mut client, &["EVAL", script, "1", "k"]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let job = fanout.job().expect("a job").clone();
-    node.scripts().submit(&job, Arc::new(|| {}));
+    node.submit(0, &job, Arc::new(|| {}));
     // Request the abort in advance, because the script will occupy this thread.
     job.end_by(super::job::AbortReason::TimeLimit);
     let mut machine = Machine::new(&node, 0, Outside { pause: |_| (), log: |_, _| () });
@@ -442,7 +441,7 @@ fn catastrophic_pattern_is_aborted() {
         let (_, step, _) = begin(&mut client, &["EVAL", &script, "0"]);
         let Step::Forward(fanout) = step else { panic!("{step:?}") };
         let job = fanout.job().expect("a script");
-        node.scripts().submit(job, Arc::new(|| {}));
+        node.submit(0, job, Arc::new(|| {}));
         let outside = Outside { pause: |_| (), log: |_, _| pass(Duration::from_secs(60)) };
         let mut machine = Machine::new(node, 0, outside);
         // A separate thread enforces the time limit, as on a real node.
@@ -457,7 +456,7 @@ fn catastrophic_pattern_is_aborted() {
             while machine.run_next() {}
             sweeper.join().expect("the sweeper does not panic");
         });
-        let crate::Settled::Replied(_, reply, _) = node.settled(job) else { panic!("expected a reply") };
+        let crate::Settled::Replied(_, reply, _) = node.settled(0, job) else { panic!("expected a reply") };
         let reply = String::from_utf8_lossy(&reply);
         assert!(reply.contains("ran longer than script-time-max"), "{call}: {reply}");
     }

@@ -102,6 +102,10 @@ impl Session {
         consumed: &mut usize,
         out: &mut Vec<u8>,
     ) -> Pipelined {
+        if self.pipelining.sent.iter().flat_map(|sent| &sent.job).any(|job| !job.reply.is_settled()) {
+            self.batch.put_back();
+            return Pipelined::Stop(Step::BlockedByScript);
+        }
         let Some(mut sent) = self.pipelining.sent.take() else { return self.forward_run(common, &input[*consumed..]) };
         if let Some(JobState::Pipelined(replies)) = sent.job.take().map(|job| job.reply.take()) {
             self.receive(common, &mut sent, replies, &input[*consumed..]);

@@ -1,13 +1,15 @@
 //! Test fixture: a manual clock, metadata builders, and in-process clusters that forward requests by function call.
 
+mod rounds;
+
 use crate::Settled;
 use crate::blocking::{Blocked, Waited};
 use crate::clients::listener_kind::ListenerKind;
 use crate::gateway::Served;
-use crate::gateway::{Fanout, FanoutOutcome, LINE_SHIFT, SCRIPTS};
+use crate::gateway::{Fanout, FanoutOutcome};
+use crate::intent::{Claim, Holder, Intent, OnConflict};
 use crate::node::Config;
 use crate::node::Node;
-use crate::script::{Job, Machine, Outside};
 use crate::session::{Session, Step};
 use crate::sub_request::ForwardError;
 use crate::sub_request::SubRequest;
@@ -20,6 +22,7 @@ use dcache_protocol::resp::value::encode_request;
 use dcache_protocol::{Addresses, Epoch, Incarnation, NodeId, NodeRecord, slot_of};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Duration;
@@ -131,43 +134,11 @@ pub fn key_of(number: usize, nodes: usize, salt: usize) -> String {
     (0..).map(|n| format!("key:{n}")).filter(owned).nth(salt).expect("the key sequence is infinite")
 }
 
-thread_local! {
-    /// The nodes of the test's most recently created cluster.
-    static NODES: RefCell<Vec<Arc<Node>>> = const { RefCell::new(Vec::new()) };
-    /// One script machine per node.
-    static MACHINES: RefCell<Vec<(Arc<Node>, Machine)>> = const { RefCell::new(Vec::new()) };
-}
-
-/// Delivers the scripts' pending remote calls to their target nodes.
-fn carry_calls() {
-    let nodes = NODES.with_borrow(Clone::clone);
-    for call in nodes.iter().flat_map(|node| node.scripts().take_calls()) {
-        let to = nodes
-            .iter()
-            .find(|node| node.config().id == call.sub_request.to)
-            .expect("calls go to nodes of the cluster");
-        let header = call.sub_request.header(SCRIPTS << LINE_SHIFT);
-        let mut reply = Vec::new();
-        let served = to.serve_peer(0, header, &call.sub_request.request, &mut reply, &mut Vec::new());
-        call.settle(match served {
-            Served::Now(DataStatus::Replied) => Ok(reply),
-            Served::Now(DataStatus::NotOwner) => Err(ForwardError::NotOwner),
-            Served::Later(_) => panic!("remote calls from scripts are never deferred in these tests"),
-        });
-    }
-}
-
-/// Submits a job and runs the node's script queue until it is empty.
-fn run_job(node: &Arc<Node>, job: &Arc<Job>) {
-    node.scripts().submit(job, Arc::new(|| {}));
-    MACHINES.with_borrow_mut(|machines| {
-        let place = machines.iter().position(|(known, _)| Arc::ptr_eq(known, node)).unwrap_or_else(|| {
-            let outside = Outside { pause: |_| carry_calls(), log: |_, _| () };
-            machines.push((Arc::clone(node), Machine::new(node, 0, outside)));
-            machines.len() - 1
-        });
-        while machines[place].1.run_next() {}
-    });
+/// Takes a whole slot, or queues for it, until the claim is dropped.
+pub fn hold(node: &Node, key: &str) -> Claim {
+    let mut claim = node.intents.claim(Holder::Round);
+    claim.acquire(&[Intent::on_slot(slot_of(key.as_bytes()).number())], OnConflict::Queue);
+    claim
 }
 
 /// Commits the pending proposals of `node` and publishes the result to all nodes.
@@ -198,20 +169,31 @@ pub fn lease_for(node: &Node, duration: Duration) {
 }
 
 /// An in-process cluster whose nodes communicate by function call.
+#[derive(Clone, Default)]
 pub struct Cluster {
     pub nodes: Vec<Arc<Node>>,
     /// Unreachable nodes, each with the error that requests to it return.
-    pub broken: RefCell<BTreeMap<NodeId, ForwardError>>,
+    pub broken: Rc<RefCell<BTreeMap<NodeId, ForwardError>>>,
     /// Number of sub-requests sent so far.
-    pub carried: Cell<usize>,
+    pub carried: Rc<Cell<usize>>,
+    network: Rc<rounds::Network>,
 }
 
 impl Cluster {
     pub fn new(count: usize) -> Cluster {
         let metadata = metadata(count);
         let nodes: Vec<Arc<Node>> = (0..count).map(|number| node(number, &metadata)).collect();
-        NODES.set(nodes.clone());
-        Cluster { nodes, broken: RefCell::default(), carried: Cell::new(0) }
+        Cluster::of(nodes)
+    }
+
+    pub fn of(nodes: Vec<Arc<Node>>) -> Cluster {
+        Cluster { nodes, ..Cluster::default() }
+    }
+
+    /// Creates a cluster that still has the protocol level of the release before rounds.
+    pub fn without_rounds(count: usize) -> Cluster {
+        let metadata = Metadata { level: dcache_protocol::level::ROUNDS - 1, ..metadata(count) };
+        Cluster::of((0..count).map(|number| node(number, &metadata)).collect())
     }
 
     pub fn publish(&self, metadata: &Metadata) {
@@ -243,9 +225,8 @@ impl Cluster {
         let served = match node.serve_peer(0, header, &part.request, &mut reply, &mut Vec::new()) {
             Served::Now(status) => status,
             Served::Later(mut job) => loop {
-                run_job(node, &job);
-                assert!(job.reply.is_settled(), "the job completes without waiting");
-                match node.settled(&job) {
+                self.run_job(node, &job);
+                match node.settled(0, &job) {
                     Settled::Again(again) => job = again,
                     Settled::Replied(status, bytes, _) => {
                         reply = bytes;
@@ -297,9 +278,7 @@ impl Cluster {
                 "a sub-request to the node itself must be delayed"
             );
             if let Some(job) = fanout.job().filter(|job| !job.reply.is_settled()) {
-                run_job(node, job);
-                commit(&self.nodes, node);
-                assert!(job.reply.is_settled(), "the job completes without waiting");
+                self.run_job(node, job);
             }
             let replies = fanout.sub_requests.iter().map(|part| self.carry(part)).collect();
             match fanout.finish(node, replies, out) {
@@ -360,7 +339,10 @@ impl<'a> Caller<'a> {
                 Step::Pause => pass(crate::session::PAUSE),
                 Step::Forward(fanout) => self.blocked = self.cluster.finish(&self.node, fanout, &mut replies),
                 Step::Wait(blocked) => self.blocked = Some(blocked),
-                Step::BlockedByScript => panic!("scripts in these tests finish before the next request"),
+                Step::BlockedByScript => {
+                    let before = self.woken.load(Relaxed);
+                    self.cluster.run_until(|| self.woken.load(Relaxed) > before);
+                }
                 Step::Close | Step::SendFile => {
                     self.closed = true;
                     return replies;

@@ -171,7 +171,7 @@ fn gateway_runs_transaction_on_key_owner() {
     client.run(&format!("WATCH {there}"));
     client.run("MULTI");
     client.run(&format!("SET {here} 5"));
-    assert!(client.request("EXEC").starts_with("-EXECABORT Transaction discarded because of: watched keys"));
+    assert_eq!(client.request("EXEC"), "*1|+OK|");
     let mut subscriber = cluster.client(2, ListenerKind::Gateway);
     subscriber.run("SUBSCRIBE done");
     client.run("MULTI");

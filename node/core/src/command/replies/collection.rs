@@ -187,10 +187,9 @@ fn collection_writes_require_all_nodes_upgraded() {
 }
 
 #[test]
-fn cross_node_multi_key_writes_are_rejected() {
+fn multi_key_commands_work_across_nodes() {
     let cluster = Cluster::new(2);
     let (here, there) = (fixture::key_of(0, 2, 0), fixture::key_of(1, 2, 0));
-    let cross = "-CROSSSLOT Keys in request don't hash to the same slot";
     let mut client = cluster.client(0, ListenerKind::Gateway);
     play(
         &mut client,
@@ -199,7 +198,8 @@ fn cross_node_multi_key_writes_are_rejected() {
              SADD {there} a b => :2
              SMEMBERS {there} => *2 $1 a $1 b
              SINTER {here} {there} => *1 $1 a
-             SMOVE {here} {there} a => {cross}
+             SMOVE {here} {there} a => :1
+             EXISTS {here} => :0
              SINTERCARD 1 {there} => :2
              LMPOP 1 {there} LEFT => -WRONGTYPE Operation against a key holding the wrong kind of value"
         ),

@@ -284,8 +284,6 @@ fn keys_on_several_nodes_are_tried_in_order() {
     assert!(has_no_waiters(&cluster));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let (one, other) = (&keys[1], &keys[2]);
-    let crossed = "-CROSSSLOT Keys in request don't hash to the same slot|";
-    assert_eq!(client.request(&format!("BRPOPLPUSH {one} {other} 0")), crossed, "an element cannot move between nodes");
     client.run("MULTI");
     client.run(&format!("BLPOP {one} {other} 0"));
     client.run(&format!("BLPOP {other} 0"));
@@ -495,8 +493,7 @@ fn xreadgroup_returns_partial_result_when_slot_is_busy() {
     let crate::Step::Forward(fanout) = step else { panic!("{step:?}") };
     // A script takes the local slot before the other node's reply arrives.
     let node = client.node.clone();
-    let slot = dcache_protocol::slot_of(here.as_bytes()).number();
-    let _ticket = crate::script::job::Ticket::new(&node.scripts, vec![slot], node.now(), Arc::new(|| {}));
+    let _held = crate::tests::fixture::hold(&node, &here);
     let mut out = Vec::new();
     cluster.finish(&node, fanout, &mut out);
     let reply = String::from_utf8(out).expect("text");

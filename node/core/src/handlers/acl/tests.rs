@@ -65,27 +65,6 @@ fn user_and_rules_apply_on_other_nodes() {
 }
 
 #[test]
-fn script_slot_checks_apply_only_while_scripts_run() {
-    let cluster = Cluster::new(1);
-    let mut client = cluster.client(0, ListenerKind::Gateway);
-    let queue = &cluster.nodes[0].scripts.queue;
-    set(&mut client, "u on nopass +@all ~*");
-    assert!(queue.is_used() && !queue.has_held_slots());
-    assert_eq!(client.call(&["EVAL", "return 1", "0"]), ":1\r\n");
-    assert!(queue.has_held_slots());
-    cluster.nodes[0].maintain(0, 1);
-    fixture::pass(Duration::from_secs(6));
-    assert_eq!(client.call(&["EVAL", "return 1", "0"]), ":1\r\n");
-    cluster.nodes[0].maintain(0, 1);
-    assert!(queue.has_held_slots(), "a script ran recently");
-    fixture::pass(Duration::from_secs(6));
-    cluster.nodes[0].maintain(0, 1);
-    assert!(!queue.has_held_slots());
-    assert_eq!(client.call(&["EVAL", "return redis.call('SET', KEYS[1], 'v')", "1", "k"]), "+OK\r\n");
-    assert!(queue.has_held_slots());
-}
-
-#[test]
 fn acl_replies_match_redis_format() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);

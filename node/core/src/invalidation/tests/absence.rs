@@ -275,7 +275,7 @@ fn invalidation_waits_for_a_larger_clock_range() {
 
 #[test]
 fn joining_node_replies_with_a_retryable_error() {
-    let cluster = Cluster { nodes: vec![fixture::node(0, &Metadata::empty())], ..Cluster::new(1) };
+    let cluster = Cluster::of(vec![fixture::node(0, &Metadata::empty())]);
     let reply = cluster.client(0, ListenerKind::Gateway).run("INVALIDATE TAG t");
     assert!(reply.starts_with("-CLUSTERDOWN"), "{reply}");
 }

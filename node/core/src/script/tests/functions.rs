@@ -266,7 +266,7 @@ fn job_of(client: &mut Caller<'_>, args: &[&str]) -> Arc<Job> {
     let (_, step, _) = begin(client, args);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let job = fanout.job().expect("a job").clone();
-    client.node.scripts().submit(&job, Arc::new(|| {}));
+    client.node.submit(0, &job, Arc::new(|| {}));
     job
 }
 
@@ -283,11 +283,10 @@ fn long_function_is_reported_and_killed_as_function() {
     load(&mut one, "#!lua name=a\nredis.register_function('endless', function() while true do end end)");
     job_of(&mut one, &["FCALL", "endless", "1", "k"]);
     let taken = node.scripts().queue.take().expect("the job is runnable");
-    assert!(taken.start());
     node.scripts().begin(0, &taken, node.now());
     taken.set_function("endless");
     pass(Duration::from_secs(6));
-    node.scripts().sweep(node.now());
+    node.maintain(0, 1);
     assert_eq!(two.request("GET k"), format!("-{BUSY_WITH_FUNCTION}|"));
     assert_eq!(two.request("SCRIPT KILL"), format!("-{BUSY_WITH_FUNCTION}|"));
     let stats = two.request("FUNCTION STATS");
@@ -296,7 +295,7 @@ fn long_function_is_reported_and_killed_as_function() {
     assert_eq!(two.request("FUNCTION KILL"), "+OK|");
     assert_eq!(taken.end(), AbortReason::Killed);
     node.scripts().end(0);
-    node.scripts().finish(&taken);
+    drop(taken.attempt.lock().take());
     assert_eq!(two.request("GET k"), "$-1|");
 }
 
@@ -308,7 +307,7 @@ fn killed_function_reports_function_kill() {
     let job = job_of(&mut client, &["FCALL", "endless", "1", "k"]);
     job.end_by(AbortReason::Killed);
     run_all(&client);
-    let reply = client.node.settled(&job);
+    let reply = client.node.settled(0, &job);
     assert!(format!("{reply:?}").contains(&format!("{:?}", b"-ERR Script killed by user with FUNCTION KILL.")[1..60]));
 }
 

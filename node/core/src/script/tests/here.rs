@@ -3,10 +3,10 @@
 use super::{begin, eval};
 use crate::clients::listener_kind::ListenerKind;
 use crate::node::Node;
-use crate::script::job::{Job, Ticket};
+use crate::script::job::Job;
 use crate::script::{Machine, Outside};
 use crate::session::Step;
-use crate::tests::fixture::{Cluster, pass};
+use crate::tests::fixture::{Cluster, hold, pass};
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,7 +26,7 @@ fn run_here(cluster: &Cluster, job: &Arc<Job>) -> Option<String> {
     let mut machine = Machine::of_worker(&cluster.nodes[0], 0, OUTSIDE);
     let has_run = machine.run_here(job);
     assert_eq!(has_run, job.reply.is_settled());
-    has_run.then(|| match cluster.nodes[0].settled(job) {
+    has_run.then(|| match cluster.nodes[0].settled(0, job) {
         crate::Settled::Replied(_, reply, _) => String::from_utf8_lossy(&reply).into_owned(),
         crate::Settled::Again(_) => panic!("expected a reply"),
     })
@@ -34,11 +34,11 @@ fn run_here(cluster: &Cluster, job: &Arc<Job>) -> Option<String> {
 
 /// Runs a job as a script thread would. Each line that the script logs advances the clock by 5 seconds.
 fn run_on_a_thread(cluster: &Cluster, job: &Arc<Job>) -> String {
-    cluster.nodes[0].scripts().submit(job, Arc::new(|| {}));
+    cluster.nodes[0].submit(0, job, Arc::new(|| {}));
     let outside = Outside { pause: |_| (), log: |_, _| pass(Duration::from_secs(5)) };
     let mut machine = Machine::new(&cluster.nodes[0], 0, outside);
     while machine.run_next() {}
-    match cluster.nodes[0].settled(job) {
+    match cluster.nodes[0].settled(0, job) {
         crate::Settled::Replied(_, reply, _) => String::from_utf8_lossy(&reply).into_owned(),
         crate::Settled::Again(again) => run_on_a_thread(cluster, &again),
     }
@@ -76,17 +76,11 @@ fn worker_declines_script_on_busy_slot() {
     let node = &cluster.nodes[0];
     let script = "return redis.call('incr', KEYS[1])";
     make_known(&cluster, script, "k");
-    let slot = dcache_protocol::slot_of(b"k").number();
-    let ticket = Ticket::new(&node.scripts, vec![slot], node.now(), Arc::new(|| {}));
+    let held = hold(node, "k");
     let job = job_of(&cluster, &["EVAL", script, "1", "k"]);
     assert_eq!(run_here(&cluster, &job), None, "another job is ahead in the queue");
-    drop(ticket);
-    // Another worker is running a request on the slot.
-    assert!(node.scripts.queue.enter(1, &[slot]));
-    assert_eq!(run_here(&cluster, &job), None);
-    node.scripts.queue.leave(1);
-    assert!(node.scripts.queue.enter(1, &[slot]), "the declined job released the slot");
-    node.scripts.queue.leave(1);
+    drop(held);
+    assert!(!node.has_intents(), "the declined job holds nothing");
     assert_eq!(run_on_a_thread(&cluster, &job), ":17\r\n", "a script thread runs the declined job");
     assert_eq!(run_here(&cluster, &job_of(&cluster, &["EVAL", script, "1", "k"])).as_deref(), Some(":18\r\n"));
 }
@@ -121,8 +115,7 @@ fn worker_never_waits_for_undeclared_key() {
     make_known(&cluster, script, "k");
     let job = |other| job_of(&cluster, &["EVAL", script, "1", "k", other]);
     assert_eq!(run_here(&cluster, &job("free")), None, "the script uses an undeclared key after a write");
-    let taken =
-        Ticket::new(&node.scripts, vec![dcache_protocol::slot_of(b"taken").number()], node.now(), Arc::new(|| {}));
+    let taken = hold(node, "taken");
     let reading = "if ARGV[1] then redis.call('get', ARGV[1]) end return redis.call('incr', KEYS[1])";
     make_known(&cluster, reading, "l");
     let job = |other| job_of(&cluster, &["EVAL", reading, "1", "l", other]);
@@ -162,10 +155,10 @@ fn keys_do_not_expire_during_script() {
         pass(Duration::from_secs(3));
         NODE.with_borrow(|node| node.iter().for_each(|node| node.maintain(0, 1)));
     };
-    cluster.nodes[0].scripts().submit(&job, Arc::new(|| {}));
+    cluster.nodes[0].submit(0, &job, Arc::new(|| {}));
     let mut machine = Machine::new(&cluster.nodes[0], 0, Outside { pause: |_| (), log });
     while machine.run_next() {}
-    let crate::Settled::Replied(_, reply, _) = cluster.nodes[0].settled(&job) else { panic!("expected a reply") };
+    let crate::Settled::Replied(_, reply, _) = cluster.nodes[0].settled(0, &job) else { panic!("expected a reply") };
     assert_eq!(String::from_utf8_lossy(&reply), "*3\r\n$5\r\nfirst\r\n$1\r\nx\r\n$1\r\ny\r\n");
     client.run("PEXPIRE l 250");
     pass(Duration::from_secs(1));

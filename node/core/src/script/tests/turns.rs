@@ -6,12 +6,11 @@ use crate::gateway::FanoutOutcome;
 use crate::gateway::Served;
 use crate::gateway::tests::pinned::pinning;
 use crate::node::Node;
-use crate::script::job::{EncodedRequest, Job, Ticket, Work};
-use crate::script::queue::{ScriptQueue, UNDECLARED};
+use crate::script::job::Job;
 use crate::script::{Machine, Outside};
 use crate::session::Step;
 use crate::sub_request::ForwardError;
-use crate::tests::fixture::{self, Cluster, PARTITIONS, held_by, key_of};
+use crate::tests::fixture::{self, Cluster, PARTITIONS, held_by, hold, key_of};
 use dcache_cluster::metadata::Metadata;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::{DataHeader, DataStatus};
@@ -20,7 +19,6 @@ use dcache_protocol::{Epoch, Slot, slot_in, slot_of};
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
-use std::time::Duration;
 
 /// Returns `metadata` with the partition of `slot` moved to node `to`.
 fn moved(metadata: &Metadata, slot: Slot, to: usize) -> Metadata {
@@ -40,12 +38,6 @@ fn encoded(args: &[&str]) -> Vec<u8> {
     let mut bytes = Vec::new();
     encode_request(args, &mut bytes);
     bytes
-}
-
-fn job_with(slots: &[u16]) -> Arc<Job> {
-    let request =
-        EncodedRequest { bytes: Vec::new(), ..Job::new(Work::Ticket, Vec::new(), Duration::ZERO).request().clone() };
-    Job::new(Work::Request(request), slots.to_vec(), Duration::ZERO)
 }
 
 #[test]
@@ -87,10 +79,10 @@ fn keyless_script_follows_pinned_database() {
         let node = &cluster.nodes[owner];
         match node.serve_peer(0, header, &request, &mut Vec::new(), &mut Vec::new()) {
             Served::Later(job) => {
-                node.scripts().submit(&job, Arc::new(|| {}));
+                node.submit(0, &job, Arc::new(|| {}));
                 let mut machine = machine(node);
                 while machine.run_next() {}
-                match node.settled(&job) {
+                match node.settled(0, &job) {
                     crate::Settled::Replied(status, ..) => status,
                     crate::Settled::Again(_) => panic!("expected a reply"),
                 }
@@ -116,7 +108,7 @@ fn flush_from_any_source_waits_for_scripts() {
     let (_, step, _) = begin(&mut one, &["EVAL", "return redis.call('set', KEYS[1], 'v')", "1", "k"]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
     let job = fanout.job().expect("a job").clone();
-    node.scripts().submit(&job, Arc::new(|| {}));
+    node.submit(0, &job, Arc::new(|| {}));
     let mut out = Vec::new();
     let advance = three.session.advance(&node, b"flush_all\r\n", &mut out);
     assert!(matches!(advance.step, Step::Pause), "{:?}", advance.step);
@@ -125,6 +117,7 @@ fn flush_from_any_source_waits_for_scripts() {
     let header = DataHeader::new(0, 2);
     let served = node.serve_peer(0, header, &encoded(&["FLUSHDB"]), &mut Vec::new(), &mut Vec::new());
     assert!(matches!(served, Served::Later(_)), "{served:?}");
+    drop(served);
     let mut machine = machine(&node);
     while machine.run_next() {}
     let mut out = Vec::new();
@@ -134,47 +127,19 @@ fn flush_from_any_source_waits_for_scripts() {
 }
 
 #[test]
-fn running_job_acquires_slot_ahead_of_waiting_jobs() {
-    let queue = ScriptQueue::new(1, 4);
-    let (one, two, three) = (job_with(&[7]), job_with(&[9, UNDECLARED]), job_with(&[7, 9]));
-    for job in [&one, &two] {
-        queue.submit(job);
-        assert!(queue.take().is_some_and(|taken| Arc::ptr_eq(&taken, job) && taken.start()));
-    }
-    queue.submit(&three);
-    // The third job waits for the second on slot 9, so it must not be ahead of it on slot 7.
-    assert!(!queue.acquire(&two, 7, true) && !queue.may_use(&two, 7));
-    queue.finish(&one);
-    assert!(queue.may_use(&two, 7));
-    assert!(queue.take().is_none(), "the third job is still waiting");
-    queue.finish(&two);
-    assert!(queue.take().is_some_and(|taken| Arc::ptr_eq(&taken, &three) && taken.start()));
-    queue.finish(&three);
-    // Repeat with a slot whose head job has not started.
-    let (two, three) = (job_with(&[9, UNDECLARED]), job_with(&[7, 9]));
-    queue.submit(&two);
-    assert!(queue.take().is_some_and(|taken| taken.start()));
-    queue.submit(&three);
-    assert!(!queue.acquire(&two, 7, true));
-    assert!(queue.may_use(&two, 7));
-    queue.finish(&two);
-    assert!(queue.take().is_some_and(|taken| Arc::ptr_eq(&taken, &three)));
-}
-
-#[test]
 fn locally_retried_fragment_waits_for_scripts() {
-    let cluster = Cluster::new(3);
+    let cluster = Cluster::without_rounds(3);
     let node = Arc::clone(&cluster.nodes[0]);
     let (here, there) = (key_of(0, 3, 0), key_of(1, 3, 0));
     let mut client = cluster.client(0, ListenerKind::Gateway);
     client.call(&["SET", &here, "v"]);
     let (_, step, _) = begin(&mut client, &["DEL", &here, &there]);
     let Step::Forward(fanout) = step else { panic!("{step:?}") };
-    cluster.publish(&moved(&fixture::metadata(3), slot_of(there.as_bytes()), 0));
+    cluster.publish(&moved(&node.view().metadata, slot_of(there.as_bytes()), 0));
     let mut other = cluster.client(0, ListenerKind::Gateway);
     let (_, step, _) = begin(&mut other, &["EVAL", "return redis.call('set', KEYS[1], 'v')", "1", &there]);
     let Step::Forward(script) = step else { panic!("{step:?}") };
-    node.scripts().submit(script.job().expect("a job"), Arc::new(|| {}));
+    node.submit(0, script.job().expect("a job"), Arc::new(|| {}));
     let mut out = Vec::new();
     let again = fanout.finish(&node, vec![Err(ForwardError::NotOwner)], &mut out);
     let FanoutOutcome::Again(again) = again else { panic!("the fragment ran before the script: {again:?}") };
@@ -192,10 +157,9 @@ fn maintenance_wakes_clients_of_finished_scripts() {
     let woken = Arc::new(AtomicUsize::new(0));
     let counter = Arc::clone(&woken);
     let wake = Arc::new(move || _ = counter.fetch_add(1, Relaxed));
-    // The ticket only marks the queue as used. The wake-up under test comes from a completed job.
-    drop(Ticket::new(&node.scripts, vec![7], node.now(), Arc::new(|| {})));
-    let job = job_with(&[7]);
-    job.set_wake(wake);
+    eval(&mut cluster.client(0, ListenerKind::Gateway), "return 1", &[]);
+    let job = Job::signal(node.now());
+    node.submit(0, &job, wake);
     node.scripts().note_completed(0, job, node.now());
     assert_eq!(woken.load(Relaxed), 0, "the wake-up is batched");
     node.maintain(1, 2);
@@ -228,7 +192,7 @@ fn slot_move_during_script_retries_or_returns_tryagain() {
         let mut client = cluster.client(0, ListenerKind::Gateway);
         let (_, step, _) = begin(&mut client, &["EVAL", script, "1", &key]);
         let Step::Forward(fanout) = step else { panic!("{step:?}") };
-        node.scripts().submit(fanout.job().expect("a job"), Arc::new(|| {}));
+        node.submit(0, fanout.job().expect("a job"), Arc::new(|| {}));
         NEXT.set(Some((cluster.nodes.clone(), moved(&fixture::metadata(3), slot_of(key.as_bytes()), 2))));
         let mut machine = Machine::new(&node, 0, Outside { pause: |_| (), log: publish_next });
         while machine.run_next() {}
@@ -239,51 +203,38 @@ fn slot_move_during_script_retries_or_returns_tryagain() {
     assert_eq!(eval(&mut Cluster::new(1).client(0, ListenerKind::Gateway), "return 1", &[]), ":1|");
 }
 
-thread_local! {
-    /// A ticket that is dropped when a script first waits.
-    static IN_THE_WAY: RefCell<Option<Ticket>> = const { RefCell::new(None) };
-}
-
 #[test]
-fn restarted_script_keeps_queue_position() {
+fn later_request_does_not_overtake_restarted_script() {
     let cluster = Cluster::new(1);
     let node = Arc::clone(&cluster.nodes[0]);
-    let other = Ticket::new(&node.scripts, vec![slot_of(b"other").number()], node.now(), Arc::new(|| {}));
-    IN_THE_WAY.set(Some(other));
+    let other = hold(&node, "other");
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let script = "redis.call('get', ARGV[1]) return redis.call('incr', KEYS[1])";
-    let (_, step, _) = begin(&mut client, &["EVAL", script, "1", "k", "other"]);
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
-    node.scripts().submit(fanout.job().expect("a job"), Arc::new(|| {}));
+    let fanout = client.start(&["EVAL", script, "1", "k", "other"]);
     let (rest, step, _) = begin(&mut client, &["GET", "k"]);
     assert!(matches!(step, Step::BlockedByScript), "{step:?}");
-    let mut machine = Machine::new(&node, 0, Outside { pause: |_| IN_THE_WAY.set(None), log: |_, _| () });
+    let mut machine = machine(&node);
     while machine.run_next() {}
-    // The client is woken and runs its second request immediately.
-    let mut out = Vec::new();
-    client.session.advance(&node, &rest, &mut out);
-    assert_eq!(String::from_utf8_lossy(&out), "$1\r\n1\r\n");
-    cluster.finish(&node, fanout, &mut out);
+    let step = client.session.advance(&node, &rest, &mut Vec::new()).step;
+    assert!(matches!(step, Step::BlockedByScript), "the script has released its slot, but has not run: {step:?}");
+    drop(other);
+    assert_eq!(client.finish(fanout), ":1|");
+    assert_eq!(client.send(&rest), b"$1\r\n1\r\n");
 }
 
 #[test]
-fn refused_script_settles_before_releasing_slot() {
+fn later_request_does_not_overtake_refused_script() {
     let cluster = Cluster::new(2);
     let node = Arc::clone(&cluster.nodes[0]);
     let key = key_of(0, 2, 0);
-    let slot = slot_of(key.as_bytes());
     let mut client = cluster.client(0, ListenerKind::Gateway);
-    let (_, step, _) = begin(&mut client, &["EVAL", "return redis.call('incr', KEYS[1])", "1", &key]);
-    let Step::Forward(fanout) = step else { panic!("{step:?}") };
-    let job = fanout.job().expect("a job").clone();
-    node.scripts().submit(&job, Arc::new(|| {}));
-    let settled = Arc::new(AtomicUsize::new(0));
-    let counter = Arc::clone(&settled);
-    let first = Arc::clone(&job);
-    let wake = Arc::new(move || _ = counter.fetch_add(usize::from(first.reply.is_settled()), Relaxed));
-    let _ticket = Ticket::new(&node.scripts, vec![slot.number()], node.now(), wake);
-    cluster.publish(&moved(&fixture::metadata(2), slot, 1));
+    let fanout = client.start(&["EVAL", "return redis.call('incr', KEYS[1])", "1", &key]);
+    let (rest, ..) = begin(&mut client, &["GET", &key]);
+    cluster.publish(&moved(&fixture::metadata(2), slot_of(key.as_bytes()), 1));
     let mut machine = machine(&node);
     while machine.run_next() {}
-    assert_eq!(settled.load(Relaxed), 1);
+    let step = client.session.advance(&node, &rest, &mut Vec::new()).step;
+    assert!(matches!(step, Step::BlockedByScript), "{step:?}");
+    assert_eq!(client.finish(fanout), ":1|");
+    assert_eq!(client.send(&rest), b"$1\r\n1\r\n");
 }

@@ -7,6 +7,7 @@ use crate::replication::commit_wait::HeldReplies;
 use crate::session::{Session, Step};
 use crate::tests::fixture::{self, id, key_of, pass};
 use dcache_cluster::metadata::Metadata;
+use dcache_protocol::level::ROUNDS;
 use dcache_protocol::namespace::{Consistency, NamespaceSpec};
 use std::sync::Arc;
 use std::time::Duration;
@@ -108,17 +109,26 @@ fn cross_node_reply_waits_only_for_own_commits() {
 
 #[test]
 fn transaction_waits_for_commits_of_all_commands() {
-    let mut metadata = fixture::metadata(2);
+    for level in [ROUNDS - 1, ROUNDS] {
+        flush_in_transaction_waits(Metadata { level, ..fixture::metadata(2) });
+    }
+}
+
+fn flush_in_transaction_waits(mut metadata: Metadata) {
     let mine = metadata.table.iter_mut().filter(|partition| partition.holder() == Some(id(0)));
     mine.for_each(|partition| *partition = fixture::copied(0, 1));
-    let (node, _) = serving(metadata);
+    let (node, metadata) = serving(metadata);
     let key = key_of(0, 2, 0);
     let mut session =
         Session::new(&node, ListenerKind::Gateway, 0, "192.0.2.1:1".into(), "10.0.0.1:7400".into(), Arc::new(|| {}));
     let (input, mut out) = (format!("SET {key} v|MULTI|FLUSHALL|EXEC|").replace('|', "\r\n"), Vec::new());
     let advance = session.advance(&node, input.as_bytes(), &mut out);
     let Step::Forward(fanout) = advance.step else { panic!("{:?}", advance.step) };
-    let done = fanout.finish(&node, vec![Ok(b"+OK\r\n".to_vec())], &mut Vec::new());
+    let cluster = fixture::Cluster::of(vec![Arc::clone(&node), fixture::node(1, &metadata)]);
+    fixture::lease(&cluster.nodes[1]);
+    fanout.job().into_iter().for_each(|job| cluster.run_job(&node, job));
+    let replies = fanout.sub_requests.iter().map(|_| Ok(b"+OK\r\n".to_vec())).collect();
+    let done = fanout.finish(&node, replies, &mut Vec::new());
     assert!(
         matches!(&done, FanoutOutcome::Done(commit_waits, _) if !commit_waits.is_empty()),
         "the local flush has not been replicated yet: {done:?}"
