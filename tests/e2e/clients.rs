@@ -4,6 +4,8 @@ mod blocking;
 mod bounds;
 mod grace;
 mod memory;
+mod pipelines;
 mod pubsub;
 mod scripts;
 mod tags;
+mod transactions;

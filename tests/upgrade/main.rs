@@ -11,12 +11,14 @@
 #![allow(clippy::unwrap_used, clippy::print_stdout)]
 
 use dcache_harness::history::{History, wait_until_healthy};
+use dcache_harness::transfers::Transfers;
 use dcache_harness::*;
 use dcache_protocol::level::{FAILURE_TIMEOUT, LEVEL};
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::Mutex;
 use std::sync::atomic::Ordering::SeqCst;
 
 const OLD: &str = "0.1.0";
@@ -84,7 +86,8 @@ struct Walk<'a> {
     home: &'a Home,
     new: &'a Path,
     nodes: Vec<Node>,
-    loads: [&'a History; 2],
+    /// The gateways that each group of clients may use.
+    loads: [&'a Mutex<Vec<String>>; 3],
     stages: usize,
 }
 
@@ -102,14 +105,14 @@ impl Walk<'_> {
     /// it first, as when a load balancer removes it.
     fn restart(&mut self, place: usize, binary: &Path) {
         for load in self.loads {
-            load.addresses.lock().unwrap().retain(|address| *address != self.nodes[place].gateway);
+            load.lock().unwrap().retain(|address| *address != self.nodes[place].gateway);
         }
         send("TERM", self.nodes[place].process.id());
         assert_eq!(self.nodes[place].process.wait(), 0, "{}", self.nodes[place].log());
         self.nodes[place] = self.nodes[place].again(self.home, binary);
         self.wait_until_whole();
         for load in self.loads {
-            load.addresses.lock().unwrap().push(self.nodes[place].gateway.clone());
+            load.lock().unwrap().push(self.nodes[place].gateway.clone());
         }
     }
 
@@ -237,8 +240,10 @@ fn rolling_upgrade_under_load_loses_nothing() {
     watcher.args(["cluster", "upgrade", "watch"]).stderr(std::fs::File::create(&log).unwrap());
     let mut watcher = Process(watcher.spawn().unwrap());
 
-    let mut walk = Walk { home: &home, new: &new, nodes, loads: [&strong, &eventual], stages: 0 };
-    strong.run(|| eventual.run(|| walk.go()));
+    let transfers = Transfers::new("s:during:", &nodes);
+    let loads = [&strong.addresses, &eventual.addresses, &transfers.addresses];
+    let mut walk = Walk { home: &home, new: &new, nodes, loads, stages: 0 };
+    strong.run(|| eventual.run(|| transfers.run(|| walk.go())));
     let Walk { mut nodes, .. } = walk;
     for (what, history) in [("strong", &strong), ("eventual", &eventual)] {
         history.check_end(&nodes[0].gateway);
@@ -263,6 +268,10 @@ fn rolling_upgrade_under_load_loses_nothing() {
     assert!(!watched.contains("moves") && !watched.contains("moved"), "{watched}");
 
     the_next_release_is_everywhere(&home, &nodes);
+    transfers.must_have_lost_nothing(&nodes[0].gateway);
+    let after = Transfers::new("after:", &nodes);
+    after.run(|| after.wait_for(30));
+    after.must_be_atomic(&nodes[0].gateway);
     old_builds_are_refused(&home, &mut nodes);
 }
 

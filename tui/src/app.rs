@@ -382,7 +382,10 @@ impl App {
                 self.notice = Some("no partitions yet".into())
             }
             Err(_) => {
-                let slot = slot_of(text.as_bytes());
+                let slot = self
+                    .partitions
+                    .as_ref()
+                    .map_or(slot_of(text.as_bytes()), |poll| poll.table.slot_of(text.as_bytes()));
                 self.partition = PartitionId::of(slot, partitions).index();
                 self.notice = Some(format!("{text:?} is in slot {slot}, partition {}", self.partition));
             }

@@ -132,8 +132,8 @@ pub struct NamespaceSet {
     #[arg(long, value_name = "BOOL")]
     pub minority_writes: Option<bool>,
 
-    /// Placement of a database: `sharded` across all nodes, or `pinned` to one partition so that transactions, scripts
-    /// and queues behave as on a single server
+    /// Placement of the keys: `sharded` across all nodes, or `pinned` to one partition so that scripts and queues need
+    /// no round trips between nodes
     #[arg(long, value_name = "WORD", value_parser = words(Placement::ALL, Placement::name))]
     pub placement: Option<Placement>,
 

@@ -9,7 +9,7 @@ macro_rules! pages {
 }
 
 /// The hand-written pages, as (topic, Markdown), in reading order.
-const PAGES: [(&str, &str); 26] = pages![
+const PAGES: [(&str, &str); 27] = pages![
     "architecture",
     "install",
     "nodes",
@@ -17,6 +17,7 @@ const PAGES: [(&str, &str); 26] = pages![
     "quickstart",
     "clients",
     "guarantees",
+    "transactions",
     "scripting",
     "migration",
     "namespaces",

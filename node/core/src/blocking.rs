@@ -44,7 +44,7 @@ use dcache_engine::Kind;
 use dcache_keyspace::WaitsFor;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
-use dcache_protocol::{NodeId, Slot, slot_in, slot_of};
+use dcache_protocol::{NodeId, Slot, slot_of};
 use parking_lot::Mutex;
 use peers::Registration;
 pub(crate) use peers::Requester;
@@ -389,7 +389,8 @@ impl Waiters {
     pub fn follow(&self, before: &View, next: &View) {
         let has_moved = |slot: Slot| before.holder(slot) != next.holder(slot);
         let waiters: Vec<Arc<Waiter>> = self.queues.lock().own.values().cloned().collect();
-        for waiter in waiters.iter().filter(|waiter| waiter.slots().any(has_moved)) {
+        for waiter in waiters.iter().filter(|waiter| waiter.slots(next).any(has_moved) || before.pins() != next.pins())
+        {
             waiter.moved(next);
         }
         self.prune_requesters(next);
@@ -397,16 +398,16 @@ impl Waiters {
 }
 
 impl Waiter {
-    fn slots(&self) -> impl Iterator<Item = Slot> {
-        self.keys.iter().map(|key| slot_in(self.database, key))
+    fn slots(&self, view: &View) -> impl Iterator<Item = Slot> {
+        self.keys.iter().map(|key| view.slot_in(self.database, key))
     }
 
     /// Retries or redirects the request, because some of its keys may have moved to another node.
     fn moved(&self, view: &View) {
-        if self.listener_kind != ListenerKind::Cluster {
+        if self.listener_kind != ListenerKind::Cluster || self.keys.iter().any(|key| view.has_pinned_prefix(key)) {
             return self.retry();
         }
-        let Some(slot) = self.slots().next() else { return };
+        let Some(slot) = self.slots(view).next() else { return };
         match view.owner(slot) {
             Owner::Me => {}
             Owner::Other(node) => {

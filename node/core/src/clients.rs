@@ -35,10 +35,14 @@ pub type Wake = Arc<dyn Fn() + Send + Sync>;
 pub struct Clients {
     open: Mutex<BTreeMap<u64, Arc<Client>>>,
     clients_max: usize,
+    /// The node's tag, shifted by [`ID_TAG_SHIFT`], plus a counter.
     next_id: AtomicU64,
     total: AtomicU64,
     rejected: AtomicU64,
 }
+
+/// Position of the node's tag in a client ID. IDs stay below 2^52, so they fit every client's number type.
+pub(crate) const ID_TAG_SHIFT: u32 = 40;
 
 /// A connected client. Aligned so that clients on different workers never share a cache line.
 #[repr(align(64))]
@@ -265,6 +269,12 @@ impl Clients {
             total: AtomicU64::new(0),
             rejected: AtomicU64::new(0),
         }
+    }
+
+    /// Sets the tag that makes the IDs of new clients unique in the cluster.
+    pub(crate) fn set_tag(&self, tag: u16) {
+        let (old, new) = (self.next_id.load(Relaxed) >> ID_TAG_SHIFT, u64::from(tag));
+        self.next_id.fetch_xor((old ^ new) << ID_TAG_SHIFT, Relaxed);
     }
 
     pub(crate) fn register(

@@ -85,11 +85,10 @@ pub enum Gateway {
     Local,
     /// The command has one key and runs on that key's owner.
     Single,
-    /// Each owner runs the command for its own keys, and the replies are merged. This is not atomic across owners.
+    /// Each owner runs the command for its own keys, and the replies are merged.
     Split(Merge),
-    /// The command runs on the node that owns all its keys. If the keys are on several nodes, the receiving node
-    /// fetches their values and runs the command on those. That fallback is limited to renames and to non-blocking
-    /// commands that write at most one key; other requests are rejected.
+    /// The command runs on the node that owns all its keys. If the keys are on several nodes, one of them runs it as a
+    /// sequence of calls in a round.
     SameSlot,
     /// The keys' owners are tried in key order until one returns a result.
     InTurn,
@@ -101,8 +100,10 @@ pub enum Gateway {
     /// On the gateway port, every node reports its own stats and the values are summed. Nodes that do not reply are
     /// skipped.
     Stats,
-    /// The command runs on a script thread of the node that owns all its keys, or of the receiving node if it has no
-    /// keys.
+    /// On the gateway port, every node runs the command on its own clients.
+    Clients,
+    /// The command runs on a script thread of the node that owns most of its keys, or of the receiving node if it has
+    /// no keys.
     Script,
     /// The receiving node commits the change to the metadata log. This also applies on the cluster port.
     Proposed,

@@ -13,7 +13,7 @@ use crate::route;
 use crate::view::View;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::{PartitionId, SLOTS, slot_in};
+use dcache_protocol::{PartitionId, SLOTS};
 
 /// The result of asking for a request's turn.
 pub(crate) enum Admission<'a> {
@@ -51,7 +51,7 @@ impl Spread {
         if !node.replication().has_strong() || !view.has_rounds() {
             return;
         }
-        let slot = slot_in(database, key);
+        let slot = view.slot_in(database, key);
         let partition = view.partition_of(slot);
         self.has_several |= *self.first.get_or_insert(partition) != partition;
         let is_strong = view.is_replicated(partition) && node.replication().is_strong(view.namespace_of(database, key));
@@ -69,13 +69,14 @@ impl Spread {
 impl Node {
     /// Returns the intent on a key. It covers the same name in every database, as `MOVE` and `COPY` need.
     #[inline]
-    pub(crate) fn intent_on(&self, database: u16, key: &[u8], is_shared: bool) -> Intent {
-        Intent { slot: slot_in(database, key).number(), key: self.engine().hash(0, key), is_shared }
+    pub(crate) fn intent_on(&self, view: &View, database: u16, key: &[u8], is_shared: bool) -> Intent {
+        Intent { slot: view.slot_in(database, key).number(), key: self.engine().hash(0, key), is_shared }
     }
 
     /// Returns the intents that a command needs.
     pub(crate) fn intents_of<'a>(
         &'a self,
+        view: &'a View,
         command: &'static Command,
         args: Args<'a>,
         database: u16,
@@ -85,7 +86,7 @@ impl Node {
             None if command.internal_flags.has(InternalFlags::FLUSHES) => 0..SLOTS,
             None => 0..0,
         };
-        let keys = keys_of(command, args).map(move |key| self.intent_on(database, key, command.is_read()));
+        let keys = keys_of(command, args).map(move |key| self.intent_on(view, database, key, command.is_read()));
         slots.map(Intent::on_slot).chain(keys)
     }
 
@@ -107,19 +108,20 @@ impl Node {
     /// Announces a command. Returns `None` if another request holds one of its keys.
     pub(crate) fn enter(
         &self,
+        view: &View,
         thread: usize,
         command: &'static Command,
         args: Args<'_>,
         database: u16,
     ) -> Option<Turn<'_>> {
         let key = command.first_key(args).filter(|_| command.gateway == Gateway::Single);
-        let only_slot = key.map(|key| slot_in(database, key).number());
-        self.intents.enter(thread, only_slot, self.intents_of(command, args, database))
+        let only_slot = key.map(|key| view.slot_in(database, key).number());
+        self.intents.enter(thread, only_slot, self.intents_of(view, command, args, database))
     }
 
     /// Like [`Node::enter`], for a write to each of `keys`.
-    pub(crate) fn enter_keys(&self, thread: usize, database: u16, keys: &[&[u8]]) -> Option<Turn<'_>> {
-        self.intents.enter(thread, None, keys.iter().map(|key| self.intent_on(database, key, false)))
+    pub(crate) fn enter_keys(&self, view: &View, thread: usize, database: u16, keys: &[&[u8]]) -> Option<Turn<'_>> {
+        self.intents.enter(thread, None, keys.iter().map(|key| self.intent_on(view, database, key, false)))
     }
 
     /// Like [`Node::enter`], for a flush.
@@ -141,11 +143,11 @@ impl Node {
             gateway => matches!(gateway, Gateway::Split(_) | Gateway::SameSlot | Gateway::InTurn),
         };
         let needs_claim = is_atomic && key_indexes(command, args).nth(1).is_some();
-        if !needs_claim && let Some(turn) = self.enter(thread, command, args, database) {
+        if !needs_claim && let Some(turn) = self.enter(view, thread, command, args, database) {
             return Admission::Now(turn);
         }
         let mut intents = Vec::with_capacity(args.len());
-        intents.extend(self.intents_of(command, args, database));
+        intents.extend(self.intents_of(view, command, args, database));
         self.admit_with(thread, &intents)
     }
 

@@ -130,6 +130,7 @@ pub struct Node {
     /// System and user CPU time, in microseconds.
     cpu_us: [AtomicU64; 2],
     stats: Stats,
+    has_pins: AtomicBool,
     pub(crate) sampler: Sampler,
     pub(crate) errors: ErrorTables,
     history: Mutex<History>,
@@ -204,6 +205,7 @@ impl Node {
             time,
             keyspace,
             replication,
+            has_pins: AtomicBool::new(!view.pins().is_empty()),
             in_force: AtomicU64::new(view.epoch().0),
             view: Published::new(view, threads),
             namespace_ids: Mutex::new(namespace_ids),
@@ -247,6 +249,7 @@ impl Node {
             scratch: OnceLock::new(),
             config,
         };
+        node.clients.set_tag(node.view().client_tag());
         node.act_on_settings(&BTreeMap::new(), node.view().metadata.settings.values());
         node
     }
@@ -280,6 +283,8 @@ impl Node {
         policies::note_takeovers(self.engine(), &before, &next, self.time.entry_ms(now));
         self.upkeep.about_to_publish(&before, &next, self.engine());
         self.configure_replication(&next);
+        self.has_pins.fetch_or(!next.pins().is_empty(), Release);
+        self.clients.set_tag(next.client_tag());
         let next = Arc::new(next);
         self.view.replace(Arc::clone(&next));
         self.scripts.repeats.follow(&before.metadata.libraries, &next.metadata.libraries, now);
@@ -312,6 +317,12 @@ impl Node {
     /// Returns the current view. Load it once per batch of work.
     pub fn view(&self) -> Arc<View> {
         self.view.newest()
+    }
+
+    /// Returns whether any view so far has had a pinned prefix.
+    #[inline]
+    pub(crate) fn has_pins(&self) -> bool {
+        self.has_pins.load(Relaxed)
     }
 
     /// Returns the current view without writing to memory that workers share. Hold the guard for one batch, and do not

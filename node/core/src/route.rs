@@ -16,7 +16,7 @@
 //! Forwarding is implemented in [`crate::gateway`].
 
 use crate::clients::listener_kind::ListenerKind;
-use crate::command::{Command, Gateway, Gather, InternalFlags, Merge, keys_of, sort};
+use crate::command::{Command, Flags, Gateway, Gather, InternalFlags, Merge, keys_of, sort};
 use crate::legacy;
 use crate::view::{Owner, View, ViewNode};
 use dcache_protocol::error::WireError;
@@ -78,20 +78,20 @@ pub fn is_everywhere(view: &View, command: &Command, database: u16) -> bool {
 }
 
 /// Returns the slots that a request touches. A flush touches all slots.
-pub fn slots_of(command: &'static Command, args: Args<'_>, database: u16) -> Vec<u16> {
+pub fn slots_of(view: &View, command: &'static Command, args: Args<'_>, database: u16) -> Vec<u16> {
     if let Some(slot) = implied_slot(command, database) {
         return vec![slot.number()];
     }
     if command.gateway == Gateway::Everywhere(Gather::Ok) && command.is_write() {
         return (0..SLOTS).collect();
     }
-    keys_of(command, args).map(|key| slot_in(database, key).number()).collect()
+    keys_of(command, args).map(|key| view.slot_in(database, key).number()).collect()
 }
 
 /// Returns `true` if this node owns every key of the request, so that it may run the request for a peer.
 pub fn is_all_mine(view: &View, command: &'static Command, args: Args<'_>, database: u16) -> bool {
     let is_mine = implied_slot(command, database).is_none_or(|slot| view.is_mine(slot));
-    is_mine && keys_of(command, args).all(|key| view.is_mine(slot_in(database, key)))
+    is_mine && keys_of(command, args).all(|key| view.is_mine(view.slot_in(database, key)))
 }
 
 fn route_cluster<'a>(
@@ -101,7 +101,15 @@ fn route_cluster<'a>(
     first: Option<Slot>,
     now: Duration,
 ) -> Result<Route<'a>, WireError> {
-    let Some(slot) = first else { return Ok(Route::Local) };
+    let Some(mut slot) = first else { return Ok(Route::Local) };
+    if !view.pins().is_empty() && keys_of(command, args).any(|key| view.has_pinned_prefix(key)) {
+        // Pins do not apply to channels.
+        if !command.flags.has(Flags::PUBSUB) {
+            let is_together = keys_of(command, args).all(|key| view.slot_in(0, key) == slot);
+            return if is_together { to_owner(view, slot) } else { Err(WireError::CrossSlot) };
+        }
+        slot = command.first_key(args).map_or(slot, slot_of);
+    }
     let has_one_key = command.gateway == Gateway::Single;
     if !has_one_key && keys_of(command, args).skip(1).any(|key| slot_of(key) != slot) {
         return Err(WireError::CrossSlot);
@@ -124,9 +132,12 @@ fn route_gateway<'a>(
     first: Option<Slot>,
 ) -> Result<Route<'a>, WireError> {
     match command.gateway {
-        Gateway::Local | Gateway::WaitForReplicas | Gateway::Broadcast | Gateway::Stats | Gateway::Proposed => {
-            Ok(Route::Local)
-        }
+        Gateway::Local
+        | Gateway::WaitForReplicas
+        | Gateway::Broadcast
+        | Gateway::Stats
+        | Gateway::Clients
+        | Gateway::Proposed => Ok(Route::Local),
         Gateway::Everywhere(_) if view.owns_everything() => Ok(Route::Local),
         Gateway::Everywhere(gather) => match implied_slot(command, database) {
             Some(slot) => to_owner(view, slot),
@@ -138,7 +149,7 @@ fn route_gateway<'a>(
         Gateway::Script if view.owns_everything() => Ok(Route::Local),
         Gateway::Script => match first.or(implied_slot(command, database)) {
             None => Ok(Route::Local),
-            Some(first) if keys_of(command, args).skip(1).all(|key| slot_in(database, key) == first) => {
+            Some(first) if keys_of(command, args).skip(1).all(|key| view.slot_in(database, key) == first) => {
                 to_owner(view, first)
             }
             Some(_) if view.has_rounds() => to_main_owner(view, command, args, database),
@@ -156,7 +167,7 @@ fn route_gateway<'a>(
 pub(crate) fn reads_other_nodes(view: &View, command: &Command, args: Args<'_>, database: u16) -> bool {
     command.internal_flags.has(InternalFlags::BY_PATTERN)
         && !view.owns_everything()
-        && sort::reads_other_slots(args, |key| slot_in(database, key))
+        && sort::reads_other_slots(args, |key| view.slot_in(database, key))
 }
 
 /// Returns the route to the node that owns the most keys. On a tie the earlier key wins, so that all gateways agree and
@@ -170,7 +181,7 @@ pub(crate) fn to_main_owner<'a>(
     let id_of = |route: Route<'_>| if let Route::Remote(node) = route { node.id } else { view.me };
     let mut owners: Vec<(Route<'a>, usize)> = Vec::new();
     for key in keys_of(command, args) {
-        let route = to_owner(view, slot_in(database, key))?;
+        let route = to_owner(view, view.slot_in(database, key))?;
         match owners.iter_mut().find(|(known, _)| id_of(*known) == id_of(route)) {
             Some((_, count)) => *count += 1,
             None => owners.push((route, 1)),
@@ -204,7 +215,7 @@ fn to_common_owner<'a>(
     let mut common: Option<Route<'a>> = None;
     let mut differ = false;
     for key in keys_of(command, args) {
-        let route = to_owner(view, slot_in(database, key))?;
+        let route = to_owner(view, view.slot_in(database, key))?;
         match (common, route) {
             (None, route) => common = Some(route),
             (Some(Route::Local), Route::Local) => {}

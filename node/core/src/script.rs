@@ -30,7 +30,8 @@ pub(crate) mod loop_free;
 pub(crate) mod lualib;
 pub(crate) mod machine;
 pub(crate) mod queue;
-pub(crate) mod repeats;
+pub(crate) mod remote;
+mod repeats;
 pub(crate) mod run;
 mod unlocked;
 
@@ -92,6 +93,7 @@ pub struct Scripts {
     wake: WakeCell,
     proposals: change::PendingProposals,
     pub(crate) repeats: repeats::Repeats,
+    pub(crate) remote_calls: remote::RemoteCalls,
     busy_ms: AtomicU64,
     time_max_ms: AtomicU64,
     /// Memory used by each Lua state, in bytes.
@@ -140,6 +142,7 @@ impl Scripts {
             wake: WakeCell::default(),
             proposals: change::PendingProposals::default(),
             repeats: repeats::Repeats::default(),
+            remote_calls: remote::RemoteCalls::default(),
             busy_ms: AtomicU64::new(BUSY_MS),
             time_max_ms: AtomicU64::new(TIME_MAX_MS),
             memory_bytes: (0..workers).map(|_| AtomicU64::new(0)).collect(),

@@ -78,6 +78,12 @@ pub(crate) struct Broadcast {
 pub(crate) enum ReplyPolicy {
     /// Adds the peers' integer replies to the local reply.
     Added,
+    /// Like `Added`, but fails unless every peer replies.
+    AddedOfAll,
+    /// Returns `OK` if any peer does, and their error otherwise.
+    AnyOk,
+    /// Appends the texts of the peers that reply to the local text.
+    Lines,
     /// Returns the local reply unchanged. The client's later requests do not wait for the peers.
     Ignored,
     /// Waits for the peers, then returns the local reply unchanged even if some of them failed.

@@ -31,7 +31,6 @@ use crate::view::View;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress, parse_integer};
-use dcache_protocol::slot_in;
 use parking_lot::Mutex;
 use std::cell::RefCell;
 use std::sync::{Arc, LazyLock};
@@ -188,15 +187,15 @@ pub(crate) fn parts_of<'a>(
 
 /// Returns the fingerprint of a key, which covers its value and its write count.
 /// [`dcache_keyspace::changes::Changes::watch`] must be called before the first fingerprint is taken.
-pub(crate) fn number_of(node: &Node, database: u16, key: &[u8]) -> u64 {
+pub(crate) fn number_of(node: &Node, view: &View, database: u16, key: &[u8]) -> u64 {
     let changes =
         u64::from(node.keyspace.changes.of(&node.keyspace, database, key)).wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    value_number(node, database, key) ^ changes
+    value_number(node, view, database, key) ^ changes
 }
 
 /// Returns a hash of a key's value and expiry, or 0 if the key does not exist.
-fn value_number(node: &Node, database: u16, key: &[u8]) -> u64 {
-    let mut guard = node.engine().lock(slot_in(database, key).number());
+fn value_number(node: &Node, view: &View, database: u16, key: &[u8]) -> u64 {
+    let mut guard = node.engine().lock(view.slot_in(database, key).number());
     let Some(entry) = guard.peek(database, key, node.unix_ms()) else { return 0 };
     let expiry = entry.expires_at_ms().unwrap_or(u64::MAX).to_le_bytes();
     let value = entry.value();

@@ -16,13 +16,14 @@
 pub(crate) mod topology;
 
 use crate::access::permissions::UserPermissions;
+use crate::sub_request::{Broadcast, ReplyPolicy};
 use dcache_cluster::failover::{Configuration, Member};
 use dcache_cluster::metadata::Metadata;
 use dcache_engine::NamespaceId;
 use dcache_keyspace::Slots;
 use dcache_keyspace::namespaces::Namespaces;
 use dcache_protocol::level::{EPOCHS, ROUNDS};
-use dcache_protocol::namespace::{self, DATABASES, PINNED};
+use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins};
 use dcache_protocol::{
     Epoch, Incarnation, NamespaceSpec, NodeId, NodeState, PartitionId, SLOTS, Slot, SlotRange, slot_in,
 };
@@ -326,6 +327,18 @@ impl View {
         self.nodes.get(usize::from(self.my_index))
     }
 
+    /// Returns a broadcast of `request` to all other nodes that are up, if there are any.
+    pub(crate) fn broadcast(&self, request: &[u8], policy: ReplyPolicy) -> Option<Box<Broadcast>> {
+        let others = self.nodes().iter().filter(|node| node.is_up && node.id != self.me);
+        let requests: Vec<_> = others.map(|node| (node.id, request.to_vec())).collect();
+        (!requests.is_empty()).then(|| Box::new(Broadcast { requests, policy }))
+    }
+
+    /// Returns the tag for the IDs of new clients, which is 0 if there is no other node.
+    pub(crate) fn client_tag(&self) -> u16 {
+        self.my_node().filter(|_| self.nodes().len() > 1).map_or(0, |node| node.tag)
+    }
+
     /// Returns the nodes that own slots, sorted by tag. A gateway's `SCAN` visits them in this order.
     pub fn owners_by_tag(&self) -> Vec<&ViewNode> {
         let mut owners: Vec<&ViewNode> = self.nodes.iter().filter(|node| !node.slots.is_empty()).collect();
@@ -378,10 +391,29 @@ impl View {
         Some(self.database(number))
     }
 
-    /// Returns the slots of the pinned databases.
+    /// Returns the slot of `key` in the database with the internal id `database`.
+    #[inline]
+    pub fn slot_in(&self, database: u16, key: &[u8]) -> Slot {
+        self.pins().slot_in(database, key)
+    }
+
+    #[inline]
+    pub(crate) fn pins(&self) -> &Pins {
+        &self.namespaces.pins
+    }
+
+    /// Returns whether the cluster port forwards requests for `key`, because its clients compute another slot for it.
+    pub(crate) fn has_pinned_prefix(&self, key: &[u8]) -> bool {
+        self.pins().find(0, key).is_some()
+    }
+
+    /// Returns the slots of the pinned databases and prefixes.
     pub(crate) fn pinned_slots(&self) -> impl Iterator<Item = Slot> {
         let inside = (1..DATABASES).map(|number| self.database(number));
-        inside.filter(|database| database & PINNED != 0).map(|database| slot_in(database, b""))
+        inside
+            .filter(|database| database & PINNED != 0)
+            .map(|database| slot_in(database, b""))
+            .chain(self.pins().slots())
     }
 
     /// Returns a namespace's configuration. An id that is no longer in use maps to the default namespace.

@@ -15,7 +15,7 @@ pub use fills::Fill;
 pub use stale::{Freshness, Leased};
 pub use undo::{saves_undo, set_saves_undo};
 
-use crate::item::{Draft, HEADER_MAX, Layout, NEVER, TICK_MS, tick_of};
+use crate::item::{Draft, HEADER_MAX, Layout, NEVER, TICK_MS, pin_of, tick_of};
 use crate::journal::{Cause, EntryChange, SlotRole};
 use crate::pages::Need;
 use crate::staged::Staged;
@@ -247,7 +247,17 @@ impl<'a> Guard<'a> {
         let expires_at_ms = expires_at_ms.unwrap_or(NEVER);
         let (used, tags) = (tick_of(now_ms), self.tags_beside(&found, namespace));
         let tags = Tags::of_own(&tags);
-        let draft = Draft { database, key, value: bytes, is_collection, grows: false, expires_at_ms, used, tags };
+        let draft = Draft {
+            database,
+            pin: pin_of(self.slot),
+            key,
+            value: bytes,
+            is_collection,
+            grows: false,
+            expires_at_ms,
+            used,
+            tags,
+        };
         self.set_found(hash, found, value, &draft, namespace, now_ms)
     }
 
@@ -327,8 +337,17 @@ impl<'a> Guard<'a> {
         let (expires_at_ms, used) = (found.layout.expires_at_ms(bytes), tick_of(now_ms));
         let tags = found.layout.tags(bytes).bytes().to_vec();
         let tags = Tags::of_own(&tags);
-        let draft =
-            Draft { database, key, value: &value, is_collection: false, grows: true, expires_at_ms, used, tags };
+        let draft = Draft {
+            database,
+            pin: pin_of(self.slot),
+            key,
+            value: &value,
+            is_collection: false,
+            grows: true,
+            expires_at_ms,
+            used,
+            tags,
+        };
         let target = self.stripe.present_target(&found);
         let word = self.append(namespace, target, hash, &draft, now_ms)?;
         // Making space may have evicted the old entry, in which case the journal has already recorded its removal.
@@ -448,7 +467,7 @@ impl<'a> Guard<'a> {
     ) -> Result<Word, OutOfMemory> {
         let need = if self.prepared.is_some() { Need::Write } else { Need::Reclaim };
         let mut run = self.prepared.as_mut().and_then(|prepared| prepared.run.take());
-        let mut word = self.stripe.append(namespace, target, hash, draft, need, &mut run);
+        let mut word = self.stripe.append(namespace, target, (self.slot, hash), draft, need, &mut run);
         let urgency = if self.stripe.evicts(namespace) { ReclaimUrgency::Now } else { ReclaimUrgency::DeadSpace };
         for _ in 0..RESCUES {
             if word.is_some() {
@@ -457,7 +476,7 @@ impl<'a> Guard<'a> {
             if self.stripe.reclaim(namespace, now_ms, 64, urgency).is_stuck {
                 break;
             }
-            word = self.stripe.append(namespace, target, hash, draft, Need::Reclaim, &mut run);
+            word = self.stripe.append(namespace, target, (self.slot, hash), draft, Need::Reclaim, &mut run);
         }
         if let Some(prepared) = self.prepared.as_mut() {
             prepared.run = run;
@@ -534,7 +553,17 @@ impl<'a> Guard<'a> {
         let used = found.layout.used(bytes);
         let value = bytes[found.layout.value()].to_vec();
         let is_collection = found.layout.is_collection();
-        let draft = Draft { database, key, value: &value, is_collection, grows: false, expires_at_ms, used, tags };
+        let draft = Draft {
+            database,
+            pin: pin_of(self.slot),
+            key,
+            value: &value,
+            is_collection,
+            grows: false,
+            expires_at_ms,
+            used,
+            tags,
+        };
         let namespace = self.stripe.namespace_of(found.word);
         let target = self.stripe.present_target(found);
         // Hold on to a large collection meanwhile, so that it survives if making space evicts the entry.

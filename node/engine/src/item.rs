@@ -18,7 +18,8 @@
 //!
 //! With a key and value of up to 255 bytes each, the header takes 7 bytes, or 13 with an expiry. Two tags add 16 more.
 //! Integers are little-endian. Other metadata is not stored here: the slot is computed from the key, the namespace
-//! belongs to the segment, and the access counter is in the hash table.
+//! belongs to the segment, and the access counter is in the hash table. Entries in the 63 slots that pinned prefixes can
+//! use record their slot in the database field.
 //!
 //! `used` is the time of the last access, in *ticks* of [`TICK_MS`] ms. It wraps after 49 days, so an entry that has
 //! been idle for that long appears recently used.
@@ -52,6 +53,17 @@ const IS_COLLECTION: u8 = 1 << 7;
 /// Flag in the database field: the entry has an invalidation time and tags.
 const HAS_TAGS: u16 = 1 << 15;
 
+/// The bits of the database field that hold the entry's slot divided by 257, or 0 if the slot is computed from the key.
+const PIN: u16 = 0x3f << PIN_SHIFT;
+const PIN_SHIFT: u32 = 9;
+
+/// Returns the bits that an entry in `slot` adds to its database field.
+#[inline]
+pub fn pin_of(slot: u16) -> u16 {
+    let [low, high] = slot.to_le_bytes();
+    if low == high && high < 64 { slot << PIN_SHIFT } else { 0 }
+}
+
 /// Converts Unix milliseconds to a wrapping tick.
 pub fn tick_of(now_ms: u64) -> u32 {
     (now_ms / TICK_MS) as u32
@@ -61,6 +73,8 @@ pub fn tick_of(now_ms: u64) -> u32 {
 #[derive(Clone, Copy, Debug)]
 pub struct Draft<'a> {
     pub database: u16,
+    /// See [`pin_of`].
+    pub pin: u16,
     pub key: &'a [u8],
     pub value: &'a [u8],
     /// Whether the value is a collection rather than a string.
@@ -76,6 +90,7 @@ pub struct Draft<'a> {
 /// The header that precedes an entry's key and value.
 #[derive(Clone, Copy, Debug)]
 pub struct Head<'a> {
+    /// The database, together with the bits of [`pin_of`].
     pub database: u16,
     pub key_len: usize,
     pub value_len: usize,
@@ -90,8 +105,16 @@ pub struct Head<'a> {
 impl<'a> Draft<'a> {
     #[inline]
     fn head(&self) -> Head<'a> {
-        let Draft { database, key, value, is_collection, expires_at_ms, used, tags, grows: _ } = *self;
-        Head { database, key_len: key.len(), value_len: value.len(), is_collection, expires_at_ms, used, tags }
+        let Draft { database, pin, key, value, is_collection, expires_at_ms, used, tags, grows: _ } = *self;
+        Head {
+            database: database | pin,
+            key_len: key.len(),
+            value_len: value.len(),
+            is_collection,
+            expires_at_ms,
+            used,
+            tags,
+        }
     }
 
     /// Returns the encoded size of the entry in bytes.
@@ -345,11 +368,23 @@ impl Layout {
 
     #[inline]
     pub fn database(&self, bytes: &[u8]) -> u16 {
+        self.database_word(bytes) & !(HAS_TAGS | PIN)
+    }
+
+    /// Returns the entry's slot, which `slot_of` computes unless the entry records it.
+    #[inline]
+    pub fn slot(&self, bytes: &[u8], slot_of: fn(u16, &[u8]) -> u16) -> u16 {
+        let word = self.database_word(bytes) & !HAS_TAGS;
+        if word & PIN == 0 { slot_of(word, &bytes[self.key()]) } else { (word >> PIN_SHIFT) * 257 }
+    }
+
+    #[inline]
+    fn database_word(&self, bytes: &[u8]) -> u16 {
         if self.shape & HAS_DATABASE == 0 {
             return 0;
         }
         let at = self.used_at as usize + 4;
-        u16::from_le_bytes([bytes[at], bytes[at + 1]]) & !HAS_TAGS
+        u16::from_le_bytes([bytes[at], bytes[at + 1]])
     }
 
     /// Returns whether the entry has an invalidation time, with or without tags.
@@ -448,6 +483,7 @@ mod tests {
     fn encoding_matches_documented_layout() {
         let plain = Draft {
             database: 0,
+            pin: 0,
             key: b"key",
             value: b"value",
             is_collection: false,
@@ -460,7 +496,8 @@ mod tests {
         let expiring = Draft { expires_at_ms: 0x0605_0403_0201, ..plain };
         assert_eq!(written(expiring), [&[0b0100, 3, 5, 1, 2, 3, 4, 1, 2, 3, 4, 5, 6][..], b"key", b"value"].concat());
         let everything = Draft {
-            database: 0x0807,
+            database: 0x0007,
+            pin: pin_of(4 * 257),
             key: &[b'k'; 300],
             value: &[b'v'; 70_000],
             is_collection: false,
@@ -488,13 +525,14 @@ mod tests {
     fn entries_round_trip() {
         let tags = tags::encode(9, [7, 8, 9].map(TagHash));
         let tags = Tags::decode(&tags).expect("tags");
-        for (database, tags) in [0, 1, HAS_TAGS - 1].into_iter().flat_map(|of| [(of, Tags::NONE), (of, tags)]) {
+        for (database, tags) in [0, 1, 511].into_iter().flat_map(|of| [(of, Tags::NONE), (of, tags)]) {
             for key_len in [0, 1, 255, 256, 70_000] {
                 for value_len in [0, 1, 255, 256, 65_535, 65_536] {
                     for expires_at_ms in [NEVER, 0, (1 << 48) - 1, 1 << 48, NEVER - 1] {
                         let (key, value) = (vec![1; key_len], vec![2; value_len]);
                         let draft = Draft {
                             database,
+                            pin: pin_of(database % 64 * 257),
                             key: &key,
                             value: &value,
                             is_collection: false,
@@ -508,6 +546,7 @@ mod tests {
                         assert_eq!(layout.len(), bytes.len());
                         assert_eq!((&bytes[layout.key()], &bytes[layout.value()]), (&key[..], &value[..]));
                         assert_eq!((layout.database(&bytes), layout.used(&bytes)), (database, 77));
+                        assert_eq!(layout.slot(&bytes, |_, _| 0), database % 64 * 257);
                         assert_eq!(layout.expires_at_ms(&bytes), expires_at_ms);
                         assert_eq!((layout.has_expiry(), layout.tags(&bytes)), (expires_at_ms != NEVER, tags));
                         layout.set_used(&mut bytes, 78);
@@ -529,6 +568,7 @@ mod tests {
             for after in [NEVER, 6, 1 << 51] {
                 let draft = Draft {
                     database: 0,
+                    pin: 0,
                     key: b"k",
                     value: b"v",
                     is_collection: false,

@@ -167,6 +167,8 @@ pub struct EngineConfig {
     /// Number of threads that will use the engine. Determines the number of lock stripes.
     pub threads: usize,
     /// Function that maps a database and key to its slot. Used to find an entry's hash table when scanning a segment.
+    ///
+    /// The slots 257, 514, …, 16,191 are an exception and accept any key. Database numbers must be below 512.
     pub slot_of: fn(u16, &[u8]) -> u16,
 }
 

@@ -97,9 +97,9 @@ impl Staged {
     }
 
     /// Writes the header and returns its offset.
-    fn finish(&mut self, expires_at_ms: Option<u64>, tags: Tags<'_>, now_ms: u64) -> usize {
+    fn finish(&mut self, slot: u16, expires_at_ms: Option<u64>, tags: Tags<'_>, now_ms: u64) -> usize {
         let head = Head {
-            database: self.database,
+            database: self.database | item::pin_of(slot),
             key_len: self.key_len,
             value_len: self.value_len,
             is_collection: false,
@@ -301,7 +301,7 @@ impl Engine {
     ) -> Result<(), Refused> {
         assert!(staged.is_whole(), "only {} of {} bytes have been received", staged.filled, staged.value_len);
         let tags = self.invalidations.admit(tags);
-        let gap = staged.finish(expires_at_ms, Tags::of_own(&tags), now_ms);
+        let gap = staged.finish(staged.slot, expires_at_ms, Tags::of_own(&tags), now_ms);
         self.lock(staged.slot).set_staged(staged, gap, now_ms)
     }
 }

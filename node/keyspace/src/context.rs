@@ -12,7 +12,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
-use dcache_protocol::{NamespaceSpec, Slot, slot_in};
+use dcache_protocol::{NamespaceSpec, Slot};
 use std::time::Duration;
 
 /// The set of slots that this node serves. The engine may still hold entries of slots that the node has lost.
@@ -202,7 +202,7 @@ impl<'a> Context<'a> {
     /// Returns the slot of `key` in the selected database.
     #[inline]
     pub fn slot_of(&self, key: &[u8]) -> Slot {
-        slot_in(self.database, key)
+        self.namespaces.pins.slot_in(self.database, key)
     }
 
     /// Returns the slot and hash of `key`. Reuses the precomputed values if `key` is the same slice as the request's
@@ -211,7 +211,7 @@ impl<'a> Context<'a> {
     pub fn place_of(&self, key: &[u8]) -> KeyPlace {
         match self.first_key {
             Some((first, place)) if std::ptr::eq(first, key) => *place,
-            _ => KeyPlace::new(&self.keyspace.engine, self.database, key),
+            _ => KeyPlace::new(&self.keyspace.engine, &self.namespaces.pins, self.database, key),
         }
     }
 
@@ -241,7 +241,12 @@ impl<'a> Context<'a> {
         namespace: NamespaceId,
         value_bytes: usize,
     ) -> Result<Guard<'a>, WireError> {
-        self.reserve_and_lock_place(KeyPlace::new(&self.keyspace.engine, database, key), key, namespace, value_bytes)
+        self.reserve_and_lock_place(
+            KeyPlace::new(&self.keyspace.engine, &self.namespaces.pins, database, key),
+            key,
+            namespace,
+            value_bytes,
+        )
     }
 
     fn reserve_and_lock_place(

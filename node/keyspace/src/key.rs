@@ -12,7 +12,7 @@ use dcache_engine::{Engine, Guard, NamespaceId, Tags, Value, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::namespace::PINNED;
-use dcache_protocol::{Eviction, SLOTS, slot_in};
+use dcache_protocol::{Eviction, SLOTS};
 
 /// Upper limit on the `COUNT` of one `SCAN` step. Redis also treats `COUNT` as a hint.
 const SCAN_COUNT_MAX: usize = 10_000;
@@ -534,8 +534,9 @@ fn put_copy(
 /// Checks that this node serves `target` in `database`. In a pinned database, a key name maps to a different slot than
 /// in other databases.
 fn check_other_database(context: &Context<'_>, database: u16, target: &[u8]) -> Result<(), WireError> {
-    let is_pinned = (context.database | database) & PINNED != 0;
-    match is_pinned && database != context.database && !context.is_mine(slot_in(database, target).number()) {
+    let pins = &context.namespaces.pins;
+    let is_pinned = (context.database | database) & PINNED != 0 || !pins.is_empty();
+    match is_pinned && database != context.database && !context.is_mine(pins.slot_in(database, target).number()) {
         true => Err(other("CROSSSLOT one of the databases is pinned, and the keys are on different nodes")),
         false => Ok(()),
     }
@@ -554,7 +555,7 @@ pub fn move_to(context: &mut Context<'_>) -> Result<(), WireError> {
         return Err(other("source and destination objects are the same"));
     }
     let namespace = context.namespaces.of(database, key);
-    if slot_in(database, key) != context.slot_of(key) {
+    if context.namespaces.pins.slot_in(database, key) != context.slot_of(key) {
         return Err(other("MOVE is not supported to or from a pinned database; COPY the key, then delete it"));
     }
     let bytes_of = |value: ValueRef<'_>| value.beside_key().len();

@@ -51,7 +51,8 @@ pub use dcache_protocol::glob;
 
 use changes::Changes;
 use dcache_engine::Engine;
-use dcache_protocol::{Slot, slot_in};
+use dcache_protocol::Slot;
+use dcache_protocol::namespace::Pins;
 use events::Events;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering::Relaxed};
@@ -141,7 +142,7 @@ pub struct KeyPlace {
 impl KeyPlace {
     /// Computes the slot and hash of `key` in `database`.
     #[inline]
-    pub fn new(engine: &Engine, database: u16, key: &[u8]) -> KeyPlace {
-        KeyPlace { slot: slot_in(database, key), hash: engine.hash(database, key), database }
+    pub fn new(engine: &Engine, pins: &Pins, database: u16, key: &[u8]) -> KeyPlace {
+        KeyPlace { slot: pins.slot_in(database, key), hash: engine.hash(database, key), database }
     }
 }

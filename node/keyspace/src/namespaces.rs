@@ -8,7 +8,7 @@
 //! The node assigns the engine's namespace IDs and passes them in.
 
 use dcache_engine::NamespaceId;
-use dcache_protocol::namespace::{self, DATABASES, PINNED, Placement};
+use dcache_protocol::namespace::{self, DATABASES, PINNED, Pins, Placement};
 use dcache_protocol::{Match, NamespaceSpec};
 use std::collections::BTreeMap;
 
@@ -22,6 +22,8 @@ pub struct Namespaces {
     databases: [NamespaceId; DATABASES as usize],
     /// A bit mask of the pinned databases.
     pinned: u16,
+    /// The pinned prefixes.
+    pub pins: Pins,
     has_fills: bool,
 }
 
@@ -43,6 +45,7 @@ impl Namespaces {
             prefixes: Vec::new(),
             databases: [NamespaceId(0); DATABASES as usize],
             pinned: 0,
+            pins: Pins::new(committed.values().filter_map(NamespaceSpec::pinned_prefix)),
             has_fills: committed.values().any(|spec| spec.lookback_ms() > 0),
         };
         namespaces.specs[0] = Some(namespaces.default.clone());
@@ -102,9 +105,9 @@ impl Namespaces {
         if number == 0 || self.pinned >> (number % DATABASES) & 1 == 0 { number } else { number | PINNED }
     }
 
-    /// Returns whether `other` maps every key to the same namespace.
+    /// Returns whether `other` maps every key to the same namespace and slot.
     pub fn classify_as(&self, other: &Namespaces) -> bool {
-        self.prefixes == other.prefixes && self.databases == other.databases
+        self.prefixes == other.prefixes && self.databases == other.databases && self.pins == other.pins
     }
 
     /// Returns the index of the longest prefix that `key` starts with.

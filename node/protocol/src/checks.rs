@@ -302,7 +302,7 @@ pub const CHECKS: &[Check] = &[
         level: Warning,
         finds: "one partition gets 20 % of a busy cluster's requests",
         why: "adding nodes does not spread this load",
-        runbook: "Find the keys with `dcache keys hot`. Look for an overused hash tag or a pinned database.",
+        runbook: "Find the keys with `dcache keys hot`. Look for an overused hash tag or a pinned namespace.",
     },
     Check {
         id: "HOT-02",
@@ -310,6 +310,13 @@ pub const CHECKS: &[Check] = &[
         finds: "one key gets 20 % of a busy cluster's requests",
         why: "one node serves all of them",
         runbook: "Find it with `dcache keys hot`. Cache it in the clients with `CLIENT TRACKING`, or split it.",
+    },
+    Check {
+        id: "LUA-01",
+        level: Info,
+        finds: "scripts average more than eight calls to other nodes",
+        why: "each call is a round trip, during which the script's keys stay locked",
+        runbook: "Keep their keys on one node with `dcache namespace set NAME --prefix PREFIX --placement pinned`, while the prefix has no keys.",
     },
     Check {
         id: "BIG-01",

@@ -376,6 +376,16 @@ pub struct PartitionTable {
     /// Whether each partition is being moved to other nodes.
     #[serde(default)]
     pub moving: Vec<bool>,
+    /// The pinned prefixes. The empty one stands for database 0.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pinned_prefixes: Vec<String>,
+}
+
+impl PartitionTable {
+    /// Returns the slot of a key in database 0.
+    pub fn slot_of(&self, key: &[u8]) -> crate::Slot {
+        crate::namespace::Pins::new(self.pinned_prefixes.iter().map(String::as_str)).slot_in(0, key)
+    }
 }
 
 /// An entry in the cluster's event log, returned by `GET /v1/events?after=SEQ`. Kind `EventList`.

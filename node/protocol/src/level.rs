@@ -104,6 +104,9 @@ pub const ROUNDS: u16 = 6;
 /// The first level at which nodes serve `CLIENT LIST` and `CLIENT KILL` for each other's clients.
 pub const CLUSTER_WIDE_CLIENTS: u16 = 6;
 
+/// The first level at which a prefix or database 0 can be pinned.
+pub const PINNED_PREFIXES: u16 = 6;
+
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;
 

@@ -4,10 +4,12 @@
 //! belong to `default`.
 
 mod fit;
+mod pins;
 
 pub use fit::{ClusterShape, Misfit, MisfitKind};
+pub use pins::Pins;
 
-use crate::level::{GRACE, PERSIST, PLACEMENT, TAGS, level_first};
+use crate::level::{GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, level_first};
 use crate::persist::Persist;
 use crate::tag_rule::{TAG_RULES_MAX, TagRule};
 use serde::{Deserialize, Serialize};
@@ -191,7 +193,7 @@ pub enum Placement {
     /// Keys are spread over all nodes by hash slot.
     #[default]
     Sharded,
-    /// All keys are in one partition, so transactions, scripts and blocking commands behave as on a single server.
+    /// All keys are in one partition, so transactions, scripts and blocking commands need no other node.
     Pinned,
 }
 
@@ -420,9 +422,6 @@ impl NamespaceSpec {
             }
             _ => {}
         }
-        if self.placement == Placement::Pinned && !matches!(self.matches, Some(Match::Database(_))) {
-            return Err("only a namespace that matches a database can be pinned".into());
-        }
         if self.memory_max_bytes == Some(0) {
             return Err("memory maximum must be greater than 0; omit it for no maximum".into());
         }
@@ -548,6 +547,7 @@ impl NamespaceSpec {
     /// Returns the lowest protocol level that supports every feature this spec uses. See [`crate::level`].
     pub fn level(&self) -> u16 {
         match self {
+            _ if self.pinned_prefix().is_some() => PINNED_PREFIXES,
             _ if !self.tags.is_empty() || self.lookback_ms() > 0 => TAGS,
             _ if self.grace_ms.is_some() => GRACE,
             _ if self.persist.is_some() => PERSIST,

@@ -114,7 +114,7 @@ pub fn slot_of(key: &[u8]) -> Slot {
 }
 
 /// Returns the slot of `key` in `database`. All keys of a pinned database share one slot, and those slots are spread
-/// evenly over the slot range.
+/// evenly over the slot range. Pinned prefixes are not considered: see [`crate::namespace::Pins`].
 #[inline]
 pub fn slot_in(database: u16, key: &[u8]) -> Slot {
     if database & PINNED == 0 {

@@ -15,6 +15,7 @@ pub mod load;
 pub mod loss;
 pub mod resp;
 pub mod tls;
+pub mod transfers;
 
 pub use home::{Home, binary};
 

@@ -153,6 +153,7 @@ fn table(second: u64, third_served: bool) -> PartitionTable {
     let owner = |p: u64| (p * 3 / 1024) as u16;
     let served = |p: u64| owner(p) < 2 || third_served;
     PartitionTable {
+        pinned_prefixes: Vec::new(),
         epoch: Epoch(7),
         nodes: (1..=3).map(|n| format!("cache-{n}")).collect(),
         primary: (0..1024).map(|p| Some(owner(p))).collect(),

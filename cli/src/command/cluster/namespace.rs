@@ -1,20 +1,22 @@
 //! `dcache namespace`: manages groups of keys that have their own policy. Changes apply to all nodes.
 
+mod placement;
+
 use super::spec_files;
 use crate::args::namespace::{NamespaceSet, NamespaceVerb};
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::flags::Format;
-use dcache_app::gateway::GatewayClient;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
-use dcache_client::{Control, Value};
+use dcache_client::Control;
 use dcache_protocol::control::{ClusterStatus, NamespaceStatus, PolicyChoice};
 use dcache_protocol::namespace::{ClusterShape, DEFAULT, Match, Reads};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::time::rfc3339;
 use dcache_protocol::{Consistency, NamespaceSpec, Placement};
+use placement::lost_keys;
 
 pub async fn run(app: &App, verb: NamespaceVerb) -> Result<Exit> {
     if is_describing(app) {
@@ -293,32 +295,6 @@ async fn carry_out(app: &App, control: &Control, before: Option<NamespaceSpec>, 
         app.out.object("Namespace", &status)?;
     }
     Ok(Exit::Ok)
-}
-
-/// Returns the number of the database that `spec` pins, if any.
-fn pinned(spec: Option<&NamespaceSpec>) -> Option<u16> {
-    match spec?.matches {
-        Some(Match::Database(number)) => spec.filter(|spec| spec.placement == Placement::Pinned).map(|_| number),
-        _ => None,
-    }
-}
-
-/// Returns a warning if the change would lose keys. Pinning or unpinning a database makes its existing keys
-/// unreachable.
-async fn lost_keys(app: &App, before: Option<&NamespaceSpec>, after: Option<&NamespaceSpec>) -> Result<Option<String>> {
-    let (before, after) = (pinned(before), pinned(after));
-    let mut lost = Vec::new();
-    for number in before.into_iter().chain(after).filter(|_| before != after) {
-        let mut gateway = GatewayClient::open(app, None).await?;
-        gateway.call(&[&b"SELECT"[..], number.to_string().as_bytes()]).await?;
-        if let Value::Integer(keys @ 1..) = gateway.call(&[b"DBSIZE"]).await? {
-            lost.push(format!(
-                "{keys} keys in database {number} would be LOST, because pinning or unpinning changes \
-                     where keys are stored."
-            ));
-        }
-    }
-    Ok((!lost.is_empty()).then(|| lost.join(" ")))
 }
 
 fn format_percent(percent: u64) -> String {

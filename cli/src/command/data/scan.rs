@@ -12,9 +12,9 @@ use dcache_app::output::{Column, Output, Table, show_bytes};
 use dcache_app::{App, is_describing};
 use dcache_bulk::encoding::Encoded;
 use dcache_client::Value;
+use dcache_protocol::PartitionId;
 use dcache_protocol::control::PartitionTable;
 use dcache_protocol::size::{format_duration_ms, format_size};
-use dcache_protocol::{PartitionId, slot_of};
 use serde::Serialize;
 use std::os::unix::ffi::OsStrExt;
 
@@ -167,7 +167,7 @@ async fn describe_keys(
 
 fn owner(table: &PartitionTable, key: &[u8]) -> Option<String> {
     let count = u16::try_from(table.primary.len()).ok().filter(|count| count.is_power_of_two())?;
-    let node = (*table.primary.get(PartitionId::of(slot_of(key), count).index())?)?;
+    let node = (*table.primary.get(PartitionId::of(table.slot_of(key), count).index())?)?;
     table.nodes.get(usize::from(node)).cloned()
 }
 

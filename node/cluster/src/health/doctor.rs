@@ -10,6 +10,7 @@ use dcache_protocol::misses::{Misses, NamespaceMisses};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::usage::{LargestKeys, Usage};
+use std::collections::BTreeMap;
 
 /// Cluster-wide requests per second below which no key or partition is reported as hot.
 const BUSY_FROM: f64 = 1000.0;
@@ -22,6 +23,10 @@ const SLOWER: f64 = 8.0;
 
 /// The p99 latency, in microseconds, below which a node is never reported as slow.
 const QUICK_US: f64 = 1000.0;
+
+/// Tolerated average number of calls to other nodes per script. The check needs at least `SCRIPT_RUNS_MIN` runs.
+const REMOTE_CALLS: u64 = 8;
+const SCRIPT_RUNS_MIN: u64 = 100;
 
 const BIG_BYTES: u64 = 16 << 20;
 
@@ -103,6 +108,7 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
         finding("NODE-03", Some(name), format!("{name} has joined but holds no partitions"), &hint)
     }));
     findings.extend(lost_partitions(evidence.metadata, evidence.status.at_unix_ms));
+    findings.extend(remote_scripts(nodes, evidence.metadata));
     findings.extend(hot_partition(evidence.partitions));
     findings.extend(hot_keys(evidence.hot, evidence.largest));
     findings.extend(evidence.misses.items.iter().filter_map(evicted_too_soon));
@@ -266,6 +272,30 @@ fn short_of_disk(report: &NodeReport) -> Option<Finding> {
             &format!("ensure that at least {} is free", format_size(reserve)),
         )
     })
+}
+
+fn remote_scripts(nodes: &[NodeStatus], metadata: &Metadata) -> Vec<Finding> {
+    let mut totals: BTreeMap<&str, (u64, u64)> = BTreeMap::new();
+    for scripts in nodes.iter().flat_map(|node| &node.report).flat_map(|report| &report.remote_scripts) {
+        let (runs, calls) = totals.entry(&scripts.prefix).or_default();
+        (*runs, *calls) = (*runs + scripts.runs, *calls + scripts.calls);
+    }
+    let is_pinned = |prefix: &str| metadata.namespaces.values().any(|spec| spec.pinned_prefix() == Some(prefix));
+    totals.retain(|prefix, (runs, calls)| {
+        *runs >= SCRIPT_RUNS_MIN && *calls > REMOTE_CALLS * *runs && !is_pinned(prefix)
+    });
+    let report = |(prefix, (runs, calls)): (&str, (u64, u64))| {
+        let (subject, name, prefix) = match prefix.strip_suffix(':') {
+            Some(name) => (format!("scripts on {prefix}*"), name, prefix),
+            None => ("some scripts".into(), "NAME", "PREFIX"),
+        };
+        let message = format!("{subject} make {} calls to other nodes per run", calls.div_ceil(runs));
+        let hint = format!(
+            "pin the prefix while it is empty: dcache namespace set {name} --prefix {prefix} --placement pinned"
+        );
+        finding("LUA-01", None, message, &hint)
+    };
+    totals.into_iter().map(report).collect()
 }
 
 fn hot_partition(table: &PartitionTable) -> Option<Finding> {

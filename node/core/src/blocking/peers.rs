@@ -19,7 +19,7 @@ use crate::node::Node;
 use crate::view::View;
 use dcache_keyspace::WaitsFor;
 use dcache_protocol::error::WireError;
-use dcache_protocol::{Incarnation, NodeId, slot_in};
+use dcache_protocol::{Incarnation, NodeId};
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::Ordering::Relaxed;
@@ -264,7 +264,7 @@ impl Waiters {
     pub(super) fn prune_requesters(&self, next: &View) {
         self.queues.lock().withdraw_each(self, |_, at, registration| {
             let is_other = at.0 != next.me && next.process_of(at.0) != Some(registration.incarnation);
-            is_other || registration.keys.iter().any(|key| !next.is_mine(slot_in(registration.database, key)))
+            is_other || registration.keys.iter().any(|key| !next.is_mine(next.slot_in(registration.database, key)))
         });
         // A node that is no longer running has no registrations, so it needs no notifications.
         self.queues.lock().gone.retain(|node, _| next.process_of(*node).is_some());

@@ -14,7 +14,7 @@ use dcache_engine::Kind;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
-use dcache_protocol::{slot_in, slot_of};
+use dcache_protocol::slot_of;
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -142,9 +142,9 @@ impl Node {
     }
 
     fn serve_key(&self, view: &View, worker: usize, key: &WaitedKey, from: u64, ready: &mut VecDeque<WaitedKey>) {
-        let slot = slot_in(key.0, &key.1);
+        let slot = view.slot_in(key.0, &key.1);
         let is_mine = view.is_mine(slot);
-        let Some(_turn) = self.enter_keys(worker, key.0, &[&key.1]) else {
+        let Some(_turn) = self.enter_keys(view, worker, key.0, &[&key.1]) else {
             // Another request holds the key, so check it again later.
             return self.blocking.schedule_check(key.clone());
         };
@@ -188,7 +188,7 @@ impl Node {
     /// Returns the type of a key's value and the number of waiters that it can serve, or `None` if the key does not
     /// exist.
     pub(crate) fn inspect_key(&self, (database, key): &WaitedKey) -> Option<(Kind, usize)> {
-        let mut guard = self.engine().lock(slot_in(*database, key).number());
+        let mut guard = self.engine().lock(self.view().slot_in(*database, key).number());
         let value = guard.peek(*database, key, self.unix_ms())?.value();
         let items = value.as_list().map(|list| list.len());
         let count = items.or_else(|| value.as_sorted_set().map(|set| set.len()));
@@ -200,7 +200,7 @@ impl Node {
         let (mut out, mut commit_waits, mut changed) = (Vec::new(), Vec::new(), Vec::new());
         let request = Arc::clone(&waiter.request.lock());
         let ran = transaction::with_request(&request, |command, args| {
-            let Some(_turn) = self.enter(worker, command, args, waiter.database) else {
+            let Some(_turn) = self.enter(view, worker, command, args, waiter.database) else {
                 // LOCK: release `placed` before `schedule_check` locks `queues`.
                 let key = waiter.placed.lock().first().cloned();
                 if let Some(key) = key {

@@ -16,11 +16,9 @@ pub const GENERAL: &[(&str, &str)] = &[
     ),
     (
         "Multi-key commands",
-        "If all keys are in one slot, for example because they share a hash tag or are in a pinned \
-             database, these commands are atomic, as in Redis. If the keys are in several slots of one node, \
-             they are processed one at a time, and other clients' commands may run in between. Use MULTI to \
-             make such a command atomic on one node. If a gateway had to fetch values from several nodes, the \
-             keyspace event for the written key is restore.",
+        "These commands are atomic, as in Redis, wherever their keys are. In an eventual namespace, a failover \
+         can keep a part of one: see dcache help transactions. If a value is carried between nodes, the keyspace \
+         events are restore for the written key and del for a renamed one.",
     ),
     (
         "Namespaces",
@@ -87,16 +85,16 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("bgrewriteaof", NOT_ON_DISK),
     ("bgsave", NOT_ON_DISK),
     ("client|capa", "Added in Valkey 8. Any capability is accepted, and none affects replies."),
-    ("client|id", "IDs are assigned per node, so clients of different nodes may have the same ID."),
+    ("client|id", "IDs are unique in the cluster, and increase on each node."),
     (
         "client|kill",
-        "Closes only clients of the receiving node. MAXAGE was added in Redis 7.4. TYPE MASTER and TYPE \
+        "Fails with -TRYAGAIN if a node does not reply. MAXAGE was added in Redis 7.4. TYPE MASTER and TYPE \
          REPLICA match no clients.",
     ),
     (
         "client|list",
-        "Lists only clients of the receiving node, and also accepts the filters of CLIENT KILL. fd is \
-             always -1, and memory fields that have no equivalent in dcache are 0.",
+        "Omits the clients of a node that does not reply, and also accepts the filters of CLIENT KILL. fd is \
+         always -1, and memory fields that have no equivalent in dcache are 0.",
     ),
     (
         "client|maint_notifications",
@@ -182,18 +180,17 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "eval",
-        "A script is atomic on the slots of its keys, and requests for other slots continue to run. In a \
-             multi-node cluster, its keys must be in one slot, for example by sharing a hash tag or being in a \
-             pinned database. A key that is not declared in KEYS may be on another node. Each call on such a \
-             key runs separately, so other clients' commands may run in between. The memory limit is never \
-             exceeded: a script with allow-oom starts, but any write that does not fit is rejected.",
+        "A script is atomic on the keys that it uses, and requests for other slots continue to run. On the \
+         gateway port, its keys may be on any node, whether declared or not. A script that meets another one may \
+         be undone and restarted, which repeats its redis.log calls. The memory limit is never exceeded: a script \
+         with allow-oom starts, but any write that does not fit is rejected.",
     ),
     ("evalsha", "A script loaded on one node can be called on any node."),
     (
         "exec",
-        "Atomic if one node owns all the keys, even if the transaction also contains commands without \
-             keys. If the keys are on several nodes, the gateway runs the commands one at a time, which is not \
-             atomic. If such a transaction has watched keys, nothing runs and the reply is -EXECABORT.",
+        "Atomic across nodes. Commands that need other nodes but no keys, such as PUBLISH and INFO, run after the \
+         others. In an eventual namespace, a failover can keep a part of a transaction: see dcache help \
+         transactions.",
     ),
     ("failover", REPLICAS),
     (

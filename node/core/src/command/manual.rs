@@ -92,19 +92,15 @@ pub fn at_gateway(gateway: Gateway) -> &'static str {
         Gateway::Local => "Runs locally on the node that receives it.",
         Gateway::Single => "Runs on the node that owns the key.",
         Gateway::Split(_) => {
-            "Each owner runs it for its own keys, and the replies are merged. It is not atomic across \
-                 nodes or slots, and it may be partly applied when an error is returned."
+            "Each owner runs it for its own keys, and the replies are merged. It is atomic across nodes."
         }
         Gateway::SameSlot => {
-            "Runs on the node that owns all the keys. If they are on several nodes, the receiving node \
-                 fetches their values, runs the command and writes the result back, which is not atomic. In \
-                 that case, a command that may write several keys or block fails with -CROSSSLOT."
+            "Runs on the node that owns the keys. If they are on several nodes, one of those locks the keys, \
+                 fetches the values and writes the result, which is atomic."
         }
         Gateway::InTurn => "The owners of the keys are tried in key order.",
-        Gateway::Script => {
-            "Runs on the node that owns the keys. Keys in different slots fail with -CROSSSLOT, unless one \
-                 node owns all slots or the database is pinned."
-        }
+        Gateway::Script => "Runs on the node that owns most of the declared keys. It is atomic across nodes.",
+        Gateway::Clients => "Covers the clients of all nodes that are up.",
         Gateway::Everywhere(Gather::Cursor) => "One node at a time returns its own keys.",
         Gateway::Everywhere(Gather::Any) => "Runs on every node, and one of the replies is returned.",
         Gateway::Everywhere(_) => {

@@ -21,7 +21,6 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
-use dcache_protocol::slot_in;
 use std::sync::Arc;
 
 /// The way in which a forwarded request runs.
@@ -103,7 +102,7 @@ fn way_of<'a>(cx: &Context<'a>, header: DataHeader, is_own: bool, args: Args<'_>
             return blocking::move_job(node, view, header, requester, command, args).map_or(Way::Now, Way::Move);
         }
         Some(PeerCommand::Watch) if args.len() >= 2 => {
-            return Way::Admitted(node.admit_with(thread, &[node.intent_on(database, &args[1], true)]));
+            return Way::Admitted(node.admit_with(thread, &[node.intent_on(view, database, &args[1], true)]));
         }
         Some(PeerCommand::Memcached) if args.len() >= 3 => {
             return admit(memcached::row_of(&args[2], args.iter().skip(3)), args);
@@ -112,7 +111,7 @@ fn way_of<'a>(cx: &Context<'a>, header: DataHeader, is_own: bool, args: Args<'_>
         None => command::find(args),
     };
     let Some(command) = command else { return Way::Now };
-    let slots = || keys_of(command, args).map(|key| slot_in(database, key));
+    let slots = || keys_of(command, args).map(|key| view.slot_in(database, key));
     let is_script = command.gateway == Gateway::Script;
     if is_script || matches!(command.gateway, Gateway::Split(_) | Gateway::SameSlot) {
         if !route::is_all_mine(view, command, args, database) {

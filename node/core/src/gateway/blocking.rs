@@ -31,12 +31,12 @@ use crate::script::job::{Job, JobState};
 use crate::transaction::with_request;
 use crate::view::{Owner, View};
 use dcache_keyspace::number::parse_integer;
+use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
-use dcache_protocol::{NodeId, slot_in};
 use owner::try_or_wait;
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -113,7 +113,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
     let planned = with_request(&request, |command, args| {
         let routed = match blocked.listener_kind() {
             ListenerKind::Cluster => {
-                let first = command.first_key(args).map(|key| slot_in(origin.database, key));
+                let first = command.first_key(args).map(|key| view.slot_in(origin.database, key));
                 route::route(&view, ListenerKind::Cluster, command, args, (origin.database, first), origin.started)
                     .map(|_| ())
             }
@@ -179,7 +179,7 @@ fn fragments_of(
     let mut groups: Vec<(Option<NodeId>, Vec<usize>)> = Vec::new();
     // A move goes to the owner of its source.
     for index in key_indexes(command, args).take(if command.gateway == Gateway::SameSlot { 1 } else { usize::MAX }) {
-        let owner = match view.owner(slot_in(database, args.get(index).unwrap_or_default())) {
+        let owner = match view.owner(view.slot_in(database, args.get(index).unwrap_or_default())) {
             Owner::Me => None,
             Owner::Other(owner) => Some(owner.id),
             Owner::Down(owner) => return Err(route::down(owner)),

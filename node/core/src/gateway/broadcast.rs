@@ -71,6 +71,8 @@ impl BroadcastReply {
             let others = replies.iter().flatten().map(Vec::as_slice);
             std::iter::once(&self.reply[..]).chain(others).filter_map(elements_of)
         };
+        let incomplete =
+            || WireError::TryAgain { reason: "not all nodes in the cluster could be notified in time".into() };
         match self.policy {
             ReplyPolicy::Names | ReplyPolicy::NamesCounted => {
                 let names: BTreeSet<Vec<u8>> = arrays().flatten().filter_map(name_of).collect();
@@ -104,17 +106,24 @@ impl BroadcastReply {
                     None => out.extend_from_slice(&self.reply),
                 }
             }
-            ReplyPolicy::Added => {
+            ReplyPolicy::Lines => {
+                let texts = std::iter::once(&self.reply).chain(replies.iter().flatten()).filter_map(|it| text_of(it));
+                Reply::new(out, origin.version).verbatim("txt", &texts.collect::<String>());
+            }
+            ReplyPolicy::AnyOk => {
+                let is_ok = |reply: &&Vec<u8>| reply.starts_with(b"+");
+                let refusal = || replies.iter().flatten().next().filter(|_| replies.iter().all(Result::is_ok));
+                out.extend_from_slice(replies.iter().flatten().find(is_ok).or_else(refusal).ok_or_else(incomplete)?);
+            }
+            ReplyPolicy::Needed | ReplyPolicy::AddedOfAll
+                if replies.iter().any(|reply| reply.as_ref().map_or(true, |reply| reply.starts_with(b"-"))) =>
+            {
+                return Err(incomplete());
+            }
+            ReplyPolicy::Added | ReplyPolicy::AddedOfAll => {
                 let others: i64 = replies.iter().flatten().filter_map(|reply| integer(reply)).sum();
                 let here = integer(&self.reply).unwrap_or(0);
                 Reply::new(out, origin.version).integer(here + others);
-            }
-            ReplyPolicy::Needed
-                if replies.iter().any(|reply| reply.as_ref().map_or(true, |reply| reply.starts_with(b"-"))) =>
-            {
-                return Err(WireError::TryAgain {
-                    reason: "not all nodes in the cluster could be notified in time".into(),
-                });
             }
             ReplyPolicy::Ignored | ReplyPolicy::Awaited | ReplyPolicy::Needed => out.extend_from_slice(&self.reply),
         }

@@ -175,7 +175,8 @@ impl CompletedFanout<'_> {
         commit_waits.clear();
         let origin = self.retried();
         let run_here = |argv: &[&[u8]], commit_waits: &mut Vec<CommitWait>| {
-            let enter = |args: Args<'_>| self.node.enter(origin.worker, origin.command, args, origin.database);
+            let enter =
+                |args: Args<'_>| self.node.enter(self.view, origin.worker, origin.command, args, origin.database);
             let Some(_turn) = crate::transaction::with_args(&all.request, enter).flatten() else { return Ok(None) };
             match origin.run_here(self.node, self.view, argv, commit_waits) {
                 Err(WireError::NotServing | WireError::NoLease) => Ok(None),

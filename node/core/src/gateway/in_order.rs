@@ -8,7 +8,6 @@ use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser};
-use dcache_protocol::slot_of;
 
 /// Per-key replies in key order, and the line that ends the response.
 #[derive(Debug)]
@@ -40,7 +39,7 @@ impl Fanout {
         let mut fragments: Vec<OrderedReply> = Vec::new();
         // Check every key first, so that nothing runs if any slot is unavailable.
         for key in keys {
-            match view.owner(slot_of(key)) {
+            match view.owner(view.slot_in(0, key)) {
                 Owner::Me | Owner::Other(_) => {}
                 Owner::Down(owner) => return Err(route::down(owner)),
                 Owner::Unassigned => return Err(route::unassigned_slot()),
@@ -63,7 +62,7 @@ impl Fanout {
     }
 
     fn place(&mut self, node: &Node, view: &View, request: &[&[u8]]) -> Result<OrderedReply, WireError> {
-        match view.owner(slot_of(request[1])) {
+        match view.owner(view.slot_in(0, request[1])) {
             Owner::Me => {
                 let is_first = self.sub_requests.is_empty() && self.commit_waits.is_empty();
                 match self.origin.run_here(node, view, request, &mut self.commit_waits) {
@@ -135,7 +134,7 @@ impl CompletedFanout<'_> {
                 Err(ForwardError::NotOwner) if may_wait => {
                     let mut parser = Parser::new(Limits::default());
                     let args: Vec<&[u8]> = own_request(&mut parser, &self.sub_requests[index].request).iter().collect();
-                    let Some(_turn) = self.node.enter_keys(self.origin.worker, 0, &args[1..2]) else {
+                    let Some(_turn) = self.node.enter_keys(self.view, self.origin.worker, 0, &args[1..2]) else {
                         again.sub_requests.push(self.in_a_moment(index));
                         responses.push(OrderedReply::OfSubRequest(again.sub_requests.len() - 1));
                         continue;

@@ -22,8 +22,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-/// The line reserved for requests sent by scripts and rounds, which need no order. Clients share the lower line numbers, so with more clients than
-/// lines, one client can be delayed by another's script.
+/// The line reserved for requests sent by scripts and rounds, which need no order. Clients share the lower line numbers,
+/// so with more clients than lines, one client can be delayed by another's script.
 pub const SCRIPTS: u64 = (1 << 24) - 1;
 
 /// Bit position of the line number in a request ID. The peer echoes the ID in its reply.

@@ -19,11 +19,11 @@ use crate::route::{self, Route};
 use crate::script::job::EncodedRequest;
 use crate::view::View;
 use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::{DataHeader, DataStatus};
 use dcache_protocol::resp::parse::{Limits, Parser};
-use dcache_protocol::{NodeId, slot_in};
 use std::time::Duration;
 
 /// Context for processing the replies to a fan-out.
@@ -66,7 +66,7 @@ impl CompletedFanout<'_> {
         let args = own_request(&mut parser, request);
         let origin = self.retried();
         let Origin { command, worker, database, .. } = origin;
-        let among = (database, command.first_key(args).map(|key| slot_in(database, key)));
+        let among = (database, command.first_key(args).map(|key| self.view.slot_in(database, key)));
         match route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())? {
             Route::Remote(to) => {
                 let takes_long = !self.sub_requests[0].extra_timeout.is_zero();
@@ -207,7 +207,7 @@ impl CompletedFanout<'_> {
     fn is_replicated(&self, sub_request: &SubRequest) -> bool {
         let mut parser = Parser::new(Limits::default());
         let args = own_request(&mut parser, &sub_request.request);
-        let first = self.origin.command.first_key(args).map(|key| slot_in(self.origin.database, key));
+        let first = self.origin.command.first_key(args).map(|key| self.view.slot_in(self.origin.database, key));
         first.is_some_and(|slot| self.view.metadata.of_slot(slot).is_replicated())
     }
 

@@ -23,7 +23,6 @@ use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
-use dcache_protocol::slot_in;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -148,7 +147,7 @@ impl CompletedFanout<'_> {
         let replanned = with_args(&request.bytes, |args| {
             let is_exec = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
             let command = if is_exec { &*transaction::ROW } else { command::resolve(args)? };
-            let among = (database, command.first_key(args).map(|key| slot_in(database, key)));
+            let among = (database, command.first_key(args).map(|key| self.view.slot_in(database, key)));
             let route = match is_exec && self.view.has_rounds() {
                 true => Route::Local,
                 false => route::route(self.view, ListenerKind::Gateway, command, args, among, self.node.now())?,

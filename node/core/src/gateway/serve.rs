@@ -17,7 +17,7 @@ use crate::view::View;
 use crate::{memcached, route, transaction};
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
-use dcache_protocol::namespace::DATABASES;
+use dcache_protocol::namespace::{DATABASES, Pins};
 use dcache_protocol::peer::{DataHeader, DataStatus, PeerCommand};
 use dcache_protocol::resp::parse::{Args, Limits, Parser};
 use dcache_protocol::resp::reply::Reply;
@@ -44,7 +44,7 @@ impl Node {
         let places = requests.filter(|(_, request)| !Message::is_one(request)).filter_map(|(database, request)| {
             with_args(request, |args| {
                 let key = args.get(1).filter(|key| key.len() <= PREFETCHED_KEY_BYTES_MAX)?;
-                let place = KeyPlace::new(self.engine(), database, key);
+                let place = KeyPlace::new(self.engine(), &Pins::NONE, database, key);
                 Some((place.slot.number(), place.hash))
             })?
         });
@@ -234,7 +234,7 @@ pub(crate) fn run_served(
         return Err(WireError::Other(text));
     }
     let database = state.database;
-    let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), database, key));
+    let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), view.pins(), database, key));
     if let Some(place) = &place {
         node.stats().worker(worker).record_partition(view.partition_of(place.slot).index());
     }

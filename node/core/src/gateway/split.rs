@@ -9,7 +9,6 @@ use crate::route;
 use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::slot_in;
 
 /// Plans a request whose keys are on several nodes, and runs the local fragment immediately.
 pub(crate) fn split(
@@ -58,7 +57,7 @@ impl Split {
         let mut groups: Vec<(Destination, Vec<usize>)> = Vec::new();
         for index in 0..places.len() {
             let key = args.get(1 + index * width).unwrap_or_default();
-            let target = match view.owner(slot_in(self.origin.database, key)) {
+            let target = match view.owner(view.slot_in(self.origin.database, key)) {
                 Owner::Me => Destination::Local,
                 Owner::Other(owner) => Destination::Remote(owner.id),
                 Owner::Down(owner) => return Err(route::down(owner)),
@@ -77,8 +76,9 @@ impl Split {
                 Destination::Local => {
                     let is_first = self.fragments.iter().all(|fragment| fragment.completed_reply().is_none());
                     let keys: Vec<&[u8]> = request[1..].iter().step_by(width).copied().collect();
-                    let turn =
-                        node.enter_keys(self.origin.worker, self.origin.database, &keys).ok_or(WireError::NotServing);
+                    let turn = node
+                        .enter_keys(view, self.origin.worker, self.origin.database, &keys)
+                        .ok_or(WireError::NotServing);
                     match turn.and_then(|_turn| self.origin.run_here(node, view, &request, &mut self.commit_waits)) {
                         Ok(reply) => FragmentReply::Have(reply),
                         Err(WireError::NotServing | WireError::NoLease) if self.is_again => {

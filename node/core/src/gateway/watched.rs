@@ -9,11 +9,10 @@ use crate::view::{Owner, View};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::slot_in;
 
 impl Fanout {
     pub(crate) fn watched(view: &View, origin: Origin, watched: WatchedKeys) -> Result<Fanout, WireError> {
-        let sub_request = |key: &[u8]| match view.owner(slot_in(origin.database, key)) {
+        let sub_request = |key: &[u8]| match view.owner(view.slot_in(origin.database, key)) {
             Owner::Other(owner) => Ok(origin.sub_request(owner.id, &[PeerCommand::Watch.word(), key])),
             Owner::Down(owner) => Err(route::down(owner)),
             Owner::Me | Owner::Unassigned => Err(route::unassigned_slot()),
@@ -47,7 +46,7 @@ impl WatchedKeys {
 
 /// Handles [`PeerCommand::Watch`] by returning the key's fingerprint. Returns `None` if this node does not own the key.
 pub(super) fn respond(node: &Node, view: &View, database: u16, args: Args<'_>) -> Option<String> {
-    let key = args.get(1).filter(|key| view.is_mine(slot_in(database, key)))?;
+    let key = args.get(1).filter(|key| view.is_mine(view.slot_in(database, key)))?;
     node.keyspace.changes.watch(&node.keyspace);
-    Some(number_of(node, database, key).to_string())
+    Some(number_of(node, view, database, key).to_string())
 }

@@ -12,7 +12,6 @@ use crate::transaction::{self, with_args};
 use crate::view::View;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::{slot_in, slot_of};
 
 /// Number of arguments of a [`PeerCommand::Block`] request that precede the client's command.
 const BLOCK_HEADER_ARGS: usize = 4;
@@ -30,10 +29,10 @@ impl Node {
         by: u64,
     ) {
         if self.replication().allows_replica_reads() && command.may_write() {
-            self.note_forwarded_write(&route::slots_of(command, args, database));
+            self.note_forwarded_write(&route::slots_of(view, command, args, database));
         }
         if self.has_trackers() && command.is_write() {
-            let remote = keys_of(command, args).filter(|key| !view.is_mine(slot_in(database, *key)));
+            let remote = keys_of(command, args).filter(|key| !view.is_mine(view.slot_in(database, *key)));
             remote.for_each(|key| self.written_elsewhere(key, by));
         }
     }
@@ -74,7 +73,7 @@ impl Fanout {
                     note(database, args.from(BLOCK_HEADER_ARGS))
                 }
                 Some(PeerCommand::Memcached) if node.replication().allows_replica_reads() => {
-                    node.note_forwarded_write(&[slot_of(args.get(1).unwrap_or_default()).number()]);
+                    node.note_forwarded_write(&[view.slot_in(0, args.get(1).unwrap_or_default()).number()]);
                 }
                 _ => note(database, args),
             });

@@ -1,14 +1,14 @@
 //! Handlers for `MONITOR` and the `CLIENT` subcommands that list, kill, pause and unblock clients or configure
 //! tracking.
 //!
-//! These commands only see this node's clients. Tracking, however, covers keys on all nodes, whichever node the client
-//! is connected to.
+//! On the gateway port, `LIST`, `KILL` and `UNBLOCK` cover the clients of all nodes. Tracking covers keys on all nodes,
+//! whichever node the client is connected to.
 
 use super::Context;
 use super::pubsub::broadcast;
-use crate::clients::Client;
 use crate::clients::listener_kind::ListenerKind;
 use crate::clients::traced::TraceParent;
+use crate::clients::{Client, ID_TAG_SHIFT};
 use crate::command::name_of;
 use crate::node::pause::Pause;
 use crate::notifications::tracking::{Mode, PREFIXES_MAX, WRITER_MIN};
@@ -18,7 +18,7 @@ use dcache_keyspace::events::WatchReason;
 use dcache_keyspace::number::parse_integer;
 use dcache_keyspace::{SplitMix, help, unknown_subcommand_or_arity};
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::WRITERS;
+use dcache_protocol::level::{CLUSTER_WIDE_CLIENTS, WRITERS};
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -95,6 +95,7 @@ impl<'a> Filter<'a> {
                 return Err(WireError::Syntax);
             }
         }
+        filter.ids.iter_mut().for_each(|ids| ids.retain(|id| may_be_here(context, *id)));
         Ok(filter)
     }
 
@@ -108,6 +109,20 @@ impl<'a> Filter<'a> {
             && self.user.as_ref().is_none_or(|user| client.user_name() == *user)
             && self.age_min.is_none_or(|age| now.saturating_sub(client.since).as_secs() >= age)
     }
+}
+
+/// Returns whether `id` can name a client of this node. An ID from before the node joined a cluster is not unique, so
+/// it applies only to the node that receives the command.
+fn may_be_here(context: &Context<'_>, id: u64) -> bool {
+    context.listener_kind != ListenerKind::Peer || id >> ID_TAG_SHIFT != 0
+}
+
+/// Passes a request from the gateway port on to all other nodes. Returns `false` if there is none to ask.
+fn ask_other_nodes(context: &mut Context<'_>, policy: ReplyPolicy) -> bool {
+    if context.listener_kind == ListenerKind::Gateway && context.view.level() >= CLUSTER_WIDE_CLIENTS {
+        context.client.broadcast = context.view.broadcast(&context.args.encoded(), policy);
+    }
+    context.client.broadcast.is_some()
 }
 
 /// Parses a client ID. `first` is the index of the first filter and selects the wording of the error.
@@ -131,6 +146,7 @@ pub fn client_list(context: &mut Context<'_>) -> Result<(), WireError> {
     let listed = listed.filter(|client| client.id != me || filter.skips_me != Some(true));
     let lines: String = listed.map(|client| line_of(context, client)).collect();
     context.reply.verbatim("txt", &lines);
+    ask_other_nodes(context, ReplyPolicy::Lines);
     Ok(())
 }
 
@@ -151,8 +167,11 @@ pub fn client_kill(context: &mut Context<'_>) -> Result<(), WireError> {
         let address = context.arg(2);
         let clients = context.node.clients().list();
         let found = clients.iter().find(|client| client.remote.as_bytes() == address);
-        let client = found.ok_or_else(|| other("ERR No such client"))?;
-        kill(context, client);
+        match found {
+            Some(client) => kill(context, client),
+            None if ask_other_nodes(context, ReplyPolicy::AnyOk) => {}
+            None => return Err(other("ERR No such client")),
+        }
         context.reply.ok();
         return Ok(());
     }
@@ -165,6 +184,7 @@ pub fn client_kill(context: &mut Context<'_>) -> Result<(), WireError> {
     doomed.retain(|client| filter.fits(client, now) && (client.id != me || filter.skips_me == Some(false)));
     doomed.iter().for_each(|client| kill(context, client));
     context.reply.integer(doomed.len() as i64);
+    ask_other_nodes(context, ReplyPolicy::AddedOfAll);
     Ok(())
 }
 
@@ -212,8 +232,7 @@ pub fn client_unpause(context: &mut Context<'_>) -> Result<(), WireError> {
     Ok(())
 }
 
-/// Handles `CLIENT UNBLOCK id [TIMEOUT|ERROR]`, which wakes a blocked client of this node with a timeout reply or an
-/// error.
+/// Handles `CLIENT UNBLOCK id [TIMEOUT|ERROR]`, which wakes a blocked client with a timeout reply or an error.
 pub fn client_unblock(context: &mut Context<'_>) -> Result<(), WireError> {
     if context.args.get(3).is_some_and(|reason| !is(reason, "timeout") && !is(reason, "error")) {
         return Err(other("ERR CLIENT UNBLOCK reason should be TIMEOUT or ERROR"));
@@ -223,8 +242,12 @@ pub fn client_unblock(context: &mut Context<'_>) -> Result<(), WireError> {
     }
     let id = parse_integer(context.arg(2)).ok_or(WireError::NotInteger)?;
     let with_error = context.args.get(3).is_some_and(|reason| is(reason, "error"));
-    let is_ended = u64::try_from(id).is_ok_and(|id| context.node.blocking.unblock(id, with_error));
+    let is_ended =
+        u64::try_from(id).is_ok_and(|id| may_be_here(context, id) && context.node.blocking.unblock(id, with_error));
     context.reply.integer(i64::from(is_ended));
+    if !is_ended {
+        ask_other_nodes(context, ReplyPolicy::AddedOfAll);
+    }
     Ok(())
 }
 

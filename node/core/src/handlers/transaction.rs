@@ -3,7 +3,6 @@
 use super::Context;
 use crate::transaction::{Watched, WatchedKeys, number_of};
 use dcache_protocol::error::WireError;
-use dcache_protocol::slot_in;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -74,8 +73,8 @@ pub fn watch(context: &mut Context<'_>) -> Result<(), WireError> {
             if watched.iter().any(|(of, known, _)| *of == database && **known == *key) {
                 continue;
             }
-            match context.view.is_mine(slot_in(database, key)) {
-                true => watched.push((database, key.into(), number_of(node, database, key))),
+            match context.view.is_mine(context.view.slot_in(database, key)) {
+                true => watched.push((database, key.into(), number_of(node, context.view, database, key))),
                 false => elsewhere.push(Box::from(key)),
             }
         }

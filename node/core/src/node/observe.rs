@@ -12,7 +12,6 @@ use crate::monitoring::stages::{Stages, micros};
 use crate::monitoring::usage::sampler::{LookupResult, SampledKey, SampledRequest};
 use crate::view::View;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
-use dcache_protocol::slot_in;
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
 use dcache_protocol::usage::{SlowRequest, name_text};
 use std::sync::atomic::Ordering::Relaxed;
@@ -102,8 +101,9 @@ impl Node {
             self.trace(client, held.command, args, stages);
         }
         let database = self.view().database(client.database.load(Relaxed));
-        let slowest_replica =
-            keys_of(held.command, args).next().and_then(|key| self.slowest_replica_of(slot_in(database, key)));
+        let slowest_replica = keys_of(held.command, args)
+            .next()
+            .and_then(|key| self.slowest_replica_of(self.view().slot_in(database, key)));
         let is_kept = self.log_slow(client, held.command, args, Measurement::Replicated(stages, slowest_replica));
         if is_kept && held.traced.is_none() {
             self.spans.emit_slow(client, held.command, stages);
@@ -123,7 +123,7 @@ impl Node {
         let key = key.map(|(database, key)| SampledKey {
             name: name_text(key),
             namespace: view.namespace(view.namespace_of(database, key)).name.as_str().into(),
-            partition: view.partition_of(slot_in(database, key)).0,
+            partition: view.partition_of(view.slot_in(database, key)).0,
         });
         let bytes_in = u32::try_from(bytes_in).unwrap_or(u32::MAX);
         let client = self.name_of_client(client);

@@ -201,6 +201,9 @@ impl Upkeep {
             let view = node.view();
             sorted +=
                 node.engine().reclassify_slot(slot, node.unix_ms(), &|database, key| view.namespace_of(database, key));
+            if node.has_pins() {
+                drop_misplaced(node, slot);
+            }
             if slot == SLOTS - 1 {
                 self.sorted_last(node);
             }
@@ -250,5 +253,21 @@ impl Upkeep {
     pub fn is_idle(&self) -> bool {
         let keeps_lost = self.keeps_lost.load(Relaxed);
         (keeps_lost || self.lost.lock().is_empty()) && self.sorting.lock().is_none() && self.outlived.lock().is_none()
+    }
+}
+
+/// Deletes the keys that were left in a slot when their prefix was pinned or unpinned. Replicas follow their primary,
+/// because their view may be older than its writes.
+fn drop_misplaced(node: &Node, slot: u16) {
+    let is_misplaced = |view: &View, database, key: &[u8]| view.slot_in(database, key).number() != slot;
+    let view = node.view();
+    if Slot::new(slot).is_some_and(|slot| view.is_mine(slot)) {
+        for (database, key) in node.engine().keys_where(slot, &|database, key| is_misplaced(&view, database, key)) {
+            // The key may have been written under a newer view. If the partition accepts no changes, the key stays
+            // unreachable until the next pass.
+            if is_misplaced(&node.view(), database, &key) {
+                _ = node.engine().lock(slot).remove(database, &key, node.unix_ms());
+            }
+        }
     }
 }

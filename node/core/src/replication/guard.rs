@@ -84,7 +84,8 @@ impl GuardedRequest<'_> {
         }
         for (index, key) in command::keys_of(self.command, self.args).enumerate() {
             let known = self.place.filter(|place| index == 0 && place.database == self.database);
-            let place = known.unwrap_or_else(|| KeyPlace::new(self.node.engine(), self.database, key));
+            let place =
+                known.unwrap_or_else(|| KeyPlace::new(self.node.engine(), self.view.pins(), self.database, key));
             self.begin_key(key, place, &mut begun)?;
         }
         Ok(begun)

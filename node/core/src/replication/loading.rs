@@ -83,7 +83,7 @@ impl Node {
     pub fn tags_of(&self, database: u16, key: &[u8]) -> Vec<u32> {
         let view = self.view();
         let database = view.database(database);
-        let slot = dcache_protocol::slot_in(database, key).number();
+        let slot = view.slot_in(database, key).number();
         let tags = self.engine().lock(slot).tags(database, key, self.unix_ms());
         Tags::of_entry(&tags).hashes().map(|hash| hash.0).collect()
     }

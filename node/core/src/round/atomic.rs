@@ -20,12 +20,12 @@ use crate::script::job::JobState;
 use crate::script::{Job, ScriptReply};
 use crate::transaction::{self, with_args};
 use dcache_cluster::mutant::{Rule, is_broken};
+use dcache_protocol::Eviction;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::{DataHeader, PeerCommand};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
-use dcache_protocol::{Eviction, slot_in};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -107,7 +107,7 @@ impl AtomicRequest {
             let (watched, requests) = transaction::parts_of(database, args);
             for (database, key, fingerprint) in watched {
                 survey.spread.add(cx.node, view, database, key);
-                survey.plan.work_for(view, slot_in(database, key))?.add_watched(database, key, fingerprint);
+                survey.plan.work_for(view, view.slot_in(database, key))?.add_watched(database, key, fingerprint);
             }
             transaction::try_each(view, database, requests, |queued| {
                 survey.add(cx, queued.database, queued.command, queued.args, queued.bytes)

@@ -11,12 +11,12 @@ use crate::replication::commit_wait::CommitWait;
 use crate::route;
 use dcache_engine::ValueRef;
 use dcache_keyspace::KeyPlace;
+use dcache_protocol::SLOTS;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Reply;
-use dcache_protocol::{SLOTS, slot_in};
 use std::cell::RefCell;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -78,7 +78,8 @@ impl Calls {
                     command
                 }
             };
-            let place = command.first_key(args).map(|key| KeyPlace::new(cx.node.engine(), call.database, key));
+            let place =
+                command.first_key(args).map(|key| KeyPlace::new(cx.node.engine(), cx.view.pins(), call.database, key));
             let at = call.request.as_ptr().addr() - encoded.as_ptr().addr();
             calls.list.push(ParsedCall {
                 index: call.index,
@@ -220,7 +221,7 @@ pub(super) fn run_batch(
     let (mut count, mut newest) = (0, None);
     for call in calls.prefetched(cx).take_while(|call| calls.is_mine(cx, call)) {
         let (ParsedCall { command, database, .. }, args) = (*call, calls.args(call));
-        let intents = std::iter::once(()).flat_map(|()| node.intents_of(command, args, database));
+        let intents = std::iter::once(()).flat_map(|()| node.intents_of(cx.view, command, args, database));
         let only_slot = call.only_place().map(|place| place.slot.number());
         let Some(_turn) = node.intents.enter(cx.thread, only_slot, intents) else { break };
         if !put_reply(&mut state, out, |state, out| calls.invocation(cx, call, now_ms).run(state, out, commit_waits)) {
@@ -228,7 +229,7 @@ pub(super) fn run_batch(
         }
         node.after_write(cx.view, cx.thread, command, args);
         if only_slot.is_none() {
-            let slots = command::keys_of(command, args).map(|key| slot_in(database, key).number());
+            let slots = command::keys_of(command, args).map(|key| cx.view.slot_in(database, key).number());
             newest = newest.max(node.rounds.stamps.newest(slots));
         }
         count += 1;

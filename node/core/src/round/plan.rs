@@ -11,7 +11,7 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
-use dcache_protocol::{NodeId, Slot, slot_in};
+use dcache_protocol::{NodeId, Slot};
 
 /// The work of each node for a sequence of commands.
 #[derive(Debug, Default)]
@@ -79,7 +79,7 @@ impl Plan {
                 Sources::Split(merge, groups)
             }
             (_, implied) => {
-                let slots = implied.into_iter().chain(keys_of(command, args).map(|key| slot_in(database, key)));
+                let slots = implied.into_iter().chain(keys_of(command, args).map(|key| view.slot_in(database, key)));
                 let mut owners = slots.map(|slot| owner_of(view, slot));
                 let node = owners.next().unwrap_or(Ok(view.me))?;
                 if !owners.all(|other| other == Ok(node)) {
@@ -148,7 +148,7 @@ fn by_owner(
 ) -> Result<Vec<(NodeId, Vec<usize>)>, WireError> {
     let mut groups: Vec<(NodeId, Vec<usize>)> = Vec::new();
     for (place, key) in keys_of(command, args).enumerate() {
-        let owner = owner_of(view, slot_in(database, key))?;
+        let owner = owner_of(view, view.slot_in(database, key))?;
         match groups.iter_mut().find(|(node, _)| *node == owner) {
             Some((_, places)) => places.push(place),
             None => groups.push((owner, vec![place])),

@@ -18,7 +18,7 @@ use crate::view::View;
 use dcache_keyspace::events::{KeyEvent, hold_back};
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
-use dcache_protocol::{PartitionId, Slot, slot_in};
+use dcache_protocol::{PartitionId, Slot};
 
 #[derive(Debug)]
 pub(crate) struct Share {
@@ -150,13 +150,13 @@ impl Share {
             Locking::Overtake => OnConflict::Overtake,
         };
         let mut intents: Vec<Intent> = work.slots().map(Intent::on_slot).collect();
-        intents.extend(work.watched().map(|(database, key, _)| node.intent_on(database, key, true)));
+        intents.extend(work.watched().map(|(database, key, _)| node.intent_on(cx.view, database, key, true)));
         let is_mine = |intent: &Intent| Slot::new(intent.slot).is_some_and(|slot| cx.view.is_mine(slot));
         if !intents.iter().all(is_mine) || !calls.list.iter().all(|call| calls.is_mine(cx, call)) {
             return Err(WireError::NotServing);
         }
         for call in &calls.list {
-            intents.extend(node.intents_of(call.command, calls.args(call), call.database).filter(is_mine));
+            intents.extend(node.intents_of(cx.view, call.command, calls.args(call), call.database).filter(is_mine));
         }
         let grant = resumed.unwrap_or_else(|| self.claim.acquire(&intents, on_conflict));
         self.is_waiting = grant == Grant::Waiting;
@@ -171,7 +171,7 @@ impl Share {
         if !self.is_intact(node) || !self.tenures.iter().all(|(partition, _)| node.replication().is_open(*partition)) {
             return Err(WireError::NotServing);
         }
-        if work.watched().any(|(database, key, fingerprint)| number_of(node, database, key) != fingerprint) {
+        if work.watched().any(|(database, key, fingerprint)| number_of(node, cx.view, database, key) != fingerprint) {
             return Ok(Some(Status::Changed));
         }
         // A script gets such errors as the replies to its calls.
@@ -207,9 +207,12 @@ impl Share {
             let is_shared = call.command.is_read();
             intents.push(match call.database {
                 0 => Intent { slot: place.slot.number(), key: place.hash, is_shared },
-                other => {
-                    cx.node.intent_on(other, call.command.first_key(calls.args(call)).unwrap_or_default(), is_shared)
-                }
+                other => cx.node.intent_on(
+                    cx.view,
+                    other,
+                    call.command.first_key(calls.args(call)).unwrap_or_default(),
+                    is_shared,
+                ),
             });
         }
         let held = self.claim.acquire_prefix(&intents);
@@ -304,7 +307,7 @@ impl Share {
         for call in calls.prefetched(cx).take_while(|call| call.index < cut.0) {
             let invocation = calls.invocation(cx, call, now_ms);
             let Invocation { command, args, database, .. } = invocation;
-            let holds = |key| Share::holds(&self.tenures, node, cx.view.partition_of(slot_in(database, key)));
+            let holds = |key| Share::holds(&self.tenures, node, cx.view.partition_of(cx.view.slot_in(database, key)));
             // The lease was checked when the intents were taken. Losing it since must not split the round.
             let is_guarded = call.place.is_none() || node.spread_of(cx.view, command, args, database).strong.is_some();
             let run = |state: &mut ClientState, out: &mut Vec<u8>| match is_guarded {

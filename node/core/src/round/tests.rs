@@ -182,6 +182,15 @@ fn restarted_script_takes_effect_and_publishes_once() {
 }
 
 #[test]
+fn remote_calls_are_reported_by_prefix() {
+    let ([a, b, _], cluster) = (keys(), Cluster::new(3));
+    let script = "for i = 1, 9 do redis.call('incr', ARGV[1]) end";
+    cluster.client(0, Gateway).call(&["EVAL", script, "1", &a, &b]);
+    let expected = dcache_protocol::control::RemoteScripts { prefix: "key:".into(), runs: 1, calls: 9 };
+    assert_eq!(cluster.nodes[0].report(0, 0).remote_scripts, [expected]);
+}
+
+#[test]
 fn cluster_with_an_older_node_starts_no_round() {
     let ([a, b, c], cluster) = (keys(), Cluster::without_rounds(3));
     let mut client = cluster.client(0, Gateway);

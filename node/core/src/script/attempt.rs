@@ -13,6 +13,7 @@
 use super::job::{Job, JobState};
 use super::{PEER_WAITS, Scripts};
 use crate::clients::subscribed::SubscriptionKind;
+use crate::command::{Gateway, keys_of};
 use crate::commit::Cut;
 use crate::commit::message::{Locking, Timing};
 use crate::intent::{Denial, Grant, Intent, OnConflict};
@@ -21,6 +22,7 @@ use crate::round::coordinator::{Part, Round};
 use crate::round::plan::Plan;
 use crate::round::retry::{Retries, Setback};
 use crate::round::tasks::{Context, Task};
+use crate::transaction::with_request;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::{PartitionId, SLOTS, Slot};
@@ -53,13 +55,14 @@ pub(crate) struct Attempt {
     /// The messages to publish after the commit, and their total size.
     pub(super) messages: Vec<(SubscriptionKind, Vec<u8>, Vec<u8>)>,
     pub(super) message_bytes: usize,
+    pub(super) remote_calls: u64,
 }
 
 impl Attempt {
     fn new(cx: &Context<'_>, job: &Job, history: History, held: Vec<u16>, timing: Timing) -> Box<Attempt> {
         let round = Round::new(cx.node, job.holder(), cx.now, history.retries.patience(cx));
         let timing = if history.is_exclusive { Timing::Irreversible } else { timing };
-        Box::new(Attempt { round, held, timing, history, messages: Vec::new(), message_bytes: 0 })
+        Box::new(Attempt { round, held, timing, history, messages: Vec::new(), message_bytes: 0, remote_calls: 0 })
     }
 
     /// Starts the first attempt by asking for the job's declared local slots.
@@ -112,6 +115,13 @@ impl Attempt {
                 _ => "Hash slot is changing hands: part of the script ran",
             };
             result = JobState::Refused(WireError::TryAgain { reason: reason.into() });
+        }
+        if self.remote_calls > 0 && self.round.setback.is_none() {
+            with_request(&job.request().bytes, |command, args| {
+                if command.gateway == Gateway::Script {
+                    cx.node.scripts.remote_calls.record(keys_of(command, args), self.remote_calls, cx.now);
+                }
+            });
         }
         let is_alone = self.round.is_alone();
         if !is_alone && job.has_written() {

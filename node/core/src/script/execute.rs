@@ -24,10 +24,10 @@ use crate::route::{self, Route};
 use crate::transaction::with_request;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
+use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::{Slot, slot_in};
 use std::collections::BTreeSet;
 use std::time::Duration;
 
@@ -54,7 +54,7 @@ impl<'a> Execution<'a> {
             return Ok(Route::Local);
         }
         let database = self.state.database;
-        let first = command.first_key(args).map(|key| slot_in(database, key));
+        let first = command.first_key(args).map(|key| self.view.slot_in(database, key));
         route::route(self.view, ListenerKind::Gateway, command, args, (database, first), Duration::ZERO)
     }
 
@@ -111,7 +111,7 @@ impl<'a> Execution<'a> {
         let mut plan = Plan::default();
         for (database, key, fingerprint) in watched {
             self.use_key(*database, key)?;
-            plan.work_for(self.view, slot_in(*database, key))?.add_watched(*database, key, *fingerprint);
+            plan.work_for(self.view, self.view.slot_in(*database, key))?.add_watched(*database, key, *fingerprint);
         }
         self.run_plan(&mut plan)
     }
@@ -172,7 +172,7 @@ impl<'a> Execution<'a> {
             return Ok(());
         }
         self.attempt.history.strong = Some(partition);
-        self.attempt.history.slots.insert(slot_in(database, key).number());
+        self.attempt.history.slots.insert(self.view.slot_in(database, key).number());
         // The shares on other nodes rely on the deciders that they were given.
         if self.attempt.round.deciders.is_some() || self.host.is_worker() {
             return self.fail(Setback::Conflict);
@@ -229,10 +229,12 @@ impl<'a> Execution<'a> {
     #[inline]
     fn run_here(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
         let (node, view, database) = (&*self.host.node, self.view, self.state.database);
-        let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), database, key));
+        let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), self.view.pins(), database, key));
         for (index, key) in keys_of(command, args).enumerate() {
             self.use_key(database, key)?;
-            self.hold(place.filter(|_| index == 0).map_or_else(|| slot_in(database, key), |place| place.slot))?;
+            self.hold(
+                place.filter(|_| index == 0).map_or_else(|| self.view.slot_in(database, key), |place| place.slot),
+            )?;
         }
         route::implied_slot(command, database).map_or(Ok(()), |slot| self.hold(slot))?;
         let listener_kind = if self.job.request().is_one_slot { ListenerKind::Cluster } else { ListenerKind::Gateway };
@@ -260,7 +262,7 @@ impl<'a> Execution<'a> {
                     return self.run(command, args, &mut reply).map(|()| replies.push(reply));
                 }
                 for key in keys_of(command, args) {
-                    let slot = slot_in(database, key);
+                    let slot = self.view.slot_in(database, key);
                     plan.work_for(self.view, slot)?.add_slot(slot.number());
                     self.attempt.history.slots.insert(slot.number());
                     self.use_key(database, key)?;
@@ -269,6 +271,7 @@ impl<'a> Execution<'a> {
             });
             planned.unwrap_or(Err(WireError::Syntax)).map_err(|error| self.stop_if_down(error))?;
         }
+        self.attempt.remote_calls += 1;
         self.run_plan(&mut plan)?;
         let cx = Context::new(&self.host.node, self.view, self.host.worker);
         let merged = plan.merge(&cx, self.state.version, &mut Vec::new(), |_, reply| replies.push(reply.to_vec()));

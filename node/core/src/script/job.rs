@@ -237,7 +237,7 @@ impl Job {
         }
         let (script, spread) =
             (super::run::script_of(node, command, args), node.spread_of(view, command, args, database));
-        let slots = sorted(route::slots_of(command, args, database));
+        let slots = sorted(route::slots_of(view, command, args, database));
         Arc::new(Job { script, slots, spread, ..Job::new(Kind::Thread, request, now) })
     }
 

@@ -28,7 +28,6 @@ use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
-use dcache_protocol::slot_in;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
@@ -338,7 +337,7 @@ impl Machine {
                 );
             }
             if let Some(key) = command.first_key(args) {
-                let partition = view.partition_of(slot_in(database, key)).index();
+                let partition = view.partition_of(view.slot_in(database, key)).index();
                 node.stats().worker(self.host.worker).record_partition(partition);
             }
         }

@@ -14,7 +14,6 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::resp::value::{Value, encode_request, parse_value};
-use dcache_protocol::slot_in;
 use std::time::Duration;
 
 /// Delay before retrying a call that did not run because its slot was busy or moving.
@@ -70,7 +69,7 @@ impl Execution<'_> {
 
     fn forward(&mut self, command: &'static Command, args: Args<'_>, out: &mut Vec<u8>) -> Result<(), WireError> {
         let (node, view, database) = (&*self.host.node, self.view, self.state.database);
-        let slots = keys_of(command, args).map(|key| slot_in(database, key));
+        let slots = keys_of(command, args).map(|key| view.slot_in(database, key));
         slots.filter(|slot| view.is_mine(*slot)).try_for_each(|slot| self.hold(slot))?;
         let _turn = node.intents.act_for(self.host.worker, &self.attempt.round.local.claim);
         let origin = Origin {

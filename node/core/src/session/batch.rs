@@ -15,6 +15,7 @@ use crate::node::Node;
 use crate::view::View;
 use dcache_keyspace::KeyPlace;
 use dcache_protocol::Slot;
+use dcache_protocol::namespace::Pins;
 use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress, ProtocolError};
 
 /// Maximum number of requests per batch: enough to hide memory latency, but few enough that prefetched data stays in
@@ -228,7 +229,7 @@ impl Batch {
                         }
                     };
                     let key = command.and_then(|command| command.first_key(args));
-                    let place = key.map(|key| KeyPlace::new(node.engine(), database, key));
+                    let place = key.map(|key| KeyPlace::new(node.engine(), &Pins::NONE, database, key));
                     if let Some(place) = place {
                         self.keys.push((place.slot.number(), place.hash));
                     }
@@ -245,9 +246,26 @@ impl Batch {
             }
         }
         self.skipped = at - start;
+        if node.has_pins() {
+            self.apply_pins(&node.view(), input);
+        }
         if self.requests.len() > 1 && !self.is_wide {
             node.engine().prefetch(&self.keys);
         }
         (self.requests.is_empty() && self.error.is_none()).then_some(wanted)
+    }
+
+    /// Corrects the slots of the keys that have a pinned prefix.
+    #[inline(never)]
+    fn apply_pins(&mut self, view: &View, mut input: &[u8]) {
+        self.keys.clear();
+        for ahead in &mut self.requests {
+            let args = self.parser.args_of(ahead.kept, &input[ahead.skipped..]);
+            input = &input[ahead.bytes()..];
+            if let (Some(place), Some(key)) = (&mut ahead.place, ahead.command.and_then(|it| it.first_key(args))) {
+                place.slot = view.pins().find(place.database, key).unwrap_or(place.slot);
+                self.keys.push((place.slot.number(), place.hash));
+            }
+        }
     }
 }

@@ -74,7 +74,7 @@ impl Session {
         // Commands in a transaction never block.
         state.may_wait = false;
         let ran = transaction::with_request(queued, |command, args| {
-            let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), database, key));
+            let place = command.first_key(args).map(|key| KeyPlace::new(node.engine(), view.pins(), database, key));
             let ahead = Ahead::apart(command, place);
             let (started, now_ms) = (node.now(), node.unix_ms());
             let (queue, defers_events) = (Duration::ZERO, false);

@@ -251,7 +251,7 @@ impl Session {
         let row = row_of(verb, before.iter().copied());
         self.client.command.store(u32::from(row.id) + 1, Relaxed);
         let origin = self.origin(row, view, begun, is_silent);
-        let Some(turn) = node.enter_keys(self.worker, 0, keys) else {
+        let Some(turn) = node.enter_keys(view, self.worker, 0, keys) else {
             return RequestOutcome::NotServing(node.scripts.busy_error());
         };
         let start = out.len();

@@ -13,7 +13,6 @@ use crate::route::{self, Route};
 use crate::transaction::selected_by;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
-use dcache_protocol::slot_in;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -149,7 +148,8 @@ impl Request<'_> {
     /// Records the keys that the request reads, if the client is tracking them.
     pub(super) fn remember(&self, command: &'static Command, state: &ClientState, client: &Arc<Client>) {
         // A local script reports its own reads. For a remote script, assume that it reads its declared keys.
-        let runs_elsewhere = || keys_of(command, self.args).any(|key| !self.view.is_mine(slot_in(state.database, key)));
+        let runs_elsewhere =
+            || keys_of(command, self.args).any(|key| !self.view.is_mine(self.view.slot_in(state.database, key)));
         let may_read = match command.gateway {
             Gateway::Script => runs_elsewhere(),
             _ => command.is_read(),

@@ -52,7 +52,7 @@ impl Request<'_> {
                 _ => OrderedTarget::Several,
             };
         }
-        let slots = route::slots_of(command, self.args, state.database);
+        let slots = route::slots_of(self.view, command, self.args, state.database);
         let owner = |slot: &u16| Slot::new(*slot).map(|slot| self.view.owner(slot));
         match (&slots[..], slots.first().and_then(owner)) {
             ([slot, others @ ..], Some(Owner::Me))

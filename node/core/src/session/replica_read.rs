@@ -6,7 +6,7 @@
 use super::request::Request;
 use crate::command::{self, Command};
 use crate::handlers::ClientState;
-use dcache_protocol::{PartitionId, slot_in};
+use dcache_protocol::PartitionId;
 use std::time::Duration;
 
 impl Request<'_> {
@@ -20,7 +20,7 @@ impl Request<'_> {
         let partition = self.view.partition_of(place.slot);
         let may_be = |key: &[u8]| {
             let namespace = self.view.namespace_of(state.database, key);
-            self.view.partition_of(slot_in(state.database, key)) == partition
+            self.view.partition_of(self.view.slot_in(state.database, key)) == partition
                 && replication.may_read_replicas(namespace, state.reads_replicas)
         };
         (self.view.is_replicated(partition) && command::keys_of(command, self.args).all(may_be)).then_some(partition)
@@ -41,7 +41,7 @@ impl Request<'_> {
         let written_until = state.order.as_ref().map_or(Some(Duration::ZERO), |order| order.written_until());
         let has_writes = |until| {
             command::keys_of(command, self.args)
-                .all(|key| self.node.has_forwarded_writes(partition, slot_in(state.database, key), until))
+                .all(|key| self.node.has_forwarded_writes(partition, self.view.slot_in(state.database, key), until))
         };
         // Check freshness first, because that keeps the polling active.
         if !is_fresh() || !written_until.is_some_and(has_writes) {

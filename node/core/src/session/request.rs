@@ -22,11 +22,11 @@ use crate::session::batch::Ahead;
 use crate::sub_request::{Broadcast, ReplyPolicy};
 use crate::view::{Owner, View};
 use dcache_keyspace::{KeyPlace, tag};
+use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::{CLUSTER_WIDE_INFO, TAGS};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
-use dcache_protocol::{Slot, slot_in};
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
@@ -166,7 +166,7 @@ impl Request<'_> {
         }
         let (start, held) = (out.len(), commit_waits.len());
         let result = match route {
-            _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Stats)
+            _ if matches!(command.gateway, Gateway::Broadcast | Gateway::Stats | Gateway::Clients)
                 && !command.needs_consensus(self.args, self.view.metadata.level) =>
             {
                 self.run_and_broadcast(command, state, out, commit_waits)
@@ -249,7 +249,7 @@ impl Request<'_> {
         written: &mut WrittenPartitions,
     ) {
         if command.may_write() && self.view.has_replicas() {
-            let slots = command::keys_of(command, self.args).skip(1).map(|key| slot_in(among.0, key));
+            let slots = command::keys_of(command, self.args).skip(1).map(|key| self.view.slot_in(among.0, key));
             among.1.into_iter().chain(slots).for_each(|slot| written.note(self.view.partition_of(slot)));
         }
     }
@@ -268,7 +268,9 @@ impl Request<'_> {
             return self.run_transaction(command, state, out, commit_waits);
         }
         if self.listener_kind == ListenerKind::Cluster
-            && let Some(slot) = self.place(command, state).map(|place| place.slot)
+            && let Some(key) = command.first_key(self.args)
+            && (command.flags.has(command::Flags::PUBSUB) || !self.view.has_pinned_prefix(key))
+            && let slot = dcache_protocol::slot_of(key)
             && let Owner::Other(node) = self.view.owner(slot)
         {
             // The slot has just moved. Redirect instead of forwarding, because the command applies to this connection.
@@ -302,10 +304,7 @@ impl Request<'_> {
         if self.listener_kind != ListenerKind::Gateway || self.view.level() < CLUSTER_WIDE_INFO {
             return None;
         }
-        let request = self.args.encoded();
-        let others = self.view.nodes().iter().filter(|node| node.is_up && node.id != self.view.me);
-        let requests: Vec<_> = others.map(|node| (node.id, request.clone())).collect();
-        (!requests.is_empty()).then(|| Box::new(Broadcast { requests, policy: ReplyPolicy::Stats }))
+        self.view.broadcast(&self.args.encoded(), ReplyPolicy::Stats)
     }
 
     pub(super) fn reject(
@@ -404,7 +403,7 @@ impl Request<'_> {
         if place.database == state.database {
             return Some(place);
         }
-        command.first_key(self.args).map(|key| KeyPlace::new(self.node.engine(), state.database, key))
+        command.first_key(self.args).map(|key| KeyPlace::new(self.node.engine(), self.view.pins(), state.database, key))
     }
 
     pub(super) fn fail(&self, error: &WireError, state: &ClientState, out: &mut Vec<u8>) {

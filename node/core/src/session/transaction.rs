@@ -18,7 +18,6 @@ use dcache_keyspace::KeyPlace;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::value::encode_request;
-use dcache_protocol::slot_in;
 
 impl Request<'_> {
     /// Handles `EXEC`: runs the queued requests unless a watched key has changed.
@@ -63,7 +62,7 @@ impl Request<'_> {
                 if let Some(client) = &state.client {
                     request.remember(command, state, client);
                 }
-                let first = command.first_key(args).map(|key| slot_in(among, key));
+                let first = command.first_key(args).map(|key| self.view.slot_in(among, key));
                 request.note_written(command, (among, first), &mut state.written);
                 among = transaction::selected_by(self.view, command, args).unwrap_or(among);
             });
@@ -149,7 +148,9 @@ impl Request<'_> {
             };
             together.run(out, commit_waits, &mut |queued, out, commit_waits| {
                 let (command, args) = (queued.command, queued.args);
-                let place = command.first_key(args).map(|key| KeyPlace::new(self.node.engine(), state.database, key));
+                let place = command
+                    .first_key(args)
+                    .map(|key| KeyPlace::new(self.node.engine(), self.view.pins(), state.database, key));
                 let ahead = Ahead::apart(command, place);
                 let request = Request { args, ahead: &ahead, defers_events: true, ..*self };
                 if let Some(client) = state.client.clone() {
@@ -158,7 +159,9 @@ impl Request<'_> {
                 let first = place.map(|place| place.slot);
                 request.note_written(command, (state.database, first), &mut state.written);
                 let ran = match command.gateway {
-                    Gateway::Broadcast | Gateway::Stats => request.invocation(command, state).run_unguarded(state, out),
+                    Gateway::Broadcast | Gateway::Stats | Gateway::Clients => {
+                        request.invocation(command, state).run_unguarded(state, out)
+                    }
                     _ => request.run_here(command, state, out, commit_waits),
                 };
                 // Blocking commands do not block in a transaction.

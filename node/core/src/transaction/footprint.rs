@@ -34,7 +34,7 @@ impl Footprint {
     ) -> Footprint {
         let mut all = Footprint::default();
         for (database, key, _) in watched {
-            all.intents.push(node.intent_on(database, key, true));
+            all.intents.push(node.intent_on(view, database, key, true));
             all.spread.add(node, view, database, key);
         }
         // A request that cannot be parsed fails when it runs.
@@ -45,7 +45,7 @@ impl Footprint {
             all.flushes |= flushes;
             all.writes |= command.may_write();
             if command.gateway != Gateway::Broadcast && !flushes {
-                all.intents.extend(node.intents_of(command, args, database));
+                all.intents.extend(node.intents_of(view, command, args, database));
                 keys_of(command, args).for_each(|key| all.spread.add(node, view, database, key));
             }
             let route = || route::route(view, ListenerKind::Gateway, command, args, (database, None), Duration::ZERO);

@@ -14,9 +14,9 @@ use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command, Gateway, Gather, InternalFlags};
 use crate::route;
 use crate::view::{Owner, View};
+use dcache_protocol::NodeId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
-use dcache_protocol::{NodeId, slot_in};
 
 /// The node that runs a transaction's requests with keys: this node, one other node, or several nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -79,14 +79,14 @@ pub(crate) fn place_of(
             among = selected_by(view, command, args).unwrap_or(among);
         });
     }
-    let slots = || keys.iter().map(|(database, key)| slot_in(*database, key));
+    let slots = || keys.iter().map(|(database, key)| view.slot_in(*database, key));
     let first = slots().next();
     if listener_kind == ListenerKind::Cluster && slots().any(|slot| Some(slot) != first) {
         return Err(WireError::CrossSlot);
     }
     // If any key is not served, reject the whole transaction before any of it runs.
     slots().try_for_each(|slot| route::to_owner(view, slot).map(drop))?;
-    if listener_kind == ListenerKind::Cluster {
+    if listener_kind == ListenerKind::Cluster && !keys.iter().any(|(_, key)| view.has_pinned_prefix(key)) {
         return match first.map(|slot| (slot, view.owner(slot))) {
             Some((slot, Owner::Other(node))) => {
                 Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) })
@@ -98,7 +98,7 @@ pub(crate) fn place_of(
         return Ok(TransactionPlace::Local);
     }
     if let Some((database, key)) = keys.first()
-        && let Owner::Other(owner) = view.owner(slot_in(*database, key))
+        && let Owner::Other(owner) = view.owner(view.slot_in(*database, key))
         && slots().all(|slot| view.owner(slot) == Owner::Other(owner))
         && keys.iter().map(|(of, _)| of).chain(&databases).all(|of| of == database)
     {
@@ -146,7 +146,9 @@ pub(crate) fn shares_of(
             }
             Gateway::Local if !is_with_client => RequestPlace::Apart,
             // These commands contact other nodes before replying, which the atomic part cannot do.
-            Gateway::Broadcast | Gateway::Stats if !is_with_client || view.nodes().len() > 1 => RequestPlace::Apart,
+            Gateway::Broadcast | Gateway::Stats | Gateway::Clients if !is_with_client || view.nodes().len() > 1 => {
+                RequestPlace::Apart
+            }
             _ => RequestPlace::Together,
         }
     };

@@ -21,7 +21,6 @@ use crate::view::View;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
-use dcache_protocol::slot_in;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,7 +64,7 @@ impl LocalTransaction<'_> {
             return Err(WireError::NotServing);
         }
         let is_unchanged =
-            |(database, key, number): &(u16, &[u8], u64)| number_of(self.node, *database, key) == *number;
+            |(database, key, number): &(u16, &[u8], u64)| number_of(self.node, self.view, *database, key) == *number;
         if !self.watched.iter().all(is_unchanged) {
             Reply::new(out, self.version).null_array();
             return Ok(());
@@ -178,7 +177,8 @@ impl LocalTransaction<'_> {
         let is_mine = |command: &'static Command, args: Args<'_>, database| {
             command.gateway == Gateway::Broadcast || route::is_all_mine(self.view, command, args, database)
         };
-        self.watched.iter().all(|(database, key, _)| self.view.is_mine(slot_in(*database, key))) && self.all(is_mine)
+        self.watched.iter().all(|(database, key, _)| self.view.is_mine(self.view.slot_in(*database, key)))
+            && self.all(is_mine)
     }
 
     /// Returns `true` if any request would be rejected for lack of memory. As in Redis, this rejects the whole

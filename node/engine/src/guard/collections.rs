@@ -2,7 +2,7 @@
 
 use super::{Guard, Tagging, saves_undo};
 use crate::budget::ReclaimProgress;
-use crate::item::{Draft, NEVER, tick_of};
+use crate::item::{Draft, NEVER, pin_of, tick_of};
 use crate::journal::{Cause, EntryChange, SlotRole};
 use crate::pages::Need;
 use crate::stripe::{Found, value_of};
@@ -127,8 +127,17 @@ impl Guard<'_> {
         let value = value_of(kept, handle);
         let expires_at_ms = expires_at_ms.unwrap_or(NEVER);
         let used = tick_of(now_ms);
-        let draft =
-            Draft { database, key, value: &value, is_collection: true, grows: false, expires_at_ms, used, tags };
+        let draft = Draft {
+            database,
+            pin: pin_of(self.slot),
+            key,
+            value: &value,
+            is_collection: true,
+            grows: false,
+            expires_at_ms,
+            used,
+            tags,
+        };
         let stored = self.store(hash, found, &draft, namespace, now_ms);
         let Err(why) = stored else { return Ok(()) };
         let large =
@@ -285,8 +294,17 @@ impl Guard<'_> {
                 let grows = found.as_ref().is_some_and(|found| (found.layout.value_len() as usize) < block.len());
                 let tags = self.tags_beside(&found, namespace);
                 let tags = Tags::of_own(&tags);
-                let draft =
-                    Draft { database, key, value: &block, is_collection: true, grows, expires_at_ms, used, tags };
+                let draft = Draft {
+                    database,
+                    pin: pin_of(self.slot),
+                    key,
+                    value: &block,
+                    is_collection: true,
+                    grows,
+                    expires_at_ms,
+                    used,
+                    tags,
+                };
                 self.set_found(hash, found, ValueRef::Packed(&block), &draft, namespace, now_ms)
             }
             EditedCollection::Large(large) => {

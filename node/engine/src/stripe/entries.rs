@@ -11,7 +11,7 @@ impl Stripe {
         &mut self,
         namespace: NamespaceId,
         target: (u8, u8),
-        hash: u64,
+        (slot, hash): (u16, u64),
         draft: &Draft<'_>,
         need: Need,
         prepared: &mut Option<PageRun>,
@@ -31,7 +31,7 @@ impl Stripe {
         let offset = segment.len;
         draft.write(&mut segment.run.bytes_mut()[offset as usize..]);
         let stored = (draft.key.len() + draft.value.len()) as u64;
-        self.count_in(number, bytes as u32, stored, draft.database, draft.expires_at_ms, draft.key);
+        self.count_in(number, bytes as u32, stored, draft.database, draft.expires_at_ms, slot);
         if draft.grows {
             self.leave_padding(number, bytes / GROWTH_PADDING_DIVISOR);
         }
@@ -63,9 +63,9 @@ impl Stripe {
         let bytes = self.bytes_at(word);
         let layout = Layout::read(bytes);
         let (database, expires_at_ms) = (layout.database(bytes), layout.expires_at_ms(bytes));
-        let key = bytes[layout.key()].to_vec();
+        let slot = layout.slot(bytes, self.slot_of);
         let stored = u64::from(layout.key_len() + layout.value_len());
-        self.count_in(number, layout.len() as u32, stored, database, expires_at_ms, &key);
+        self.count_in(number, layout.len() as u32, stored, database, expires_at_ms, slot);
         self.note_tags(word);
         self.seal(number);
         Some(word)
@@ -79,7 +79,7 @@ impl Stripe {
         stored: u64,
         database: u16,
         expires_at_ms: u64,
-        key: &[u8],
+        slot: u16,
     ) {
         let sweep_at_ms = self.sweep_due(self.segment(number).namespace, expires_at_ms);
         let segment = self.segment_mut(number);
@@ -95,7 +95,6 @@ impl Stripe {
         space.stats.stored_bytes += stored;
         let stats = &mut space.queues[queue].stats;
         (stats.items, stats.bytes) = (stats.items + 1, stats.bytes + u64::from(bytes));
-        let slot = (self.slot_of)(database, key);
         let state = &mut self.slots[usize::from(slot / self.stride)];
         (state.items, state.bytes) = (state.items + 1, state.bytes + u64::from(bytes) + TABLE_SHARE);
         let counts = at_database(&mut self.databases, database);
@@ -114,7 +113,7 @@ impl Stripe {
         let bytes = self.bytes_at(word);
         let database = layout.database(bytes);
         let has_expiry = layout.has_expiry();
-        let slot = (self.slot_of)(database, &bytes[layout.key()]);
+        let slot = layout.slot(bytes, self.slot_of);
         layout.kill(self.bytes_at_mut(word));
         let length = layout.len() as u32;
         let segment = self.segment_mut(number);

@@ -144,7 +144,7 @@ impl Stripe {
         }
         let bytes = self.bytes_at(word);
         let Some(handle) = handle_of(&bytes[layout.value()]) else { return };
-        let slot = (self.slot_of)(layout.database(bytes), &bytes[layout.key()]);
+        let slot = layout.slot(bytes, self.slot_of);
         let namespace = self.namespace_of(word);
         let Some(large) = self.larges[handle as usize].take() else { return };
         self.free_larges.push(handle);
@@ -228,7 +228,7 @@ impl Stripe {
         }
         let layout = Layout::read(bytes);
         let (database, key) = (layout.database(bytes), bytes[layout.key()].to_vec());
-        self.due_fields.push(((self.slot_of)(database, &key), database, key));
+        self.due_fields.push((layout.slot(bytes, self.slot_of), database, key));
         // The remaining fields determine the next sweep. Check again in one second at the latest.
         now_ms + 1000
     }

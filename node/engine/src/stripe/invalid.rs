@@ -177,7 +177,7 @@ impl Stripe {
                 continue;
             }
             let (database, key) = (layout.database(bytes), &bytes[layout.key()]);
-            let (hash, slot) = (self.hasher.hash(database, key), (self.slot_of)(database, key));
+            let (hash, slot) = (self.hasher.hash(database, key), layout.slot(bytes, self.slot_of));
             let (verdict, expires_at_ms) = (self.verdict(bytes, &layout), layout.expires_at_ms(bytes));
             if verdict == Validity::Stale && expires_at_ms > now_ms && self.role(slot) != SlotRole::Kept {
                 // The next lookup sets its expiry to now.

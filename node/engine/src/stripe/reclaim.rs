@@ -182,7 +182,7 @@ impl Stripe {
                     } else {
                         let key = &of_entry[layout.key()];
                         let hash = self.hasher.hash(layout.database(of_entry), key);
-                        let slot = (self.slot_of)(layout.database(of_entry), key);
+                        let slot = layout.slot(of_entry, self.slot_of);
                         self.tables.prefetch(self.local(slot), hash);
                         ahead[count] = (at, hash, slot);
                         count += 1;
@@ -376,7 +376,7 @@ impl Stripe {
         segment.run.bytes_mut()[offset as usize..offset as usize + length].copy_from_slice(bytes);
         let (database, expires_at_ms) = (found.layout.database(bytes), found.layout.expires_at_ms(bytes));
         let stored = u64::from(found.layout.key_len() + found.layout.value_len());
-        self.count_in(to, length as u32, stored, database, expires_at_ms, &bytes[found.layout.key()]);
+        self.count_in(to, length as u32, stored, database, expires_at_ms, slot);
         self.segments[from as usize] = Some(source);
         // Allocating may have moved hash tables, so the table position is looked up again below.
         let word = Word::new(hash, target.1, to, offset);
@@ -442,13 +442,13 @@ impl Stripe {
                     let stays_until_ms = self.leases.stays_until(namespace, expires_at_ms);
                     if stays_until_ms > now_ms {
                         let has_changed = expires_at_ms >= swept_at_ms && self.watch.is_watched();
-                        if has_changed && self.role((self.slot_of)(database, key)) != SlotRole::Kept {
+                        if has_changed && self.role(layout.slot(bytes, self.slot_of)) != SlotRole::Kept {
                             self.watch.stale(database, key);
                         }
                         self.sweep = Sweep { at: next, soonest: soonest.min(stays_until_ms), ..self.sweep };
                         continue;
                     }
-                    let (hash, slot) = (self.hasher.hash(database, key), (self.slot_of)(database, key));
+                    let (hash, slot) = (self.hasher.hash(database, key), layout.slot(bytes, self.slot_of));
                     self.sweep.at = next;
                     if let Some((place, word)) = self.tables.find_at(self.local(slot), hash, number, at) {
                         if !self.may_go(slot, hash, word, Cause::Expired) {

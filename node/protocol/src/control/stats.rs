@@ -76,11 +76,26 @@ pub struct NodeReport {
     pub last_loss_unix_ms: Option<u64>,
     /// The status of the node's background jobs.
     pub jobs: Vec<JobStatus>,
+    /// The scripts that have recently used keys on other nodes, by key prefix.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub remote_scripts: Vec<RemoteScripts>,
     /// Progress of this node's primary partitions that are being moved to other nodes.
     pub moves: Vec<MoveProgress>,
     /// Recent rates for the windows `now` (the last 5 s), `1m`, `1h` and `24h`. Except for `now`, a window longer than
     /// the uptime is omitted.
     pub windows: Vec<Window>,
+}
+
+/// The runs of scripts that used keys on other nodes.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct RemoteScripts {
+    /// The first word and colon that all declared keys share, or empty if there is none.
+    pub prefix: String,
+    /// Number of runs.
+    pub runs: u64,
+    /// Number of calls to other nodes in those runs.
+    pub calls: u64,
 }
 
 /// Statistics of the machine that a node runs on. A field is `None` if the OS does not report it.

@@ -93,6 +93,9 @@ fn each_check_detects_its_condition() {
     assert_eq!(found(|reports, _, _, _| reports[0].insecure = true), ["SEC-01"]);
     assert_eq!(found(|_, table, _, _| table.ops_a_second[7] = 3000), ["HOT-01"]);
     assert_eq!(found(|_, _, hot, _| hot.items[0].share = 0.3), ["HOT-02"]);
+    let scripts = |calls| dcache_protocol::control::RemoteScripts { prefix: "bull:".into(), runs: 100, calls };
+    assert_eq!(found(|reports, _, _, _| reports[1].remote_scripts.push(scripts(900))), ["LUA-01"]);
+    assert!(found(|reports, _, _, _| reports[1].remote_scripts.push(scripts(800))).is_empty());
     let key = StoredKey {
         name: "b".into(),
         namespace: "default".into(),

@@ -205,6 +205,7 @@ pub(super) const ROWS: &[Command] = &[
                 integer("client-id").token("ID").since("6.2.0").optional().multiple(),
             ],
         ),
+        gateway: Gateway::Clients,
         ..command(
             "client|list",
             -2,
@@ -264,6 +265,7 @@ pub(super) const ROWS: &[Command] = &[
                 ],
             )],
         ),
+        gateway: Gateway::Clients,
         ..command(
             "client|kill",
             -3,
@@ -402,6 +404,7 @@ pub(super) const ROWS: &[Command] = &[
                 oneof("unblock-type", &[pure_token("timeout", "TIMEOUT"), pure_token("error", "ERROR")]).optional(),
             ],
         ),
+        gateway: Gateway::Clients,
         ..command(
             "client|unblock",
             -3,

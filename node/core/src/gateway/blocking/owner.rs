@@ -21,7 +21,6 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Version;
-use dcache_protocol::slot_in;
 use std::sync::Arc;
 
 /// Returns whether a blocking command moves an element from a local key, and needs a round to do so.
@@ -33,7 +32,7 @@ pub(crate) fn moves_in_round(
     database: u16,
 ) -> bool {
     let is_local_move =
-        command.gateway == Gateway::SameSlot && view.has_rounds() && view.is_mine(slot_in(database, &args[1]));
+        command.gateway == Gateway::SameSlot && view.has_rounds() && view.is_mine(view.slot_in(database, &args[1]));
     is_local_move
         && (!route::is_all_mine(view, command, args, database) || node.needs_round(view, command, args, database))
 }
@@ -105,8 +104,9 @@ pub(super) fn try_or_wait(
 ) -> Result<(), WireError> {
     // Such a move is only validated and registered here.
     let only_waits = moves_in_round(node, view, command, args, database);
-    let enter =
-        || node.enter(worker, command, args, database).filter(|_| route::is_all_mine(view, command, args, database));
+    let enter = || {
+        node.enter(view, worker, command, args, database).filter(|_| route::is_all_mine(view, command, args, database))
+    };
     let _turn = if only_waits { None } else { Some(enter().ok_or(WireError::NotServing)?) };
     let may_wait = requester.token != 0;
     let mut state = ClientState::of_peer(database, version);

@@ -8,9 +8,9 @@ use crate::gateway::{Fanout, FanoutPlan, Fragment, FragmentReply, Origin, own_re
 use crate::node::Node;
 use crate::view::View;
 use dcache_engine::{InvalidationTarget, KeyHash};
+use dcache_protocol::PartitionId;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Limits, Parser};
-use dcache_protocol::{PartitionId, slot_in};
 
 /// The keys of an `INVALIDATE KEY` request.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ impl NamedKeys {
         let args = own_request(&mut parser, request);
         let (mut eventual, mut targets) = (Vec::new(), Vec::new());
         for key in args.iter().skip(1) {
-            let slot = slot_in(database, key);
+            let slot = view.slot_in(database, key);
             targets.push(InvalidationTarget::Key(KeyHash::of(slot.number(), database, key)));
             if !node.replication().is_strong(view.namespace_of(database, key)) {
                 eventual.push((key.to_vec(), view.partition_of(slot), view.metadata.of_slot(slot).term));

@@ -1,4 +1,4 @@
-//! Tests of pinned databases, which live on one partition and are reachable through every gateway.
+//! Tests of pinned databases and prefixes, which live on one partition and are reachable through every gateway.
 
 use super::*;
 
@@ -182,4 +182,56 @@ fn pinned_database_wide_commands_reach_only_owner() {
     }
     client.call(&["SELECT", "0"]);
     assert!(client.call(&["DBSIZE"]).starts_with("-CLUSTERDOWN"), "an unpinned database needs all nodes");
+}
+
+/// Pins a prefix, or database 0, and removes any other pin.
+fn pin(cluster: &Cluster, prefix: Option<&str>) {
+    let mut metadata = fixture::metadata(3);
+    let spec = NamespaceSpec {
+        name: prefix.map_or("default", |_| "queue").into(),
+        matches: prefix.map(|prefix| Match::Prefix(prefix.into())),
+        placement: Placement::Pinned,
+        ..NamespaceSpec::default_namespace()
+    };
+    assert_eq!(spec.check(), Ok(()));
+    metadata.namespaces.insert(spec.name.clone(), spec);
+    metadata.epoch = Epoch(cluster.nodes[0].view().epoch().0 + 1);
+    cluster.publish(&metadata);
+}
+
+#[test]
+fn pinned_prefix_is_on_one_node_through_every_port() {
+    for prefix in [Some("key:"), None] {
+        let (cluster, [a, b, c]) = (Cluster::new(3), [0, 1, 2].map(|number| key_of(number, 3, 0)));
+        pin(&cluster, prefix);
+        for (number, port) in (0..3).flat_map(|n| [(n, ListenerKind::Gateway), (n, ListenerKind::Cluster)]) {
+            let (mut client, mut other) =
+                (cluster.client(number, port), cluster.client(number, ListenerKind::Memcached));
+            assert_eq!(other.memcached(&format!("set {a} 0 0 1|1|")), "STORED|");
+            assert_eq!(client.request(&format!("RENAME {a} {b}\r\nINCR {b}\r\nSET {a} 0")), "+OK|:2|+OK|");
+            assert_eq!(client.request(&format!("WATCH {a}\r\nMULTI\r\nINCR {a}\r\nEXEC")), "+OK|+OK|+QUEUED|*1|:1|");
+            assert_eq!(client.call(&["EVAL", "return redis.call('rpush', ARGV[1], 1, 2)", "1", &a, &c]), ":2\r\n");
+            assert_eq!(client.request(&format!("BRPOPLPUSH {c} {c} 0")), "$1|2|");
+            assert_eq!(other.memcached(&format!("get {a} {b}|")), format!("VALUE {a} 0 1|1|VALUE {b} 0 1|2|END|"));
+            assert_eq!(cluster.nodes.iter().map(|node| node.items()).max(), Some(3));
+            assert_eq!(client.call(&["DEL", &a, &b, &c]), ":3\r\n");
+        }
+    }
+}
+
+#[test]
+fn pinned_keys_expire_and_misplaced_keys_are_dropped() {
+    let cluster = Cluster::new(3);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let settle = || {
+        fixture::pass(std::time::Duration::from_secs(5));
+        (0..2000).for_each(|_| cluster.nodes.iter().for_each(|node| node.maintain(0, 1)));
+        cluster.nodes.iter().map(|node| node.items()).sum::<u64>()
+    };
+    client.run("MSET q:old 1 other 1");
+    pin(&cluster, Some("q:"));
+    client.run("SET q:new 1\r\nSET q:brief 1 PX 100");
+    assert_eq!((settle(), client.request("EXISTS q:new other")), (2, ":2|".into()));
+    pin(&cluster, Some("r:"));
+    assert_eq!((settle(), client.request("KEYS *")), (1, "*1|$5|other|".into()));
 }

@@ -509,3 +509,21 @@ fn only_modified_collections_are_invalidated() {
         assert_eq!(reader.pushes(), output, "{request}");
     }
 }
+
+#[test]
+fn gateway_lists_and_kills_clients_of_all_nodes() {
+    let cluster = Cluster::new(3);
+    let [mut admin, mut second, mut third] =
+        [0, 1, 2].map(|node| cluster.client_of_host(&format!("192.0.2.{node}"), node, ListenerKind::Gateway));
+    assert_eq!(admin.run("CLIENT LIST").matches(" addr=").count(), 3);
+    assert_eq!(cluster.client(0, ListenerKind::Cluster).run("CLIENT LIST").matches(" addr=").count(), 2);
+    let id = second.session.id();
+    second.run(&format!("BLPOP {} 0", crate::tests::fixture::key_of(1, 3, 0)));
+    assert_eq!((admin.request(&format!("CLIENT UNBLOCK {id}")), second.received()), (":1|".into(), "*-1|".into()));
+    assert_eq!(admin.request(&format!("CLIENT KILL ID {id}")), ":1|");
+    assert_eq!([second.request("PING"), third.request("PING")], ["", "+PONG|"]);
+    assert_eq!(admin.request("CLIENT KILL 192.0.2.2:1"), "-ERR No such client|");
+    assert_eq!([admin.request("CLIENT KILL 192.0.2.2:40000"), third.request("PING")], ["+OK|", ""]);
+    cluster.broken.borrow_mut().insert(cluster.nodes[1].config().id, crate::sub_request::ForwardError::TimedOut);
+    assert!(admin.run("CLIENT KILL TYPE pubsub").starts_with("-TRYAGAIN"));
+}

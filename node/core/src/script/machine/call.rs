@@ -10,7 +10,6 @@ use crate::script::execute::Execution;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::{Reply, Version};
-use dcache_protocol::slot_in;
 use mlua::Lua;
 use std::time::Duration;
 
@@ -117,7 +116,7 @@ impl ScriptHost {
         running: &mut RunningScript,
     ) -> Option<&'static str> {
         let (view, rules) = (self.node.view_of_worker(self.worker), running.rules);
-        for slot in command::keys_of(command, args).map(|key| slot_in(running.state.database, key)) {
+        for slot in command::keys_of(command, args).map(|key| view.slot_in(running.state.database, key)) {
             if !view.is_mine(slot) && !running.job.slots.contains(&slot.number()) {
                 return Some("ERR Script attempted to access a non local key in a cluster node");
             }

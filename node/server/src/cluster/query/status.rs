@@ -19,9 +19,7 @@ use dcache_protocol::operation::{MoveState, Operation};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::tls::{LinkStatus, TlsMode};
 use dcache_protocol::usage::UsageBy;
-use dcache_protocol::{
-    FailureTimeout, Incarnation, NodeId, NodeRecord, NodeState, PartitionId, Slot, SlotRange, slot_in,
-};
+use dcache_protocol::{FailureTimeout, Incarnation, NodeId, NodeRecord, NodeState, PartitionId, Slot, SlotRange};
 use futures_util::future::{join_all, join5};
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -183,6 +181,8 @@ impl Cluster {
             table.ops_a_second.push(at(|c| &c.ops_a_second));
             table.moving.push(partition.moving.is_some());
         }
+        table.pinned_prefixes =
+            metadata.namespaces.values().filter_map(|spec| Some(spec.pinned_prefix()?.into())).collect();
         table
     }
 
@@ -249,7 +249,7 @@ impl Cluster {
     /// Returns the slot, partition, node and namespace of `key` in database `number` (`GET /v1/locate`).
     pub fn locate(&self, number: u16, key: &[u8]) -> Location {
         let (metadata, view) = (self.metadata(), self.shared.core.view());
-        let slot = slot_in(view.database(number), key);
+        let slot = view.slot_in(view.database(number), key);
         Location {
             slot: slot.number(),
             partition: PartitionId::of(slot, metadata.partitions).0,

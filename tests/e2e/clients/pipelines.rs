@@ -1,0 +1,41 @@
+//! Large pipelines, and clients that leave before their replies.
+
+use dcache_harness::history::cluster;
+use dcache_harness::resp::{RespClient, request};
+use dcache_harness::*;
+
+#[test]
+fn pipeline_written_before_any_read_gets_all_replies() {
+    const COUNT: usize = 100_000;
+    let home = Home::new();
+    let nodes = cluster(&home);
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    let [key, value] = [200, 1000].map(|width| move |n: usize| format!("{:width$}", n % 10));
+    (0..10).for_each(|n| drop(client.request(&["SET", &key(n), &value(n)])));
+    client.send(&(0..10).flat_map(|n| request(&["GET", &key(n)])).collect::<Vec<_>>().repeat(COUNT / 10));
+    let replies: Vec<_> = (0..10).map(|n| format!("$1000\r\n{}\r\n", value(n)).into_bytes()).collect();
+    (0..COUNT).for_each(|n| assert!(client.reply() == replies[n % 10], "reply {n}"));
+}
+
+#[test]
+fn pipeline_beyond_the_bound_gets_an_error_per_request() {
+    const COUNT: usize = 1500;
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &["--memory", "64MiB"]);
+    let (mut client, echo) = (RespClient::connect(&node.gateway), request(&["ECHO", &"x".repeat(128 << 10)]));
+    (0..COUNT).for_each(|_| client.send(&echo));
+    let served = (0..COUNT).take_while(|_| client.reply().starts_with(b"$")).count();
+    assert!((1..COUNT - 1).contains(&served), "{served}");
+    (served + 1..COUNT).for_each(|_| assert!(client.reply().starts_with(b"-ERR ")));
+}
+
+#[test]
+fn accepted_requests_run_after_their_client_leaves() {
+    let home = Home::new();
+    let nodes = cluster(&home);
+    let sets = |name| (0..100).map(|n| format!("SET {name}{n} v\r\n")).collect::<String>();
+    let lines = format!("{}MULTI\r\n{}EXEC\r\n{}", sets("a"), sets("b"), sets("c"));
+    RespClient::connect(&nodes[0].gateway).send(lines.as_bytes());
+    let mut other = RespClient::connect(&nodes[1].gateway);
+    wait_until("all requests have run", || (other.request(&["DBSIZE"]) == ":300\r\n").then_some(()));
+}
