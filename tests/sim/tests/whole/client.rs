@@ -2,13 +2,13 @@
 //! replies.
 
 use crate::net::{MS, now};
-use crate::process::Process;
+use crate::process::{Process, Signal};
 use crate::world::{CALM_FROM, END, MAX_STALENESS, World};
 use dcache_core::{ListenerKind, Session};
-use dcache_protocol::resp::value::encode_request;
+use dcache_protocol::resp::parse::Limits;
+use dcache_protocol::resp::value::{Value, encode_request, parse_value};
 use dcache_sim::linearizable::{Kind, Operation};
 use std::rc::Rc;
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
@@ -35,25 +35,54 @@ pub fn all_keys() -> Vec<String> {
 
 /// A connection to one node.
 pub struct Connection {
-    process: Rc<Process>,
+    pub process: Rc<Process>,
     session: Session,
+    woken: Signal,
 }
 
 impl Connection {
     pub fn open(process: Rc<Process>) -> Connection {
+        let woken = Signal::default();
         let session = process.with(|core| {
-            Session::new(core, ListenerKind::Gateway, 0, "client:1".into(), "node:1".into(), Arc::new(|| ()))
+            Session::new(core, ListenerKind::Gateway, 0, "client:1".into(), "node:1".into(), woken.waker())
         });
-        Connection { process, session }
+        Connection { process, session, woken }
     }
 
     /// Sends a request. Returns `None` if no reply arrived, after which the connection is unusable.
     pub async fn request(&mut self, world: &Rc<World>, args: &[&str], time_limit: Duration) -> Option<String> {
         let mut request = Vec::new();
         encode_request(&args.iter().map(|arg| arg.as_bytes()).collect::<Vec<_>>(), &mut request);
-        let completed = timeout(time_limit, self.process.respond(world, &mut self.session, &request)).await;
-        let is_alive = self.process.is_alive.get();
-        completed.ok().filter(|_| is_alive).map(|reply| String::from_utf8_lossy(&reply).into_owned())
+        self.send(world, &request, time_limit).await
+    }
+
+    /// Like [`Connection::request`], for several requests that are sent at once. Adds them to the trace.
+    pub async fn pipeline(
+        &mut self,
+        world: &Rc<World>,
+        requests: &[Vec<&str>],
+        time_limit: Duration,
+    ) -> Option<Vec<Value>> {
+        let (mut input, began) = (Vec::new(), now());
+        requests.iter().for_each(|args| encode_request(args, &mut input));
+        let output = self.send(world, &input, time_limit).await;
+        world.note(&format!("at node {} since {began:?}: {requests:?} {output:?}", self.process.index));
+        let (mut rest, mut replies) = (output.as_ref()?.as_bytes(), Vec::new());
+        while let Ok(Some((reply, length))) = parse_value(rest, &Limits::default()) {
+            replies.push(reply);
+            rest = &rest[length..];
+        }
+        if replies.len() != requests.len() || !rest.is_empty() {
+            world.violate(format!("malformed replies to {requests:?}: {output:?}"));
+            return None;
+        }
+        Some(replies)
+    }
+
+    async fn send(&mut self, world: &Rc<World>, input: &[u8], time_limit: Duration) -> Option<String> {
+        let respond = self.process.respond(world, &mut self.session, &self.woken, input);
+        let output = timeout(time_limit, self.process.while_alive(respond)).await.ok()??;
+        Some(String::from_utf8_lossy(&output).into_owned())
     }
 }
 

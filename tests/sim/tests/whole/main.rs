@@ -6,6 +6,7 @@
 #![allow(clippy::print_stderr)]
 #![cfg_attr(not(feature = "sweeps"), allow(dead_code, reason = "the sweeps use the other settings and counters"))]
 
+mod audit;
 mod client;
 mod disk;
 mod invalidation_faults;
@@ -14,13 +15,18 @@ mod net;
 mod operator;
 mod persistence;
 mod process;
+mod requests;
 mod restarts;
+mod script_threads;
 mod staleness;
 #[cfg(feature = "sweeps")]
 mod sweeps;
 mod tags;
+mod transfers;
 mod volume;
 mod world;
+
+use dcache_protocol::Consistency;
 
 /// The kinds of invalidation that the restart scenario uses by default.
 const INVALIDATIONS: restarts::Invalidations = restarts::Invalidations { tags: true, prefixes: true, keys: true };
@@ -30,6 +36,15 @@ fn one_seed_is_linearizable() {
     let outcome = world::run(1, world::Setting::default());
     assert_eq!(outcome.violation, None);
     assert!(outcome.operations > 100 && outcome.faults > 0, "too little happened");
+}
+
+#[test]
+fn transfers_keep_their_total() {
+    for (seed, consistency) in [(2, Consistency::Eventual), (4, Consistency::Strong)] {
+        let outcome = world::run(seed, world::Setting { transfers: Some(consistency), ..world::Setting::default() });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        assert!(outcome.successes.values().sum::<u64>() > 20, "too little happened");
+    }
 }
 
 #[test]

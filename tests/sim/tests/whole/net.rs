@@ -13,6 +13,8 @@ pub const MS: Duration = Duration::from_millis(1);
 
 thread_local! {
     static START: Cell<Option<Instant>> = const { Cell::new(None) };
+    /// The world time on a thread outside the runtime.
+    static FROZEN: Cell<Duration> = const { Cell::new(Duration::ZERO) };
     static CLOCK: Cell<NodeClock> = const { Cell::new(NodeClock { offset_us: 0, per_mille: 1000, wall_ms: 0 }) };
 }
 
@@ -31,11 +33,24 @@ pub fn start() {
 
 /// Returns the time on the world clock.
 pub fn now() -> Duration {
-    START.get().map_or(Duration::ZERO, |start| start.elapsed())
+    START.get().map_or_else(|| FROZEN.get(), |start| start.elapsed())
 }
 
 /// Makes [`monotonic`] and [`unix_ms`] use `clock` on this thread.
 pub fn use_clock(clock: NodeClock) {
+    CLOCK.set(clock);
+}
+
+/// The world time and a node's clock, for use on another thread.
+pub struct ClockSnapshot(Duration, NodeClock);
+
+pub fn snapshot() -> ClockSnapshot {
+    ClockSnapshot(now(), CLOCK.get())
+}
+
+/// Sets the clocks of a thread outside the runtime. They stand still until the next call.
+pub fn freeze(ClockSnapshot(time, clock): ClockSnapshot) {
+    FROZEN.set(time);
     CLOCK.set(clock);
 }
 
@@ -56,6 +71,8 @@ pub struct Net {
     pub slow: Cell<Duration>,
     /// The time until which each node is paused.
     pub paused_until: Vec<Cell<Duration>>,
+    /// The time until which each node's forwarded requests are delayed. Its replies use other connections.
+    pub congested_until: Vec<Cell<Duration>>,
 }
 
 impl Net {
@@ -65,6 +82,7 @@ impl Net {
             cuts: RefCell::default(),
             loss_per_mille: Cell::new(0),
             slow: Cell::new(MS * 20),
+            congested_until: (0..nodes).map(|_| Cell::default()).collect(),
             paused_until: (0..nodes).map(|_| Cell::default()).collect(),
         }
     }

@@ -16,17 +16,22 @@ pub async fn run(world: Rc<World>) {
     while world.moves() && now() < CALM_FROM {
         let pause = world.random(50..2500);
         sleep(MS * pause as u32).await;
-        let node = world.random(0..world.nodes().len() as u64) as usize;
-        let Some(process) = world.process(node) else { continue };
-        let metadata = process.core.view().metadata.clone();
-        if metadata.is_formed()
-            && let Some(command) = next(&world, &metadata)
-        {
-            world.note(&format!("operator at node {node}: {command:?}"));
-            process.propose(&world, command).await;
-        }
+        act(&world).await;
     }
     end(&world).await;
+}
+
+/// Issues at most one random command through a random node.
+pub async fn act(world: &Rc<World>) {
+    let node = world.random(0..world.nodes().len() as u64) as usize;
+    let Some(process) = world.process(node) else { return };
+    let metadata = process.core.view().metadata.clone();
+    if metadata.is_formed()
+        && let Some(command) = next(world, &metadata)
+    {
+        world.note(&format!("operator at node {node}: {command:?}"));
+        process.propose(world, command).await;
+    }
 }
 
 fn next(world: &Rc<World>, metadata: &Metadata) -> Option<Command> {

@@ -9,6 +9,8 @@
 use crate::disk::SimDisk;
 use crate::net::{self, MS, NodeClock, now};
 use crate::persistence::{decide_recoveries, run_disk, run_journal};
+use crate::requests::drive_rounds;
+use crate::script_threads::{self, OUTSIDE};
 use crate::volume::{DATA_DIR, Mount};
 use crate::world::{CLUSTER_ID, World};
 use dcache_cluster::control::{ControlInput, ControlMachine, ControlOutput};
@@ -17,14 +19,12 @@ use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm}
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::operation::{Operations, Pressure};
 use dcache_cluster::repair::{Repair, Task};
-use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
-use dcache_core::session::PAUSE;
-use dcache_core::{Clock, Config, Fanout, FanoutOutcome, ForwardError, Node, Served, Session, Step, SubRequest};
+use dcache_core::clients::Wake;
+use dcache_core::script::Machine;
+use dcache_core::{Clock, Config, Node};
 use dcache_node_io::persist::Store;
 use dcache_node_raft::{LogOptions, MetadataLog, ProposeError, Transport, TransportError};
-use dcache_protocol::peer::DataStatus;
 use dcache_protocol::{Epoch, NodeId, NodeRecord};
-use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -53,7 +53,32 @@ pub struct Process {
     next_request_id: Cell<u64>,
     is_proposing: Cell<bool>,
     links: Vec<Link>,
+    flush_due: Signal,
+    is_flush_scheduled: Cell<bool>,
+    /// The worker's machine for short scripts.
+    pub machine: RefCell<Machine>,
+    /// Notified when a script thread may be able to continue.
+    pub scripts_due: Signal,
     world: Weak<World>,
+}
+
+/// A wake-up for one task. It is remembered if the task is not waiting.
+#[derive(Default)]
+pub struct Signal(Arc<Notify>);
+
+impl Signal {
+    pub fn notify(&self) {
+        self.0.notify_one();
+    }
+
+    pub fn waker(&self) -> Wake {
+        let notify = self.0.clone();
+        Arc::new(move || notify.notify_one())
+    }
+
+    pub async fn wait(&self) {
+        self.0.notified().await;
+    }
 }
 
 /// The state of the replication link to one other node.
@@ -130,6 +155,10 @@ impl Process {
         let log = MetadataLog::open(options).await.expect("the disk keeps what it acknowledged");
         let process = Rc::new(Process {
             index,
+            flush_due: Signal::default(),
+            is_flush_scheduled: Cell::new(false),
+            machine: RefCell::new(Machine::of_worker(&core, 0, OUTSIDE)),
+            scripts_due: Signal::default(),
             core,
             log,
             clock,
@@ -154,11 +183,17 @@ impl Process {
         });
         process.task(|process, _| follow_log(process));
         process.task(send_interests);
+        process.task(flush_when_due);
+        process.task(drive_rounds);
+        process.task(script_threads::run);
         process.task(|process, world| async move {
             loop {
                 sleep(MS * 10).await;
                 world.net.awake(process.index).await;
                 process.with(|core| core.maintain(0, 1));
+                if world.setting.transfers.is_some() {
+                    process.scripts_due.notify();
+                }
                 if !process.is_leaving.get() {
                     process.beat(Input::Tick { is_fit: true });
                 }
@@ -196,17 +231,20 @@ impl Process {
     }
 
     /// Spawns a task that is cancelled when the process dies.
-    fn task<F: Future<Output = ()> + 'static>(self: &Rc<Self>, task: impl FnOnce(Rc<Process>, Rc<World>) -> F) {
+    pub fn task<F: Future<Output = ()> + 'static>(self: &Rc<Self>, task: impl FnOnce(Rc<Process>, Rc<World>) -> F) {
         let Some(world) = self.world.upgrade() else { return };
         let process = self.clone();
         let task = task(self.clone(), world);
-        tokio::task::spawn_local(async move {
-            tokio::select! {
-                biased;
-                () = process.died() => {}
-                () = task => {}
-            }
-        });
+        tokio::task::spawn_local(async move { process.while_alive(task).await });
+    }
+
+    /// Runs `future`. Cancels it and returns `None` if the process dies.
+    pub async fn while_alive<T>(&self, future: impl Future<Output = T>) -> Option<T> {
+        tokio::select! {
+            biased;
+            () = self.died() => None,
+            output = future => Some(output),
+        }
     }
 
     /// Ends the process and cancels its tasks.
@@ -230,9 +268,21 @@ impl Process {
         Member { node: self.record.id, incarnation: self.record.incarnation }
     }
 
+    /// Schedules a flush for the time at which it is due, as a worker does after it has run requests.
+    pub fn schedule_flush(&self) {
+        let replication = self.core.replication();
+        if replication.has_changed() && (!self.is_flush_scheduled.replace(true) || replication.is_awaited()) {
+            self.flush_due.notify();
+        }
+    }
+
     /// Flushes the partitions' outgoing replication messages to the links.
     pub fn flush(&self) {
         self.with(|core| core.replication().flush());
+        self.send_queued();
+    }
+
+    fn send_queued(&self) {
         let Some(world) = self.world.upgrade() else { return };
         for (node, queue) in self.core.replication().queues.filled() {
             let Some(link) = world.index_of(node).map(|index| &self.links[index]) else { continue };
@@ -315,117 +365,20 @@ impl Process {
         }
         false
     }
+}
 
-    /// Executes one client request on this node and returns the reply.
-    pub async fn respond(self: &Rc<Self>, world: &Rc<World>, session: &mut Session, request: &[u8]) -> Vec<u8> {
-        let (mut consumed, mut out) = (0, Vec::new());
-        loop {
-            world.net.awake(self.index).await;
-            let advance = self.with(|core| session.advance(core, &request[consumed..], &mut out));
-            consumed += advance.consumed;
-            self.flush();
-            match advance.step {
-                Step::Pause => sleep(PAUSE).await,
-                Step::Forward(fanout) => return self.finish_forwarded(world, fanout, out).await,
-                _ => return self.settle(world, out, advance.commit_waits).await,
-            }
+/// Sends new log entries to the replicas, at the pace that the node allows.
+async fn flush_when_due(process: Rc<Process>, world: Rc<World>) {
+    loop {
+        process.flush_due.wait().await;
+        let delay = process.with(|core| core.replication().until_flush());
+        if !delay.is_zero() {
+            // The wait ends early if a client starts to wait for the replicas.
+            let _ = timeout(delay, process.flush_due.wait()).await;
         }
-    }
-
-    async fn finish_forwarded(self: &Rc<Self>, world: &Rc<World>, mut fanout: Fanout, mut out: Vec<u8>) -> Vec<u8> {
-        loop {
-            sleep(fanout.delay).await;
-            let sub_requests: Vec<SubRequest> = fanout.sub_requests.clone();
-            let timeout = fanout.early_timeout().unwrap_or(world.setting.failure_timeout.forward());
-            let replies =
-                join_all(sub_requests.into_iter().map(|sub_request| self.forward(world, sub_request, timeout))).await;
-            world.net.awake(self.index).await;
-            let outcome = self.with(|core| fanout.finish(core, replies, &mut out));
-            self.flush();
-            match outcome {
-                FanoutOutcome::Done(commit_waits, _) => return self.settle(world, out, commit_waits).await,
-                FanoutOutcome::Again(again) => fanout = again,
-                FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => {
-                    panic!("simulated clients never block on keys or have a pinned database")
-                }
-            }
-        }
-    }
-
-    async fn forward(
-        self: &Rc<Self>,
-        world: &Rc<World>,
-        sub_request: SubRequest,
-        timeout: Duration,
-    ) -> Result<Vec<u8>, ForwardError> {
-        let Some(to) = world.index_of(sub_request.to) else { return Err(ForwardError::Unreachable) };
-        if to == self.index {
-            return Err(ForwardError::NotOwner);
-        }
-        if world.net.is_cut(self.index, to) && world.net.rng.borrow_mut().chance(500) {
-            return Err(ForwardError::Unreachable);
-        }
-        let process_of = || self.core.view().process_of(sub_request.to);
-        let known = process_of();
-        let is_replaced = async {
-            while process_of() == known {
-                sleep(MS * 50).await;
-            }
-        };
-        let there = async {
-            if !world.net.carry(self.index, to).await {
-                std::future::pending::<()>().await;
-            }
-            let Some(there) = world.process(to) else { return Err(ForwardError::LinkLost) };
-            let header = sub_request.header(0);
-            let (mut out, mut commit_waits) = (Vec::new(), Vec::new());
-            let served =
-                there.with(|core| core.serve_peer(0, header, &sub_request.request, &mut out, &mut commit_waits));
-            // Simulated clients do not run scripts.
-            let Served::Now(status) = served else { return Err(ForwardError::NotOwner) };
-            there.flush();
-            let begun =
-                commit_waits.iter_mut().map(|wait: &mut CommitWait| (wait.start, wait.end) = (0, out.len())).count();
-            let reply = if begun == 0 { out } else { there.settle(world, out, commit_waits).await };
-            if !there.is_alive.get() {
-                return Err(ForwardError::LinkLost);
-            }
-            if !world.net.carry(to, self.index).await {
-                std::future::pending::<()>().await;
-            }
-            match status {
-                DataStatus::Replied => Ok(reply),
-                DataStatus::NotOwner => Err(ForwardError::NotOwner),
-            }
-        };
-        tokio::select! {
-            biased;
-            reply = there => reply,
-            () = is_replaced => Err(ForwardError::LinkLost),
-            () = sleep(timeout) => Err(ForwardError::TimedOut),
-        }
-    }
-
-    /// Holds a reply until its writes are committed or the wait times out.
-    async fn settle(&self, world: &Rc<World>, out: Vec<u8>, commit_waits: Vec<CommitWait>) -> Vec<u8> {
-        if commit_waits.is_empty() {
-            return out;
-        }
-        let wakeup = Arc::new(Notify::new());
-        let wake: dcache_core::clients::Wake = {
-            let wakeup = wakeup.clone();
-            Arc::new(move || wakeup.notify_one())
-        };
-        let replication = self.core.replication();
-        let mut held = HeldReplies::new(out, commit_waits, replication, &wake);
-        let until = now() + world.setting.failure_timeout.write_confirmation();
-        while !held.settle(replication) {
-            if timeout(until.saturating_sub(now()), wakeup.notified()).await.is_err() {
-                held.give_up();
-            }
-            world.net.awake(self.index).await;
-        }
-        held.bytes
+        world.net.awake(process.index).await;
+        process.is_flush_scheduled.set(false);
+        process.flush();
     }
 }
 
@@ -437,7 +390,7 @@ async fn send_interests(process: Rc<Process>, world: Rc<World>) {
         for sub_request in process.with(|core| core.interest_requests()) {
             process.task(|process, world| async move {
                 let to = sub_request.to;
-                let reply = process.forward(&world, sub_request, world.setting.failure_timeout.forward()).await;
+                let reply = process.forward(&world, sub_request, 0, world.setting.failure_timeout.forward()).await;
                 process.with(|core| core.on_interests_reply(to, &reply));
             });
         }
@@ -449,6 +402,13 @@ async fn follow_log(process: Rc<Process>) {
     let (mut committed, mut leadership) = (process.log.committed(), process.log.leadership());
     loop {
         if let Some(world) = process.world.upgrade() {
+            let primaries = |metadata: &Metadata| {
+                metadata.table.iter().filter(|partition| partition.primary == Some(process.member())).count()
+            };
+            let is_deposed = primaries(&committed.borrow()) < primaries(&process.core.view().metadata);
+            if let Some(lag) = world.metadata_lag(is_deposed) {
+                sleep(lag).await;
+            }
             world.net.awake(process.index).await;
         }
         let (metadata, known) = (committed.borrow_and_update().clone(), leadership.borrow_and_update().clone());
@@ -596,7 +556,8 @@ async fn run_replication_link(process: Rc<Process>, world: Rc<World>, to: usize)
                     )
                 });
             }
-            there.flush();
+            there.send_queued();
+            there.schedule_flush();
         }
     }
 }

@@ -6,7 +6,9 @@
 
 use crate::INVALIDATIONS;
 use crate::restarts::{DiskFault, Episode, Invalidations, Outage, Plan};
+use crate::transfers::{CHECKED_TO_THE_END, READERS, WRITERS};
 use crate::world::{self, Outcome, Setting};
+use dcache_protocol::Consistency;
 
 const STOP: Plan = Plan {
     outage: Outage::StopInTurn,
@@ -182,14 +184,60 @@ fn stale_directory_revives_no_flushed_key() {
     }
 }
 
+fn transfers(consistency: Consistency) -> Setting {
+    Setting { transfers: Some(consistency), ..Setting::default() }
+}
+
+fn sweep_transfers(consistency: Consistency) {
+    let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40));
+    let setting = Setting { is_traced: std::env::var("DCACHE_SIM_TRACE").is_ok(), ..transfers(consistency) };
+    let (mut sum, mut wrong) = (Outcome::default(), Vec::new());
+    for seed in first..first + seeds {
+        let Ok(outcome) = std::panic::catch_unwind(|| world::run(seed, setting)) else {
+            wrong.push(format!("seed {seed}: panicked"));
+            continue;
+        };
+        wrong.extend(outcome.violation.map(|what| format!("seed {seed}: {what}")));
+        sum.moves += outcome.moves;
+        outcome.successes.into_iter().for_each(|(kind, count)| *sum.successes.entry(kind).or_default() += count);
+        outcome.errors.into_iter().for_each(|(text, count)| *sum.errors.entry(text).or_default() += count);
+    }
+    eprintln!("{:?}, {} moves; errors: {:#?}", sum.successes, sum.moves, sum.errors);
+    assert!(wrong.is_empty(), "{} of {seeds} seeds:\n{}", wrong.len(), wrong.join("\n"));
+    let count = |kind: &str| sum.successes.get(kind).copied().unwrap_or(0);
+    let (writers, readers) = (WRITERS.map(|kind| format!("{kind:?}")), READERS.map(|kind| format!("{kind:?}")));
+    for kind in writers.iter().chain(&readers) {
+        assert!(count(kind) >= seeds, "only {} requests of kind {kind} succeeded", count(kind));
+    }
+    assert!(count(CHECKED_TO_THE_END) >= seeds * 3 / 4, "too many runs lost their guarantees");
+    assert!(sum.moves >= seeds / 2, "{} moves", sum.moves);
+}
+
+#[test]
+fn eventual_transfers_are_atomic() {
+    sweep_transfers(Consistency::Eventual);
+}
+
+/// With this seed, an `MGET` reaches a former primary that has not learned of its successor for over a second.
+#[test]
+fn parked_partition_does_not_split_a_read() {
+    assert_eq!(world::run(808, transfers(Consistency::Eventual)).violation, None);
+}
+
+#[test]
+fn strong_transfers_are_atomic() {
+    sweep_transfers(Consistency::Strong);
+}
+
 #[test]
 fn same_seed_produces_the_same_trace() {
     if cfg!(not(tokio_unstable)) {
         panic!("RUSTFLAGS overrides the flags in .cargo/config.toml; add `--cfg tokio_unstable` to it");
     }
-    for seed in 1..=3 {
+    let settings = [Setting::default(), transfers(Consistency::Eventual), transfers(Consistency::Strong)];
+    for (seed, setting) in (1..=3).flat_map(|seed| settings.map(|setting| (seed, setting))) {
         // Use a new thread for each run, because some random state is thread-local.
-        let [one, other] = [(); 2].map(|()| std::thread::spawn(move || world::run(seed, Setting::default()).trace));
+        let [one, other] = [(); 2].map(|()| std::thread::spawn(move || world::run(seed, setting).trace));
         assert_eq!(one.join().expect("runs"), other.join().expect("runs"), "seed {seed}");
     }
 }
@@ -203,18 +251,25 @@ mod mutants {
     /// a seed does. `--nocapture` prints the current ones.
     fn known_seeds(rule: Option<Rule>) -> &'static [u64] {
         match rule {
-            Some(Rule::LeaseCountsUponItsState) => &[2],
-            Some(Rule::LeaderWaitsForEarlierLeases) => &[29],
-            Some(Rule::GrantsAreConfirmed) => &[5],
-            Some(Rule::VotesCarryConfirmations) => &[17],
-            Some(Rule::ServesUnderLease) => &[8],
+            Some(Rule::LeaseCountsUponItsState) => &[1],
+            Some(Rule::LeaderWaitsForEarlierLeases) => &[36],
+            Some(Rule::GrantsAreConfirmed) => &[2],
+            Some(Rule::VotesCarryConfirmations) => &[8],
+            Some(Rule::ServesUnderLease) => &[25],
             Some(Rule::WritesAreHeld) => &[3],
-            Some(Rule::ReadsAreHeld) => &[17],
-            Some(Rule::WritesRunOnce) => &[10],
-            Some(Rule::LogicalTimesMatch) => &[31],
-            Some(Rule::InvalidationsAreCaughtUp | Rule::InvalidationsAwaitIsolatedNodes) => &[15],
-            Some(Rule::IsolatedNodesStopServing) => &[34],
-            Some(Rule::RecordsKeepTheirTime) => &[6],
+            Some(Rule::ReadsAreHeld) => &[20],
+            Some(Rule::WritesRunOnce) => &[32],
+            Some(Rule::LogicalTimesMatch) => &[1],
+            Some(Rule::InvalidationsAreCaughtUp) => &[172],
+            Some(Rule::InvalidationsAwaitIsolatedNodes) => &[50],
+            Some(Rule::IsolatedNodesStopServing) => &[15],
+            Some(Rule::RecordsKeepTheirTime) => &[3],
+            Some(Rule::EmptiedFilesAreReplaced) => &[1],
+            Some(Rule::SharesAskDeciders) => &[45],
+            Some(Rule::InheritedRoundsAreUndone) => &[6],
+            Some(Rule::SwitchoversDrain) => &[22],
+            Some(Rule::ReadsCheckStamps) => &[1],
+            Some(Rule::PromisesAreKept) => &[5],
             _ => &[39, 45, 24, 11],
         }
     }
@@ -294,6 +349,24 @@ mod mutants {
             let seen = caught(Some(rule), Setting { restarts: Some(INVALIDATIONS), episode, ..Setting::default() });
             eprintln!("{rule:?}: {seen:?}");
             assert!(seen.is_some_and(|(_, what)| what.contains(symptom)), "not caught: {rule:?}");
+        }
+    }
+
+    #[test]
+    fn transfers_catch_round_mutants() {
+        for (rule, consistency) in [
+            (Rule::SharesAskDeciders, Consistency::Eventual),
+            (Rule::InheritedRoundsAreUndone, Consistency::Strong),
+            (Rule::SwitchoversDrain, Consistency::Eventual),
+            (Rule::ReadsCheckStamps, Consistency::Eventual),
+            (Rule::PromisesAreKept, Consistency::Eventual),
+        ] {
+            break_rule(Some(rule));
+            let seen = caught(Some(rule), transfers(consistency));
+            eprintln!("{rule:?}: {seen:?}");
+            let (seed, _) = seen.unwrap_or_else(|| panic!("not caught: {rule:?}"));
+            break_rule(None);
+            assert_eq!(world::run(seed, transfers(consistency)).violation, None, "seed {seed} fails without {rule:?}");
         }
     }
 

@@ -10,8 +10,9 @@ use crate::process::Process;
 use crate::restarts::{self, Episode, Invalidations};
 use crate::staleness::Staleness;
 use crate::tags::{self, Invalidated};
+use crate::transfers;
 use crate::volume::Volume;
-use dcache_cluster::metadata::Command;
+use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::placement::{Candidate, place, place_replicas};
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode};
 use dcache_protocol::namespace::{Reads, StrongRead};
@@ -29,6 +30,7 @@ use std::ops::Range;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
+use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 pub const CLUSTER_ID: NodeId = NodeId(99);
@@ -68,6 +70,8 @@ pub struct Setting {
     pub restarts: Option<Invalidations>,
     /// If set, every episode of that scenario is this one.
     pub episode: Option<Episode>,
+    /// If set, runs only the scenario of `transfers.rs`, in a namespace with this consistency.
+    pub transfers: Option<Consistency>,
 }
 
 /// The result of a run.
@@ -91,6 +95,8 @@ pub struct Outcome {
     pub operations_begun: u64,
     pub operations_cancelled: u64,
     pub moves: u64,
+    /// The number of successful requests of each kind in the transfers scenario.
+    pub successes: BTreeMap<String, u64>,
     pub errors: BTreeMap<String, u64>,
 }
 
@@ -114,6 +120,8 @@ pub struct World {
     /// The writes to keys that allow replica reads.
     pub staleness: RefCell<Staleness>,
     pub invalidated: RefCell<Invalidated>,
+    /// Receives the index of the next node that asks another to commit a round.
+    pub on_commit: Cell<Option<oneshot::Sender<usize>>>,
     pub was_calm: Cell<bool>,
     hasher: RefCell<DefaultHasher>,
     pub setting: Setting,
@@ -128,7 +136,11 @@ pub fn run(seed: u64, setting: Setting) -> Outcome {
     #[cfg(tokio_unstable)]
     runtime.rng_seed(tokio::runtime::RngSeed::from_bytes(&seed.to_le_bytes()));
     let runtime = runtime.enable_time().start_paused(true).build().expect("a runtime");
-    let local = tokio::task::LocalSet::new();
+    #[cfg_attr(not(tokio_unstable), allow(unused_mut))]
+    let mut local = tokio::task::LocalSet::new();
+    // Otherwise, a panic in a node's task would only look like a stalled node.
+    #[cfg(tokio_unstable)]
+    local.unhandled_panic(tokio::runtime::UnhandledPanic::ShutdownRuntime);
     local.block_on(&runtime, async {
         net::start();
         let world = Rc::new(World::new(seed, setting));
@@ -163,6 +175,7 @@ impl World {
             acknowledged: RefCell::default(),
             staleness: RefCell::default(),
             invalidated: RefCell::default(),
+            on_commit: Cell::default(),
             was_calm: Cell::new(false),
             hasher: RefCell::default(),
             setting,
@@ -174,6 +187,32 @@ impl World {
     /// Returns whether the simulated operator moves partitions in this run.
     pub fn moves(&self) -> bool {
         self.setting.moves.unwrap_or(self.seed.is_multiple_of(2)) || self.setting.is_calm
+    }
+
+    /// Returns whether requests between nodes are retransmitted, and still arrive after their sender has given up or
+    /// died. Otherwise, such requests are lost.
+    pub fn delivers_late(&self) -> bool {
+        self.setting.transfers.is_some()
+    }
+
+    /// Returns the time by which a node delays its next metadata update, so that nodes disagree about the owners of keys.
+    /// `is_deposed` is set if the update takes a partition from the node.
+    pub fn metadata_lag(&self, is_deposed: bool) -> Option<Duration> {
+        let lags = self.setting.transfers.is_some() && self.seed.is_multiple_of(4) && self.random(0..4) == 0;
+        // After a second, a former primary that has not learned of its successor serves eventual reads again.
+        let is_long = is_deposed && now() < MS * 600;
+        lags.then(|| MS * self.random(if is_long { 1100..1400 } else { 0..80 }) as u32)
+    }
+
+    /// Returns whether any node has started more than once.
+    pub fn has_restarted(&self) -> bool {
+        self.incarnations.get() > NODES as u64
+    }
+
+    /// Returns the newest metadata on any node. At least one node must be running.
+    pub fn metadata(&self) -> Arc<Metadata> {
+        let views = self.nodes().filter_map(|node| self.process(node)).map(|process| process.core.view());
+        views.max_by_key(|view| view.epoch()).expect("a node is running").metadata.clone()
     }
 
     pub fn nodes(&self) -> Range<usize> {
@@ -223,6 +262,10 @@ impl World {
         if outcome.violation.is_none() {
             outcome.violation = Some(format!("at {:?}: {what}", now()));
         }
+    }
+
+    pub fn count_success(&self, kind: String) {
+        *self.outcome.borrow_mut().successes.entry(kind).or_default() += 1;
     }
 
     pub fn count_error(&self, reply: &str) {
@@ -415,6 +458,9 @@ impl World {
         if let Some(invalidations) = self.setting.restarts {
             return restarts::run(self, invalidations).await;
         }
+        if let Some(consistency) = self.setting.transfers {
+            return transfers::run(self, consistency).await;
+        }
         let tasks = self.start_clients_and_faults();
         sleep((CALM_FROM + MS * 500).saturating_sub(now())).await;
         self.heal().await;
@@ -425,7 +471,7 @@ impl World {
         client::check_calm(self.clone()).await;
     }
 
-    async fn heal(self: &Rc<Self>) {
+    pub async fn heal(self: &Rc<Self>) {
         self.note("all faults are healed");
         self.net.cuts.borrow_mut().clear();
         self.net.loss_per_mille.set(0);
@@ -605,7 +651,7 @@ pub fn start_after(world: &Rc<World>, node: usize, time: Duration) {
     });
 }
 
-fn pause(world: &Rc<World>, node: usize, lasts: Duration) {
+pub fn pause(world: &Rc<World>, node: usize, lasts: Duration) {
     if now() >= CALM_FROM {
         return;
     }
@@ -629,7 +675,7 @@ pub fn cut(world: &Rc<World>, is_cut: impl Fn(usize, usize) -> bool, lasts: Dura
     });
 }
 
-fn disturb(world: &Rc<World>, lasts: Duration) {
+pub fn disturb(world: &Rc<World>, lasts: Duration) {
     if now() >= CALM_FROM {
         return;
     }

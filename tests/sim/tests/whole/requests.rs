@@ -1,0 +1,213 @@
+//! A process's request path: client sessions, forwarded requests, jobs and rounds. It mirrors `node/io/src/data`.
+//!
+//! Unlike a real connection, a session finishes each fan-out before it advances again. Requests between two nodes are
+//! independent of each other, so they can be reordered.
+
+use crate::net::{MS, now};
+use crate::process::{Process, Signal};
+use crate::world::World;
+use dcache_core::gateway::{SCRIPTS, request_id};
+use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
+use dcache_core::script::Job;
+use dcache_core::session::PAUSE;
+use dcache_core::{Fanout, FanoutOutcome, ForwardError, Served, Session, Settled, Step, SubRequest};
+use dcache_protocol::peer::DataStatus;
+use futures_util::future::join_all;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The first bytes of the message that asks a decider to commit a round.
+const COMMIT_PREFIX: &[u8] = &[0, 2];
+
+type Reply = Result<Vec<u8>, ForwardError>;
+
+/// Polls the process's rounds, and sends their messages and those of script threads.
+pub async fn drive_rounds(process: Rc<Process>, world: Rc<World>) {
+    let due = Signal::default();
+    process.core.on_rounds(0, due.waker());
+    loop {
+        for call in process.with(|core| core.poll_rounds(0)) {
+            if call.sub_request.request.starts_with(COMMIT_PREFIX)
+                && let Some(observer) = world.on_commit.take()
+            {
+                // The observer runs before the message leaves, unless it has stopped waiting.
+                let _ = observer.send(process.index);
+            }
+            process.task(|process, world| async move {
+                let time_limit = world.setting.failure_timeout.forward() + call.sub_request.extra_timeout;
+                call.settle(process.forward(&world, call.sub_request.clone(), SCRIPTS, time_limit).await);
+                process.scripts_due.notify();
+            });
+        }
+        process.schedule_flush();
+        due.wait().await;
+        world.net.awake(process.index).await;
+    }
+}
+
+impl Process {
+    /// Executes a client's requests on this node and returns the replies. `woken` receives the session's wake-ups.
+    pub async fn respond(&self, world: &Rc<World>, session: &mut Session, woken: &Signal, input: &[u8]) -> Vec<u8> {
+        let (mut consumed, mut out, mut commit_waits) = (0, Vec::new(), Vec::new());
+        loop {
+            world.net.awake(self.index).await;
+            let advance = self.with(|core| session.advance(core, &input[consumed..], &mut out));
+            consumed += advance.consumed;
+            commit_waits.extend(advance.commit_waits);
+            self.schedule_flush();
+            match advance.step {
+                Step::Pause => sleep(PAUSE).await,
+                Step::BlockedByScript => woken.wait().await,
+                Step::Forward(fanout) => commit_waits.extend(self.finish_forwarded(world, fanout, &mut out).await),
+                _ => return self.settle(world, out, commit_waits).await,
+            }
+        }
+    }
+
+    /// Sends a request to another node on behalf of the client `line`, and waits for the reply.
+    pub async fn forward(&self, world: &Rc<World>, sub_request: SubRequest, line: u64, time_limit: Duration) -> Reply {
+        let node = sub_request.to;
+        let Some(to) = world.index_of(node) else { return Err(ForwardError::Unreachable) };
+        if to == self.index {
+            return Err(ForwardError::NotOwner);
+        }
+        if world.net.is_cut(self.index, to) && world.net.rng.borrow_mut().chance(500) {
+            return Err(ForwardError::Unreachable);
+        }
+        let process_of = || self.core.view().process_of(node);
+        let known = process_of();
+        let is_replaced = async {
+            while process_of() == known {
+                sleep(MS * 50).await;
+            }
+        };
+        let exchange = exchange(world.clone(), (self.index, to), sub_request, line);
+        let reply = async {
+            match world.delivers_late() {
+                true => tokio::task::spawn_local(exchange).await.expect("no request panics"),
+                false => exchange.await,
+            }
+        };
+        tokio::select! {
+            biased;
+            reply = reply => reply,
+            () = is_replaced => Err(ForwardError::LinkLost),
+            () = sleep(time_limit) => Err(ForwardError::TimedOut),
+        }
+    }
+
+    async fn finish_forwarded(&self, world: &Rc<World>, mut fanout: Fanout, out: &mut Vec<u8>) -> Vec<CommitWait> {
+        loop {
+            sleep(fanout.delay).await;
+            if let Some(job) = fanout.job() {
+                self.run_job(world, job).await;
+            }
+            let forward = |sub_request: &SubRequest| {
+                let usual = world.setting.failure_timeout.forward() + sub_request.extra_timeout;
+                self.forward(world, sub_request.clone(), fanout.client(), fanout.early_timeout().unwrap_or(usual))
+            };
+            let replies = join_all(fanout.sub_requests.iter().map(forward)).await;
+            world.net.awake(self.index).await;
+            let outcome = self.with(|core| fanout.finish(core, replies, out));
+            self.schedule_flush();
+            match outcome {
+                FanoutOutcome::Done(commit_waits, _) => return commit_waits,
+                FanoutOutcome::Again(again) => fanout = again,
+                FanoutOutcome::Wait(_) | FanoutOutcome::HangUp => {
+                    panic!("simulated clients never block on keys or have a pinned database")
+                }
+            }
+        }
+    }
+
+    /// Runs a job inline or submits it, and waits for its result.
+    async fn run_job(&self, world: &World, job: &Arc<Job>) {
+        let done = Signal::default();
+        world.net.awake(self.index).await;
+        if !self.with(|_| self.machine.borrow_mut().run_here(job)) {
+            self.with(|core| core.submit(0, job, done.waker()));
+        }
+        while !job.reply.is_settled() {
+            done.wait().await;
+        }
+        world.net.awake(self.index).await;
+    }
+
+    /// Serves another node's request.
+    async fn serve(&self, world: &World, sub_request: &SubRequest, line: u64) -> Reply {
+        let (header, mut out, mut waits) = (sub_request.header(request_id(line, false, 0)), Vec::new(), Vec::new());
+        let served = self.with(|core| core.serve_peer(0, header, &sub_request.request, &mut out, &mut waits));
+        let (status, out, mut waits) = match served {
+            Served::Now(status) => (status, out, waits),
+            Served::Later(mut job) => loop {
+                self.run_job(world, &job).await;
+                match self.with(|core| core.settled(0, &job)) {
+                    Settled::Replied(status, out, waits) => break (status, out, waits),
+                    Settled::Again(again) => job = again,
+                }
+            },
+        };
+        self.schedule_flush();
+        waits.iter_mut().for_each(|wait| (wait.start, wait.end) = (0, out.len()));
+        match status {
+            DataStatus::Replied => Ok(self.settle(world, out, waits).await),
+            DataStatus::NotOwner => Err(ForwardError::NotOwner),
+        }
+    }
+
+    /// Holds a reply until its writes are committed or the wait times out.
+    async fn settle(&self, world: &World, out: Vec<u8>, commit_waits: Vec<CommitWait>) -> Vec<u8> {
+        if commit_waits.is_empty() {
+            return out;
+        }
+        let (woken, replication) = (Signal::default(), self.core.replication());
+        let mut held = self.with(|_| HeldReplies::new(out, commit_waits, replication, &woken.waker()));
+        self.schedule_flush();
+        let until = now() + world.setting.failure_timeout.write_confirmation();
+        while !self.with(|_| held.settle(replication)) {
+            if timeout(until.saturating_sub(now()), woken.wait()).await.is_err() {
+                held.give_up();
+            }
+            world.net.awake(self.index).await;
+        }
+        held.bytes
+    }
+}
+
+/// Carries a request to another node, serves it there, and carries the reply back.
+async fn exchange(world: Rc<World>, (from, to): (usize, usize), sub_request: SubRequest, line: u64) -> Reply {
+    let (sent, congested_until) = (now(), world.net.congested_until[from].get());
+    if sent < congested_until {
+        sleep(congested_until - sent).await;
+    }
+    transmit(&world, from, to).await?;
+    let there = world.process(to).ok_or(ForwardError::LinkLost)?;
+    let reply = there.while_alive(there.serve(&world, &sub_request, line)).await.ok_or(ForwardError::LinkLost)?;
+    if world.setting.is_traced && line == SCRIPTS {
+        let (request, reply) = (printable(&sub_request.request), reply.as_deref().map(printable));
+        eprintln!("{:?} call {from} > {to} since {sent:?}: {request} => {reply:?}", now());
+    }
+    transmit(&world, to, from).await?;
+    reply
+}
+
+/// Formats a binary message compactly, without its zero bytes and line ends.
+fn printable(bytes: &[u8]) -> String {
+    bytes.escape_ascii().to_string().replace("\\x00", "").replace("\\r\\n", " ").replace("\\x", "%")
+}
+
+async fn transmit(world: &World, from: usize, to: usize) -> Result<(), ForwardError> {
+    while !world.net.carry(from, to).await {
+        if !world.delivers_late() {
+            std::future::pending::<()>().await;
+        }
+        // As in TCP, lost data either arrives late or the stream breaks.
+        sleep(MS * 200).await;
+        if world.net.rng.borrow_mut().chance(200) {
+            return Err(ForwardError::LinkLost);
+        }
+    }
+    Ok(())
+}
