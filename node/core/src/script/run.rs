@@ -259,7 +259,7 @@ impl Machine {
             watched: watched.collect(),
             requests: requests.collect(),
         };
-        if (request.is_one_slot || !view.has_rounds()) && !together.is_all_mine() {
+        if (request.is_one_slot || !view.has_rounds()) && !together.is_all_served() {
             return Err(WireError::NotServing);
         }
         self.host.execution(job, &mut state_of(request, request.database), |execution| {

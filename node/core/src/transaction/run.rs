@@ -10,7 +10,7 @@
 
 use super::{Footprint, NOT_A_REQUEST, number_of, selected_by, with_request};
 use crate::clients::Client;
-use crate::command::{Command, Gateway};
+use crate::command::{Command, Gateway, keys_of};
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
@@ -60,7 +60,7 @@ impl LocalTransaction<'_> {
         commit_waits: &mut Vec<CommitWait>,
         run_one: &mut RunOne<'_>,
     ) -> Result<(), WireError> {
-        if !self.is_all_mine() {
+        if !self.is_all_served() {
             return Err(WireError::NotServing);
         }
         let is_unchanged =
@@ -173,12 +173,16 @@ impl LocalTransaction<'_> {
         }
     }
 
-    pub fn is_all_mine(&self) -> bool {
-        let is_mine = |command: &'static Command, args: Args<'_>, database| {
-            command.gateway == Gateway::Broadcast || route::is_all_mine(self.view, command, args, database)
+    /// Returns whether this node serves all keys. It still owns a partition that it has parked for a switchover, but
+    /// cannot write to it, and its data there may be stale.
+    pub fn is_all_served(&self) -> bool {
+        let (view, replication) = (self.view, self.node.replication());
+        let serves = |slot| view.is_mine(slot) && replication.is_open(view.partition_of(slot));
+        let is_served = |command: &'static Command, args: Args<'_>, database| {
+            let slots = keys_of(command, args).map(|key| view.slot_in(database, key));
+            command.gateway == Gateway::Broadcast || slots.chain(route::implied_slot(command, database)).all(serves)
         };
-        self.watched.iter().all(|(database, key, _)| self.view.is_mine(self.view.slot_in(*database, key)))
-            && self.all(is_mine)
+        self.watched.iter().all(|(database, key, _)| serves(view.slot_in(*database, key))) && self.all(is_served)
     }
 
     /// Returns `true` if any request would be rejected for lack of memory. As in Redis, this rejects the whole
