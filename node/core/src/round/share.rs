@@ -69,6 +69,11 @@ impl Share {
         self.tenures.iter().all(|(partition, tenure)| node.replication().tenure(*partition) == *tenure)
     }
 
+    /// Returns whether none of the partitions in use is parked or has inherited rounds.
+    pub fn is_served(&self, node: &Node) -> bool {
+        self.tenures.iter().all(|(partition, _)| node.replication().is_open(*partition))
+    }
+
     /// Returns whether a new primary may have kept changes that this share can no longer undo.
     pub fn has_leaked(&self, node: &Node) -> bool {
         self.undo.as_ref().is_some_and(|undo| undo.has_unlogged()) && !self.is_intact(node)
@@ -168,7 +173,7 @@ impl Share {
         }
         intents.iter().for_each(|intent| self.touch(node, cx.view, intent.slot));
         self.stamped.extend(intents.iter().filter(|intent| !intent.is_shared).map(|intent| intent.slot));
-        if !self.is_intact(node) || !self.tenures.iter().all(|(partition, _)| node.replication().is_open(*partition)) {
+        if !self.is_intact(node) || !self.is_served(node) {
             return Err(WireError::NotServing);
         }
         if work.watched().any(|(database, key, fingerprint)| number_of(node, cx.view, database, key) != fingerprint) {

@@ -88,6 +88,10 @@ impl Attempt {
     pub(super) fn begin(&mut self, cx: &Context<'_>) {
         cx.node.intents.await_announced(cx.thread);
         self.held.iter().for_each(|slot| self.round.local.touch(cx.node, cx.view, *slot));
+        // A write to a parked partition fails, and the earlier writes must then be undone.
+        if self.held.len() > 1 && !self.history.is_exclusive && !self.round.local.is_served(cx.node) {
+            self.timing = Timing::Tentative;
+        }
         let is_local = |partition: &PartitionId| cx.view.is_mine(partition.slots(cx.view.metadata.partitions).first);
         if let Some(partition) = self.history.strong.filter(is_local).filter(|_| self.round.deciders.is_none()) {
             self.round.anchor_in(cx, partition);
@@ -124,6 +128,11 @@ impl Attempt {
             });
         }
         let is_alone = self.round.is_alone();
+        // A parked partition serves eventual reads after a while, although its successor may have committed rounds.
+        let is_spread = !is_alone || self.round.local.partitions() > 1;
+        if is_spread && self.can_undo(job) && !self.round.local.is_served(cx.node) {
+            self.round.setback.get_or_insert(Setback::NotServing(cx.view.me));
+        }
         if !is_alone && job.has_written() {
             self.round.local.stamped.extend(&self.held);
         }
