@@ -115,6 +115,11 @@ impl GuardedRequest<'_> {
             if !self.node.replication().is_primary(partition) || self.node.replication().has_inherited(partition) {
                 return Err(WireError::NotServing);
             }
+            // The successor of a parked primary may have committed a round that is visible in the other partition.
+            let is_parked = |partition| !self.node.replication().accepts_changes(partition);
+            if begun.read.is_some_and(|first| first != partition && (is_parked(first) || is_parked(partition))) {
+                return Err(WireError::NotServing);
+            }
             match begun.read {
                 None => begun.read = Some(partition),
                 Some(_) => begun.more_read.push(partition),

@@ -17,6 +17,7 @@ use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::{Args, ArgsLocation, Limits, Parser, Progress};
 use dcache_protocol::resp::reply::Reply;
+use dcache_protocol::{SLOTS, Slot};
 use std::cell::RefCell;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
@@ -229,8 +230,12 @@ pub(super) fn run_batch(
         }
         node.after_write(cx.view, cx.thread, command, args);
         if only_slot.is_none() {
-            let slots = command::keys_of(command, args).map(|key| cx.view.slot_in(database, key).number());
-            newest = newest.max(node.rounds.stamps.newest(slots));
+            // The successor of a parked primary may be committing rounds right now.
+            let stamp = |slot| match node.replication().accepts_changes(cx.view.partition_of(slot)) {
+                true => node.rounds.stamps.get(slot),
+                false => Some(cx.now),
+            };
+            newest = newest.max(command::keys_of(command, args).filter_map(|key| stamp(cx.view.slot_in(database, key))).max());
         }
         count += 1;
         if out.len() >= limit {
@@ -254,9 +259,8 @@ impl Stamps {
         }
     }
 
-    fn newest(&self, slots: impl Iterator<Item = u16>) -> Option<Duration> {
-        let stamps = self.0.get()?;
-        let newest = slots.map(|slot| stamps[usize::from(slot)].load(Relaxed)).max();
-        newest.filter(|stamp| *stamp > 0).map(Duration::from_micros)
+    fn get(&self, slot: Slot) -> Option<Duration> {
+        let stamp = self.0.get()?[usize::from(slot.number())].load(Relaxed);
+        (stamp > 0).then(|| Duration::from_micros(stamp))
     }
 }
