@@ -63,8 +63,8 @@ fn cli_modules_import_downwards() {
 
 #[test]
 fn core_modules_import_downwards() {
-    let order = "session gateway memcached script blocking handlers transaction route invalidation notifications \
-        replication node monitoring view clients access command sub_request time";
+    let order = "session gateway memcached script blocking round handlers transaction isolation route legacy \
+        invalidation notifications replication node monitoring view clients access command commit intent sub_request time";
     let known = [
         // Rows of the command table name their handlers.
         ("command", "handlers"),
@@ -73,13 +73,17 @@ fn core_modules_import_downwards() {
         ("node", "invalidation"),
         ("node", "notifications"),
         ("node", "replication"),
+        ("node", "round"),
         ("node", "script"),
-        // A client's state includes its position in the script queue, and an unfinished `EXEC` holds that state.
+        // Handlers manage the scripts, and an unfinished `EXEC` holds its client's state.
         ("handlers", "script"),
         ("transaction", "handlers"),
         // Scripts and blocked clients request keys from other nodes.
         ("blocking", "gateway"),
         ("script", "gateway"),
+        // A round reports its result through a job, and merges replies as the gateway does.
+        ("round", "gateway"),
+        ("round", "script"),
     ];
     assert_eq!(upward_imports("node/core/src", order), BTreeSet::from(known));
 }

@@ -1,7 +1,7 @@
 //! Rounds: requests that take effect at one instant on several nodes. `node/ROUNDS.md` describes the protocol.
 //!
 //! ```text
-//! pipeline.rs   atomic.rs   script/round.rs      what to run, and when to retry
+//! pipeline.rs   atomic.rs   script/attempt.rs    what to run, and when to retry
 //!          └── coordinator.rs ──┘                one attempt: waves of steps, then the outcome
 //!                    │ commit/message.rs
 //!              participant.rs ─ recovery.rs      a node's shares; finishing them without the coordinator
@@ -37,7 +37,7 @@ use std::time::Duration;
 const PROBE_AFTER: Duration = Duration::from_millis(25);
 
 /// Time for which such a question may go unanswered, at the default failure timeout.
-const PATIENCE: Duration = Duration::from_millis(50);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Delay before a message or an attempt is repeated.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);

@@ -332,14 +332,32 @@ async fn namespace_set(
     let shape = dcache_cluster::health::namespaces::shape(&metadata);
     spec.check_fit(metadata.namespaces.get(&name), shape).map_err(Failure::invalid)?;
     let warnings = spec.misfits(shape).into_iter().map(|misfit| misfit.message).collect();
-    commit(&cluster, Command::SetNamespace { spec: Box::new(spec) }).await?;
+    commit_namespace(&cluster, Command::SetNamespace { spec: Box::new(spec) }).await?;
     Ok(axum::Json(Envelope { warnings, ..Envelope::new("Namespace", cluster.namespace(&name).await?) }))
 }
 
 async fn namespace_delete(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NamespaceStatus> {
     let before = cluster.namespace(&name).await?;
-    commit(&cluster, Command::DeleteNamespace { name }).await?;
+    commit_namespace(&cluster, Command::DeleteNamespace { name }).await?;
     wrap("Namespace", before)
+}
+
+/// Like [`commit`], but also waits for the other nodes if the placement of keys changes. A write that one of them
+/// accepted under the old placement would be lost.
+async fn commit_namespace(cluster: &Arc<Cluster>, command: Command) -> Result<(), Failure> {
+    let pinned = || {
+        let metadata = cluster.metadata();
+        let specs = metadata.namespaces.values().filter(|spec| spec.placement == dcache_protocol::Placement::Pinned);
+        specs.map(|spec| spec.matches.clone()).collect::<Vec<_>>()
+    };
+    let before = pinned();
+    commit(cluster, command).await?;
+    if pinned() != before {
+        let applied = cluster.until_others_apply(cluster.metadata().epoch);
+        // A node that takes longer is cut off, and is about to lose its lease.
+        let _ = tokio::time::timeout(cluster.shared.failure_timeout().apply(), applied).await;
+    }
+    Ok(())
 }
 
 /// Commits `command` and waits for this node to apply it.

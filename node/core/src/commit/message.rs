@@ -20,7 +20,7 @@ use std::time::Duration;
 pub(crate) enum Locking {
     /// All of them, without waiting.
     Try = 0,
-    /// Those of as many leading calls as possible, without waiting. Each call has one key.
+    /// The intents of as many leading calls as possible, without waiting. Each call has one key.
     Prefix = 1,
     /// All of them, in turn. The coordinator visits the nodes in the order of their IDs.
     Ordered = 2,
@@ -112,7 +112,7 @@ pub(crate) struct Step<'a> {
     pub id: RoundId,
     pub deciders: Deciders,
     /// Time for which the coordinator may be silent before the share is finished without it.
-    pub patience: Duration,
+    pub probe_timeout: Duration,
     pub locking: Locking,
     pub timing: Timing,
     /// Whether the node has no share yet. If this is not set and it has none, it has lost its share.
@@ -147,7 +147,9 @@ impl<'a> Message<'a> {
     pub fn encode(&self) -> Vec<u8> {
         let (kind, id, anchor, number, work) = match self {
             Message::Batch(calls) => return [&[0, 0], *calls].concat(),
-            Message::Step(step) => (1, step.id, step.deciders.anchor(), step.patience.as_millis() as u32, step.work),
+            Message::Step(step) => {
+                (1, step.id, step.deciders.anchor(), step.probe_timeout.as_millis() as u32, step.work)
+            }
             Message::Commit(id, anchor, cut) => (2, *id, *anchor, cut.0, Work::default()),
             Message::Finish(id, cut) => (3, *id, None, cut.0, Work::default()),
             Message::Query(id, anchor) => (4, *id, *anchor, 0, Work::default()),
@@ -186,7 +188,7 @@ impl<'a> Message<'a> {
 }
 
 impl<'a> Step<'a> {
-    fn decode(id: RoundId, anchor: Option<Anchor>, patience: Duration, bytes: &'a [u8]) -> Option<Step<'a>> {
+    fn decode(id: RoundId, anchor: Option<Anchor>, probe_timeout: Duration, bytes: &'a [u8]) -> Option<Step<'a>> {
         let (&[locking, timing, is_first, commits], mut rest) = bytes.split_first_chunk()?;
         let locking =
             *[Locking::Try, Locking::Prefix, Locking::Ordered, Locking::Overtake].get(usize::from(locking))?;
@@ -200,7 +202,16 @@ impl<'a> Step<'a> {
         };
         let work =
             Work { slots: take_bytes(&mut rest)?, watched: take_bytes(&mut rest)?, calls: take_bytes(&mut rest)? };
-        Some(Step { id, deciders, patience, locking, timing, is_first: is_first != 0, commits: commits != 0, work })
+        Some(Step {
+            id,
+            deciders,
+            probe_timeout,
+            locking,
+            timing,
+            is_first: is_first != 0,
+            commits: commits != 0,
+            work,
+        })
     }
 }
 

@@ -43,10 +43,10 @@ fn messages_round_trip_and_truncations_are_rejected() {
     work.add_slot(7);
     work.add_watched(1, b"key", 99);
     Call { index: 5, database: 1, request: b"*1\r\n$4\r\nPING\r\n" }.encode(&mut work.calls);
-    let (patience, locking, timing, work) =
+    let (probe_timeout, locking, timing, work) =
         (Duration::from_millis(50), Locking::Ordered, Timing::Tentative, work.borrow());
     let step = |deciders| {
-        Message::Step(Step { id: ID, deciders, patience, locking, timing, is_first: true, commits: false, work })
+        Message::Step(Step { id: ID, deciders, probe_timeout, locking, timing, is_first: true, commits: false, work })
     };
     for message in [
         step(Deciders::Nodes(vec![NodeId(8), NodeId(9)])),

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 /// The way in which a forwarded request runs.
 enum Way<'a> {
-    /// It needs no intents, or is about to be refused.
+    /// The request needs no intents, or is about to be refused.
     Now,
     Admitted(Admission<'a>),
     Job(&'static Command),

@@ -32,7 +32,7 @@ impl Node {
             self.note_forwarded_write(&route::slots_of(view, command, args, database));
         }
         if self.has_trackers() && command.is_write() {
-            let remote = keys_of(command, args).filter(|key| !view.is_mine(view.slot_in(database, *key)));
+            let remote = keys_of(command, args).filter(|key| !view.is_mine(view.slot_in(database, key)));
             remote.for_each(|key| self.written_elsewhere(key, by));
         }
     }

@@ -83,8 +83,7 @@ pub struct ClientState {
     pub(crate) client: Option<Arc<Client>>,
     /// The partitions that the client has written to, for `WAIT`.
     pub(crate) written: WrittenPartitions,
-    /// The next request's reservation in the per-slot script queues, which makes it run after earlier scripts on its
-    /// slots.
+    /// The next request's place in the queues for its keys.
     pub(crate) ticket: Option<Claim>,
     /// The client's outstanding requests, or `None` for a request from another node.
     pub(crate) order: Option<Arc<RequestOrder>>,

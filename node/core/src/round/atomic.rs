@@ -132,7 +132,7 @@ impl AtomicRequest {
             0 => (Locking::Try, Holder::Brief),
             _ => (Locking::Ordered, Holder::Round),
         };
-        let mut round = (!is_unlocked).then(|| Round::new(cx.node, holder, cx.now, self.retries.patience(cx)));
+        let mut round = (!is_unlocked).then(|| Round::new(cx.node, holder, cx.now, self.retries.probe_timeout(cx)));
         if let (Some(round), Some(partition), true) = (&mut round, spread.strong, is_tentative) {
             round.anchor_in(cx, partition);
         }

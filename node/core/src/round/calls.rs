@@ -235,7 +235,8 @@ pub(super) fn run_batch(
                 true => node.rounds.stamps.get(slot),
                 false => Some(cx.now),
             };
-            newest = newest.max(command::keys_of(command, args).filter_map(|key| stamp(cx.view.slot_in(database, key))).max());
+            newest = newest
+                .max(command::keys_of(command, args).filter_map(|key| stamp(cx.view.slot_in(database, key))).max());
         }
         count += 1;
         if out.len() >= limit {

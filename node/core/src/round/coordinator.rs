@@ -117,7 +117,7 @@ pub(crate) struct Round {
     local_replies: Vec<u8>,
     remotes: Vec<Remote>,
     stage: Stage,
-    patience: Duration,
+    probe_timeout: Duration,
     /// Additional time for the largest step so far.
     allowance: Duration,
     /// Time at which the round began or, later, was asked to commit.
@@ -129,10 +129,22 @@ pub(crate) struct Round {
 }
 
 impl Round {
-    pub fn new(node: &Node, holder: Holder, now: Duration, patience: Duration) -> Round {
+    pub fn new(node: &Node, holder: Holder, now: Duration, probe_timeout: Duration) -> Round {
         let (id, deciders, local_replies, remotes, allowance, doubt, setback) = Default::default();
         let (local, stage) = (Share::new(node, holder), Stage::Open);
-        Round { id, deciders, local, local_replies, remotes, stage, patience, allowance, since: now, doubt, setback }
+        Round {
+            id,
+            deciders,
+            local,
+            local_replies,
+            remotes,
+            stage,
+            probe_timeout,
+            allowance,
+            since: now,
+            doubt,
+            setback,
+        }
     }
 
     fn id(&mut self, node: &Node) -> RoundId {
@@ -146,7 +158,7 @@ impl Round {
         self.deciders.as_ref()?.anchor()
     }
 
-    /// Makes the round strong. It must have no deciders yet, and must go on to use `partition`.
+    /// Makes the round strong. It must have no deciders yet, and must later use `partition`.
     pub fn anchor_in(&mut self, cx: &Context<'_>, partition: PartitionId) {
         let (id, anchor) =
             (self.id(cx.node), Anchor { partition, term: cx.view.metadata.table[partition.index()].term });
@@ -201,10 +213,10 @@ impl Round {
                     part.result = Some(Err(ForwardError::TimedOut));
                 }
             } else if let Some(deciders) = self.deciders.clone() {
-                let (id, patience, is_first) =
-                    (self.id(cx.node), self.patience + self.allowance, !self.involves(part.node));
+                let (id, probe_timeout, is_first) =
+                    (self.id(cx.node), self.probe_timeout + self.allowance, !self.involves(part.node));
                 let step =
-                    Step { id, deciders, patience, locking, timing, is_first, commits, work: part.work.borrow() };
+                    Step { id, deciders, probe_timeout, locking, timing, is_first, commits, work: part.work.borrow() };
                 let may_wait = matches!(locking, Locking::Ordered | Locking::Overtake);
                 let wait = if may_wait { cx.node.failure_timeout().gateway_retry() } else { Duration::ZERO };
                 let call = cx.send_as(header, part.node, &Message::Step(step), wait + self.allowance);
@@ -237,8 +249,8 @@ impl Round {
     fn is_silent(&mut self, cx: &Context<'_>, node: NodeId, sent: Duration) -> bool {
         let Some(waited) = cx.since(sent).checked_sub(PROBE_AFTER) else { return false };
         // The longer a round has run, the more a needless abort costs.
-        let patience = self.patience + self.allowance + sent.saturating_sub(self.since) / 4;
-        cx.node.rounds.pings.silence(cx, node, self.id(cx.node)).min(waited) >= patience
+        let probe_timeout = self.probe_timeout + self.allowance + sent.saturating_sub(self.since) / 4;
+        cx.node.rounds.pings.silence(cx, node, self.id(cx.node)).min(waited) >= probe_timeout
     }
 
     /// Asks the deciders to commit the calls before `cut`, or aborts if the round has had a setback.

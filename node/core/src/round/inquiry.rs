@@ -1,7 +1,7 @@
 //! Questions to other nodes: the outcome of a round, and whether a node is alive.
 
 use super::tasks::{Context, RemoteCall};
-use super::{PATIENCE, RETRY_INTERVAL};
+use super::{PROBE_TIMEOUT, RETRY_INTERVAL};
 use crate::commit::message::Message;
 use crate::commit::{Anchor, Cut, Deciders, RoundId, Tally};
 use dcache_protocol::NodeId;
@@ -107,7 +107,7 @@ impl Pings {
     pub fn is_silent(&self, cx: &Context<'_>, node: NodeId) -> bool {
         self.0.lock().get_mut(&node).is_some_and(|ping| {
             ping.collect();
-            ping.silent_since.is_some() && ping.repeat(cx, node) >= cx.node.failure_timeout().scale(PATIENCE)
+            ping.silent_since.is_some() && ping.repeat(cx, node) >= cx.node.failure_timeout().scale(PROBE_TIMEOUT)
         })
     }
 }

@@ -40,7 +40,7 @@ pub(super) struct Lane {
 pub(super) struct HeldShare {
     share: Share,
     pub deciders: Deciders,
-    pub patience: Duration,
+    pub probe_timeout: Duration,
     pub began: Duration,
     had_lease: bool,
     /// Whether a step has succeeded, so that the coordinator may count on this share.
@@ -149,7 +149,7 @@ impl Lane {
         let mut status = if self.ballot.stance == Stance::Open { Status::NotServing } else { Status::Promised };
         if self.ballot.stance == Stance::Open && knows_deciders && (step.is_first || self.held.is_some()) {
             let held = self.held.get_or_insert_with(|| HeldShare::new(cx, step));
-            held.patience = step.patience;
+            held.probe_timeout = step.probe_timeout;
             status = held.share.step(cx, header, (step.locking, step.timing), step.work, out)?;
             if matches!(status, Status::Ready(_)) && step.deciders.anchor().is_some() && held.share.enlist(cx).is_err()
             {
@@ -218,7 +218,16 @@ impl HeldShare {
         if step.timing == Timing::Tentative {
             share.log_as(step.id, step.deciders.anchor());
         }
-        let (deciders, patience, had_lease) = (step.deciders.clone(), step.patience, cx.node.has_lease(cx.now));
-        Box::new(HeldShare { share, deciders, patience, began: cx.now, had_lease, is_ready: false, is_watched: false })
+        let (deciders, probe_timeout, had_lease) =
+            (step.deciders.clone(), step.probe_timeout, cx.node.has_lease(cx.now));
+        Box::new(HeldShare {
+            share,
+            deciders,
+            probe_timeout,
+            began: cx.now,
+            had_lease,
+            is_ready: false,
+            is_watched: false,
+        })
     }
 }

@@ -52,8 +52,9 @@ impl Pipeline {
         if self.round.is_none() && first.may_start(cx, self.parts.iter().map(|part| part.node)) != Ok(true) {
             return Some(Cut::ABORT);
         }
-        let round =
-            self.round.get_or_insert_with(|| Box::new(Round::new(cx.node, Holder::Brief, cx.now, first.patience(cx))));
+        let round = self
+            .round
+            .get_or_insert_with(|| Box::new(Round::new(cx.node, Holder::Brief, cx.now, first.probe_timeout(cx))));
         if round.is_open() {
             round.poll_wave(cx, self.header, (Locking::Prefix, Timing::Deferred), &mut self.parts).then_some(())?;
             let reserved = |part: &Part| match part.result {

@@ -87,7 +87,7 @@ impl Task for Watch {
         }
         let last_sign = self.probed_at.max(*heard);
         // The longer a round has run, the more a needless abort costs.
-        let patience = held.patience + last_sign.saturating_sub(held.began) / 4;
+        let probe_timeout = held.probe_timeout + last_sign.saturating_sub(held.began) / 4;
         match self.probe.as_ref().map(|probe| probe.take()) {
             Some(Some(result)) => {
                 self.probe = None;
@@ -97,8 +97,8 @@ impl Task for Watch {
                     _ => ballot.promise(),
                 }
             }
-            Some(None) if cx.since(last_sign) >= patience => ballot.promise(),
-            None if cx.since(last_sign) >= PROBE_AFTER.max(patience / 2) => {
+            Some(None) if cx.since(last_sign) >= probe_timeout => ballot.promise(),
+            None if cx.since(last_sign) >= PROBE_AFTER.max(probe_timeout / 2) => {
                 (self.probe, self.probed_at) = (Some(cx.send(self.id.lane.node, &Message::Probe(self.id))), cx.now);
             }
             _ => {}

@@ -1,7 +1,7 @@
 //! The reasons why an attempt fails, and the policy for the next one.
 
 use super::tasks::Context;
-use super::{PATIENCE, RETRY_INTERVAL};
+use super::{PROBE_TIMEOUT, RETRY_INTERVAL};
 use crate::commit::message::{Response, Status};
 use crate::intent::Denial;
 use crate::sub_request::ForwardError;
@@ -16,7 +16,7 @@ pub(crate) enum Setback {
     /// The node is not serving one of the keys at the moment.
     NotServing(NodeId),
     Unanswered(NodeId, ForwardError),
-    /// A participant lost patience with this node.
+    /// A participant timed out waiting for this node.
     Abandoned,
     /// A watched key has changed.
     Changed,
@@ -58,8 +58,8 @@ pub(crate) struct Retries {
 impl Retries {
     /// Returns how long the next attempt waits for a silent node. It doubles after each timeout, so that a slow cluster
     /// makes progress.
-    pub fn patience(&self, cx: &Context<'_>) -> Duration {
-        cx.node.failure_timeout().scale(PATIENCE) * (1 << self.timeouts.min(6))
+    pub fn probe_timeout(&self, cx: &Context<'_>) -> Duration {
+        cx.node.failure_timeout().scale(PROBE_TIMEOUT) * (1 << self.timeouts.min(6))
     }
 
     /// Records a failed attempt. Returns the error for the client if there will be no other.

@@ -343,7 +343,7 @@ impl Share {
     }
 }
 
-/// As a task, a share keeps trying to abort.
+/// Retries the abort until it succeeds.
 impl Task for Share {
     fn poll(&mut self, cx: &Context<'_>) -> bool {
         self.end(cx, Cut::ABORT, true, &mut Vec::new())

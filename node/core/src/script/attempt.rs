@@ -8,7 +8,7 @@
 //! ```
 //!
 //! A job occupies a thread only while it runs, and then never waits for another job. Jobs therefore cannot deadlock,
-//! either on intents or on threads.
+//! either on intents or on threads. The exception is a job without undo data, which waits until a timeout.
 
 use super::job::{Job, JobState};
 use super::{PEER_WAITS, Scripts};
@@ -60,7 +60,7 @@ pub(crate) struct Attempt {
 
 impl Attempt {
     fn new(cx: &Context<'_>, job: &Job, history: History, held: Vec<u16>, timing: Timing) -> Box<Attempt> {
-        let round = Round::new(cx.node, job.holder(), cx.now, history.retries.patience(cx));
+        let round = Round::new(cx.node, job.holder(), cx.now, history.retries.probe_timeout(cx));
         let timing = if history.is_exclusive { Timing::Irreversible } else { timing };
         Box::new(Attempt { round, held, timing, history, messages: Vec::new(), message_bytes: 0, remote_calls: 0 })
     }

@@ -31,7 +31,7 @@ use std::time::Duration;
 pub(crate) enum Kind {
     /// On a script thread: a script, a command that carries data between nodes, or a transaction with either.
     Thread,
-    /// As a round whose calls are known in advance.
+    /// In a round whose calls are known in advance.
     Atomic,
     /// A forwarded request that waits for its keys. The worker runs it when it takes the result.
     Parked(DataHeader),

@@ -78,6 +78,7 @@ struct Run {
 }
 
 /// The result of [`Session::run_pipelined`].
+#[allow(clippy::large_enum_variant, reason = "the value is matched immediately")]
 pub(super) enum Pipelined {
     /// The current request must run in the ordinary way.
     No,

@@ -25,7 +25,7 @@ pub(crate) enum TransactionPlace {
     Remote(RemoteTarget),
     /// The keys are on several nodes, and this node coordinates a round.
     Round,
-    /// The same in a cluster without rounds, where the requests run one at a time.
+    /// The keys are on several nodes of a cluster without rounds, so the requests run one at a time.
     Split,
 }
 

@@ -129,6 +129,18 @@ impl Cluster {
     /// Gateways forward requests here until they apply it, and close a link once every request on it has its reply. If
     /// this node is the Raft leader, followers would otherwise learn of the change only from the next leader.
     async fn until_others_act_on(self: &Arc<Cluster>, epoch: Epoch) {
+        let drained = async {
+            self.until_others_apply(epoch).await;
+            while !self.shared.inbound_data_links.is_zero() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        // A node that is slower than this handles the shutdown like a crash.
+        let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, drained).await;
+    }
+
+    /// Waits until every other node that responds has applied `epoch`.
+    pub(crate) async fn until_others_apply(self: &Arc<Cluster>, epoch: Epoch) {
         let metadata = self.metadata();
         let others = metadata
             .nodes
@@ -142,14 +154,7 @@ impl Cluster {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
-        let drained = async {
-            join_all(each).await;
-            while !self.shared.inbound_data_links.is_zero() {
-                tokio::time::sleep(POLL_INTERVAL).await;
-            }
-        };
-        // A node that is slower than this handles the shutdown like a crash.
-        let _ = tokio::time::timeout(PROPAGATION_TIMEOUT, drained).await;
+        join_all(each).await;
     }
 
     async fn hand_over_with_timeout(self: &Arc<Cluster>, timeout: Duration) -> FailoverResult {

@@ -10,11 +10,11 @@ const ERROR: &str =
     "the pipeline is too large, and this request did not run: read replies sooner, or send fewer requests at once";
 
 /// Number of errors that are queued at a time.
-const ERRORS_AT_ONCE: u64 = 512;
+const ERRORS_PER_WRITE: u64 = 512;
 
 /// The requests of one client that will not run.
 pub struct Overflow {
-    /// `None` if the requests cannot be told apart, in which case they share one error.
+    /// `None` if the request boundaries are unknown, in which case they share one error.
     parser: Option<Parser>,
     error: String,
     unanswered: u64,
@@ -55,7 +55,7 @@ impl Overflow {
 
     /// Appends the next errors.
     pub fn write_errors(&mut self, out: &mut Vec<u8>) {
-        let count = self.unanswered.min(ERRORS_AT_ONCE);
+        let count = self.unanswered.min(ERRORS_PER_WRITE);
         self.unanswered -= count;
         out.extend(self.error.repeat(count as usize).bytes());
     }
