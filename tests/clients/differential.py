@@ -39,7 +39,7 @@ class Writer:
     def key(self, prefix=None):
         if prefix is None or self.chance(0.02):
             prefix = self.pick("h", "l", "s", "z", "g", *("x" for _ in self.types if _ == "stream"))
-        return f"{{t}}{prefix}{self.dice.randrange(4)}"
+        return f"{sides.PREFIX}{prefix}{self.dice.randrange(4)}"
 
     def element(self):
         if self.chance(0.5):
@@ -159,7 +159,7 @@ class Writer:
         ][f]
 
     def lexset(self):
-        key = f"{{t}}lex{self.dice.randrange(2)}"
+        key = f"{sides.PREFIX}lex{self.dice.randrange(2)}"
         f = self.dice.randrange(9)
         limit = self.maybe("limit", self.index(), self.index())
         return [
@@ -168,7 +168,7 @@ class Writer:
             ["zrangebylex", key, self.lex(), self.lex()] + limit, ["zrevrangebylex", key, self.lex(), self.lex()] + limit,
             ["zlexcount", key, self.lex(), self.lex()], ["zremrangebylex", key, "[m1", self.lex()],
             ["zrange", key, self.lex(), self.lex(), "bylex"] + self.maybe("rev") + limit,
-            ["zrangestore", f"{{t}}lex{self.dice.randrange(2)}", key, self.lex(), self.lex(), "bylex"],
+            ["zrangestore", f"{sides.PREFIX}lex{self.dice.randrange(2)}", key, self.lex(), self.lex(), "bylex"],
             ["zrangebylex", key, "-", "+"],
         ][f]
 
@@ -182,7 +182,7 @@ class Writer:
         ][f]
 
     def bitmap(self):
-        key = f"{{t}}b{self.dice.randrange(3)}"
+        key = f"{sides.PREFIX}b{self.dice.randrange(3)}"
         off = lambda: self.pick("0", "1", "7", "8", "9", "63", "64", "100", "1000", "-1", "x", "#1", "4294967295")
         kind = lambda: self.pick("u8", "i8", "u1", "i16", "u63", "i64", "u64", "i5", "u16", "x")
         f = self.dice.randrange(12)
@@ -192,22 +192,22 @@ class Writer:
             ["getbit", key, off()], ["bitcount", key], ["bitcount", key, self.index(), self.index()] + unit,
             ["bitpos", key, self.pick("0", "1", "1", "2")], ["bitpos", key, self.pick("0", "1"), self.index()],
             ["bitpos", key, self.pick("0", "1"), self.index(), self.index()] + unit,
-            ["bitop", self.pick("and", "or", "xor", "not", "x"), f"{{t}}b{self.dice.randrange(3)}", key] + self.maybe(f"{{t}}b{self.dice.randrange(3)}"),
+            ["bitop", self.pick("and", "or", "xor", "not", "x"), f"{sides.PREFIX}b{self.dice.randrange(3)}", key] + self.maybe(f"{sides.PREFIX}b{self.dice.randrange(3)}"),
             ["bitfield", key] + self.maybe("overflow", self.pick("wrap", "sat", "fail", "x")) + ["set", kind(), self.pick("0", "7", "#1", "100"), self.index()] + ["incrby", kind(), self.pick("0", "5", "#2"), self.number()] + ["get", kind(), self.pick("0", "3", "#1")],
             ["bitfield_ro", key, "get", kind(), off()], ["set", key, self.element()], ["get", key],
         ][f]
 
     def hyperloglog(self):
-        key = f"{{t}}p{self.dice.randrange(3)}"
+        key = f"{sides.PREFIX}p{self.dice.randrange(3)}"
         many = [str(self.dice.randrange(1 << 40)) for _ in range(self.pick(1, 5, 500))]
         f = self.dice.randrange(7)
         return [
-            ["pfadd", key] + self.elements(), ["pfadd", key] + many, ["pfadd", key], ["pfcount", key], ["pfcount", key, f"{{t}}p{self.dice.randrange(3)}"],
-            ["pfmerge", f"{{t}}p{self.dice.randrange(3)}", key, f"{{t}}p{self.dice.randrange(3)}"], ["get", key],
+            ["pfadd", key] + self.elements(), ["pfadd", key] + many, ["pfadd", key], ["pfcount", key], ["pfcount", key, f"{sides.PREFIX}p{self.dice.randrange(3)}"],
+            ["pfmerge", f"{sides.PREFIX}p{self.dice.randrange(3)}", key, f"{sides.PREFIX}p{self.dice.randrange(3)}"], ["get", key],
         ][f]
 
     def geo(self):
-        key = f"{{t}}geo{self.dice.randrange(2)}"
+        key = f"{sides.PREFIX}geo{self.dice.randrange(2)}"
         place = lambda: [str(self.dice.randint(-179, 179) / 1.0), str(self.dice.randint(-85, 85) / 1.0)]
         name = lambda: f"p{self.dice.randrange(30)}"
         center = lambda: self.pick(["frommember", name()], ["fromlonlat"] + place())
@@ -219,14 +219,14 @@ class Writer:
             ["geoadd", key] + self.maybe(self.pick("nx", "xx", "ch")) + place() + [name()], ["geoadd", key] + place() + [name()] + place() + [name()],
             ["geopos", key, name(), name()], ["geodist", key, name(), name()] + self.maybe(self.pick("km", "m", "x")), ["geohash", key, name(), name()],
             ["geosearch", key] + center() + shape() + order() + self.maybe("count", self.pick("1", "3", "0")) + extra,
-            ["geosearchstore", f"{{t}}geo{self.dice.randrange(2)}", key] + center() + shape() + self.maybe("storedist"),
+            ["geosearchstore", f"{sides.PREFIX}geo{self.dice.randrange(2)}", key] + center() + shape() + self.maybe("storedist"),
             ["georadius", key] + place() + [str(self.dice.randrange(1, 9000)), "km"] + order() + extra,
             ["georadiusbymember", key, name(), str(self.dice.randrange(1, 9000)), "km"] + order() + extra,
             ["georadius_ro", key] + place() + [str(self.dice.randrange(1, 9000)), "km"] + order(),
         ][f]
 
     def lcs(self):
-        keys = [f"{{t}}c{self.dice.randrange(3)}" for _ in range(2)]
+        keys = [f"{sides.PREFIX}c{self.dice.randrange(3)}" for _ in range(2)]
         f = self.dice.randrange(3)
         text = "".join(self.dice.choice("abcd") for _ in range(self.dice.randrange(20)))
         return [
@@ -426,7 +426,7 @@ def compare(options, version):
             if not alike(words, one, other):
                 found += 1
                 print(f"seed {options.seed}, RESP{version}, command {done}: {words}\n   redis {one!r:.400}\n  dcache {other!r:.400}")
-                keys = {word for word in words[1:] if word.startswith("{t}")}
+                keys = {word for word in words[1:] if word.startswith(sides.PREFIX)}
                 related = [past for past in history[:-1] if keys & set(past)][-6:]
                 for past in related:
                     print(f"      before: {' '.join(past)[:150]}")

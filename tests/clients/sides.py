@@ -2,10 +2,14 @@
 Not here: what is asked, and what counts as alike."""
 import argparse
 import contextlib
+import os
 import socket
 import subprocess
 import tempfile
 import time
+
+# The start of every key. Without a hash tag, the keys spread over the nodes.
+PREFIX: str = os.environ.get("KEY_PREFIX", "{t}")
 
 
 def options(doc):

@@ -78,7 +78,7 @@ class Writer:
         self.dice, self.singles = dice, singles
 
     def key(self, kind="l"):
-        return f"{{t}}{kind}{self.dice.randrange(3)}"
+        return f"{sides.PREFIX}{kind}{self.dice.randrange(3)}"
 
     def keys(self, kind):
         return [self.key(kind) for _ in range(self.dice.randint(1, 3))]
