@@ -282,6 +282,7 @@ impl Node {
         configure_tags(self.engine(), Some(&before), &next);
         policies::note_takeovers(self.engine(), &before, &next, self.time.entry_ms(now));
         self.upkeep.about_to_publish(&before, &next, self.engine());
+        self.rounds.about_to_publish(&before, &next, now);
         self.configure_replication(&next);
         self.has_pins.fetch_or(!next.pins().is_empty(), Release);
         self.clients.set_tag(next.client_tag());

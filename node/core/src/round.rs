@@ -30,6 +30,7 @@ pub use tasks::RemoteCall;
 
 use crate::commit::Lanes;
 use crate::node::Node;
+use crate::view::View;
 use parking_lot::Mutex;
 use std::time::Duration;
 
@@ -64,6 +65,14 @@ impl Rounds {
         let (lanes, ledger, recovery, pings, stamps) = Default::default();
         let executors = (0..workers.max(1)).map(|_| tasks::Executor::default()).collect();
         Rounds { executors, lanes, ledger, recovery, pings, stamps }
+    }
+
+    /// Stamps this node's slots when it gains a partition. A read may have seen that partition on its former primary,
+    /// and must not combine it with a later transaction here, which is now local and leaves no stamp.
+    pub fn about_to_publish(&self, before: &View, next: &View, now: Duration) {
+        if next.slots_where(before, |slot| next.is_mine(slot) && !before.is_mine(slot)).next().is_some() {
+            self.stamps.set_all(now);
+        }
     }
 }
 

@@ -152,8 +152,10 @@ fn route_gateway<'a>(
             Some(first) if keys_of(command, args).skip(1).all(|key| view.slot_in(database, key) == first) => {
                 to_owner(view, first)
             }
-            Some(_) if view.has_rounds() => to_main_owner(view, command, args, database),
-            Some(_) => Err(legacy::cross_slot()),
+            Some(_) => match to_main_owner(view, command, args, database)? {
+                route if view.has_rounds() => Ok(route),
+                _ => Err(legacy::cross_slot()),
+            },
         },
         Gateway::SameSlot => match to_common_owner(view, command, args, database)? {
             Some(route) if !reads_other_nodes(view, command, args, database) => Ok(route),

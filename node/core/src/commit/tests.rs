@@ -1,3 +1,5 @@
+//! Tests of the commit rule, lanes and the message encoding.
+
 use super::message::{Call, Locking, Message, Response, Step, Timing, Work};
 use super::*;
 

@@ -1,3 +1,5 @@
+//! Tests of exclusion, fairness and freedom from deadlock.
+
 use super::*;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 

@@ -282,7 +282,8 @@ mod tests {
     fn small_partition_is_cleared_immediately() {
         let node = copying();
         let partition = node.replication().of(PartitionId(0)).expect("partition 0 exists");
-        let mut guard = node.engine().lock(3);
+        // This slot accepts any key.
+        let mut guard = node.engine().lock(257);
         guard
             .set(0, b"key", ValueRef::String(b"old"), None, NamespaceId::DEFAULT, 0)
             .expect("the entry fits in memory");

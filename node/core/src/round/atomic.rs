@@ -40,6 +40,8 @@ pub(crate) struct AtomicRequest {
     may_undo: bool,
     is_transaction: bool,
     attempt: Option<Attempt>,
+    /// The error that replaces any other, because an earlier attempt may have taken effect.
+    doubt: Option<WireError>,
 }
 
 struct Attempt {
@@ -49,7 +51,7 @@ struct Attempt {
     /// `None` for a read without intents.
     round: Option<Round>,
     began: Duration,
-    /// Whether running the request twice does no harm.
+    /// Whether running its writes twice does no harm.
     is_repeatable: bool,
 }
 
@@ -87,8 +89,8 @@ impl Survey {
 
 impl AtomicRequest {
     pub fn new(job: Arc<Job>) -> AtomicRequest {
-        let (retries, attempt) = Default::default();
-        AtomicRequest { job, retries, may_read_unlocked: true, may_undo: true, is_transaction: false, attempt }
+        let (retries, attempt, doubt) = Default::default();
+        AtomicRequest { job, retries, may_read_unlocked: true, may_undo: true, is_transaction: false, attempt, doubt }
     }
 
     fn survey(&mut self, cx: &Context<'_>) -> Result<Survey, WireError> {
@@ -137,7 +139,7 @@ impl AtomicRequest {
             round.anchor_in(cx, partition);
         }
         let header = self.job.request().header(cx.view, plan.covers_nodes());
-        let is_repeatable = !writes || is_absolute && spread.strong.is_none() && cx.view.has_replicas();
+        let is_repeatable = is_absolute && spread.strong.is_none() && cx.view.has_replicas();
         Ok(Some(Attempt { plan, header, mode: (locking, timing), round, began: cx.now, is_repeatable }))
     }
 
@@ -147,7 +149,9 @@ impl AtomicRequest {
             if self.attempt.is_none() {
                 self.attempt = self.begin(cx)?;
             }
-            let Some(result) = self.attempt.as_mut().and_then(|attempt| attempt.poll(cx, self.is_transaction)) else {
+            let Some(result) =
+                self.attempt.as_mut().and_then(|attempt| attempt.poll(cx, self.is_transaction, &mut self.doubt))
+            else {
                 return Ok(None);
             };
             self.attempt.take().and_then(|attempt| attempt.round).into_iter().for_each(|round| round.detach(cx));
@@ -169,13 +173,19 @@ impl AtomicRequest {
 impl Task for AtomicRequest {
     fn poll(&mut self, cx: &Context<'_>) -> bool {
         let Some(result) = self.advance(cx).transpose() else { return false };
+        let result = result.map_err(|error| self.doubt.take().unwrap_or(error));
         self.job.complete(result.map_or_else(JobState::Refused, JobState::Finished));
         true
     }
 }
 
 impl Attempt {
-    fn poll(&mut self, cx: &Context<'_>, is_transaction: bool) -> Option<Result<ScriptReply, Setback>> {
+    fn poll(
+        &mut self,
+        cx: &Context<'_>,
+        is_transaction: bool,
+        doubt: &mut Option<WireError>,
+    ) -> Option<Result<ScriptReply, Setback>> {
         let (version, is_tentative) = (self.header.version(), self.mode.1 == Timing::Tentative);
         let Some(round) = &mut self.round else {
             return poll_batches(cx, self.header, &mut self.plan.parts).then(|| self.unlocked_result(cx));
@@ -208,7 +218,11 @@ impl Attempt {
         Some(Err(match ended {
             None if !round.is_overdue(cx) => return None,
             Some(Cut::ABORT) if round.doubt.is_none() => round.setback.take().unwrap_or(Setback::Abandoned),
-            _ if self.is_repeatable && (ended.is_some() || !self.plan.writes()) => Setback::Abandoned,
+            _ if !self.plan.writes() => Setback::Abandoned,
+            Some(_) if self.is_repeatable => {
+                *doubt = Some(round.unconfirmed(cx));
+                Setback::Abandoned
+            }
             _ => Setback::Failed(round.unconfirmed(cx)),
         }))
     }

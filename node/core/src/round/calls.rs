@@ -11,7 +11,6 @@ use crate::replication::commit_wait::CommitWait;
 use crate::route;
 use dcache_engine::ValueRef;
 use dcache_keyspace::KeyPlace;
-use dcache_protocol::SLOTS;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::DataHeader;
@@ -250,18 +249,26 @@ pub(super) fn run_batch(
 
 /// The time at which a round of several nodes last committed a write to each slot, in microseconds.
 #[derive(Default)]
-pub(super) struct Stamps(OnceLock<Box<[AtomicU64]>>);
+pub(super) struct Stamps {
+    slots: OnceLock<Box<[AtomicU64]>>,
+    /// A lower bound for every slot.
+    all: AtomicU64,
+}
 
 impl Stamps {
     pub fn set(&self, slots: &[u16], now: Duration) {
         for slot in slots {
-            let stamps = self.0.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
+            let stamps = self.slots.get_or_init(|| (0..SLOTS).map(|_| AtomicU64::new(0)).collect());
             stamps[usize::from(*slot)].fetch_max(now.as_micros() as u64 + 1, Relaxed);
         }
     }
 
+    pub fn set_all(&self, now: Duration) {
+        self.all.fetch_max(now.as_micros() as u64 + 1, Relaxed);
+    }
+
     fn get(&self, slot: Slot) -> Option<Duration> {
-        let stamp = self.0.get()?[usize::from(slot.number())].load(Relaxed);
+        let stamp = self.slots.get().map_or(0, |slots| slots[slot.index()].load(Relaxed)).max(self.all.load(Relaxed));
         (stamp > 0).then(|| Duration::from_micros(stamp))
     }
 }

@@ -4,7 +4,7 @@ mod undo;
 
 use crate::clients::listener_kind::ListenerKind::Gateway;
 use crate::sub_request::ForwardError;
-use crate::tests::fixture::{Caller, Cluster, hold, id, key_of};
+use crate::tests::fixture::{self, Caller, Cluster, hold, id, key_of};
 use std::time::Duration;
 
 /// Returns one key of each node.
@@ -60,6 +60,22 @@ fn concurrent_msets_and_mgets_see_no_mix() {
         assert!(is_whole(&clients[2].request(&format!("MGET {a} {b} {c}"))));
     }
     await_release(&cluster);
+}
+
+#[test]
+fn mget_notices_a_transaction_after_a_move() {
+    let ([_, b, c], cluster) = (keys(), Cluster::new(3));
+    let mut reader = cluster.client(0, Gateway);
+    cluster.set_stopped(2, true);
+    let mget = reader.start(&["MGET", &b, &c]);
+    cluster.hop();
+    let mut moved = fixture::metadata(3);
+    moved.table.iter_mut().filter(|it| it.holder() == Some(id(1))).for_each(|it| *it = fixture::held_by(2));
+    moved.epoch.0 += 1;
+    cluster.publish(&moved);
+    cluster.client(2, Gateway).call(&["MSET", &b, "1", &c, "1"]);
+    cluster.set_stopped(2, false);
+    assert_eq!(reader.finish(mget), "*2|$1|1|$1|1|");
 }
 
 #[test]

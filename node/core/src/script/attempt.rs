@@ -216,6 +216,9 @@ impl Ending {
                 restart(cx, job, std::mem::take(history), round.setback.take().unwrap_or(Setback::Abandoned));
             }
             _ if can_undo => job.reply.settle(JobState::Refused(round.unconfirmed(cx))),
+            _ if matches!(self.result, JobState::Refused(WireError::TryAgain { .. })) => {
+                job.reply.settle(std::mem::take(&mut self.result));
+            }
             _ => {
                 job.reply.settle(JobState::Refused(WireError::NotConfirmed { reason: "part of the script ran".into() }))
             }

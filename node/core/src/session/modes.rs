@@ -100,6 +100,7 @@ impl Request<'_> {
         let among = (state.database, first);
         let routed = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
             Ok(Route::Remote(node)) if self.listener_kind == ListenerKind::Cluster => match first {
+                _ if keys_of(command, self.args).any(|key| self.view.has_pinned_prefix(key)) => Ok(()),
                 Some(slot) => Err(WireError::Moved { slot, address: format!("{}:{}", node.host, node.port) }),
                 None => Ok(()),
             },

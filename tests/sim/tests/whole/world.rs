@@ -195,7 +195,7 @@ impl World {
         self.setting.transfers.is_some()
     }
 
-    /// Returns the time by which a node delays its next metadata update, so that nodes disagree about the owners of keys.
+    /// Returns the time by which a node delays its next metadata update, so that nodes disagree about ownership.
     /// `is_deposed` is set if the update takes a partition from the node.
     pub fn metadata_lag(&self, is_deposed: bool) -> Option<Duration> {
         let lags = self.setting.transfers.is_some() && self.seed.is_multiple_of(4) && self.random(0..4) == 0;

@@ -46,7 +46,8 @@ const WRITES: &str = "APPEND a x;BITFIELD a SET u8 0 1;BITOP XOR a a b;BLMOVE a 
     ZINCRBY a 5 1;ZINTERSTORE a 2 a b;ZMPOP 1 a MAX;ZPOPMAX a 2;ZPOPMIN a 9999;ZRANGESTORE b a 0 0;ZREM a 1;\
     ZREMRANGEBYLEX a - +;ZREMRANGEBYRANK a 0 1;ZREMRANGEBYSCORE a 2 50;ZUNIONSTORE a 2 a b;STALE a";
 
-/// Returns the contents, TTL and tags of the keys. `DUMP` lists the members of a hash table in no defined order.
+/// Returns the contents, TTL and tags of the keys. `DUMP` would also show the order of a hash table and the node
+/// boundaries of a stream, which an undo does not restore.
 fn state(client: &mut Caller<'_>) -> Vec<Vec<u8>> {
     let mut state = vec![client.node.items().to_string().into_bytes()];
     for key in ["a", "b", "c"] {
@@ -56,6 +57,11 @@ fn state(client: &mut Caller<'_>) -> Vec<Vec<u8>> {
             "+set|" => (format!("SMEMBERS {key}"), 1),
             "+hash|" => (format!("HGETALL {key}"), 2),
             "+zset|" => (format!("ZRANGE {key} 0 -1 WITHSCORES"), 2),
+            "+stream|" => {
+                let info = client.run(&format!("XINFO STREAM {key} FULL COUNT 0"));
+                state.extend(info.split('$').filter(|field| !field.contains("radix-tree")).map(Vec::from));
+                continue;
+            }
             _ => {
                 state.push(client.send(format!("DUMP {key}\r\n").as_bytes()));
                 continue;
