@@ -220,58 +220,63 @@ struct UnreplicatedChunk {
 }
 
 /// This node's replication state for one partition, whether or not it holds the partition.
+///
+/// The fields that every request reads come first, so that they share a cache line.
 #[derive(Debug)]
+#[repr(C, align(64))]
 struct Partition {
-    slots: SlotRange,
     /// The term in which this node is serving the partition, or 0 if it is not serving it now.
     serving: AtomicU64,
-    /// Time at which this node last stopped serving the partition, such as for a switchover, in nanoseconds on the
-    /// monotonic clock.
-    ceased_at: AtomicU64,
-    role: AtomicU8,
     /// See [`Replication::tenure`].
     tenure: AtomicU64,
-    /// Set if the log has open rounds for which this node holds no intents.
-    has_inherited: AtomicBool,
-    /// The generation in which this node serves the partition without replicas, and therefore without a log. Otherwise
-    /// 0.
-    alone: AtomicU64,
-    /// Set while the partition is moving to other nodes. `progress` is the percentage of its data that has been read.
-    is_moving: AtomicBool,
-    progress: AtomicU8,
-    /// Set while this node is the destination of a move, and so also receives the partition's unreplicated keys.
-    is_goal: AtomicBool,
     /// The id of the move's destination node, for which changes in unreplicated namespaces are logged too. 0 if there
     /// is none.
     addressee: AtomicU64,
-    /// Number of in-sync nodes, including the primary.
-    in_sync: AtomicU8,
     /// The last committed sequence number. Valid for the term in `serving`.
     committed: AtomicU64,
-    /// The id of the node whose acknowledgement last advanced the commit position, or 0 if there is none yet.
-    committed_by: AtomicU64,
+    /// Time before which the state machine needs no tick, in microseconds on the monotonic clock.
+    tick_after: AtomicU64,
+    slots: SlotRange,
+    role: AtomicU8,
+    /// Set if the log has open rounds for which this node holds no intents.
+    has_inherited: AtomicBool,
+    /// Number of in-sync nodes, including the primary.
+    in_sync: AtomicU8,
     /// Set if the log may contain uncommitted entries.
     is_unsettled: AtomicBool,
+    /// Set while the partition is in [`Replication::changed`].
+    is_changed: AtomicBool,
+    /// Set if the state machine may have work to do on the next tick.
+    is_busy: AtomicBool,
+    /// Set while changes are being captured for a file that is being written.
+    is_tapped: AtomicBool,
+    has_stale: AtomicBool,
+    /// Set while the partition is moving to other nodes. `progress` is the percentage of its data that has been read.
+    is_moving: AtomicBool,
+    /// Set while a step's changes are being applied to the engine.
+    is_applying: AtomicBool,
+    /// Time at which this node last stopped serving the partition, such as for a switchover, in nanoseconds on the
+    /// monotonic clock.
+    ceased_at: AtomicU64,
+    /// The generation in which this node serves the partition without replicas, and therefore without a log. Otherwise
+    /// 0.
+    alone: AtomicU64,
+    progress: AtomicU8,
+    /// Set while this node is the destination of a move, and so also receives the partition's unreplicated keys.
+    is_goal: AtomicBool,
+    /// The id of the node whose acknowledgement last advanced the commit position, or 0 if there is none yet.
+    committed_by: AtomicU64,
     /// On a replica, the time at which its data is known to have been current: it has applied everything that the
     /// primary had when a [`freshness`] query was sent at that time. 0 if its staleness is unknown.
     fresh_at: AtomicU64,
     /// The time at which one of the partition's keys was last invalidated. `fresh_at` only counts if it is later.
     stale_until: AtomicU64,
-    /// Set while a step's changes are being applied to the engine.
-    is_applying: AtomicBool,
-    /// Set while the partition is in [`Replication::changed`].
-    is_changed: AtomicBool,
-    /// Set if the state machine may have work to do on the next tick.
-    is_busy: AtomicBool,
     /// Number of unreplicated keys that arrived with a move and did not fit, and are not counted as lost yet.
     refused_keys: AtomicU64,
     /// This partition's contribution to [`Replication::log_bytes`].
     log_bytes: AtomicU64,
     /// The sweep of stale entries in progress, if any. LOCK: taken before the stripe locks.
     stale: Mutex<Option<StaleSweep>>,
-    has_stale: AtomicBool,
-    /// Set while changes are being captured for a file that is being written.
-    is_tapped: AtomicBool,
     /// Set if the partition has been recovered from this node's disk but is not being served yet.
     is_recovered: AtomicBool,
     /// Set while the state machine's start is deferred until the partition's file is loaded. LOCK: taken last.
@@ -300,7 +305,6 @@ struct PartitionState {
     awaited_level: Option<(u64, u64)>,
     /// The buffer into which the next small effects are encoded.
     buffer: BytesMut,
-    outputs: Vec<ReplicaOutput>,
     tap: Option<Tap>,
     comparing: Comparing,
     deletions: Vec<AwaitedDeletion>,
@@ -380,7 +384,10 @@ impl Replication {
         let now = replica.map_or(0, |replica| {
             let share = bytes_max / partitions;
             let is_full = self.log_bytes.load(Relaxed) > bytes_max;
-            replica.trim(backlog_bytes / partitions, if is_full { share } else { share.max(bytes_max_each) });
+            // Old entries are not in the CPU cache, so dropping several at once is much cheaper.
+            let backlog = backlog_bytes / partitions;
+            let backlog = if replica.log_bytes() > backlog { backlog - (backlog / 4).min(2048) } else { backlog };
+            replica.trim(backlog, if is_full { share } else { share.max(bytes_max_each) });
             replica.log_bytes()
         });
         let before = partition.log_bytes.swap(now, Relaxed);
@@ -470,11 +477,12 @@ impl Replication {
             self.has_changed.store(false, Relaxed);
             std::mem::take(&mut *changed)
         };
+        let outputs = &mut Vec::new();
         for number in changed {
             let Some(partition) = self.of(number) else { continue };
             partition.is_changed.store(false, Relaxed);
             let mut state = partition.state.lock();
-            let PartitionState { replica: Some(replica), waiters, outputs, checkpoints, .. } = &mut *state else {
+            let PartitionState { replica: Some(replica), waiters, checkpoints, .. } = &mut *state else {
                 continue;
             };
             replica.flush(now, outputs);
@@ -744,6 +752,7 @@ impl Partition {
             is_unsettled: AtomicBool::new(false),
             is_changed: AtomicBool::new(false),
             is_busy: AtomicBool::new(false),
+            tick_after: AtomicU64::new(0),
             committed_by: AtomicU64::new(0),
             refused_keys: AtomicU64::new(0),
             log_bytes: AtomicU64::new(0),

@@ -16,7 +16,7 @@ use crate::node::Node;
 use crate::view::View;
 use dcache_cluster::failover::{Configuration, Member, Registry};
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_cluster::replication::{Body, Replica, ReplicaOutput};
+use dcache_cluster::replication::{Body, Replica, ReplicaOutput, SyncState};
 use dcache_engine::{NamespaceId, SlotRole, Tags};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
@@ -25,6 +25,10 @@ use dcache_protocol::{Consistency, NodeId, PartitionId, Persist, Share, Slot};
 use std::sync::atomic::AtomicU8;
 use std::sync::atomic::Ordering::{Relaxed, Release};
 use std::time::Duration;
+
+/// Time without ticks after the replicas have acknowledged a partition's whole log. Only the commit position is then
+/// left to send, which the state machine delays for longer than this.
+const TICK_PAUSE: Duration = Duration::from_millis(50);
 
 /// Replication operations that need access to the engine.
 impl Node {
@@ -226,9 +230,8 @@ impl Node {
     ) -> Option<R> {
         let _order = partition.order.lock();
         let mut state = partition.state.lock();
-        let PartitionState { replica, waiters, ended, outputs, checkpoints, awaited_level, tap, comparing, .. } =
-            &mut *state;
-        let replica = replica.as_mut()?;
+        let PartitionState { replica, waiters, ended, checkpoints, awaited_level, tap, comparing, .. } = &mut *state;
+        let (replica, outputs) = (replica.as_mut()?, &mut Vec::new());
         let before = (replica.configuration().term, replica.is_primary(), replica.commit());
         let was_moving = replica.addressee().is_some();
         let (discarded, was_lossy) = (replica.discarded(), replica.is_lossy());
@@ -292,11 +295,16 @@ impl Node {
         partition.is_unsettled.store(!is_settled(replica), Release);
         partition.in_sync.store(replica.configuration().in_sync.len().min(255) as u8, Relaxed);
         partition.is_busy.store(!replica.is_idle(), Relaxed);
+        let is_caught_up = is_same && serves && replica.commit() != before.2 && is_settled(replica);
+        let tick_after = if is_caught_up && is_steady(replica) { now + TICK_PAUSE } else { Duration::ZERO };
+        partition.tick_after.store(tick_after.as_micros() as u64, Relaxed);
         self.replication.trim(partition, Some(replica));
         let role = if is_primary { PRIMARY } else { BACKUP };
         let is_new_role = partition.role.load(Relaxed) != role;
         if changes.is_empty() && !is_new_role && (!serves || partition.serving.load(Relaxed) == term) {
-            state.review_deletions(self.config.member());
+            if !state.deletions.is_empty() {
+                state.review_deletions(self.config.member());
+            }
             fresh_at.into_iter().for_each(|requested_at| partition.note_fresh(requested_at));
             return Some(result);
         }
@@ -338,7 +346,9 @@ impl Node {
         let mut state = partition.state.lock();
         partition.is_applying.store(false, Relaxed);
         state.comparing.inventory = inventory;
-        state.review_deletions(self.config.member());
+        if !state.deletions.is_empty() {
+            state.review_deletions(self.config.member());
+        }
         if let Some(replica) = state.replica.as_mut() {
             match lossy {
                 true => replica.note_lossy(),
@@ -417,11 +427,13 @@ impl Node {
     /// Ticks the state machines of this worker's partitions. Returns `true` if any work is pending.
     pub(crate) fn tick_replicas(&self, worker: usize, workers: usize) -> bool {
         let Some(partitions) = self.replication.partitions.get() else { return false };
-        let mut is_busy = false;
+        let (mut is_busy, now) = (false, self.now());
         let own = partitions.list.iter().enumerate().skip(worker).step_by(workers.max(1));
         for (number, partition) in own.filter(|(_, partition)| partition.is_busy.load(Relaxed)) {
             is_busy = true;
-            self.step(PartitionId(number as u16), partition, |replica, now, out| replica.tick(now, out));
+            if now >= Duration::from_micros(partition.tick_after.load(Relaxed)) {
+                self.step(PartitionId(number as u16), partition, |replica, now, out| replica.tick(now, out));
+            }
         }
         is_busy |= self.drop_some_stale(partitions.list.iter().skip(worker).step_by(workers.max(1)));
         self.read_chunks();
@@ -481,4 +493,11 @@ impl Node {
         }
         Ok(())
     }
+}
+
+/// Returns whether a primary has no move, switchover or sync to advance.
+fn is_steady(replica: &Replica) -> bool {
+    replica.configuration().moving.is_none()
+        && !replica.is_draining()
+        && replica.lags().all(|lag| lag.sync_state == SyncState::InSync)
 }

@@ -117,6 +117,13 @@ impl Calls {
                 keys[count] = (place.slot.number(), place.hash);
                 count += 1;
             }
+            for call in calls.iter().filter(|call| call.command.gateway != Gateway::Single) {
+                for key in command::keys_of(call.command, self.args(call)).skip(1).take(PREFETCHED_MAX - count) {
+                    let place = KeyPlace::new(cx.node.engine(), cx.view.pins(), call.database, key);
+                    keys[count] = (place.slot.number(), place.hash);
+                    count += 1;
+                }
+            }
             if count > 1 {
                 cx.node.engine().prefetch(&keys[..count]);
             }

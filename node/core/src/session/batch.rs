@@ -147,7 +147,7 @@ impl Batch {
     }
 
     /// Advances to the next request if it has already been parsed and satisfies `is_such`.
-    #[inline]
+    #[inline(always)]
     pub fn next_if(&mut self, is_such: impl Fn(&Ahead) -> bool) -> bool {
         let is_continuation = self.requests.get(self.next).is_some_and(is_such);
         self.next += usize::from(is_continuation);
