@@ -51,7 +51,7 @@ fn every_data_directory_format_opens_intact() {
             assert_eq!(client.request(&["GET", "orders:1"]), "$-1\r\n");
             assert!(client.request(&["GET", "others:1"]).starts_with("-NOPERM"));
         }
-        if has("disk") || has("disk-sealed") || has("level-5") || has("key-counts") {
+        if has("disk") || has("disk-sealed") || has("level-5") || has("key-counts") || has("pinned") {
             let mut client = RespClient::connect(&node.gateway);
             for key in ["disk:1", "s:1"] {
                 assert_eq!(client.request(&["GET", key]), "$4\r\nkept\r\n", "{key}");
@@ -60,6 +60,10 @@ fn every_data_directory_format_opens_intact() {
             assert_eq!(client.request(&["HGET", "disk:hash", "f"]), "$1\r\nv\r\n");
             assert_eq!(client.request(&["GET", "disk:tagged"]), "$5\r\nalive\r\n");
             assert_eq!(client.request(&["EXISTS", "disk:gone"]), ":0\r\n", "it was invalidated");
+        }
+        if format.ends_with("format-1-pinned") {
+            let found = RespClient::connect(&node.gateway).request(&["EXISTS", "queue:1", "queue:2"]);
+            assert_eq!(found, ":2\r\n");
         }
         let failure_timeout_ms = if format.ends_with("format-1-failure-timeout") { 15_000 } else { 1500 };
         assert_eq!(status["failureTimeoutMs"], failure_timeout_ms, "{format:?}");

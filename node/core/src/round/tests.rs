@@ -207,6 +207,14 @@ fn remote_calls_are_reported_by_prefix() {
 }
 
 #[test]
+fn forwarded_script_is_counted_once() {
+    let ([_, b, _], cluster) = (keys(), Cluster::new(3));
+    let mut client = cluster.client(0, Gateway);
+    client.call(&["EVAL", "return 1", "1", &b]);
+    assert!(client.run("INFO commandstats").contains("cmdstat_eval:calls=1,"));
+}
+
+#[test]
 fn cluster_with_an_older_node_starts_no_round() {
     let ([a, b, c], cluster) = (keys(), Cluster::without_rounds(3));
     let mut client = cluster.client(0, Gateway);

@@ -14,7 +14,6 @@ use crate::handlers::ClientState;
 use crate::intent::{Grant, OnConflict};
 use crate::monitoring::slow::Measurement;
 use crate::monitoring::stages::Stages;
-use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
 use crate::round::retry::Setback;
 use crate::round::tasks::Context;
@@ -183,7 +182,7 @@ impl Machine {
             Ok(command) if command.gateway == Gateway::Script => {
                 let started = job.began();
                 let came = self.run_script(node, job, request.database, command, args);
-                self.count(node, job, command, args, started, &came);
+                Machine::note_duration(node, job, command, args, started);
                 came
             }
             Ok(command) if command.needs_consensus(args, node.view().metadata.level) => {
@@ -207,25 +206,11 @@ impl Machine {
         }
     }
 
-    fn count(
-        &self,
-        node: &Node,
-        job: &Job,
-        command: &'static Command,
-        args: Args<'_>,
-        started: Duration,
-        came: &ScriptOutcome,
-    ) {
+    fn note_duration(node: &Node, job: &Job, command: &'static Command, args: Args<'_>, started: Duration) {
         let request = job.request();
         let took = node.now().saturating_sub(started);
         if let Some(script) = &job.script {
             script.note_run(took);
-        }
-        if request.is_of_peer
-            && let ScriptOutcome::Replied(bytes) = came
-        {
-            let outcome = if bytes.starts_with(b"-") { CommandOutcome::Failed } else { CommandOutcome::Replied };
-            node.stats().worker(self.host.worker).record(usize::from(command.id), took, outcome, 1);
         }
         if took >= node.slow.bounds().took {
             let stages = Stages::run(took);

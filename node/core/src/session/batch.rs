@@ -149,7 +149,7 @@ impl Batch {
     /// Advances to the next request if it has already been parsed and satisfies `is_such`.
     #[inline(always)]
     pub fn next_if(&mut self, is_such: impl Fn(&Ahead) -> bool) -> bool {
-        let is_continuation = self.requests.get(self.next).is_some_and(is_such);
+        let is_continuation = matches!(self.requests.get(self.next), Some(next) if is_such(next));
         self.next += usize::from(is_continuation);
         is_continuation
     }

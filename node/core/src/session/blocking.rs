@@ -87,6 +87,7 @@ impl Request<'_> {
             _ => None,
         };
         if let (ListenerKind::Cluster, Some(node), Some(place)) = (self.listener_kind, node, self.place(command, state))
+            && !command.first_key(self.args).is_some_and(|key| self.view.has_pinned_prefix(key))
         {
             // The slot has just moved. Blocking commands from the cluster port are redirected, never forwarded.
             return Err(WireError::Moved { slot: place.slot, address: format!("{}:{}", node.host, node.port) });

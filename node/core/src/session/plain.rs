@@ -45,6 +45,17 @@ impl Command {
     }
 }
 
+/// Returns whether a request runs `command` on a key of this node.
+#[inline(always)]
+fn is_local_call(ahead: &Ahead, command: &Command, view: &View, database: u16) -> bool {
+    match (&ahead.place, ahead.command) {
+        (Some(place), Some(next)) => {
+            std::ptr::eq(next, command) && place.database == database && view.is_mine(place.slot)
+        }
+        _ => false,
+    }
+}
+
 impl Session {
     /// Runs the current request and those after it for as long as they qualify for the fast path. Returns `false` if
     /// the request that is then current must take the general path.
@@ -69,11 +80,7 @@ impl Session {
             && state.ticket.is_none()
             && !state.has_open_requests()
             && self.paused_since.is_none();
-        let is_next = |ahead: &Ahead| {
-            let is_mine = ahead.place.is_some_and(|place| place.database == database && view.is_mine(place.slot));
-            is_mine && ahead.command.is_some_and(|next| std::ptr::eq(next, command))
-        };
-        if !is_usual || !is_next(first) {
+        if !is_usual || !is_local_call(first, command, view, database) {
             return false;
         }
         // Clone the permissions, because commands borrow the whole client state.
@@ -165,7 +172,10 @@ impl Session {
             *consumed = at.end;
             span.after(command, outcome, at, commit_waits.len());
             let is_over = out.len() >= OUTPUT_BYTES_MAX || client.is_killed() || client.is_ending();
-            if is_over || !span.slow.is_empty() || !self.batch.next_if(is_next) {
+            if is_over
+                || !span.slow.is_empty()
+                || !self.batch.next_if(|next| is_local_call(next, command, view, database))
+            {
                 return true;
             }
         }
