@@ -3,6 +3,7 @@
 use crate::history::Over;
 use crate::resp::RespClient;
 use crate::{DEADLINE, Node, Rng, wait_until};
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::SeqCst};
@@ -36,7 +37,7 @@ pub struct Transfers {
     /// The reads that saw a part of a request.
     pub violations: Mutex<Vec<String>>,
     succeeded: [AtomicI64; KINDS.len()],
-    /// Number of requests with an unknown outcome.
+    /// Number of requests whose outcome is unknown or partial.
     unknown: AtomicI64,
 }
 
@@ -75,6 +76,9 @@ impl Transfers {
     /// Asserts that every acknowledged transfer ran once and completely, and that no refused one ran.
     pub fn must_have_lost_nothing(&self, address: &str) {
         let (client, unknown) = (&mut RespClient::connect(address), self.unknown.load(SeqCst));
+        let mut errors = BTreeMap::<String, usize>::new();
+        self.errors.lock().unwrap().iter().for_each(|error| *errors.entry(error.clone()).or_default() += 1);
+        eprintln!("errors of transfers: {errors:#?}");
         let acknowledged: i64 = self.succeeded[..=Kind::Script as usize].iter().map(|done| done.load(SeqCst)).sum();
         let mut total = |name| numbers(&self.get_all(client, name).unwrap()).iter().sum::<i64>();
         let (ran, balance) = (total("count"), total("account"));
@@ -103,7 +107,10 @@ impl Transfers {
                 let reply = self.attempt(kind, &mut client, &mut rng).unwrap_or_else(|why| format!("-TIMEOUT {why}"));
                 let is_error = |line: &str| line.starts_with('-') && line.parse::<i64>().is_err();
                 if reply.lines().any(is_error) {
-                    self.unknown.fetch_add((reply.contains("TIMEOUT") || reply.starts_with('*')).into(), SeqCst);
+                    // Without rounds, a script or transaction can fail halfway, and its reply then shows that.
+                    let is_partial =
+                        reply.contains("part of the") || reply.contains("@user_script") || reply.starts_with('*');
+                    self.unknown.fetch_add((is_partial || reply.contains("TIMEOUT")).into(), SeqCst);
                     self.errors.lock().unwrap().push(reply);
                     std::thread::sleep(std::time::Duration::from_millis(20));
                     break;
