@@ -448,7 +448,7 @@ impl Fanout {
             FanoutPlan::ApplyBarrier(spread) => Ok(completed.settle_spread(spread, &replies, out, commit_waits)),
             FanoutPlan::Script(running) => completed.settle_script(running, out, commit_waits),
             FanoutPlan::Search(search) => completed.settle_search(*search, replies, out),
-            FanoutPlan::Watched(watched) => watched.settle(origin.database, replies, out).map(|()| None),
+            FanoutPlan::Watched(watched) => completed.settle_watched(watched, replies, out),
             FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, replies, out, commit_waits),
             FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin, replies, out).map(|()| None),
             FanoutPlan::Blocking(_) | FanoutPlan::Pipeline(_) => Ok(None),

@@ -1,6 +1,7 @@
 //! `WATCH` on remote keys: fetches a fingerprint of each key from its owner before replying to the client.
 
-use super::{Fanout, FanoutPlan, ForwardError, Origin};
+use super::retry::CompletedFanout;
+use super::{Fanout, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL};
 use crate::node::Node;
 use crate::route;
 use crate::transaction::WatchedKeys;
@@ -15,32 +16,50 @@ impl Fanout {
         let sub_request = |key: &[u8]| match view.owner(view.slot_in(origin.database, key)) {
             Owner::Other(owner) => Ok(origin.sub_request(owner.id, &[PeerCommand::Watch.word(), key])),
             Owner::Down(owner) => Err(route::down(owner)),
-            Owner::Me | Owner::Unassigned => Err(route::unassigned_slot()),
+            // A sub-request to this node is refused, which causes another retry.
+            Owner::Me => Ok(origin.sub_request(view.me, &[PeerCommand::Watch.word(), key])),
+            Owner::Unassigned => Err(route::unassigned_slot()),
         };
         let sub_requests = watched.keys.iter().map(|key| sub_request(key)).collect::<Result<_, _>>()?;
         Ok(Fanout { sub_requests, barrier: true, ..Fanout::new(origin, FanoutPlan::Watched(watched)) })
     }
 }
 
-impl WatchedKeys {
-    pub(super) fn settle(
-        self,
-        database: u16,
+impl CompletedFanout<'_> {
+    /// Stores the fingerprints that have arrived, and requests those of keys that are changing owner again.
+    pub(super) fn settle_watched(
+        &self,
+        mut watched: WatchedKeys,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
-    ) -> Result<(), WireError> {
-        let number = |reply: &Result<Vec<u8>, ForwardError>| {
-            let text = std::str::from_utf8(reply.as_ref().ok()?.strip_prefix(b"+")?).ok()?;
-            text.trim_end().parse::<u64>().ok()
-        };
-        let numbers: Option<Vec<u64>> = replies.iter().map(number).collect();
-        let Some(numbers) = numbers else {
-            return Err(WireError::TryAgain { reason: "not all watched keys could be read".into() });
-        };
-        let found = self.keys.into_iter().zip(numbers).map(|(key, number)| (database, key, number));
-        self.into.lock().extend(found);
-        out.extend_from_slice(b"+OK\r\n");
-        Ok(())
+    ) -> Result<Option<Fanout>, WireError> {
+        let parse = |reply: &[u8]| std::str::from_utf8(reply.strip_prefix(b"+")?).ok()?.trim_end().parse::<u64>().ok();
+        let failed = || WireError::TryAgain { reason: "not all watched keys could be read".into() };
+        for (key, reply) in std::mem::take(&mut watched.keys).into_iter().zip(replies) {
+            let fingerprint = match reply {
+                Ok(reply) => Some(parse(&reply).ok_or_else(failed)?),
+                Err(error) if self.has_time() && (error == ForwardError::NotOwner || self.view.has_replicas()) => {
+                    self.local_fingerprint(&key)
+                }
+                Err(_) => return Err(failed()),
+            };
+            match fingerprint {
+                Some(fingerprint) => watched.into.lock().push((self.origin.database, key, fingerprint)),
+                None => watched.keys.push(key),
+            }
+        }
+        if watched.keys.is_empty() {
+            out.extend_from_slice(b"+OK\r\n");
+            return Ok(None);
+        }
+        Ok(Some(Fanout::watched(self.view, self.origin, watched)?.with_barrier(RETRY_INTERVAL)))
+    }
+
+    /// Returns the fingerprint of a key that has moved to this node, unless another request holds the key.
+    fn local_fingerprint(&self, key: &[u8]) -> Option<u64> {
+        let (node, view, database) = (self.node, self.view, self.origin.database);
+        let _turn = node.enter_keys(view, self.origin.worker, database, &[key])?;
+        view.is_mine(view.slot_in(database, key)).then(|| number_of(node, view, database, key))
     }
 }
 

@@ -20,6 +20,13 @@ fn pipeline(client: &mut Caller<'_>, lines: &str) -> String {
     client.request(&lines.replace('|', "\r\n"))
 }
 
+fn move_partitions(cluster: &Cluster, from: usize, to: usize) {
+    let mut moved = fixture::metadata(3);
+    moved.table.iter_mut().filter(|it| it.holder() == Some(id(from))).for_each(|it| *it = fixture::held_by(to));
+    moved.epoch.0 += 1;
+    cluster.publish(&moved);
+}
+
 fn await_release(cluster: &Cluster) {
     cluster.run_until(|| cluster.nodes.iter().all(|node| !node.has_intents() && !node.has_rounds(0)));
 }
@@ -69,10 +76,7 @@ fn mget_notices_a_transaction_after_a_move() {
     cluster.set_stopped(2, true);
     let mget = reader.start(&["MGET", &b, &c]);
     cluster.hop();
-    let mut moved = fixture::metadata(3);
-    moved.table.iter_mut().filter(|it| it.holder() == Some(id(1))).for_each(|it| *it = fixture::held_by(2));
-    moved.epoch.0 += 1;
-    cluster.publish(&moved);
+    move_partitions(&cluster, 1, 2);
     cluster.client(2, Gateway).call(&["MSET", &b, "1", &c, "1"]);
     cluster.set_stopped(2, false);
     assert_eq!(reader.finish(mget), "*2|$1|1|$1|1|");
@@ -99,6 +103,19 @@ fn watch_covers_keys_of_all_nodes() {
             pipeline(&mut client, &format!("MULTI|INCR {a}|INCR {c}|EXEC")),
             format!("+OK|+QUEUED|+QUEUED|{end}")
         );
+    }
+}
+
+#[test]
+fn watch_follows_a_moved_key() {
+    for to in [0, 2] {
+        let ([a, b, c], cluster) = (keys(), Cluster::new(3));
+        let mut client = cluster.client(0, Gateway);
+        let step = client.session.advance(&client.node, format!("WATCH {b} {c}\r\n").as_bytes(), &mut Vec::new()).step;
+        let crate::Step::Forward(watch) = step else { panic!("{step:?}") };
+        move_partitions(&cluster, 1, to);
+        assert_eq!(client.finish(watch), "+OK|");
+        assert_eq!(pipeline(&mut client, &format!("INCR {b}|MULTI|INCR {a}|EXEC")), ":1|+OK|+QUEUED|*-1|");
     }
 }
 
