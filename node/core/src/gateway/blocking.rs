@@ -325,6 +325,10 @@ impl BlockingAttempt {
             });
             match ran.unwrap_or(Err(WireError::Syntax)) {
                 Ok(()) => {}
+                Err(WireError::WrongType) if !origin.command.is_write() => {
+                    out.truncate(start);
+                    return Err(WireError::WrongType);
+                }
                 // Entries already read from earlier streams cannot be put back, so ignore the error.
                 Err(_) if !self.found.is_empty() => {
                     out.truncate(start);
@@ -467,6 +471,11 @@ impl BlockingAttempt {
             Some(Ok(reply)) if reads_streams(origin.command) && !reply.starts_with(b"-") => {
                 self.fragments.pop_front();
                 self.found.push(reply);
+            }
+            Some(Ok(reply))
+                if !self.found.is_empty() && !origin.command.is_write() && reply.starts_with(b"-WRONGTYPE") =>
+            {
+                return Err(WireError::WrongType);
             }
             Some(_) if !self.found.is_empty() => drop(self.fragments.pop_front()),
             Some(Ok(reply)) => {
