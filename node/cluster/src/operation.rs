@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn raised_rate_applies_at_once() {
+    fn raised_rate_applies_immediately() {
         let slow = Pace { rate_bytes: 64 << 10, moves_at_once: 1, guard_p99_us: 0 };
         let (mut metadata, mut operations, now) = (growing(slow), Operations::default(), Duration::from_secs(1));
         operations.step(now, &metadata, Pressure::default());

@@ -48,7 +48,7 @@ pub fn snapshot() -> ClockSnapshot {
     ClockSnapshot(now(), CLOCK.get())
 }
 
-/// Sets the clocks of a thread outside the runtime. They stand still until the next call.
+/// Sets the clocks of a thread outside the runtime. They are frozen until the next call.
 pub fn freeze(ClockSnapshot(time, clock): ClockSnapshot) {
     FROZEN.set(time);
     CLOCK.set(clock);

@@ -203,7 +203,7 @@ async fn transmit(world: &World, from: usize, to: usize) -> Result<(), ForwardEr
         if !world.delivers_late() {
             std::future::pending::<()>().await;
         }
-        // As in TCP, lost data either arrives late or the stream breaks.
+        // Lost data either arrives late or breaks the stream, as in TCP.
         sleep(MS * 200).await;
         if world.net.rng.borrow_mut().chance(200) {
             return Err(ForwardError::LinkLost);

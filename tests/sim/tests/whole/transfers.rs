@@ -80,7 +80,7 @@ pub async fn run(world: &Rc<World>, consistency: Consistency) {
     let (is_strong, generations) = (consistency == Consistency::Strong, generations(&world.metadata()));
     let scenario =
         Rc::new(Scenario { world: world.clone(), is_strong, generations, audit, is_quiet, is_healed, is_void });
-    // As a task, the scenario is woken in order with the nodes' tasks, which the aimed faults rely on.
+    // The scenario task is woken in order with the nodes' tasks, which the aimed faults rely on.
     let ran = tokio::task::spawn_local(scenario.clone().run()).await.expect("no task panics");
     match scenario.audit.take().check().and(ran) {
         Ok(()) => world.was_calm.set(true),
