@@ -26,7 +26,7 @@ pub enum Group {
 
 /// The result of a write, as reported to its client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Fate {
+pub enum WriteOutcome {
     Acknowledged,
     Refused,
     Unknown,
@@ -48,7 +48,7 @@ pub struct Read {
 struct Write {
     group: Group,
     began: Duration,
-    fate: Fate,
+    outcome: WriteOutcome,
     /// The time of the acknowledgement, or `Duration::MAX`. Until then, an eventual `MSET` may run again.
     acknowledged_at: Duration,
     /// The time at which the write was first acknowledged or read, or `Duration::MAX`.
@@ -69,15 +69,16 @@ impl Audit {
     pub fn begin(&mut self, group: Group, follows: Option<i64>) -> i64 {
         let number = self.writes.len() as i64 + 1;
         let (acknowledged_at, visible_from) = (Duration::MAX, Duration::MAX);
-        let write = Write { group, began: now(), fate: Fate::Unknown, acknowledged_at, visible_from, follows };
+        let write =
+            Write { group, began: now(), outcome: WriteOutcome::Unknown, acknowledged_at, visible_from, follows };
         self.writes.insert(number, write);
         number
     }
 
-    pub fn end(&mut self, number: i64, fate: Fate) {
+    pub fn end(&mut self, number: i64, outcome: WriteOutcome) {
         let write = self.writes.get_mut(&number).expect("the write has begun");
-        write.fate = fate;
-        if fate == Fate::Acknowledged {
+        write.outcome = outcome;
+        if outcome == WriteOutcome::Acknowledged {
             (write.acknowledged_at, write.visible_from) = (now(), now());
         }
     }
@@ -106,7 +107,7 @@ impl Audit {
             }
             if let Some(earlier) = self.observe(entry.abs(), read)?.follows
                 && read.is_ordered
-                && self.writes[&earlier].fate == Fate::Acknowledged
+                && self.writes[&earlier].outcome == WriteOutcome::Acknowledged
                 && !entries.contains(&earlier)
             {
                 return Err(format!("write {entry} overtook write {earlier}"));
@@ -130,8 +131,9 @@ impl Audit {
         if !read.values.iter().flatten().copied().eq(1..=JOBS) {
             return Err("half of an LMOVE is visible".into());
         }
-        let may_have_run =
-            |write: &&Write| write.group == read.group && write.began <= read.ended && write.fate != Fate::Refused;
+        let may_have_run = |write: &&Write| {
+            write.group == read.group && write.began <= read.ended && write.outcome != WriteOutcome::Refused
+        };
         let expected = self.visible_before(read).count()..=self.writes.values().filter(may_have_run).count();
         match expected.contains(&read.values[0].len()) {
             true => Ok(()),
@@ -141,7 +143,7 @@ impl Audit {
 
     /// Records that `read` saw a write. Fails if that write must not have run.
     fn observe(&mut self, number: i64, read: &Read) -> Result<&Write, String> {
-        let write = self.writes.get_mut(&number).filter(|write| write.fate != Fate::Refused);
+        let write = self.writes.get_mut(&number).filter(|write| write.outcome != WriteOutcome::Refused);
         let write = write.ok_or_else(|| format!("refused write {number} is visible"))?;
         write.visible_from = write.visible_from.min(read.ended);
         Ok(write)

@@ -6,7 +6,7 @@
 //! Two events void the guarantees, so later reads are not checked: a failover in an eventual namespace, and the loss of
 //! all in-sync nodes of a partition. The cluster must still release its intents and serve all keys again.
 
-use crate::audit::{Audit, Fate, Group, JOBS, Read};
+use crate::audit::{Audit, Group, JOBS, Read, WriteOutcome};
 use crate::client::Connection;
 use crate::net::{MS, now};
 use crate::operator;
@@ -205,7 +205,7 @@ impl Scenario {
         replies
     }
 
-    /// Sends one write and records its fate. Returns `None` if the connection must not be used again.
+    /// Sends one write and records its outcome. Returns `None` if the connection must not be used again.
     async fn write(&self, connection: &mut Connection, writer: Writer) -> Option<()> {
         let mut keys = self.keys(writer.group());
         if writer != Writer::Lmove {
@@ -237,9 +237,9 @@ impl Scenario {
         };
         let replies = self.send(connection, &requests).await?;
         for (number, reply) in numbers.iter().rev().zip(replies.iter().rev()) {
-            let fate = fate_of(reply);
-            self.audit.borrow_mut().end(*number, fate);
-            if fate == Fate::Acknowledged {
+            let outcome = outcome_of(reply);
+            self.audit.borrow_mut().end(*number, outcome);
+            if outcome == WriteOutcome::Acknowledged {
                 self.world.count_success(format!("{writer:?}"));
             }
         }
@@ -401,11 +401,11 @@ fn transaction<'a>(requests: impl IntoIterator<Item = Vec<&'a str>>) -> Vec<Vec<
 }
 
 /// Interprets the reply to a write. Any error other than `TIMEOUT` promises that nothing ran.
-fn fate_of(reply: &Value) -> Fate {
+fn outcome_of(reply: &Value) -> WriteOutcome {
     match error_in(reply) {
-        Some(error) if error.starts_with("TIMEOUT") => Fate::Unknown,
-        None if *reply != Value::Null => Fate::Acknowledged,
-        _ => Fate::Refused,
+        Some(error) if error.starts_with("TIMEOUT") => WriteOutcome::Unknown,
+        None if *reply != Value::Null => WriteOutcome::Acknowledged,
+        _ => WriteOutcome::Refused,
     }
 }
 
