@@ -497,6 +497,17 @@ impl Replica {
         self.log.after(self.applied).take(to.saturating_sub(self.applied) as usize).map(|entry| &entry.effect)
     }
 
+    /// Returns the address and size of each piece of heap memory that most steps read, for prefetching.
+    #[inline]
+    pub fn hot_memory(&self) -> [(usize, usize); 3] {
+        let (peers, in_sync) = (&self.peers[..], &self.configuration.in_sync[..]);
+        [
+            (peers.as_ptr().addr(), size_of_val(peers)),
+            (in_sync.as_ptr().addr(), size_of_val(in_sync)),
+            self.log.end_in_memory(),
+        ]
+    }
+
     /// Returns the number of entries discarded because a new primary did not have them.
     pub fn discarded(&self) -> u64 {
         self.discarded

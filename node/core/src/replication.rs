@@ -34,6 +34,7 @@ mod journal;
 mod loading;
 mod pacing;
 pub mod persistence_hook;
+mod prefetch;
 pub mod queue;
 mod round_records;
 pub mod saving;
@@ -478,7 +479,9 @@ impl Replication {
             std::mem::take(&mut *changed)
         };
         let outputs = &mut Vec::new();
-        for number in changed {
+        let prefetch =
+            |numbers: &&[PartitionId]| prefetch::prefetch(numbers.iter().filter_map(|number| self.of(*number)));
+        for &number in changed.chunks(apply::FRAMES_AHEAD).inspect(prefetch).flatten() {
             let Some(partition) = self.of(number) else { continue };
             partition.is_changed.store(false, Relaxed);
             let mut state = partition.state.lock();

@@ -76,6 +76,7 @@ pub use invalidations::{
     SavedEntry,
 };
 pub use journal::{Cause, EntryChange, Journal, SlotRole};
+pub use pages::prefetch as prefetch_address;
 pub use policy::{CURVE_MISSES_MIN, Choice, CurveStats, MissesAtSize, Policy, UnknownPolicy};
 pub use refresh::Refresh;
 pub use scan::{EntryPart, Visit};

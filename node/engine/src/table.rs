@@ -230,9 +230,13 @@ impl Tables {
         let table = &self.tables[number as usize];
         let words = self.words_of(table);
         let tag = tag_of(hash);
-        if words.len() == HALF {
-            let found = words.iter().position(|word| (word >> 48) as u16 == tag && *word != 0 && is_it(Word(*word)))?;
-            return Some((Place { table: number, index: found as u32 }, Word(words[found])));
+        if let Ok(words) = <&[u64; HALF]>::try_from(words) {
+            for (index, word) in (0..).zip(words) {
+                if (word >> 48) as u16 == tag && *word != 0 && is_it(Word(*word)) {
+                    return Some((Place { table: number, index }, Word(*word)));
+                }
+            }
+            return None;
         }
         let buckets = words.len() / BUCKET;
         let mut bucket = home(tag, buckets);

@@ -35,6 +35,12 @@ impl Log {
         self.entries.back().map_or(self.base, |logged| logged.entry.position)
     }
 
+    /// Returns the address and size of the last entry and the place for the next one.
+    #[inline]
+    pub fn end_in_memory(&self) -> (usize, usize) {
+        self.entries.back().map_or((0, 0), |last| (std::ptr::from_ref(last).addr(), 2 * size_of::<Logged>()))
+    }
+
     pub fn bytes(&self) -> u64 {
         self.entries.back().map_or(0, |logged| logged.through - self.base_through)
     }

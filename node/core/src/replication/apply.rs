@@ -5,6 +5,7 @@
 //! misses. The state machines decide when an effect or chunk is due.
 
 use super::comparing::Inventory;
+use super::prefetch::{prefetch, prefetch_bytes};
 use super::staging::Stagings;
 use super::{Partition, UnreplicatedChunk, WantedChunk, effect, round_records, walk, wire};
 use crate::node::Node;
@@ -27,7 +28,7 @@ const CHUNKS_PER_STEP: usize = 4;
 
 /// Maximum number of keys per prefetch, and number of messages scanned ahead to find them.
 const PREFETCH_MAX: usize = 64;
-const FRAMES_AHEAD: usize = 32;
+pub(super) const FRAMES_AHEAD: usize = 32;
 
 /// The context for applying effects to one partition.
 pub(super) struct Applier<'a> {
@@ -232,7 +233,9 @@ impl Node {
         self.check_lease(self.now());
         let mut keys = Vec::new();
         frames.chunks(FRAMES_AHEAD).all(|frames| {
-            frames.iter().for_each(|frame| self.expect(frame, &mut keys));
+            prefetch(frames.iter().filter_map(|frame| self.replication.of(wire::partition_of(frame)?)));
+            self.for_due_effects(frames, |effect| prefetch_bytes(effect.as_ptr().addr(), effect.len().min(256)));
+            self.for_due_effects(frames, |effect| keys.extend(place_of(self.engine(), effect)));
             self.engine().prefetch(&keys);
             keys.clear();
             frames.iter().all(|frame| self.receive_replication_frame(from, frame))
@@ -244,13 +247,15 @@ impl Node {
         }
     }
 
-    /// Collects up to [`PREFETCH_MAX`] keys that will be changed when the message in `frame` is processed.
-    fn expect(&self, frame: &[u8], keys: &mut Vec<(u16, u64)>) {
-        let Some((number, commit)) = wire::commit_of(frame) else { return };
-        let Some(partition) = self.replication.of(number) else { return };
-        let state = partition.state.lock();
-        let due = state.replica.iter().flat_map(|replica| replica.due(commit)).take(PREFETCH_MAX);
-        keys.extend(due.filter_map(|effect| place_of(self.engine(), effect)));
+    /// Visits the first [`PREFETCH_MAX`] effects that each of the messages will cause to be applied.
+    fn for_due_effects(&self, frames: &[&[u8]], mut visit: impl FnMut(&Bytes)) {
+        for (number, commit) in frames.iter().filter_map(|frame| wire::commit_of(frame)) {
+            if let Some(partition) = self.replication.of(number)
+                && let Some(replica) = &partition.state.lock().replica
+            {
+                replica.due(commit).take(PREFETCH_MAX).for_each(&mut visit);
+            }
+        }
     }
 
     /// Reads pending full-sync chunks, as long as their destinations can accept more.

@@ -189,6 +189,11 @@ pub fn logical_time_of(bytes: &[u8]) -> Option<u64> {
     rest.number()
 }
 
+/// Returns the partition number with which a message starts.
+pub fn partition_of(bytes: &[u8]) -> Option<PartitionId> {
+    bytes.first_chunk().map(|number| PartitionId(u16::from_le_bytes(*number)))
+}
+
 /// Returns the partition and commit position of an append, or `None` for any other message.
 pub fn commit_of(bytes: &[u8]) -> Option<(PartitionId, u64)> {
     let mut rest = UnreadEffect(bytes);

@@ -125,6 +125,11 @@ impl Calls {
                 }
             }
             if count > 1 {
+                if cx.view.has_replicas() {
+                    cx.node
+                        .replication()
+                        .prefetch_slots(keys[..count].iter().map(|key| key.0), calls[0].command.is_write());
+                }
                 cx.node.engine().prefetch(&keys[..count]);
             }
         };
