@@ -44,6 +44,7 @@ RESET_AFTER_FAILURE = """
     if {$failed} {
         catch {reconnect}
         foreach words {{client unpause} {script kill} {config set maxmemory 0}} { catch {r {*}$words} }
+        catch { foreach {- id} [regexp -all -inline -line {^id=(\\d+) .* flags=b } [r client list]] { r client unblock $id } }
     }
     if {$::dump_logs && $failed} {"""
 
@@ -116,6 +117,8 @@ def prepare_redis(source: Path) -> None:
         (source / f"src/redis-{tool}").symlink_to(shutil.which("redis-cli") or "/bin/false")
     for name, old, new in (
         ("test", "\n    if {$::dump_logs && $failed} {", RESET_AFTER_FAILURE),
+        # The suite cuts the length of this prefix from every error, which hides the cause of those that lack it.
+        ("test", "set msg [string range $error 10 end]", "set msg [regsub {^assertion:} $error {}]"),
         ("server", "        r config set $param $val\n\n", "        catch {r config set $param $val}\n\n"),
     ):
         path = source / f"tests/support/{name}.tcl"
