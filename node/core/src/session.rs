@@ -385,8 +385,10 @@ impl Session {
     /// Returns whether [`Session::write_pushes`] has anything to write.
     #[inline]
     pub fn has_pushes(&self, node: &Node) -> bool {
-        self.client.pushes.is_waiting()
-            || self.state.topology_pushes.is_some_and(|sent| sent != node.topology_pushes().count())
+        let are_pending = self.client.pushes.is_waiting()
+            || self.state.topology_pushes.is_some_and(|sent| sent != node.topology_pushes().count());
+        // A push must not appear between the elements of an `EXEC` reply.
+        are_pending && self.state.unfinished_exec.is_none()
     }
 
     /// Appends the client's pending push messages. `out` must end at a reply boundary.

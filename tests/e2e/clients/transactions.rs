@@ -1,5 +1,6 @@
 //! Requests that are atomic across nodes, and pinned prefixes.
 
+use super::pubsub::wire::RawClient;
 use dcache_harness::history::{cluster, rounds, wait_until_healthy};
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::transfers::Transfers;
@@ -84,4 +85,33 @@ fn pinned_prefix_stays_together_through_a_switchover() {
     assert_eq!(listed["items"].as_array().unwrap().iter().filter(|key| key["node"] == owner).count(), 20);
     nodes[0].ok(&home, &["cluster", "failover", owner, "--yes"]);
     (0..20).for_each(|n| assert_eq!(client.request(&["INCR", &format!("mail:{n}")]), ":2\r\n"));
+}
+
+#[test]
+fn pushes_follow_the_whole_reply_of_their_request() {
+    let home = Home::new();
+    let nodes = cluster(&home);
+    let key = key_of(&status(&home, &nodes[0]), "n2", "key");
+    let (mut client, mut other) = (RawClient::to(&nodes[0].gateway), RawClient::to(&nodes[2].gateway));
+    client.send("HELLO 3|");
+    client.rest();
+    client.request("SUBSCRIBE news", ">3|$9|subscribe|$4|news|:1|");
+    other.request("SUBSCRIBE news", "*3|$9|subscribe|$4|news|:1|");
+    let message = ">3|$7|message|$4|news|$1|a|";
+    for _ in 0..20 {
+        client.request(&format!("MULTI|SET {key} 1|PUBLISH news a|PUBLISH news a"), "+OK|+QUEUED|+QUEUED|+QUEUED|");
+        client.request("EXEC", &format!("*3|+OK|:2|:2|{message}{message}"));
+        let script = "redis.call('publish', 'news', 'a') for i = 1, 10000 do end return 7";
+        client.request(&format!("EVAL \"{script}\" 0"), &format!(":7|{message}"));
+    }
+}
+
+#[test]
+fn limit_without_room_refuses_queued_remote_writes() {
+    let home = Home::new();
+    let nodes = cluster(&home);
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    client.request(&["CONFIG", "SET", "maxmemory", "1"]);
+    client.request(&["MULTI"]);
+    assert!(client.request(&["SET", &key_of(&status(&home, &nodes[0]), "n2", "key"), "1"]).starts_with("-OOM"));
 }

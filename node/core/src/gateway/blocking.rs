@@ -58,7 +58,7 @@ const RETRY_AFTER: Duration = Duration::from_millis(200);
 pub(super) struct BlockingAttempt {
     /// `None` if the client must not block.
     blocked: Option<Blocked>,
-    request: Vec<u8>,
+    pub request: Vec<u8>,
     /// Fragments that have no reply yet. The first one is in progress.
     fragments: VecDeque<WaitingFragment>,
     /// Non-empty `XREAD` or `XREADGROUP` replies, which are merged into one.

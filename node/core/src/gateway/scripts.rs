@@ -55,6 +55,11 @@ impl Fanout {
         self.job().is_none_or(|job| job.reply.is_settled())
     }
 
+    /// Returns whether the request waits for replicas, which can take indefinitely.
+    pub fn waits_for_replicas(&self) -> bool {
+        matches!(self.plan, FanoutPlan::WaitForReplicas(_))
+    }
+
     /// Returns the job that must run before the reply, if any. Pass it to [`Node::submit`].
     pub fn job(&self) -> Option<&Arc<Job>> {
         match &self.plan {

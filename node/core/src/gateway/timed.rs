@@ -74,6 +74,9 @@ impl Fanout {
         if self.round().is_some() {
             return (stages.total() >= node.slow.bounds().took).then(|| self.args());
         }
+        if let FanoutPlan::Blocking(attempt) = &self.plan {
+            return (stages.total() >= node.slow.bounds().took).then(|| attempt.request.clone());
+        }
         // A transaction is forwarded in an internal encoding that the client never sent.
         let is_clients =
             matches!(self.plan, FanoutPlan::Whole) && !std::ptr::eq(self.origin.command, &*transaction::ROW);

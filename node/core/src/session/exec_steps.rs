@@ -33,6 +33,8 @@ impl Session {
                 if let Some(mode) = &mut self.state.tracking {
                     mode.caching = None;
                 }
+                // The next transaction of a pipeline would delay these again.
+                self.client.pushes.take(self.state.version, super::OUTPUT_BYTES_MAX, out);
                 return Executed::Queued;
             }
             Some(ExecStep::Replied(reply, held)) => {

@@ -16,6 +16,9 @@ use dcache_protocol::resp::reply::{Reply, Version};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 
+/// The smallest amount of memory that a node allocates for a namespace.
+const PAGE_BYTES_MIN: u64 = 4096;
+
 impl Request<'_> {
     /// Applies the client's special modes. Returns `Some` if the request has been handled and must not be run by the
     /// caller.
@@ -106,9 +109,13 @@ impl Request<'_> {
             },
             routed => routed.map(|_| ()),
         };
-        // Only the owner knows whether it is out of memory. A remote owner reports that at `EXEC`.
-        let is_mine = first.is_none_or(|slot| self.view.is_mine(slot));
-        let is_full = is_mine && self.node.is_out_of_memory_for(self.view, command, self.args, state.database);
+        // A remote owner reports at `EXEC` that it is out of memory, unless the limit leaves no room on any node.
+        let is_known = || {
+            let namespace = self.view.namespace_of(state.database, command.first_key(self.args).unwrap_or_default());
+            first.is_none_or(|slot| self.view.is_mine(slot))
+                || self.view.namespace(namespace).memory_max_bytes.is_some_and(|bytes| bytes < PAGE_BYTES_MIN)
+        };
+        let is_full = self.node.is_out_of_memory_for(self.view, command, self.args, state.database) && is_known();
         let Some(transaction) = &mut state.transaction else { return Executed::Refused };
         let routed = match () {
             () if command.internal_flags.has(InternalFlags::NOT_QUEUED) => {

@@ -206,15 +206,16 @@ impl Connection {
                 poll_fn(|context| self.poll_event(next_wait, true, context)).await?
             } else {
                 // Push messages that were queued while the client was blocked must precede the reply that unblocks it.
-                let waited = self.outbox.is_barred();
+                let waited = self.outbox.is_waiting();
                 self.settle();
-                if waited && !self.outbox.is_barred() {
+                if waited && !self.outbox.is_waiting() {
                     self.write_pushes(true)?;
                 }
                 self.write_pushes(false)?;
                 self.write()?;
                 if next_wait == NextWait::Unblock && !self.is_blocked() {
                     next_wait = self.process_buffered();
+                    self.write_pushes(false)?;
                     self.write()?;
                 }
                 if self.is_at_end && (next_wait == NextWait::Read || self.outbox.is_waiting()) {
@@ -395,6 +396,9 @@ impl Connection {
     fn write_pushes(&mut self, before_last: bool) -> io::Result<()> {
         let mut iterations = 0;
         while self.session.has_pushes(&self.shared.core) && self.outbox.unwritten_bytes() < PUSH_BYTES_MAX {
+            if !before_last && self.outbox.delays_pushes() {
+                break;
+            }
             if iterations == PUSH_WRITES_PER_ITERATION {
                 self.notify.notify();
                 return Ok(());

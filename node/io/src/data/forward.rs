@@ -82,6 +82,11 @@ impl OpenFanout {
         self.is_barrier
     }
 
+    /// See [`Fanout::waits_for_replicas`].
+    pub fn waits_for_replicas(&self) -> bool {
+        self.fanout.as_ref().is_some_and(Fanout::waits_for_replicas)
+    }
+
     /// Returns the memory held by the replies received so far, in bytes.
     pub fn held_bytes(&self) -> usize {
         self.replies.iter().flatten().flatten().map(Vec::capacity).sum()

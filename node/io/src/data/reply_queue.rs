@@ -235,6 +235,12 @@ impl Outbox {
         }
     }
 
+    /// Returns `true` if push messages must wait for the last reply. That reply may hold a value that they invalidate.
+    pub fn delays_pushes(&self) -> bool {
+        let Some(OutboxEntry::Open(fanout)) = self.queue.back() else { return false };
+        fanout.borrow().is_barrier() && !fanout.borrow().waits_for_replicas()
+    }
+
     /// Converts completed entries to bytes, starting at the front. Stops at the first incomplete entry, because nothing
     /// behind it can be written yet.
     pub fn settle(&mut self, worker: &Rc<Worker>, wake: &Wake, notify: &Arc<TaskNotify>) {

@@ -66,6 +66,20 @@ fn client_blocks_on_keys_of_any_node() {
 }
 
 #[test]
+fn remote_pop_is_in_slow_log_once_served() {
+    let (cluster, key) = (Cluster::new(3), key_of(1, 3, 0));
+    cluster.exchange_interests();
+    let mut other = cluster.client(0, ListenerKind::Gateway);
+    other.run("CONFIG SET slowlog-log-slower-than 0");
+    let mut client = waiting(&cluster, 0, &format!("BLPOP {key} 0"));
+    assert_eq!(other.request("SLOWLOG GET").matches("BLPOP").count(), 0);
+    other.run(&format!("RPUSH {key} a"));
+    cluster.exchange_interests();
+    assert_eq!(client.received(), popped(&key, "a"));
+    assert_eq!(other.request("SLOWLOG GET").matches("BLPOP").count(), 1);
+}
+
+#[test]
 fn remote_stream_read_waits_for_new_entries() {
     let cluster = Cluster::new(3);
     cluster.exchange_interests();
