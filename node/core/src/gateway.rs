@@ -558,7 +558,7 @@ impl Origin {
 
 impl Fanout {
     /// Makes a retry a barrier, so that the client's later requests for the same key cannot overtake it.
-    fn with_barrier(self, delay: Duration) -> Fanout {
+    pub(crate) fn with_barrier(self, delay: Duration) -> Fanout {
         Fanout { barrier: true, delay, ..self }
     }
 }

@@ -175,6 +175,10 @@ fn tracking_client_is_notified_of_remote_changes() {
         writer.request(&format!("SET {key} v"), "+OK|");
         reader.expect(&format!(">2|$10|invalidate|*1|${}|{key}|", key.len()), name);
     }
+    let [declared, computed] = ["declared", "computed"].map(|prefix| key_of(&status, "n2", prefix));
+    reader.request(&format!("EVAL \"return redis.call('get', ARGV[1])\" 1 {declared} {computed}"), "_|");
+    writer.request(&format!("MSET {declared} v {computed} v"), "+OK|");
+    reader.expect(&format!(">2|$10|invalidate|*1|${}|{computed}|", computed.len()), "a script has read it");
     let key = key_of(&status, "n3", "lost");
     reader.request(&format!("GET {key}"), "_|");
     nodes[2].process.0.kill().unwrap();

@@ -141,7 +141,9 @@ impl Request<'_> {
     /// in Redis.
     #[inline]
     fn track(&self, command: &'static Command, state: &mut ClientState, client: &Arc<Client>) {
-        self.remember(command, state, client);
+        if !self.is_tracked_script(command, state) {
+            self.remember(command, state, client);
+        }
         let is_transaction = command.name == "multi"
             || state.transaction.as_ref().is_some_and(|transaction| transaction.is_open)
             || state.unfinished_exec.is_some();
@@ -165,5 +167,16 @@ impl Request<'_> {
         if may_read && state.tracking.as_ref().is_some_and(|mode| mode.remembers()) {
             self.node.remember(client.id, command, self.args);
         }
+    }
+
+    /// Returns whether a script runs on this node wherever its keys are, so that exactly its reads are tracked. Pinned
+    /// keys are exempt, because their scripts must not need round trips.
+    pub(super) fn is_tracked_script(&self, command: &'static Command, state: &ClientState) -> bool {
+        command.gateway == Gateway::Script
+            && state.tracking.as_ref().is_some_and(|mode| !mode.opts_in && !mode.opts_out && mode.remembers())
+            && self.listener_kind == ListenerKind::Gateway
+            && self.view.has_rounds()
+            && state.database & dcache_protocol::namespace::PINNED == 0
+            && !keys_of(command, self.args).any(|key| self.view.has_pinned_prefix(key))
     }
 }

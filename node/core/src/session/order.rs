@@ -43,6 +43,9 @@ impl Request<'_> {
                 _ => OrderedTarget::Several,
             };
         }
+        if self.is_tracked_script(command, state) {
+            return OrderedTarget::Several;
+        }
         if command.internal_flags.has(InternalFlags::INVALIDATES) {
             return OrderedTarget::AllNodes;
         }

@@ -187,6 +187,9 @@ impl Request<'_> {
                 }
                 self.run_here(command, state, out, commit_waits).map(|()| None)
             }
+            _ if self.is_tracked_script(command, state) => {
+                Ok(Some(self.job(command, state).with_barrier(Duration::ZERO)))
+            }
             // A node on the previous release would reply with a syntax error.
             Route::Remote(_) if self.view.level() < TAGS && command::needs_tags(command, self.args) => {
                 tag::check_level(self.view.level()).map(|()| None)
