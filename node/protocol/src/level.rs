@@ -8,7 +8,7 @@
 //! the older release. A node whose level is below the cluster's is rejected with an explanation.
 
 /// The highest protocol level that this build supports.
-pub const LEVEL: u16 = 6;
+pub const LEVEL: u16 = 7;
 
 /// The first level at which values may be collections, which have their own replication format.
 pub const COLLECTIONS: u16 = 2;
@@ -106,6 +106,9 @@ pub const CLUSTER_WIDE_CLIENTS: u16 = 6;
 
 /// The first level at which a prefix or database 0 can be pinned.
 pub const PINNED_PREFIXES: u16 = 6;
+
+/// The first level at which a namespace can restrict eviction to keys with a TTL.
+pub const EVICTION_SCOPE: u16 = 7;
 
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;
