@@ -7,7 +7,7 @@ use dcache_app::flags::value::{
     Maybe, PersistOr, maybe_duration, maybe_percent, maybe_replicas, maybe_size, persist, tag_rule, words,
 };
 use dcache_protocol::namespace::{Reads, StrongRead};
-use dcache_protocol::{Consistency, Eviction, Placement};
+use dcache_protocol::{Consistency, Eviction, EvictionScope, Placement};
 use std::path::PathBuf;
 
 #[derive(Debug, Subcommand)]
@@ -49,6 +49,10 @@ pub struct NamespaceSet {
     /// Eviction policy; `auto` selects one automatically, and `none` rejects writes when memory is full
     #[arg(long, value_name = "POLICY", value_parser = words(Eviction::ALL, Eviction::name))]
     pub eviction: Option<Eviction>,
+
+    /// Keys that may be evicted; `expiring` keeps keys without a TTL, as Redis's volatile policies do
+    #[arg(long, value_name = "KEYS", value_parser = words(EvictionScope::ALL, EvictionScope::name))]
+    pub evict: Option<EvictionScope>,
 
     /// Memory limit on each node, such as 512MiB; `none` for no limit
     #[arg(long, value_name = "SIZE", value_parser = maybe_size)]
@@ -148,7 +152,7 @@ pub struct NamespaceSet {
         long,
         value_name = "FILE",
         value_hint = ValueHint::FilePath,
-        conflicts_with_all = ["prefix", "database", "eviction", "memory_max", "memory_min", "default_ttl", "max_ttl", "ttl_jitter", "grace", "lease", "ahead", "fills", "settle", "tags", "consistency", "replicas", "min_in_sync", "strong_read", "reads", "max_staleness", "minority_writes", "placement", "persist"]
+        conflicts_with_all = ["prefix", "database", "eviction", "evict", "memory_max", "memory_min", "default_ttl", "max_ttl", "ttl_jitter", "grace", "lease", "ahead", "fills", "settle", "tags", "consistency", "replicas", "min_in_sync", "strong_read", "reads", "max_staleness", "minority_writes", "placement", "persist"]
     )]
     pub file: Option<PathBuf>,
 

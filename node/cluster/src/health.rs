@@ -128,6 +128,7 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     findings.extend(configuration::findings(snapshot.nodes));
     findings.extend(snapshot.nodes.iter().filter_map(off));
     findings.extend(snapshot.nodes.iter().filter_map(refusing));
+    findings.extend(snapshot.nodes.iter().filter_map(mostly_protected));
     findings.extend_from_slice(snapshot.metadata_findings);
     findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
     let health = match findings.first().map(|finding| finding.level) {
@@ -231,8 +232,8 @@ fn refusing(node: &NodeStatus) -> Option<Finding> {
             let is_at = |used: u64, limit: u64| used.saturating_mul(10) >= limit.saturating_mul(9);
             let limit = n.memory_max_bytes.unwrap_or(u64::MAX).min(report.memory_limit_bytes);
             // Other namespaces may have used up the memory that a non-evicting namespace needs.
-            let is_out_of_memory =
-                n.eviction == Eviction::None && is_at(report.memory_used_bytes, report.memory_limit_bytes);
+            let is_out_of_memory = (n.eviction == Eviction::None || n.protected_bytes > 0)
+                && is_at(report.memory_used_bytes, report.memory_limit_bytes);
             is_at(n.memory_used_bytes, limit) || is_out_of_memory
         })
         .map(|n| n.name.as_str())
@@ -240,8 +241,20 @@ fn refusing(node: &NodeStatus) -> Option<Finding> {
     (!full.is_empty()).then(|| {
         let message = format!("{} is full and is rejecting writes in namespace {}", node.name, full.join(", "));
         let hint =
-            "raise the namespace's memory limit, or enable eviction: dcache namespace set NAME --eviction lru".into();
+            "raise the namespace's memory limit, or enable eviction: dcache namespace set NAME --eviction lru --evict all".into();
         finding("MEM-01", Some(&node.name), message, Some(hint))
+    })
+}
+
+/// Reports a namespace whose keys without a TTL leave little memory that can be evicted.
+fn mostly_protected(node: &NodeStatus) -> Option<Finding> {
+    let report = node.report.as_ref()?;
+    report.namespaces.iter().find_map(|namespace| {
+        let limit = namespace.memory_max_bytes.unwrap_or(u64::MAX).min(report.memory_limit_bytes);
+        let percent =
+            namespace.protected_bytes.saturating_mul(100).checked_div(limit).filter(|percent| *percent >= 75)?;
+        let message = format!("keys without a TTL take {percent} % of namespace {} on {}", namespace.name, node.name);
+        Some(finding("MEM-05", Some(&node.name), message, Some("give keys a TTL, or raise the memory limit".into())))
     })
 }
 

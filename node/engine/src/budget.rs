@@ -70,9 +70,16 @@ struct NamespaceBudget {
     refused: AtomicU64,
     /// The portion of `bytes` held by each stripe.
     shares: Box<[AtomicU64]>,
+    /// The portions of `bytes` and of `shares` that are protected from eviction (`stripe/protected.rs`).
+    protected: AtomicU64,
+    protected_shares: Box<[AtomicU64]>,
 }
 
 impl NamespaceBudget {
+    fn evictable_share(&self, stripe: usize) -> u64 {
+        self.shares[stripe].load(Relaxed).saturating_sub(self.protected_shares[stripe].load(Relaxed))
+    }
+
     /// Charges `pages` to the account and returns their size in bytes. Returns `None` if that would exceed the maximum.
     fn raise(&self, pages: u32, need: Need) -> Option<u64> {
         let bytes = u64::from(pages) * PAGE as u64;
@@ -93,6 +100,8 @@ impl Budget {
             is_evictable: AtomicBool::new(true),
             refused: AtomicU64::new(0),
             shares: (0..stripes).map(|_| AtomicU64::new(0)).collect(),
+            protected: AtomicU64::new(0),
+            protected_shares: (0..stripes).map(|_| AtomicU64::new(0)).collect(),
         };
         Budget {
             arena,
@@ -215,6 +224,13 @@ impl Budget {
         account.shares[stripe].fetch_sub(bytes, Relaxed);
     }
 
+    /// Sets the part of a stripe's share that is protected from eviction.
+    pub fn set_protected(&self, namespace: NamespaceId, stripe: usize, bytes: u64) {
+        let account = self.of(namespace);
+        let before = account.protected_shares[stripe].swap(bytes, Relaxed);
+        account.protected.fetch_add(bytes.wrapping_sub(before), Relaxed);
+    }
+
     /// Copies the counts of rejected writes into `stats`, extending it for namespaces that have no other activity.
     pub fn add_refused(&self, stats: &mut Vec<NamespaceCounters>) {
         for (id, namespace) in self.namespaces.iter().enumerate() {
@@ -269,7 +285,7 @@ impl Budget {
     pub fn is_full(&self, namespace: NamespaceId) -> bool {
         let account = self.of(namespace);
         let most = soft(account.max_bytes.load(Relaxed).min(self.arena.limit_bytes()));
-        let kept = if account.is_evictable.load(Relaxed) { 0 } else { account.bytes.load(Relaxed) };
+        let kept = if account.is_evictable.load(Relaxed) { &account.protected } else { &account.bytes }.load(Relaxed);
         kept + self.arena.run_bytes_min() as u64 > most
     }
 
@@ -278,10 +294,10 @@ impl Budget {
         account.bytes.load(Relaxed) > account.max_bytes.load(Relaxed)
     }
 
-    /// Returns the bytes that a namespace uses above its guaranteed minimum.
+    /// Returns the bytes that a namespace uses above both its guaranteed minimum and its protected entries.
     fn surplus(&self, namespace: NamespaceId) -> u64 {
         let account = self.of(namespace);
-        account.bytes.load(Relaxed).saturating_sub(account.min_bytes.load(Relaxed))
+        account.bytes.load(Relaxed).saturating_sub(account.min_bytes.load(Relaxed).max(account.protected.load(Relaxed)))
     }
 
     /// Returns the amount of free memory below which writes start to reclaim.
@@ -320,17 +336,16 @@ impl Budget {
         if keeps_all { ReclaimUrgency::DeadSpace } else { what }
     }
 
-    /// Returns whether `stripe` holds at least its fair share of the namespace's memory, to within one segment.
+    /// Returns whether `stripe` holds at least its fair share of the namespace's evictable memory, to within one segment.
     fn has_its_share(&self, namespace: NamespaceId, stripe: usize) -> bool {
         let account = self.of(namespace);
-        let share = account.shares[stripe].load(Relaxed) + self.segment_bytes_max;
-        share >= account.bytes.load(Relaxed) / self.stripes as u64
+        let share = account.evictable_share(stripe) + self.segment_bytes_max;
+        share >= account.bytes.load(Relaxed).saturating_sub(account.protected.load(Relaxed)) / self.stripes as u64
     }
 
-    /// Returns the stripe that holds most of the namespace's memory.
+    /// Returns the stripe that holds most of the namespace's evictable memory.
     fn richest(&self, namespace: NamespaceId) -> usize {
-        let shares = self.of(namespace).shares.iter().enumerate();
-        shares.max_by_key(|(_, share)| share.load(Relaxed)).map_or(0, |(stripe, _)| stripe)
+        (0..self.stripes).max_by_key(|stripe| self.of(namespace).evictable_share(*stripe)).unwrap_or(0)
     }
 
     /// Returns whether `bytes` would not fit even after evicting everything evictable. Avoids evicting for a write that

@@ -581,6 +581,9 @@ impl<'a> Guard<'a> {
         match (word, found) {
             (Ok(word), Some(found)) => self.stripe.move_word(&found, word),
             (Ok(word), None) => self.stripe.enter(self.slot, hash, word),
+            // A header without an expiry is shorter, so `PERSIST` needs no memory.
+            (Err(OutOfMemory), Some(found))
+                if handle.is_none() && self.stripe.overwrite(self.slot, &mut { found }, &draft, namespace) => {}
             (Err(OutOfMemory), Some(found)) => {
                 // The journal accepted the change under this same lock, so it also accepts the eviction.
                 self.stripe.may_go(self.slot, hash, found.word, Cause::Evicted);

@@ -178,6 +178,8 @@ pub struct EngineConfig {
 pub struct NamespaceConfig {
     /// The eviction policy.
     pub policy: Policy,
+    /// Whether entries without an expiry are never evicted.
+    pub evicts_only_expiring: bool,
     /// Memory limit for the namespace's entries, in bytes. If `None`, only the engine's limit applies.
     pub memory_max_bytes: Option<u64>,
     /// Guaranteed memory in bytes. Other namespaces cannot evict this one's entries below it.
@@ -330,7 +332,7 @@ impl Engine {
         let (policies, refreshes) = (configs.map(|config| config.policy), configs.map(|config| config.refresh));
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
-            stripe.configure(&policies);
+            stripe.configure(&policies, configs.map(|config| config.evicts_only_expiring));
             stripe.leases.configure(&refreshes);
         }
         for (is_auto, policy) in self.is_auto.iter().zip(policies) {

@@ -10,6 +10,8 @@ pub struct NamespaceCounters {
     pub bytes: u64,
     /// Total size of the keys and values alone, in bytes.
     pub stored_bytes: u64,
+    /// Estimate of the part of `bytes` that is protected from eviction because its entries have no expiry.
+    pub protected_bytes: u64,
     /// Reads that found the key.
     pub hits: u64,
     /// Reads that did not find the key.
@@ -37,6 +39,7 @@ impl NamespaceCounters {
         self.items += other.items;
         self.bytes += other.bytes;
         self.stored_bytes += other.stored_bytes;
+        self.protected_bytes += other.protected_bytes;
         self.hits += other.hits;
         self.misses += other.misses;
         self.sets += other.sets;

@@ -22,6 +22,7 @@ mod heap;
 mod invalid;
 mod leases;
 mod miss_causes;
+mod protected;
 mod reclaim;
 mod segments;
 mod slots;
@@ -51,6 +52,7 @@ use fills::FillLog;
 use heap::Garbage;
 use leases::FillLeases;
 use miss_causes::{MissTracker, RemovalCause};
+use protected::{PROTECTED, Protection};
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
@@ -128,7 +130,9 @@ struct ReclaimWalk {
 struct Space {
     policy: Policy,
     replacement: Box<dyn Replacement>,
-    queues: [SegmentQueue; QUEUES],
+    /// The policy's queues, followed by [`PROTECTED`].
+    queues: [SegmentQueue; QUEUES + 1],
+    protection: Protection,
     sparse: VecDeque<u32>,
     walk: Option<ReclaimWalk>,
     /// A run reserved for the next segment, so that a write with a reservation succeeds whichever queue it goes to.
@@ -188,6 +192,8 @@ pub struct Stripe {
     free_segments: Vec<u32>,
     spaces: Vec<Option<Box<Space>>>,
     policies: Box<[Policy; NAMESPACES]>,
+    /// Whether each namespace evicts only entries with an expiry.
+    protecting: [bool; NAMESPACES],
     /// Each namespace's policy state that is shared by all stripes.
     shared: Arc<[Arc<NamespacePolicy>]>,
     /// Tick of the most recent access, write or reclamation.
@@ -255,6 +261,7 @@ impl Stripe {
             free_segments: Vec::new(),
             spaces: Vec::new(),
             policies: Box::new([Policy::default(); NAMESPACES]),
+            protecting: [false; NAMESPACES],
             shared: parts.shared,
             now: 0,
             slots: vec![SlotState::default(); parts.slots as usize],
@@ -376,7 +383,8 @@ impl Stripe {
             Box::new(Space {
                 policy,
                 replacement: replacement_of(policy, shared, budget),
-                queues: [SegmentQueue::default(); QUEUES],
+                queues: Default::default(),
+                protection: Protection::default(),
                 sparse: VecDeque::new(),
                 walk: None,
                 spare: None,
@@ -415,7 +423,7 @@ impl Stripe {
             if used != now {
                 found.layout.set_used(bytes, now);
             }
-            (segment.namespace, segment.queue, used)
+            (segment.namespace, segment.queue % PROTECTED, used)
         };
         let heap = self.heap_of(self.bytes_at(found.word), &found.layout);
         let bytes = u32::try_from(found.layout.len() + heap).unwrap_or(u32::MAX);
@@ -442,8 +450,13 @@ impl Stripe {
     }
 
     /// Sets each namespace's eviction policy. Existing entries are kept.
-    pub fn configure(&mut self, policies: &[Policy; NAMESPACES]) {
-        *self.policies = *policies;
+    pub fn configure(&mut self, policies: &[Policy; NAMESPACES], protecting: [bool; NAMESPACES]) {
+        (*self.policies, self.protecting) = (*policies, protecting);
+        for index in 0..self.spaces.len() {
+            if self.spaces[index].is_some() {
+                self.count_protected(NamespaceId(index as u8));
+            }
+        }
         for ((space, policy), shared) in self.spaces.iter_mut().zip(policies).zip(self.shared.iter()) {
             if let Some(space) = space
                 && space.policy != *policy
@@ -468,7 +481,12 @@ impl Stripe {
     pub fn stats(&self) -> impl Iterator<Item = (usize, NamespaceCounters)> {
         let of = |space: &Space| {
             let stored_bytes = space.stats.stored_bytes + space.heap_bytes;
-            NamespaceCounters { bytes: space.run_bytes, stored_bytes, ..space.stats }
+            NamespaceCounters {
+                bytes: space.run_bytes,
+                stored_bytes,
+                protected_bytes: space.protection.bytes,
+                ..space.stats
+            }
         };
         self.spaces.iter().enumerate().filter_map(move |(id, space)| Some((id, of(space.as_deref()?))))
     }

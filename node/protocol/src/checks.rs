@@ -261,6 +261,13 @@ pub const CHECKS: &[Check] = &[
         runbook: "Lower `--memory`, or leave more headroom on the host. See [sizing](sizing.md).",
     },
     Check {
+        id: "MEM-05",
+        level: Warning,
+        finds: "keys without a TTL take 75 % of a namespace that evicts only expiring keys",
+        why: "little memory is left for caching, and writes fail once there is none",
+        runbook: "Give the keys a TTL, delete them, or raise the limit. See [namespaces](namespaces.md).",
+    },
+    Check {
         id: "DISK-01",
         level: Warning,
         finds: "the disk of a data directory is nearly full",

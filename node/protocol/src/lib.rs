@@ -45,7 +45,7 @@ pub mod user;
 
 pub use failure_timeout::FailureTimeout;
 pub use level::{LEVEL, LEVEL_OLDEST};
-pub use namespace::{Consistency, Eviction, Match, NamespaceSpec, Placement};
+pub use namespace::{Consistency, Eviction, EvictionScope, Match, NamespaceSpec, Placement};
 pub use node::{Addresses, Incarnation, NodeId, NodeRecord, NodeState, Share};
 pub use partition::{Epoch, PartitionId, Seq};
 pub use persist::Persist;

@@ -4,12 +4,14 @@
 //! belong to `default`.
 
 mod fit;
+mod maxmemory_policy;
 mod pins;
 
 pub use fit::{ClusterShape, Misfit, MisfitKind};
+pub use maxmemory_policy::EvictionScope;
 pub use pins::Pins;
 
-use crate::level::{GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, level_first};
+use crate::level::{EVICTION_SCOPE, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, level_first};
 use crate::persist::Persist;
 use crate::tag_rule::{TAG_RULES_MAX, TagRule};
 use serde::{Deserialize, Serialize};
@@ -72,16 +74,6 @@ impl Eviction {
             Eviction::Cost => "cost",
             Eviction::Random => "random",
             Eviction::None => "none",
-        }
-    }
-
-    /// Returns the closest Redis `maxmemory-policy`, for clients that query it.
-    pub fn redis_policy(self) -> &'static str {
-        match self {
-            Eviction::Lfu | Eviction::WTinyLfu => "allkeys-lfu",
-            Eviction::Random => "allkeys-random",
-            Eviction::None => "noeviction",
-            _ => "allkeys-lru",
         }
     }
 }
@@ -248,6 +240,9 @@ pub struct NamespaceSpec {
     /// The eviction policy.
     #[serde(default)]
     pub eviction: Eviction,
+    /// The keys that the policy may evict.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub evict: EvictionScope,
     /// The memory limit per node, covering keys, values and overhead. If `None`, only the node's own limit applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_max_bytes: Option<u64>,
@@ -371,6 +366,7 @@ impl NamespaceSpec {
             name: DEFAULT.into(),
             matches: None,
             eviction: Eviction::default(),
+            evict: EvictionScope::default(),
             memory_max_bytes: None,
             memory_min_bytes: None,
             default_ttl_ms: None,
@@ -547,6 +543,7 @@ impl NamespaceSpec {
     /// Returns the lowest protocol level that supports every feature this spec uses. See [`crate::level`].
     pub fn level(&self) -> u16 {
         match self {
+            _ if self.evict != EvictionScope::default() => EVICTION_SCOPE,
             _ if self.pinned_prefix().is_some() => PINNED_PREFIXES,
             _ if !self.tags.is_empty() || self.lookback_ms() > 0 => TAGS,
             _ if self.grace_ms.is_some() => GRACE,

@@ -163,6 +163,10 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
         for (column, value) in COLUMNS.iter().zip(cells(&namespace, held)).skip(1) {
             app.out.line(&format!("  {:11}  {value}", column.name.to_lowercase()))?;
         }
+        if namespace.spec.evict == dcache_protocol::EvictionScope::Expiring {
+            let (policy, bytes) = (namespace.spec.maxmemory_policy(), format_size(namespace.stats.protected_bytes));
+            app.out.line(&format!("  {:11}  expiring ({policy}); keys without a TTL take about {bytes}", "evict"))?;
+        }
         if namespace.spec.placement != Placement::default() {
             app.out.line(&format!("  {:11}  {}", "placement", namespace.spec.placement))?;
         }
@@ -322,6 +326,7 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
             .hint("pass --prefix TEXT or --database N"));
     }
     spec.eviction = args.eviction.unwrap_or(spec.eviction);
+    spec.evict = args.evict.unwrap_or(spec.evict);
     spec.consistency = args.consistency.unwrap_or(spec.consistency);
     spec.strong_read = args.strong_read.unwrap_or(spec.strong_read);
     spec.reads = args.reads.unwrap_or(spec.reads);
@@ -370,6 +375,7 @@ fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<Str
         [
             ("match", spec.matches.as_ref().map_or_else(|| "everything else".into(), ToString::to_string)),
             ("eviction", spec.eviction.to_string()),
+            ("evict", spec.evict.name().into()),
             ("memory maximum", maybe(spec.memory_max_bytes, format_size)),
             ("memory minimum", maybe(spec.memory_min_bytes, format_size)),
             ("default TTL", maybe(spec.default_ttl_ms, format_duration_ms)),

@@ -10,7 +10,7 @@ use dcache_protocol::control::{
 };
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::size::{parse_duration_ms, parse_size};
-use dcache_protocol::{Consistency, Eviction, FailureTimeout, Match, NamespaceSpec, Persist, Placement};
+use dcache_protocol::{Consistency, Eviction, EvictionScope, FailureTimeout, Match, NamespaceSpec, Persist, Placement};
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Error as _, MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
@@ -56,6 +56,8 @@ struct NamespaceFile {
     matches: Option<Match>,
     #[serde(default)]
     eviction: Eviction,
+    #[serde(default)]
+    evict: EvictionScope,
     #[serde(default, alias = "memoryMax", alias = "memory-max-bytes", alias = "memoryMaxBytes")]
     memory_max: ByteSize,
     #[serde(default, alias = "memoryMin", alias = "memory-min-bytes", alias = "memoryMinBytes")]
@@ -154,6 +156,7 @@ impl NamespaceFile {
             name: self.name,
             matches: self.matches,
             eviction: self.eviction,
+            evict: self.evict,
             memory_max_bytes: self.memory_max.0,
             memory_min_bytes: self.memory_min.0,
             default_ttl_ms: either(path, "default-ttl", self.default_ttl, self.default_ttl_ms)?,

@@ -18,7 +18,7 @@ use dcache_keyspace::glob::{self, Case};
 use dcache_keyspace::help;
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::SETTINGS;
-use dcache_protocol::namespace::{DATABASES, Eviction, NamespaceSpec};
+use dcache_protocol::namespace::{DATABASES, NamespaceSpec};
 use dcache_protocol::resp::parse::{Args, Limits};
 use dcache_protocol::settings::SettingValues;
 use dcache_protocol::size::parse_size;
@@ -290,26 +290,14 @@ fn namespace_with(node: &Node, database: u16, args: &[&[u8]]) -> Result<Option<N
                 }
                 after.memory_max_bytes = Some(bytes).filter(|bytes| (1..most).contains(bytes));
             }
-            "maxmemory-policy" if value.eq_ignore_ascii_case(before.eviction.redis_policy()) => {}
-            "maxmemory-policy" => {
-                after.eviction = match value.to_ascii_lowercase().as_str() {
-                    "allkeys-lru" => Eviction::Lru,
-                    "allkeys-lfu" => Eviction::Lfu,
-                    "allkeys-random" => Eviction::Random,
-                    "noeviction" => Eviction::None,
-                    "volatile-lru" | "volatile-lfu" | "volatile-random" | "volatile-ttl" => {
-                        return Err(failed("dcache evicts keys whether or not they have a TTL; use an allkeys policy"));
-                    }
-                    _ => {
-                        let why = "argument(s) must be one of the following: allkeys-lru, allkeys-lfu, allkeys-random, noeviction";
-                        return Err(failed(why));
-                    }
-                };
-            }
+            "maxmemory-policy" => after.set_maxmemory_policy(&value).map_err(|why| failed(&why))?,
             _ => return Err(failed("not a namespace setting")),
         }
     }
     after.check()?;
+    if after.level() > view.level() {
+        return Err(failed("maxmemory-policy", "volatile policies are available once every node has been upgraded"));
+    }
     Ok((after != *before).then_some(after))
 }
 
@@ -512,7 +500,6 @@ mod tests {
                 "this node has 67108864 bytes for entries; to raise the limit, use dcache node start \
                      --memory SIZE",
             ),
-            ("CONFIG SET maxmemory-policy volatile-lru", "use an allkeys policy"),
             ("CONFIG SET maxmemory-policy nosuch", "argument(s) must be one of"),
         ] {
             let refused = client.request(line);

@@ -212,7 +212,7 @@ fn namespace<'a>(context: &Context<'a>) -> &'a NamespaceSpec {
 
 /// Returns the Redis name of the eviction policy of the client's namespace.
 pub(super) fn policy(context: &Context<'_>) -> &'static str {
-    namespace(context).eviction.redis_policy()
+    namespace(context).maxmemory_policy()
 }
 
 /// Returns the memory limit of the client's namespace on this node, in bytes.

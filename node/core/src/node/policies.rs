@@ -54,7 +54,9 @@ pub(super) fn configure(engine: &Engine, view: &View) {
             ahead_ms: spec.ahead_ms.unwrap_or(0),
         });
         let memory_max_bytes = spec.memory_max_bytes;
-        configs[index] = Some(NamespaceConfig { policy, memory_max_bytes, memory_min_bytes, refresh });
+        let evicts_only_expiring = spec.evict == dcache_protocol::EvictionScope::Expiring;
+        configs[index] =
+            Some(NamespaceConfig { policy, evicts_only_expiring, memory_max_bytes, memory_min_bytes, refresh });
     }
     engine.configure(&configs);
     engine.invalidations().set_lookback(view.namespaces().map(|(_, spec)| spec.lookback_ms()).max().unwrap_or(0));

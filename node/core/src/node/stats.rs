@@ -178,6 +178,7 @@ impl Node {
                 stats.items = engine.items;
                 stats.stored_bytes = engine.stored_bytes;
                 stats.memory_used_bytes = engine.bytes;
+                stats.protected_bytes = engine.protected_bytes;
                 stats.hits = engine.hits;
                 stats.misses = engine.misses;
                 stats.sets = engine.sets;

@@ -20,7 +20,6 @@ use crate::script::job::JobState;
 use crate::script::{Job, ScriptReply};
 use crate::transaction::{self, with_args};
 use dcache_cluster::mutant::{Rule, is_broken};
-use dcache_protocol::Eviction;
 use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::peer::{DataHeader, PeerCommand};
@@ -100,10 +99,10 @@ impl AtomicRequest {
             self.is_transaction = args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec);
             if !self.is_transaction {
                 let command = command::resolve(args)?;
-                let never_evicts = |key| view.namespace(view.namespace_of(database, key)).eviction == Eviction::None;
+                let can_fill_up = |key| view.namespace(view.namespace_of(database, key)).can_fill_up();
                 survey.is_absolute = command.is_absolute(args);
                 survey.may_not_fit = command.may_allocate()
-                    && (request.bytes.len() > LARGE_BYTES || keys_of(command, args).any(never_evicts));
+                    && (request.bytes.len() > LARGE_BYTES || keys_of(command, args).any(can_fill_up));
                 return survey.add(cx, database, command, args, &request.bytes);
             }
             let (watched, requests) = transaction::parts_of(database, args);

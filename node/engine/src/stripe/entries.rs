@@ -16,7 +16,7 @@ impl Stripe {
         need: Need,
         prepared: &mut Option<PageRun>,
     ) -> Option<Word> {
-        let (queue, uses) = target;
+        let (queue, uses) = (self.queue_for(namespace, target.0, draft.expires_at_ms != NEVER), target.1);
         let bytes = draft.len();
         let wanted = if draft.grows { bytes + bytes / GROWTH_PADDING_DIVISOR } else { bytes };
         let is_apart = wanted > bytes && self.gets_own_segment(namespace, bytes);
@@ -37,6 +37,7 @@ impl Stripe {
         }
         let word = Word::new(hash, uses, number, offset);
         self.note_fields(word);
+        self.report_protected(namespace);
         Some(word)
     }
 
@@ -57,6 +58,7 @@ impl Stripe {
         let (namespace, (queue, uses)) = (staged.namespace(), target);
         let run = staged.settle(self.number);
         self.space(namespace).run_bytes += run.len() as u64;
+        let queue = self.queue_for(namespace, queue, Layout::read(&run.bytes()[gap..]).has_expiry());
         let number = self.add_segment(run, namespace, queue)?;
         self.segment_mut(number).len = gap as u32;
         let word = Word::new(hash, uses, number, gap as u32);
@@ -68,6 +70,7 @@ impl Stripe {
         self.count_in(number, layout.len() as u32, stored, database, expires_at_ms, slot);
         self.note_tags(word);
         self.seal(number);
+        self.report_protected(namespace);
         Some(word)
     }
 
@@ -248,7 +251,7 @@ impl Stripe {
             }
             let Some(victim) = self.tables.guess_any(local, hash) else { break };
             let hash_of_victim = hash_of_entry(&self.hasher, self.bytes_at(victim.1));
-            if !self.may_go(slot, hash_of_victim, victim.1, Cause::Evicted) {
+            if !self.may_evict(slot, hash_of_victim, victim.1) {
                 break;
             }
             let layout = Layout::read(self.bytes_at(victim.1));
@@ -281,7 +284,7 @@ impl Stripe {
     /// Feeds a write or an expiry change to the miss ratio curve, if the key is sampled.
     #[inline]
     pub fn try_write(&mut self, namespace: NamespaceId, hash: u64, word: Word) {
-        if self.space(namespace).curve.has(hash) {
+        if self.space(namespace).curve.has(hash) && !self.is_protected(word) {
             self.try_sizes(namespace, hash, KeyAccess::Write(self.written(word)));
         }
     }
@@ -357,7 +360,7 @@ impl Stripe {
     pub fn count_hit(&mut self, namespace: NamespaceId, hash: u64, word: Word, now: u32) {
         let space = self.space(namespace);
         space.stats.hits += 1;
-        if space.curve.has(hash) {
+        if space.curve.has(hash) && !self.is_protected(word) {
             self.now = now;
             self.try_sizes(namespace, hash, KeyAccess::Hit(self.written(word)));
         }
@@ -381,7 +384,8 @@ impl Stripe {
         let (old, new) = (found.layout.len(), draft.len());
         let number = found.word.segment();
         let segment = self.segment(number);
-        if segment.namespace != namespace || segment.state == SegmentState::Walked {
+        let becomes_evictable = segment.queue == PROTECTED && draft.expires_at_ms != NEVER;
+        if segment.namespace != namespace || segment.state == SegmentState::Walked || becomes_evictable {
             return false;
         }
         let pages_for = |bytes| self.budget.arena().pages_for(bytes);

@@ -68,6 +68,7 @@ impl Stripe {
                     Some(walk) => walk,
                     None => {
                         self.release_spare(namespace);
+                        self.report_protected(namespace);
                         done.is_stuck = true;
                         return done;
                     }
@@ -89,7 +90,11 @@ impl Stripe {
                 (number, true)
             }
             None if keeps_all => (self.most_dead(namespace)?, true),
-            None => (self.oldest(namespace, now_ms)?, false),
+            None => match self.oldest(namespace, now_ms) {
+                Some(number) => (number, false),
+                None if self.protects(namespace, false) => (self.most_dead(namespace)?, true),
+                None => return None,
+            },
         };
         self.unlink(number);
         self.segment_mut(number).state = SegmentState::Walked;
@@ -110,7 +115,7 @@ impl Stripe {
     }
 
     fn oldest(&mut self, namespace: NamespaceId, now_ms: u64) -> Option<u32> {
-        let queues = self.space(namespace).queues;
+        let [queues @ .., _] = self.space(namespace).queues;
         let stats = queues.map(|SegmentQueue { oldest, open, stats, .. }| {
             let has_open = open != NIL && self.segment(open).items > 0;
             let first = if oldest != NIL { oldest } else { open };
@@ -127,7 +132,9 @@ impl Stripe {
         // After a full pass in which nothing in this queue could be evicted, move on to the next queue.
         let rounds = space.passed / stats[wanted].items.max(1);
         let wanted = (wanted + rounds as usize) % QUEUES;
-        for queue in std::iter::once(wanted).chain(0..QUEUES) {
+        // Entries that are no longer protected go to the policy first.
+        let released = (!self.protects(namespace, false)).then_some(usize::from(PROTECTED));
+        for queue in released.into_iter().chain([wanted]).chain(0..QUEUES) {
             let space = self.space(namespace);
             let SegmentQueue { oldest, open, .. } = space.queues[queue];
             if oldest != NIL {
@@ -284,8 +291,8 @@ impl Stripe {
             self.remove(slot, &found);
             return true;
         }
-        let queue = self.segment(number).queue;
-        let (queue, uses) = if keeps || self.passes(namespace, slot) {
+        let queue = self.queue_for(namespace, self.segment(number).queue, layout.has_expiry());
+        let (queue, uses) = if keeps || queue == PROTECTED || self.passes(namespace, slot) {
             (queue, word.uses())
         } else {
             let bytes = u32::try_from(length + heap).unwrap_or(u32::MAX);
@@ -324,7 +331,7 @@ impl Stripe {
         if self.forward(namespace, hash, slot, &found, (queue, uses)) {
             return true;
         }
-        if keeps_all || !self.may_go(slot, hash, word, Cause::Evicted) {
+        if keeps_all || !self.may_evict(slot, hash, word) {
             return false;
         }
         done.bytes += length as u64;
@@ -391,12 +398,13 @@ impl Stripe {
 
     /// Moves an entry to another namespace, or evicts it if there is no space.
     pub(super) fn move_to(&mut self, slot: u16, hash: u64, found: &Found, namespace: NamespaceId, now: u32) {
-        let target = (self.target(namespace, hash, found.layout.len(), now).0, found.word.uses());
+        let queue = self.target(namespace, hash, found.layout.len(), now).0;
+        let target = (self.queue_for(namespace, queue, found.layout.has_expiry()), found.word.uses());
         let old = self.namespace_of(found.word);
         let heap = self.heap_of(self.bytes_at(found.word), &found.layout) as u64;
         if self.forward(namespace, hash, slot, found, target) {
             self.heap_moves(old, namespace, heap);
-        } else if self.may_go(slot, hash, found.word, Cause::Evicted) {
+        } else if target.0 != PROTECTED && self.may_evict(slot, hash, found.word) {
             self.count_gone(slot, hash, found.word, Cause::Evicted);
             self.remove(slot, found);
         }

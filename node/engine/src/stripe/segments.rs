@@ -64,7 +64,8 @@ impl Stripe {
             let segment = self.segment(open);
             segment.run.len() - segment.len as usize >= bytes
         };
-        if opens.iter().all(|open| *open != NIL && has_capacity(*open)) {
+        let used = QUEUES + usize::from(self.protects(namespace, false));
+        if opens[..used].iter().all(|open| *open != NIL && has_capacity(*open)) {
             return none;
         }
         let length = self.segment_bytes(namespace).max(bytes);
@@ -96,6 +97,7 @@ impl Stripe {
     pub(super) fn give(&mut self, namespace: NamespaceId, run: PageRun) {
         self.space(namespace).run_bytes -= run.len() as u64;
         self.budget.give(namespace, self.number, run.len() as u64);
+        self.report_protected(namespace);
     }
 
     /// Returns a segment of `queue` with space for `bytes`, allocating one if necessary.

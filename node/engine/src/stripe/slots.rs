@@ -21,11 +21,12 @@ impl Stripe {
                 let replacement = replacement_of(self.policies[id.index()], &self.shared[id.index()], &self.budget);
                 let space = self.space(id);
                 space.replacement = replacement;
-                space.queues = [SegmentQueue::default(); QUEUES];
+                space.queues = Default::default();
                 space.curve.sleep();
                 space.sparse.clear();
                 (space.walk, space.live_bytes) = (None, 0);
                 (space.stats.items, space.stats.stored_bytes) = (0, 0);
+                self.report_protected(id);
             }
         }
         self.segments = vec![None];

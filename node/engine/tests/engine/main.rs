@@ -12,5 +12,6 @@ mod misses;
 mod model;
 mod parts;
 mod promises;
+mod protected;
 mod records;
 mod tags;

@@ -290,6 +290,8 @@ pub struct NamespaceStats {
     pub stored_bytes: u64,
     /// The total size of the memory pages that the entries occupy.
     pub memory_used_bytes: u64,
+    /// Estimate of the memory of keys that cannot be evicted because they have no TTL.
+    pub protected_bytes: u64,
     /// The configured memory maximum, if any.
     pub memory_max_bytes: Option<u64>,
     /// The configured memory minimum, if any.
@@ -326,6 +328,7 @@ impl NamespaceStats {
         self.items += other.items;
         self.stored_bytes += other.stored_bytes;
         self.memory_used_bytes += other.memory_used_bytes;
+        self.protected_bytes += other.protected_bytes;
         self.hits += other.hits;
         self.misses += other.misses;
         self.sets += other.sets;

@@ -101,6 +101,11 @@ impl NamespaceSpec {
             let (min, limit) = (format_size(min), format_size(limit));
             add(Unsatisfied, format!("memory-min {min} applies per node, but the smallest node has only {limit}"));
         }
+        if self.evict == super::EvictionScope::Expiring && self.eviction == super::Eviction::None {
+            add(Ignored, "evict expiring has no effect with eviction none".into());
+        } else if self.evict == super::EvictionScope::Expiring && self.default_ttl_ms.or(self.max_ttl_ms).is_some() {
+            add(Ignored, "evict expiring protects no new key, because default-ttl or max-ttl gives each a TTL".into());
+        }
         if self.max_staleness_ms.is_some() && self.reads != Reads::Any {
             add(Ignored, "max-staleness has no effect unless reads is set to any".into());
         }

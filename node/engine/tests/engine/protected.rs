@@ -1,0 +1,81 @@
+//! Namespaces that evict only entries with an expiry.
+
+use dcache_engine::*;
+
+const NAMESPACE: NamespaceId = NamespaceId(0);
+const LATER: Option<u64> = Some(1 << 40);
+
+fn engine(policy: Policy, evicts_only_expiring: bool) -> Engine {
+    let slot_of = |_, key: &[u8]| u16::from(key[3] % 16);
+    let engine = Engine::new(EngineConfig { memory_bytes: 8 << 20, slots: 16, threads: 2, slot_of });
+    configure(&engine, policy, evicts_only_expiring);
+    engine
+}
+
+fn configure(engine: &Engine, policy: Policy, evicts_only_expiring: bool) {
+    engine.configure(&[Some(NamespaceConfig { policy, evicts_only_expiring, ..NamespaceConfig::default() })]);
+}
+
+/// Writes 1 kB, or a value with a segment of its own for every 101st key.
+fn set(engine: &Engine, key: u32, expiry: Option<u64>) -> Result<(), Refused> {
+    let (value, now) = (vec![7; if key.is_multiple_of(101) { 20_000 } else { 1000 }], u64::from(key));
+    let mut guard = engine.reserve_and_lock(key as u16 % 16, NAMESPACE, charge(4, value.len() as u64), now)?;
+    guard.set(0, &key.to_be_bytes(), ValueRef::String(&value), expiry, NAMESPACE, now)
+}
+
+fn set_expiry(engine: &Engine, key: u32, expiry: Option<u64>) {
+    assert_eq!(engine.lock(key as u16 % 16).set_expiry(0, &key.to_be_bytes(), expiry, 0), Ok(true));
+}
+
+fn held(engine: &Engine, keys: std::ops::Range<u32>) -> usize {
+    keys.filter(|key| engine.lock(*key as u16 % 16).peek(0, &key.to_be_bytes(), 0).is_some()).count()
+}
+
+fn flood(engine: &Engine) {
+    (100_000..130_000).for_each(|key| set(engine, key, LATER).unwrap());
+}
+
+#[test]
+fn every_policy_keeps_entries_without_expiry() {
+    for policy in Policy::ALL.into_iter().filter(|policy| *policy != Policy::None) {
+        let engine = engine(policy, false);
+        (0..1000).for_each(|key| set(&engine, key, None).unwrap());
+        configure(&engine, policy, true);
+        (1000..4000).for_each(|key| set(&engine, key, LATER.filter(|_| key >= 2000)).unwrap());
+        (2000..3000).for_each(|key| set_expiry(&engine, key, None));
+        (3000..4000).for_each(|key| set(&engine, key, None).unwrap());
+        flood(&engine);
+        assert_eq!(held(&engine, 0..4000), 4000, "{policy}");
+        assert!(held(&engine, 100_000..130_000) > 1000, "{policy}");
+    }
+}
+
+#[test]
+fn entries_become_evictable_by_expiry_or_setting() {
+    let engine = engine(Policy::Fifo, true);
+    (0..3000).for_each(|key| set(&engine, key, None).unwrap());
+    (0..1000).for_each(|key| set_expiry(&engine, key, LATER));
+    for key in 1000..2000u32 {
+        // The shorter value would fit in place.
+        engine.lock(key as u16 % 16).set(0, &key.to_be_bytes(), ValueRef::String(b"v"), LATER, NAMESPACE, 0).unwrap();
+    }
+    flood(&engine);
+    assert_eq!((held(&engine, 0..2000), held(&engine, 2000..3000)), (0, 1000));
+    configure(&engine, Policy::Fifo, false);
+    flood(&engine);
+    assert_eq!((held(&engine, 0..3000), engine.stats()[0].protected_bytes), (0, 0));
+}
+
+#[test]
+fn full_namespace_refuses_writes_until_keys_are_deleted() {
+    let engine = engine(Policy::Auto, true);
+    flood(&engine);
+    let count = (0..100_000).take_while(|key| set(&engine, *key, None).is_ok()).count() as u32;
+    assert!((5000..8000).contains(&count), "{count}");
+    assert_eq!((held(&engine, 0..count), held(&engine, 100_000..130_000)), (count as usize, 0));
+    assert!(engine.stats()[0].protected_bytes > 6 << 20);
+    for key in (0..count).step_by(7) {
+        engine.lock(key as u16 % 16).remove(0, &key.to_be_bytes(), 0).unwrap();
+    }
+    (count..count + 300).for_each(|key| set(&engine, key, None).unwrap());
+}

@@ -1,0 +1,86 @@
+//! The scope of eviction, and the mapping between a namespace's settings and Redis's `maxmemory-policy`.
+
+use super::{Eviction, NamespaceSpec};
+use serde::{Deserialize, Serialize};
+
+/// The keys that a namespace's policy may evict.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum EvictionScope {
+    /// Any key.
+    #[default]
+    All,
+    /// Only keys with a TTL. If none is left, a write that does not fit fails with `-OOM`.
+    Expiring,
+}
+
+impl EvictionScope {
+    /// All scopes.
+    pub const ALL: [EvictionScope; 2] = [EvictionScope::All, EvictionScope::Expiring];
+
+    /// Returns the scope's name as written in flags and JSON.
+    pub fn name(self) -> &'static str {
+        match self {
+            EvictionScope::All => "all",
+            EvictionScope::Expiring => "expiring",
+        }
+    }
+}
+
+const POLICIES: [(&str, EvictionScope, Eviction); 8] = [
+    ("volatile-lru", EvictionScope::Expiring, Eviction::Lru),
+    ("volatile-lfu", EvictionScope::Expiring, Eviction::Lfu),
+    ("volatile-random", EvictionScope::Expiring, Eviction::Random),
+    ("volatile-ttl", EvictionScope::Expiring, Eviction::Fifo),
+    ("allkeys-lru", EvictionScope::All, Eviction::Lru),
+    ("allkeys-lfu", EvictionScope::All, Eviction::Lfu),
+    ("allkeys-random", EvictionScope::All, Eviction::Random),
+    ("noeviction", EvictionScope::All, Eviction::None),
+];
+
+impl NamespaceSpec {
+    /// Returns the closest `maxmemory-policy`.
+    pub fn maxmemory_policy(&self) -> &'static str {
+        let closest = match self.eviction {
+            Eviction::Lfu | Eviction::WTinyLfu => Eviction::Lfu,
+            Eviction::Fifo if self.evict == EvictionScope::Expiring => Eviction::Fifo,
+            policy @ (Eviction::Random | Eviction::None) => policy,
+            _ => Eviction::Lru,
+        };
+        POLICIES.iter().find(|row| (row.1, row.2) == (self.evict, closest)).map_or("noeviction", |row| row.0)
+    }
+
+    /// Applies a `maxmemory-policy`. A policy that is reported under that name, such as `auto` for LRU, is kept.
+    pub fn set_maxmemory_policy(&mut self, name: &str) -> Result<(), String> {
+        let Some((name, scope, policy)) = POLICIES.iter().find(|row| row.0.eq_ignore_ascii_case(name)) else {
+            return Err(format!("argument(s) must be one of the following: {}", POLICIES.map(|row| row.0).join(", ")));
+        };
+        self.evict = *scope;
+        if self.maxmemory_policy() != *name {
+            self.eviction = *policy;
+        }
+        Ok(())
+    }
+
+    /// Returns whether the namespace can be full of keys that it must not evict.
+    pub fn can_fill_up(&self) -> bool {
+        self.eviction == Eviction::None || self.evict == EvictionScope::Expiring
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_policy_reads_back_from_any_start() {
+        for eviction in Eviction::ALL {
+            for (name, ..) in POLICIES {
+                let mut spec = NamespaceSpec { eviction, ..NamespaceSpec::default_namespace() };
+                spec.set_maxmemory_policy(&name.to_uppercase()).expect("known");
+                assert_eq!(spec.maxmemory_policy(), name);
+                assert_eq!(spec.eviction == Eviction::Auto, eviction == Eviction::Auto && name.ends_with("lru"));
+            }
+        }
+    }
+}
