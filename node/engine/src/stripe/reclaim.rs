@@ -108,7 +108,8 @@ impl Stripe {
         let of = |(number, segment): (usize, &Option<Segment>)| {
             let segment = segment.as_ref()?;
             let is_one = segment.namespace == namespace && segment.state == SegmentState::Sealed;
-            let dead = (segment.run.len() as u32).saturating_sub(segment.live);
+            // The unused end does not count, because the copy would have one too.
+            let dead = segment.len - segment.live;
             (is_one && dead as usize * 16 >= segment.run.len() && segment.items > 1).then_some((dead, number as u32))
         };
         self.segments.iter().enumerate().filter_map(of).max().map(|found| found.1)

@@ -79,3 +79,22 @@ fn full_namespace_refuses_writes_until_keys_are_deleted() {
     }
     (count..count + 300).for_each(|key| set(&engine, key, None).unwrap());
 }
+
+#[test]
+fn refused_write_moves_no_entries() {
+    for length in (2000..8000).step_by(500) {
+        let (engine, value) = (engine(Policy::None, false), vec![0; length]);
+        let set = |key: u32| {
+            let mut guard = engine.reserve_and_lock(key as u16 % 16, NAMESPACE, charge(4, length as u64), 0)?;
+            guard.set(0, &key.to_be_bytes(), ValueRef::String(&value), None, NAMESPACE, 0)
+        };
+        let count = (0..100_000).take_while(|key| set(*key).is_ok()).count() as u32;
+        let address = |key: u32| {
+            let mut guard = engine.lock(key as u16 % 16);
+            guard.peek(0, &key.to_be_bytes(), 0).unwrap().value().as_string().unwrap().as_ptr()
+        };
+        let before: Vec<_> = (0..count).map(address).collect();
+        let _: Result<(), Refused> = set(count);
+        assert!((0..count).map(address).eq(before), "{length}");
+    }
+}
