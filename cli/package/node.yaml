@@ -52,6 +52,15 @@ memory: 40%
 # Port for memcached's text protocol. Disabled by default.
 #memcached: 127.0.0.1:11211
 
+# Port for Redis Sentinel clients, and the file with its password if it needs one. Disabled by default.
+#sentinel: 127.0.0.1:26379
+#sentinel-password-file: /etc/dcache/password
+
+# Unix sockets for Redis and memcached clients, and their permissions. Disabled by default.
+#socket: /run/dcache/redis.sock
+#memcached-socket: /run/dcache/memcached.sock
+#socket-mode: 660
+
 # --- Cluster
 
 # Peer addresses of other nodes. A new node joins their cluster, and a node whose address has changed uses them to reconnect.

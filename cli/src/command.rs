@@ -13,6 +13,7 @@ use crate::args::node::NodeVerb;
 use crate::args::{Cli, Verb};
 use crate::help;
 use admin::{cert, config, context, token, user};
+pub use cluster::redis_server;
 use cluster::{
     discard_files, init, local, logs, membership, namespace, node, operation, rebalance, recover, restart, secure,
     snapshot, status, upgrade,
@@ -75,6 +76,7 @@ async fn dispatch(app: &App, verb: Verb) -> Result<Exit> {
         Verb::Invalidate(args) => invalidate::invalidate(app, &args).await,
         Verb::Incr(args) => key_value::incr(app, &args).await,
         Verb::Scan(args) => scan::scan(app, &args).await,
+        Verb::Import(args) if args.check => data::import_check::run(app, &args).await,
         Verb::Import(args) => import::import(app, &args).await,
         Verb::Export(args) => export::export(app, &args).await,
         Verb::Node(NodeVerb::DiscardFiles(args)) => discard_files::discard_files(app, &args.node, args.dry_run).await,

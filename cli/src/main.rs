@@ -37,6 +37,7 @@ fn run() -> Exit {
         Ok(exit) => exit,
         Err(error) => {
             out.error(&error);
+            command::redis_server::report_failure(&error);
             error.exit
         }
     }
@@ -45,7 +46,11 @@ fn run() -> Exit {
 /// Parses the command line. For `--help`, `--version` or a usage error, prints the message and returns the exit code as
 /// `Err`.
 fn parse() -> Result<(Cli, Output), Exit> {
-    let args: Vec<std::ffi::OsString> = std::env::args_os().collect();
+    let args: Vec<std::ffi::OsString> = match command::redis_server::is_program() {
+        // The node reads the real arguments as directives. The environment supplies its flags.
+        true => ["dcache", "node", "start"].map(Into::into).into(),
+        false => std::env::args_os().collect(),
+    };
     let (format, colour) = guess(&args, std::env::var("DCACHE_OUTPUT").ok().as_deref());
     let early = Output::before_parsing(format, colour);
     let parsed = help::tree().try_get_matches_from(&args).and_then(|matches| {

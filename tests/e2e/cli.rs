@@ -10,5 +10,6 @@ mod data;
 mod exit_codes;
 mod operations;
 mod output;
+mod redis_server;
 mod stale_plan;
 mod top;

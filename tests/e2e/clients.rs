@@ -3,9 +3,11 @@
 mod blocking;
 mod bounds;
 mod grace;
+mod listeners;
 mod memory;
 mod pipelines;
 mod pubsub;
 mod scripts;
 mod tags;
 mod transactions;
+mod volatile;

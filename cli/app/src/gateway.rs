@@ -17,11 +17,14 @@ use std::time::{Duration, Instant};
 /// Maximum number of requests in one pipelined batch.
 pub const BATCH: usize = 1000;
 
+/// Timeout for a node in this process, which cannot become unreachable.
+const OWN_NODE_TIMEOUT: Duration = Duration::from_secs(600);
+
 /// A connection to a gateway, with the control API client that was used to find it.
 pub struct GatewayClient {
     data: Data,
     /// The control API client for the same cluster.
-    pub control: Control,
+    control: Option<Control>,
     tls: Option<Tls>,
     /// The user name and password for `AUTH`.
     login: Option<(String, String)>,
@@ -51,7 +54,7 @@ impl GatewayClient {
     /// Returns the name of each partition's primary.
     pub fn primaries(&self) -> ControlRequest<'_, Result<Vec<Option<String>>>> {
         Box::pin(async {
-            let table = self.control.partitions().await?;
+            let table = self.control()?.partitions().await?;
             let name = |index: &Option<u16>| index.and_then(|index| table.nodes.get(usize::from(index)).cloned());
             Ok(table.primary.iter().map(name).collect())
         })
@@ -59,7 +62,27 @@ impl GatewayClient {
 
     /// Returns the settings of all namespaces.
     pub fn namespaces(&self) -> ControlRequest<'_, Result<Vec<NamespaceSpec>>> {
-        Box::pin(async { Ok(self.control.namespaces().await?.into_iter().map(|status| status.spec).collect()) })
+        Box::pin(async { Ok(self.control()?.namespaces().await?.into_iter().map(|status| status.spec).collect()) })
+    }
+
+    /// Wraps a connection to a node in this process, which needs no login and offers no control API.
+    pub fn over(app: &App, socket: std::os::unix::net::UnixStream) -> Result<GatewayClient> {
+        let data = Data::over(socket, OWN_NODE_TIMEOUT)
+            .map_err(|error| CliError::failed("cannot use the socket").why(error))?;
+        Ok(GatewayClient {
+            data,
+            control: None,
+            tls: None,
+            login: None,
+            app: app.clone(),
+            namespace: None,
+            database: 0,
+        })
+    }
+
+    /// Returns the control API client of the same cluster.
+    pub fn control(&self) -> Result<&Control> {
+        self.control.as_ref().ok_or_else(|| CliError::failed("the control API is not available on this connection"))
     }
 
     async fn connect_and_log_in(app: &App, namespace: Option<&str>) -> Result<GatewayClient> {
@@ -71,7 +94,8 @@ impl GatewayClient {
             None => None,
         };
         log_in(&mut data, login.as_ref()).await?;
-        let mut gateway = GatewayClient { data, control, tls, login, app: app.clone(), namespace: None, database: 0 };
+        let mut gateway =
+            GatewayClient { data, control: Some(control), tls, login, app: app.clone(), namespace: None, database: 0 };
         if let Some(name) = namespace {
             gateway.enter(name).await?;
         }
@@ -94,17 +118,18 @@ impl GatewayClient {
     async fn find_gateways(&self) -> Gateways {
         let own = self.data.address().to_string();
         let mut addresses = vec![own.clone()];
-        match self.control.cluster().await {
+        match async { Ok::<_, CliError>(self.control()?.cluster().await?) }.await {
             Ok(cluster) => {
                 let nodes = cluster.nodes.into_iter().filter(|node| node.reachable);
                 addresses.extend(nodes.map(|node| node.addresses.gateway).filter(|address| *address != own));
             }
-            Err(error) => {
-                self.app.out.status(&format!("using only {own}, because the other nodes cannot be listed: {error}"))
-            }
+            Err(error) => self
+                .app
+                .out
+                .status(&format!("using only {own}, because the other nodes cannot be listed: {}", error.message)),
         }
         let (tls, login, database) = (self.tls.clone(), self.login.clone(), self.database);
-        Gateways { addresses, tls, login, database, timeout: self.control.timeout() }
+        Gateways { addresses, tls, login, database, timeout: self.data.timeout() }
     }
 
     /// Returns the number of the selected database.

@@ -10,7 +10,7 @@ use std::time::Duration;
 /// Arguments of `dcache import`.
 #[derive(Debug, Args)]
 pub struct Import {
-    /// Source to import: an RDB file, AOF or appendonlydir from Redis, Valkey or KeyDB, an NDJSON or CSV file, `-` for
+    /// Source to import: an RDB file, AOF or appendonlydir from Redis, Valkey or KeyDB, an NDJSON or CSV file, also gzipped, `-` for
     /// stdin, or a running server as redis://HOST:PORT
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
@@ -35,6 +35,11 @@ pub struct Import {
     /// Read the whole file and report its contents without changing anything
     #[arg(long)]
     pub dry_run: bool,
+
+    /// Import nothing; list the server's commands, modules and settings that dcache lacks, and show the equivalent
+    /// configuration and the memory needed
+    #[arg(long, conflicts_with_all = ["live", "switch", "scan", "database", "pattern", "format"])]
+    pub check: bool,
 
     /// Start from the beginning instead of resuming an interrupted import of this file
     #[arg(long)]

@@ -8,6 +8,7 @@
 //! is run again. Importing some keys twice is harmless. At the end, `ledger` checks that the keys are still there.
 
 mod aof;
+mod at_startup;
 mod commands;
 mod deadlines;
 mod expiry;
@@ -21,6 +22,8 @@ mod source;
 pub mod text;
 mod whole_rows;
 
+pub use at_startup::import_at_startup;
+pub use live::SourceServer;
 pub use requests::ImportFilter;
 pub use snapshot::SnapshotSource;
 

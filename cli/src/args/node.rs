@@ -121,6 +121,10 @@ pub struct NodeStart {
     #[arg(short, long, env = "DCACHE_FILE", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,
 
+    /// Read the configuration from a redis.conf or valkey.conf; flags override it
+    #[arg(long, env = "DCACHE_REDIS_CONF", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub redis_conf: Option<PathBuf>,
+
     /// Node name, unique within the cluster [default: the hostname]
     #[arg(long, env = "DCACHE_NAME", value_name = "NAME")]
     pub name: Option<String>,
@@ -150,9 +154,29 @@ pub struct NodeStart {
     #[arg(long, env = "DCACHE_PEERS", value_name = "HOST:PORT")]
     pub peers: Option<String>,
 
-    /// Address for memcached text protocol clients [default: none]
+    /// Address for memcached clients [default: none]
     #[arg(long, env = "DCACHE_MEMCACHED", value_name = "HOST:PORT")]
     pub memcached: Option<String>,
+
+    /// Address for Redis Sentinel clients, which are directed to a gateway [default: none]
+    #[arg(long, env = "DCACHE_SENTINEL", value_name = "HOST:PORT")]
+    pub sentinel: Option<String>,
+
+    /// File containing the password that Sentinel clients must give [default: discovery needs no login]
+    #[arg(long, env = "DCACHE_SENTINEL_PASSWORD_FILE", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    pub sentinel_password_file: Option<PathBuf>,
+
+    /// Unix socket for any Redis client [default: none]
+    #[arg(long, env = "DCACHE_SOCKET", value_name = "PATH", value_hint = ValueHint::FilePath)]
+    pub socket: Option<PathBuf>,
+
+    /// Unix socket for memcached clients [default: none]
+    #[arg(long, env = "DCACHE_MEMCACHED_SOCKET", value_name = "PATH", value_hint = ValueHint::FilePath)]
+    pub memcached_socket: Option<PathBuf>,
+
+    /// Permissions of the Unix sockets, in octal [default: 600]
+    #[arg(long, env = "DCACHE_SOCKET_MODE", value_name = "MODE")]
+    pub socket_mode: Option<String>,
 
     /// Host to advertise to clients and other nodes, if it differs from the listen address
     #[arg(long, env = "DCACHE_ANNOUNCE", value_name = "HOST")]

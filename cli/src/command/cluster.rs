@@ -11,6 +11,7 @@ pub mod operation;
 pub mod plan;
 pub mod rebalance;
 pub mod recover;
+pub mod redis_server;
 pub mod restart;
 pub mod secure;
 pub mod snapshot;

@@ -201,7 +201,7 @@ mod tests {
         let start = tree.find_subcommand("node").and_then(|node| node.find_subcommand("start")).expect("a verb");
         let flags = start.get_arguments().filter(|flag| !flag.is_global_set()).filter_map(|flag| flag.get_long());
         let mut flags: Vec<String> =
-            flags.filter(|flag| !["file", "check", "help"].contains(flag)).map(str::to_string).collect();
+            flags.filter(|flag| !["file", "redis-conf", "check", "help"].contains(flag)).map(str::to_string).collect();
         flags.sort_unstable();
         explained.sort_unstable();
         assert_eq!(explained, flags);

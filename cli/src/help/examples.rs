@@ -86,6 +86,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
                 "dcache import dump.rdb --database 3=0 --match 'user:*'",
                 "import matching keys from database 3 into database 0",
             ),
+            ("dcache import redis://old:6379 --check", "list what a running server uses that dcache lacks"),
             ("dcache import users.csv", "import CSV with key and value columns, or JSON lines"),
         ],
     ),
@@ -104,6 +105,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         "node start",
         &[
             ("dcache node start", "start a local node with the default configuration"),
+            ("dcache node start --redis-conf redis.conf", "start with the configuration and keys of Redis"),
             ("dcache node start -f node.yaml --check", "validate the configuration file"),
             (
                 "dcache node start --name cache-a1 --memory 2GiB --data-dir data/cache-a1",

@@ -9,7 +9,7 @@ macro_rules! pages {
 }
 
 /// The hand-written pages, as (topic, Markdown), in reading order.
-const PAGES: [(&str, &str); 27] = pages![
+const PAGES: [(&str, &str); 30] = pages![
     "architecture",
     "install",
     "nodes",
@@ -20,6 +20,9 @@ const PAGES: [(&str, &str); 27] = pages![
     "transactions",
     "scripting",
     "migration",
+    "redis-conf",
+    "sentinel",
+    "import-export",
     "namespaces",
     "invalidation",
     "frameworks",

@@ -57,6 +57,20 @@ impl Data {
         Err(Error::Unreachable { tried })
     }
 
+    /// Wraps a connected Unix socket.
+    pub fn over(socket: std::os::unix::net::UnixStream, timeout: Duration) -> std::io::Result<Data> {
+        socket.set_nonblocking(true)?;
+        // Reads and writes are the same system calls as for TCP.
+        let stream = DataStream::Plain(tokio::net::TcpStream::from_std(std::os::fd::OwnedFd::from(socket).into())?);
+        let (address, limits) = ("this node".into(), Limits::default());
+        Ok(Data { stream, address, timeout, limits, received: Vec::new(), is_broken: false })
+    }
+
+    /// Returns the timeout of each call.
+    pub fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
     /// Returns the address of the connected gateway port.
     pub fn address(&self) -> &str {
         &self.address

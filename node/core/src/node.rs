@@ -6,7 +6,7 @@ mod idle;
 mod observe;
 pub(crate) mod pause;
 mod policies;
-pub(crate) mod settings;
+pub mod settings;
 pub(crate) mod slow;
 mod stats;
 #[cfg(test)]
@@ -150,6 +150,8 @@ pub struct Node {
     /// The machine's memory or the process's memory limit, or 0 if unknown.
     pub(crate) system_bytes: AtomicU64,
     buffer_bytes: AtomicU64,
+    /// The directives of the Redis configuration that the node was started with.
+    pub(crate) directives: std::sync::OnceLock<std::collections::BTreeMap<String, String>>,
     /// The certificate presented to TLS clients, or `None` if no listener uses TLS.
     pub(crate) certificate: Mutex<Option<Certificate>>,
     /// The baseline set by `CONFIG RESETSTAT`, which `INFO` subtracts.
@@ -244,6 +246,7 @@ impl Node {
             resident_bytes: AtomicU64::new(0),
             system_bytes: AtomicU64::new(0),
             buffer_bytes: AtomicU64::new(0),
+            directives: Default::default(),
             certificate: Mutex::default(),
             info_base: Mutex::default(),
             scratch: OnceLock::new(),

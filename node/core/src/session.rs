@@ -425,6 +425,11 @@ impl Session {
         self.state.unfinished_exec.is_some() || self.pipelining.is_active()
     }
 
+    /// Returns whether the client is in a transaction or watches keys, so that it could not continue on a new connection.
+    pub fn is_in_transaction(&self) -> bool {
+        self.state.transaction.is_some()
+    }
+
     /// Makes the session start no further request.
     pub fn close(&mut self) {
         (self.state.closing, self.state.ticket) = (true, None);

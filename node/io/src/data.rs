@@ -7,6 +7,7 @@
 //!                                                  └─► pubsub_link        messages and tracking notifications
 //! ```
 
+pub mod accept;
 mod api_requests;
 mod connection;
 pub mod dial;

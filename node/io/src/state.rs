@@ -61,6 +61,10 @@ pub struct Shared {
     pub stop: watch::Receiver<StopPhase>,
     /// Whether `--insecure` is set, which allows remote clients while no password is configured.
     pub is_insecure: bool,
+    /// Whether `protected-mode no` admits remote gateway clients without a password.
+    pub is_gateway_open: bool,
+    /// Whether gateway connections close after their next reply, so that Sentinel clients leave a stopping node.
+    pub is_shedding: std::sync::atomic::AtomicBool,
     /// The token that grants local admin access to the control API.
     pub admin_token: AdminToken,
     /// The audit log.

@@ -1,4 +1,4 @@
-//! Logging to stderr: text on a terminal and JSON lines otherwise.
+//! Logging to stderr or a file: text on a terminal and JSON lines otherwise.
 //!
 //! `DCACHE_LOG` sets the filter, for example `info` or `dcache_node=debug`. Metrics are in `http/metrics.rs` of
 //! `dcache-node`.
@@ -16,7 +16,8 @@ pub mod recent;
 use one_line::OneLine;
 use options::LogFormat;
 use parking_lot::Mutex;
-use std::io::IsTerminal;
+use std::io::{self, IsTerminal, Write};
+use std::path::PathBuf;
 use std::sync::atomic::AtomicU64;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::layer::SubscriberExt;
@@ -29,17 +30,38 @@ const LINES_MAX: usize = 10_000;
 /// The guard of the writer thread. Dropping it flushes the log and stops the thread.
 static WRITER: Mutex<Option<WorkerGuard>> = Mutex::new(None);
 
-/// Installs the global log subscriber. Only the first call has an effect.
-pub fn start(format: LogFormat) {
-    let terminal = std::io::stderr().is_terminal();
+/// A log file that is opened for each line, so that it can be rotated without a signal.
+pub struct LogFile(PathBuf);
+
+impl LogFile {
+    /// Creates the file if necessary, and checks that it can be written.
+    pub fn open(path: PathBuf) -> io::Result<LogFile> {
+        let mut file = LogFile(path);
+        file.write(&[]).map(|_| file)
+    }
+}
+
+impl Write for LogFile {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        std::fs::File::options().append(true).create(true).open(&self.0)?.write(line)
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
+
+/// Installs the global log subscriber. Only the first call has an effect. `level` applies unless `DCACHE_LOG` is set.
+pub fn start(format: LogFormat, file: Option<LogFile>, level: Option<&str>) {
+    let terminal = file.is_none() && std::io::stderr().is_terminal();
     let json = match format {
         LogFormat::Auto => !terminal,
         LogFormat::Text => false,
         LogFormat::Json => true,
     };
     let colour = terminal && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let (lines, writer) =
-        NonBlockingBuilder::default().thread_name("log").buffered_lines_limit(LINES_MAX).finish(std::io::stderr());
+    let sink: Box<dyn Write + Send> = file.map_or_else(|| Box::new(io::stderr()) as _, |file| Box::new(file) as _);
+    let (lines, writer) = NonBlockingBuilder::default().thread_name("log").buffered_lines_limit(LINES_MAX).finish(sink);
     let output = tracing_subscriber::fmt::layer()
         .with_ansi(colour)
         // Otherwise a failed write is reported on stderr, which panics if stderr is also failing.
@@ -56,7 +78,7 @@ pub fn start(format: LogFormat) {
     if installed.is_ok() {
         *WRITER.lock() = Some(writer);
         crate::sys::threads::before_exit(finish);
-        filter::installed(Box::new(move |filter| handle.reload(filter).is_ok()));
+        filter::installed(Box::new(move |filter| handle.reload(filter).is_ok()), level);
     }
 }
 

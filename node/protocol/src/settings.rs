@@ -21,6 +21,12 @@ pub const FAILBACK: &str = "give-back";
 /// leading segments.
 pub const KEY_NAMES: &str = "key-names";
 
+/// The setting for the master names that the Sentinel port answers to, separated by commas.
+pub const SENTINEL_NAMES: &str = "sentinel-names";
+
+/// The default of [`SENTINEL_NAMES`].
+pub const SENTINEL_NAMES_DEFAULT: &str = "mymaster";
+
 /// The setting for automatic snapshots: a [`crate::snapshot::Schedule`], or `off` for on-demand snapshots only.
 pub const SNAPSHOT_SCHEDULE: &str = "snapshot-schedule";
 

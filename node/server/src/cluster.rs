@@ -79,6 +79,10 @@ pub struct Cluster {
     pub(crate) p99_rise_us: Mutex<i64>,
     /// Set when the process is about to exit and has stopped renewing its lease.
     pub(crate) is_leaving: AtomicBool,
+    /// Whether the dump of a Redis configuration is being imported.
+    pub(crate) is_importing: AtomicBool,
+    /// The advertised address of the Sentinel port, if it is enabled.
+    pub(crate) sentinel: std::sync::OnceLock<String>,
     /// Set while other nodes may be serving partitions that should fail back to this node.
     pub(crate) wants_failback: AtomicBool,
     /// The reason that the process must exit, once there is one.
@@ -141,6 +145,8 @@ impl Cluster {
             leader_hint: Mutex::default(),
             p99_rise_us: Mutex::default(),
             is_leaving: AtomicBool::new(false),
+            is_importing: AtomicBool::new(false),
+            sentinel: Default::default(),
             wants_failback: AtomicBool::new(true),
             shutdown_reason: watch::channel(None).0,
             speeds: Mutex::default(),
@@ -500,6 +506,7 @@ impl Cluster {
             cluster_name: cluster.map(|c| c.cluster_name.clone()).unwrap_or_default(),
             formed: self.metadata().is_formed(),
             items: self.shared.core.items(),
+            sentinel: self.sentinel.get().cloned(),
             known: self.known(),
         }
     }

@@ -4,18 +4,22 @@
 //! Validation happens once, before any port is bound, and errors say how to fix the problem. See `config/data_dir.rs`
 //! for the node's identity and data directory, and `startup.rs` for binding the listeners.
 
+pub mod acl_file;
 mod advertise;
 mod check;
 pub mod data_dir;
 mod otlp;
+pub mod redis;
 mod tls;
 pub mod yaml;
 
 pub use check::{CheckReport, check};
 pub use otlp::OtlpEndpoint;
+pub use redis::ExtraGateway;
 pub use tls::TlsOptions;
 
 use data_dir::Identity;
+use dcache_core::ListenerKind;
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::TlsSettings;
 use dcache_node_io::net::tls::links::are_required;
@@ -28,6 +32,7 @@ use dcache_protocol::address::{parse_address, parse_host};
 use dcache_protocol::namespace::is_name;
 use dcache_protocol::size::{format_size, parse_duration_ms, parse_size};
 use dcache_protocol::user::{self, hash_password};
+use redis::RedisConfig;
 use serde::Deserialize;
 use std::io::Read;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, ToSocketAddrs};
@@ -40,6 +45,10 @@ use yaml::{load_yaml, one_or_many};
 pub struct StartOptions {
     /// Path of the config file.
     pub file: Option<PathBuf>,
+    /// Path of a `redis.conf`.
+    pub redis_conf: Option<PathBuf>,
+    /// The arguments of `redis-server`, if the program was called by that name. They follow `redis_conf`.
+    pub redis_args: Option<Vec<String>>,
     /// Node name. Defaults to the host name.
     pub name: Option<String>,
     /// Availability zone or other failure domain of the node.
@@ -56,6 +65,16 @@ pub struct StartOptions {
     pub peers: Option<String>,
     /// Listen address of the memcached port, which is disabled if this is not set.
     pub memcached: Option<String>,
+    /// Listen address of the Sentinel port, which is disabled if this is not set.
+    pub sentinel: Option<String>,
+    /// File that contains the password of the Sentinel port.
+    pub sentinel_password_file: Option<PathBuf>,
+    /// Unix socket for Redis clients.
+    pub socket: Option<PathBuf>,
+    /// Unix socket for memcached clients.
+    pub memcached_socket: Option<PathBuf>,
+    /// Permissions of the Unix sockets, in octal.
+    pub socket_mode: Option<String>,
     /// Host to advertise to other nodes and to clients, if it differs from the listen address.
     pub announce: Option<String>,
     /// Memory limit, as a size or as a percentage of the machine's memory.
@@ -117,6 +136,16 @@ pub struct Config {
     pub peers: SocketAddr,
     /// Listen address of the memcached port, if it is enabled.
     pub memcached: Option<SocketAddr>,
+    /// Listen address of the Sentinel port, if it is enabled.
+    pub sentinel: Option<SocketAddr>,
+    /// Hash of the password of the Sentinel port.
+    pub sentinel_password: Option<String>,
+    /// The Unix sockets, and the kind of their clients.
+    pub sockets: Vec<(PathBuf, ListenerKind)>,
+    /// Permissions of the Unix sockets.
+    pub socket_mode: u32,
+    /// The directives of a Redis configuration that have no flag.
+    pub redis: RedisConfig,
     /// Host to advertise instead of the listen addresses. An IPv6 address is in brackets.
     pub announce: Option<String>,
     /// The host names by which the operator may address the control API port.
@@ -173,6 +202,14 @@ struct NodeFile {
     control: Option<String>,
     peers: Option<String>,
     memcached: Option<String>,
+    sentinel: Option<String>,
+    #[serde(alias = "sentinelPasswordFile")]
+    sentinel_password_file: Option<PathBuf>,
+    socket: Option<PathBuf>,
+    #[serde(alias = "memcachedSocket")]
+    memcached_socket: Option<PathBuf>,
+    #[serde(alias = "socketMode")]
+    socket_mode: Option<String>,
     announce: Option<String>,
     #[serde(deserialize_with = "one_or_many")]
     join: Vec<String>,
@@ -202,6 +239,8 @@ impl Config {
     /// Merges the config file with the flags and validates the result. Resolves host names, but binds no ports and
     /// writes no files.
     pub fn load(options: &StartOptions) -> Result<Config, ConfigError> {
+        let mut options = options.clone();
+        let redis = RedisConfig::load(&mut options)?;
         let file: NodeFile = match &options.file {
             Some(path) => load_yaml(path)?,
             None => NodeFile::default(),
@@ -264,8 +303,24 @@ impl Config {
             Some(address) => Some(resolve("memcached", Some(address), 11211, insecure)?),
             None => None,
         };
+        let sentinel = options.sentinel.as_ref().or(file.sentinel.as_ref());
+        let sentinel = sentinel.map(|address| resolve("sentinel", Some(address), 26379, insecure)).transpose()?;
+        let sentinel_password = options.sentinel_password_file.clone().or(file.sentinel_password_file);
+        let sentinel_password = sentinel_password.map(|path| password_in(&path)).transpose()?;
+        if sentinel_password.is_some() && sentinel.is_none() {
+            warnings.push("--sentinel-password-file has no effect without --sentinel".into());
+        }
+        let (sockets, socket_mode) = unix_sockets(
+            [options.socket.clone().or(file.socket), options.memcached_socket.clone().or(file.memcached_socket)],
+            options.socket_mode.clone().or(file.socket_mode),
+            &mut warnings,
+        )?;
         if let Some(bind) = bind
-            && [gateway, cluster, control, peers].iter().chain(&memcached).all(|address| address.ip() != bind)
+            && [gateway, cluster, control, peers]
+                .iter()
+                .chain(&memcached)
+                .chain(&sentinel)
+                .all(|address| address.ip() != bind)
         {
             warnings.push(format!("bind address {bind} has no effect, because every port has a host of its own"));
         }
@@ -279,6 +334,7 @@ impl Config {
         }
         let mut listeners = vec![("gateway", gateway), ("listen", cluster), ("control", control), ("peers", peers)];
         warnings.extend(announce.as_ref().and_then(|host| advertise::unreachable(host, &listeners)));
+        listeners.extend(sentinel.map(|address| ("sentinel", address)));
         // The memcached port is not advertised.
         listeners.extend(memcached.map(|address| ("memcached", address)));
         advertise::check_distinct(&listeners)?;
@@ -287,6 +343,7 @@ impl Config {
         let host_names = host_names.map(|name| name.split(':').next().unwrap_or_default().trim().to_owned()).collect();
         let password =
             options.password_file.clone().or(file.password_file).map(|path| password_in(&path)).transpose()?;
+        let password = password.or_else(|| redis.first_password.clone());
         let log = LogFormat::parse(options.log_format.as_deref().or(file.log_format.as_deref()))?;
         let audit = AuditTo::parse(options.audit.as_deref().or(file.audit.as_deref()))?;
         let otlp = options.otlp_endpoint.as_ref().or(file.otlp_endpoint.as_ref());
@@ -314,6 +371,11 @@ impl Config {
             control,
             peers,
             memcached,
+            sentinel,
+            sentinel_password,
+            sockets,
+            socket_mode,
+            redis,
             announce,
             host_names,
             join,
@@ -330,6 +392,27 @@ impl Config {
             tls,
             warnings,
         })
+    }
+}
+
+/// Validates the paths of the sockets for Redis and memcached clients, and their permissions.
+fn unix_sockets(
+    paths: [Option<PathBuf>; 2],
+    mode: Option<String>,
+    warnings: &mut Vec<String>,
+) -> Result<(Vec<(PathBuf, ListenerKind)>, u32), ConfigError> {
+    let mut sockets = Vec::new();
+    for (path, kind) in paths.into_iter().zip([ListenerKind::Gateway, ListenerKind::Memcached]) {
+        sockets.extend(path.map(expand_dir).transpose()?.map(|path| (path, kind)));
+    }
+    if sockets.is_empty() && mode.is_some() {
+        warnings.push("--socket-mode has no effect without --socket or --memcached-socket".into());
+    }
+    let text = mode.as_deref().unwrap_or("600");
+    match u32::from_str_radix(text.trim_start_matches("0o"), 8) {
+        Ok(mode @ ..=0o777) => Ok((sockets, mode)),
+        _ => Err(ConfigError::usage(format!("invalid socket mode {text:?}"))
+            .hint("give octal permissions: --socket-mode 660")),
     }
 }
 

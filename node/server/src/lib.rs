@@ -6,13 +6,15 @@
 //! startup    binds the ports and starts the threads
 //! shutdown   signals and the order of a graceful stop
 //! http       the control API, metrics and the OpenTelemetry exporter
+//! sentinel   the Sentinel port
 //! cluster    membership, RPC between nodes, failover and operations
-//! config     flags, node.yaml and the data directory
+//! config     flags, node.yaml, redis.conf and the data directory
 //! ```
 
 mod cluster;
 pub mod config;
 mod http;
+mod sentinel;
 mod shutdown;
 mod startup;
 
@@ -28,7 +30,7 @@ pub use dcache_node_io::sys::paths::expand_dir;
 pub use dcache_node_io::sys::sockets::is_address_free;
 pub use dcache_node_io::sys::xdg;
 pub use http::{HttpRoute, control_routes};
-pub use startup::run;
+pub use startup::{Hooks, run};
 
 /// An error that prevented a node from starting, or that stopped it.
 #[derive(Debug, thiserror::Error)]

@@ -8,6 +8,8 @@
 //! control       the control loop, the metadata log, control links and the peer listener
 //! heartbeat     renews this node's lease and, on the leader, grants leases
 //! http          the control API
+//! sentinel      the Sentinel port, if it is enabled
+//! import        imports the dump of a Redis configuration, at the first start
 //! tls           TLS handshakes with clients, if TLS is enabled
 //! link-tls      TLS handshakes with peers
 //! memory        monitors the memory that the process uses beyond its entries
@@ -19,21 +21,24 @@
 //! ```
 
 mod banner;
+mod listeners;
+mod redis;
 
 use crate::cluster::operations::snapshots;
 use crate::cluster::warnings::ConfigWarnings;
 use crate::cluster::{Cluster, ShutdownReason, node_file, self_report};
 use crate::cluster::{certificates, control_loop, enroll, heartbeat, listener, operations, proposer, rpc};
+use crate::config::Config;
 use crate::config::data_dir::Identity;
-use crate::config::{Config, StartOptions};
 use crate::http::{self, otlp};
 use crate::shutdown::{StopSignals, wait_and_stop};
-use crate::{ExitAction, StartError};
+use crate::{ExitAction, StartError, sentinel};
 use anyhow::Context as _;
 use banner::banner;
 use dcache_cluster::control::ControlInput;
 use dcache_cluster::metadata::{Command, Metadata};
-use dcache_core::{Clock, ListenerKind};
+use dcache_core::Clock;
+use dcache_node_io::data::accept::{ClientListener, accept_all};
 use dcache_node_io::data::tls_acceptor::ClientAcceptor;
 use dcache_node_io::data::{script_threads, worker};
 use dcache_node_io::error::ConfigError;
@@ -54,8 +59,11 @@ use dcache_node_io::telemetry::audit;
 use dcache_node_io::telemetry::audit::Audit;
 use dcache_node_io::{persist, telemetry};
 use dcache_protocol::peer::LinkKind;
-use dcache_protocol::{Addresses, LEVEL, NodeId, NodeRecord, VERSION};
+use dcache_protocol::{LEVEL, NodeId, NodeRecord, VERSION};
+use listeners::{Listeners, OwnedFile};
 use std::net::TcpListener;
+use std::os::unix::net::UnixStream;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::thread::JoinHandle;
@@ -68,16 +76,30 @@ const FILES_RESERVED: u64 = 256;
 /// Maximum number of clients, regardless of the open file limit.
 const CLIENTS_MAX: u64 = 100_000;
 
+/// Imports a file over a connection to the node, and returns a summary or the reason for its failure.
+type Importer = Box<dyn FnOnce(&Path, UnixStream) -> Result<String, String> + Send>;
+
+/// The parts of a start that the command line provides.
+pub struct Hooks {
+    /// Imports the dump of a Redis configuration.
+    pub import: Importer,
+    /// Called when the node starts to accept clients.
+    pub on_accepting: fn(),
+}
+
 /// Starts a node and runs it until it shuts down.
-pub fn run(options: StartOptions) -> Result<ExitAction, StartError> {
+pub fn run(config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
     let begun = Instant::now();
-    let config = Config::load(&options)?;
     let tls = config.tls.clone().map(ListenerTls::open).transpose()?.map(Arc::new);
     process::monotonic();
     process::decline_huge_pages();
+    let log_file = config.redis.path("logfile").map(|path| {
+        let failed = ConfigError::failed(format!("cannot write to the logfile {}", path.display()));
+        telemetry::LogFile::open(path).map_err(|error| failed.why(error.to_string()))
+    });
     process::keep_files_private();
-    telemetry::start(config.log);
-    let bound = Listeners::bind(&config)?;
+    telemetry::start(config.log, log_file.transpose()?, config.redis.log_filter());
+    let listeners = Listeners::bind(&config)?;
     if !config.join.is_empty()
         && let Some(retired) = Identity::retire(&config.data_dir)?
     {
@@ -92,13 +114,18 @@ pub fn run(options: StartOptions) -> Result<ExitAction, StartError> {
     let links = LinkTls::open(&identity.dir, identity.state.id)?;
     if let Some((_, enrollment)) = newcomer {
         let failed = |why: String| ConfigError::failed("cannot save the certificate for peer connections").why(why);
-        let addresses = bound.addresses(config.announce.as_deref()).map_err(|error| failed(error.to_string()))?;
+        let addresses = listeners.bound.advertised(config.announce.as_deref());
         links.enter_with(&enrollment, &certificates::hosts_of(&addresses)).map_err(failed)?;
         identity.state.known = enrollment.known;
         identity.save().map_err(|error| failed(error.to_string()))?;
     }
     let admin_token = AdminToken::make(&config.data_dir)?;
-    let served = serve(config, tls, links, bound, identity, admin_token, begun);
+    let _pid_file = redis::write_pid_file(&config.redis);
+    let temporary = config.redis.is_data_dir_temporary.then(|| config.data_dir.clone());
+    let served = serve(config, (tls, links), listeners, identity, admin_token, hooks, begun);
+    if let Some(Err(error)) = temporary.map(std::fs::remove_dir_all) {
+        tracing::warn!("cannot remove the temporary data directory: {error}");
+    }
     telemetry::finish();
     served.map_err(StartError::Failed)
 }
@@ -117,63 +144,30 @@ fn newcomer(config: &Config) -> Result<Option<(NodeId, Enrollment)>, StartError>
     Ok(Some((node, enrollment)))
 }
 
-/// The node's listeners. They are bound first, so that a port conflict fails the start early.
-struct Listeners {
-    gateway: TcpListener,
-    cluster: TcpListener,
-    control: TcpListener,
-    peers: TcpListener,
-    memcached: Option<TcpListener>,
-}
-
-impl Listeners {
-    fn bind(config: &Config) -> Result<Listeners, ConfigError> {
-        Ok(Listeners {
-            gateway: sockets::bind("gateway", "gateway", config.gateway)?,
-            cluster: sockets::bind("cluster", "listen", config.cluster)?,
-            control: sockets::bind("control", "control", config.control)?,
-            peers: sockets::bind("peers", "peers", config.peers)?,
-            memcached: config.memcached.map(|address| sockets::bind("memcached", "memcached", address)).transpose()?,
-        })
-    }
-
-    fn addresses(&self, announce: Option<&str>) -> std::io::Result<Addresses> {
-        let describe = |listener: &TcpListener| {
-            let address = listener.local_addr()?;
-            Ok::<String, std::io::Error>(match announce {
-                Some(host) => format!("{host}:{}", address.port()),
-                None => address.to_string(),
-            })
-        };
-        Ok(Addresses {
-            gateway: describe(&self.gateway)?,
-            cluster: describe(&self.cluster)?,
-            control: describe(&self.control)?,
-            peers: describe(&self.peers)?,
-        })
-    }
-}
-
 fn serve(
     config: Config,
-    tls: Option<Arc<ListenerTls>>,
-    links: LinkTls,
-    bound: Listeners,
-    identity: Identity,
+    (tls, links): (Option<Arc<ListenerTls>>, LinkTls),
+    listeners: Listeners,
+    mut identity: Identity,
     admin_token: AdminToken,
+    hooks: Hooks,
     begun: Instant,
 ) -> anyhow::Result<ExitAction> {
+    let Listeners { clients, control: control_listener, peers, sentinel, bound, socket_files: _socket_files } =
+        listeners;
     let me = NodeRecord {
         zone: config.zone.clone(),
         weight: config.weight.unwrap_or(NodeRecord::WEIGHT_DEFAULT),
-        addresses: bound.addresses(config.announce.as_deref()).context("cannot read the listen addresses")?,
+        addresses: bound.advertised(config.announce.as_deref()),
         memory_bytes: config.memory_bytes,
         ..NodeRecord::new(identity.state.id, identity.incarnation, &config.name)
     };
     let mut metadata = identity.first_metadata(&me, !config.join.is_empty());
+    let import = redis::apply(&config, &mut identity, &mut metadata)?;
     let (stop, stopping) = watch::channel(StopPhase::No);
     let files = process::raise_open_files();
     let clients_max = files.saturating_sub(FILES_RESERVED).clamp(16, CLIENTS_MAX) as usize;
+    let clients_max = clients_max.min(config.redis.value("maxclients").parse().unwrap_or(usize::MAX));
     let core = Arc::new(dcache_core::Node::new(
         dcache_core::Config {
             id: me.id,
@@ -188,6 +182,7 @@ fn serve(
         },
         Arc::new(metadata.clone()),
     ));
+    core.show_directives(config.redis.values.clone());
     if let Some(cluster) = &identity.state.cluster {
         core.set_failure_timeout(cluster.failure_timeout);
     }
@@ -218,6 +213,8 @@ fn serve(
         watchdog: Watchdog::new(config.workers, process::monotonic()),
         stop: stopping,
         is_insecure: config.insecure,
+        is_gateway_open: config.redis.value("protected-mode") == "no",
+        is_shedding: Default::default(),
         admin_token,
         audit: Arc::new(audit),
         requests: ApiRequests::default(),
@@ -242,29 +239,34 @@ fn serve(
     let handles = [&control_runtime, &heartbeat_runtime].map(|runtime| runtime.handle().clone());
     let cluster = Cluster::new(shared.clone(), identity, me.clone(), metadata, inputs, beats, handles);
     *cluster.warnings.lock() = ConfigWarnings::of(&config);
-    let memcached = bound.memcached.as_ref().and_then(|listener| listener.local_addr().ok());
-    let listening = bound.addresses(None).context("cannot read the listen addresses")?;
-    banner(&config, &me, &cluster, &listening, memcached);
-
-    let Listeners { gateway, cluster: cluster_listener, control: control_listener, peers, memcached } = bound;
+    if let Some(address) = bound.sentinel {
+        let host = me.addresses.gateway.rsplit_once(':').map(|(host, _)| host);
+        let host = config.announce.as_deref().or(host.filter(|_| address.ip().is_unspecified()));
+        cluster.sentinel.get_or_init(|| listeners::advertised(address, host));
+    }
+    banner(&config, &me, &cluster, &bound);
+    let main_runtime = runtime().context("cannot create the signal runtime")?;
+    // Listen before the node reports that it is ready: from then on it may receive SIGTERM.
+    let signals = main_runtime.block_on(async { StopSignals::listen(tls) })?;
+    import.map(|import| import.start(&cluster, pool.clone(), hooks.import)).transpose()?;
     if config.debug_commands {
         shared.core.allow_debug();
     }
     start_control(control_runtime, &cluster, pool.clone(), peers, control_inputs, config.join.clone())?;
     start_heartbeat(heartbeat_runtime, &cluster, heartbeat_messages)?;
     let http = start_http(&cluster, control_listener, config.host_names.as_slice().into())?;
-    let bound = [(gateway, ListenerKind::Gateway), (cluster_listener, ListenerKind::Cluster)];
-    let bound = bound.into_iter().chain(memcached.map(|listener| (listener, ListenerKind::Memcached))).collect();
-    let acceptor = start_acceptor(&cluster, bound, pool)?;
+    let acceptor = start_acceptor(&cluster, clients, pool, hooks.on_accepting)?;
+    if let Some(listener) = sentinel {
+        let runtime = runtime().context("cannot create the Sentinel runtime")?;
+        let serve = sentinel::serve(listener, cluster.clone(), config.sentinel_password, clients_max);
+        threads::spawn_beside("sentinel", move || runtime.block_on(serve))?;
+    }
     let export = config.otlp.and_then(|endpoint| {
         // The node can serve without its exporter.
         otlp::OtlpExporter::start(endpoint, &cluster).map_err(|why| cluster.add_config_warning(why)).ok()
     });
     start_memory(&shared)?;
     start_disk(&cluster)?;
-    let main_runtime = runtime().context("cannot create the signal runtime")?;
-    // Listen before the node reports that it is ready: from then on it may receive SIGTERM.
-    let signals = main_runtime.block_on(async { StopSignals::listen(tls) })?;
     // Only threads that serve clients are joined. The others end with the process.
     let running = [http, acceptor].into_iter().chain(workers).collect();
     let shutdown_reason =
@@ -335,8 +337,9 @@ fn start_http(
 /// Starts the thread that accepts clients and passes them to the workers.
 fn start_acceptor(
     cluster: &Arc<Cluster>,
-    bound: Vec<(TcpListener, ListenerKind)>,
+    listeners: Vec<ClientListener>,
     pool: worker::WorkerPool,
+    on_accepting: fn(),
 ) -> anyhow::Result<JoinHandle<()>> {
     let (cluster, shared) = (cluster.clone(), cluster.shared.clone());
     let acceptor = shared.tls.as_ref().map(|tls| start_tls_acceptor(tls, &shared)).transpose()?;
@@ -345,7 +348,8 @@ fn start_acceptor(
         runtime.block_on(async {
             tokio::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
             cluster.until_in_place().await;
-            worker::accept_all(bound, pool, acceptor, shared).await;
+            on_accepting();
+            accept_all(listeners, pool, acceptor, shared).await;
         });
     })?)
 }

@@ -79,7 +79,7 @@ pub mod wire {
 }
 
 /// Starts three nodes with `args` and forms a cluster.
-fn three(home: &Home, args: &[&str]) -> Vec<Node> {
+pub fn three(home: &Home, args: &[&str]) -> Vec<Node> {
     let nodes: Vec<Node> = (1..=3).map(|n| Node::start(home, &format!("n{n}"), args)).collect();
     let list: String = nodes.iter().map(|node| format!("  - peers: {}\n", node.peers)).collect();
     let file = home.file("cluster.yaml", format!("name: trio\npartitions: {PARTITIONS}\nnodes:\n{list}"));

@@ -28,7 +28,7 @@ const CHECKPOINT_BYTES_MAX: usize = 128 << 10;
 /// Approximate memory use of an entry, excluding the key's name.
 const ENTRY_BYTES: usize = 160;
 
-const MISSING: &str = "evicted or deleted before the import finished";
+pub(super) const MISSING: &str = "evicted or deleted before the import finished";
 
 /// A key that the cluster has accepted.
 #[derive(Clone, Debug, Serialize, Deserialize)]

@@ -3,7 +3,6 @@
 //! Rules use the syntax of Redis's `ACL SETUSER`, so Redis ACL files can be imported unchanged. New passwords are
 //! hashed before they are sent to the cluster.
 
-mod acl_file;
 mod import;
 mod risks;
 

@@ -1,5 +1,6 @@
 //! `dcache node`: starts a node on this machine, and lists, shows and reloads the nodes of a cluster.
 
+use super::redis_server;
 use crate::args::node::NodeStart;
 use crate::command::observe::key_usage;
 use clap::Args;
@@ -8,19 +9,25 @@ use dcache_app::exit::Exit;
 use dcache_app::output::format_us;
 use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
-use dcache_node::{ExitAction, StartOptions, TlsOptions};
+use dcache_node::{Config, ExitAction, Hooks, StartOptions, TlsOptions};
 use dcache_protocol::control::{ClusterStatus, DiskStats, NodeStatus, Window};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::time::rfc3339_seconds;
 use dcache_protocol::{NodeState, Share};
+use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
-    let is_check = args.check;
+    let (is_check, redis_args) = (args.check, redis_server::args()?);
+    if let Some(text) = redis_args.as_deref().and_then(redis_server::information) {
+        return app.out.line(&text).map(|()| Exit::Ok);
+    }
     let options = StartOptions {
         file: args.file,
+        redis_conf: args.redis_conf,
+        redis_args,
         name: args.name,
         zone: args.zone,
         bind: args.bind,
@@ -29,6 +36,11 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
         control: args.control,
         peers: args.peers,
         memcached: args.memcached,
+        sentinel: args.sentinel,
+        sentinel_password_file: args.sentinel_password_file,
+        socket: args.socket,
+        memcached_socket: args.memcached_socket,
+        socket_mode: args.socket_mode,
         announce: args.announce,
         memory: args.memory,
         weight: args.weight,
@@ -64,16 +76,26 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     // Resolve the path now, so that a restart runs the new binary if this one is replaced on disk in the meantime.
     let program =
         std::env::current_exe().map_err(|error| CliError::failed("cannot find the dcache executable").why(error))?;
-    match dcache_node::run(options)? {
-        ExitAction::Stop => Ok(Exit::Ok),
-        ExitAction::Restart => {
-            let mut argv = std::env::args_os();
-            let mut successor = Command::new(&program);
-            successor.arg0(argv.next().unwrap_or_else(|| program.clone().into())).args(argv);
-            let error = successor.exec();
-            Err(CliError::failed(format!("cannot restart {}", program.display())).why(error))
-        }
+    let (mut argv, mut again) = (std::env::args_os(), Command::new(&program));
+    again.arg0(argv.next().unwrap_or_else(|| program.clone().into())).args(argv);
+    let (config, app) = (Config::load(&options)?, app.clone());
+    if redis_server::must_daemonize(&config.redis) {
+        // A daemon may have no log.
+        config.redis.report_lines().iter().filter(|line| line.1).for_each(|line| app.out.status(&line.0));
+        return redis_server::daemonize(again, &config.redis);
     }
+    let import = Box::new(move |file: &Path, connection| import_dump(&app, file, connection));
+    match dcache_node::run(config, Hooks { import, on_accepting: redis_server::report_ready })? {
+        ExitAction::Stop => Ok(Exit::Ok),
+        ExitAction::Restart => Err(CliError::failed(format!("cannot restart {}", program.display())).why(again.exec())),
+    }
+}
+
+fn import_dump(app: &App, file: &Path, connection: UnixStream) -> std::result::Result<String, String> {
+    let runtime =
+        tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(|error| error.to_string())?;
+    let imported = runtime.block_on(dcache_bulk::import::import_at_startup(app, file, connection));
+    imported.map_err(|error| [error.message].into_iter().chain(error.why).collect::<Vec<_>>().join(": "))
 }
 
 /// Returns the value of a flag that takes no value, or `None` if neither the flag nor its `variable` is set.
@@ -114,6 +136,7 @@ fn check(app: &App, options: &StartOptions) -> Result<Exit> {
     let report = dcache_node::check(options)?;
     let what = report.file.map_or_else(|| "the configuration".into(), |path| path.display().to_string());
     app.out.line(&format!("{} is valid", clean(&what)))?;
+    report.directives.iter().try_for_each(|line| app.out.line(&format!("  {}", clean(line))))?;
     for warning in &report.warnings {
         app.out.line(&format!("  {} {}", paint(Style::Yellow, "warning:"), clean(warning)))?;
     }

@@ -101,7 +101,7 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
     let entry = match (&value, &args.default) {
         (Value::Bulk(value), _) => KeyWithValue {
             ttl_ms: ttl.and_then(|ttl| ttl.as_integer()).and_then(|ms| u64::try_from(ms).ok()),
-            node: gateway.control.locate(gateway.database(), &key).await?.node,
+            node: gateway.control()?.locate(gateway.database(), &key).await?.node,
             ..KeyWithValue::new(&key, Some(value))
         },
         (Value::Null, Some(default)) => KeyWithValue::new(&key, Some(default.as_bytes())),

@@ -107,7 +107,7 @@ pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
     })?;
     let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
     let partitions = match args.with.contains(&With::Node) {
-        true => Some(gateway.control.partitions().await?),
+        true => Some(gateway.control()?.partitions().await?),
         false => None,
     };
     let limit = args.limit.unwrap_or(u64::MAX);

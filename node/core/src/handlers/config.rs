@@ -26,8 +26,8 @@ use dcache_protocol::sort::ColdSort;
 use dcache_protocol::user::DEFAULT_USER;
 
 /// A setting that `CONFIG GET` reports, and the way to change it.
-struct ConfigParameter {
-    name: &'static str,
+struct ConfigParameter<'a> {
+    name: &'a str,
     value: String,
     change: ChangedBy,
 }
@@ -46,7 +46,7 @@ const BY_ITSELF: &str = "a separate CONFIG SET request with only this setting, o
 const ALWAYS: &str = "dcache node start (values are always freed in the background)";
 
 /// Returns all the settings that `CONFIG GET` supports, sorted by name.
-fn settings(context: &Context<'_>) -> Vec<ConfigParameter> {
+fn settings<'a>(context: &Context<'a>) -> Vec<ConfigParameter<'a>> {
     use ChangedBy::Operator;
     let (host, port) = super::info::my_address(context);
     let node = context.node;
@@ -85,6 +85,13 @@ fn settings(context: &Context<'_>) -> Vec<ConfigParameter> {
         setting("slave-read-only", "yes".into(), "dcache cluster status"),
         setting("tracking-table-max-keys", crate::notifications::tracking::KEYS_MAX.to_string(), NODE_START),
     ];
+    for (name, value) in node.directives.get().into_iter().flatten() {
+        match settings.iter_mut().find(|setting| setting.name == name) {
+            Some(setting) if is_current(context, name, value) => setting.value.clone_from(value),
+            Some(_) => {}
+            None => settings.push(setting(name, value.clone(), "the node's redis.conf, and a restart")),
+        }
+    }
     // Skip the settings that have no Redis equivalent. Only operators can access those.
     for row in settings::ROWS.iter().filter(|row| !matches!(row.kind, SettingKind::Cluster(_))) {
         let value = row.read(node, &context.view.metadata);
@@ -99,6 +106,22 @@ fn settings(context: &Context<'_>) -> Vec<ConfigParameter> {
     settings
 }
 
+/// Returns whether a directive's value from the start still describes the node.
+fn is_current(context: &Context<'_>, name: &str, value: &str) -> bool {
+    let view = context.view;
+    match name {
+        "maxmemory" => {
+            value == "0" && view.namespace(view.namespace_of(context.database, b"")).memory_max_bytes.is_none()
+        }
+        "requirepass" => view.users.find(DEFAULT_USER).is_some_and(|user| {
+            !user.account.rules.is_open && user.account.accepts(value.as_bytes(), context.node.unix_ms())
+        }),
+        "save" | "appendonly" => view.metadata.persists(),
+        "bind" | "port" => !is_cluster(context),
+        _ => false,
+    }
+}
+
 /// Returns the value to report for `requirepass`: a placeholder if a password is set, because nodes store only password
 /// hashes.
 fn password_of(view: &View) -> String {
@@ -108,10 +131,10 @@ fn password_of(view: &View) -> String {
 
 /// Handles `CONFIG GET pattern [pattern ...]`.
 pub fn config_get(context: &mut Context<'_>) -> Result<(), WireError> {
-    let is_requested = |setting: &ConfigParameter| {
+    let is_requested = |setting: &ConfigParameter<'_>| {
         context.args.iter().skip(2).any(|pattern| glob::matches(pattern, setting.name.as_bytes(), Case::Insensitive))
     };
-    let found: Vec<ConfigParameter> = settings(context).into_iter().filter(is_requested).collect();
+    let found: Vec<ConfigParameter<'_>> = settings(context).into_iter().filter(is_requested).collect();
     context.reply.map(found.len());
     for setting in &found {
         context.reply.bulk(setting.name.as_bytes());
@@ -136,7 +159,7 @@ pub fn config_set(context: &mut Context<'_>) -> Result<(), WireError> {
         };
         found.push((setting, context.arg(index + 1)));
     }
-    let is_of_namespace = |setting: &ConfigParameter| OF_NAMESPACE.contains(&setting.name);
+    let is_of_namespace = |setting: &ConfigParameter<'_>| OF_NAMESPACE.contains(&setting.name);
     let of_namespace = found.iter().filter(|(setting, _)| is_of_namespace(setting));
     let of_namespace: Vec<&[u8]> =
         of_namespace.flat_map(|(setting, value)| [setting.name.as_bytes(), *value]).collect();
@@ -301,7 +324,7 @@ fn namespace_with(node: &Node, database: u16, args: &[&[u8]]) -> Result<Option<N
     Ok((after != *before).then_some(after))
 }
 
-fn is_already(setting: &ConfigParameter, value: &[u8]) -> bool {
+fn is_already(setting: &ConfigParameter<'_>, value: &[u8]) -> bool {
     let Ok(value) = std::str::from_utf8(value) else { return false };
     let same_size = || match (setting.value.parse::<u64>(), parse_size(value)) {
         (Ok(now), Ok(requested)) => now == requested,

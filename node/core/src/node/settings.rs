@@ -11,8 +11,8 @@ use dcache_cluster::metadata::Metadata;
 use dcache_engine::Limit as Block;
 use dcache_keyspace::events::EventFilter;
 use dcache_protocol::settings::{
-    AUTO_REBALANCE, FAILBACK, FAILURE_TIMEOUT, KEY_NAMES, REBUILD_AFTER, SNAPSHOT_SCHEDULE, Setting, SettingValues,
-    Settings,
+    AUTO_REBALANCE, FAILBACK, FAILURE_TIMEOUT, KEY_NAMES, REBUILD_AFTER, SENTINEL_NAMES, SENTINEL_NAMES_DEFAULT,
+    SNAPSHOT_SCHEDULE, Setting, SettingValues, Settings,
 };
 use dcache_protocol::size::{format_duration_ms, parse_duration_ms, parse_size};
 use dcache_protocol::snapshot::Schedule;
@@ -225,6 +225,9 @@ pub(crate) const ROWS: &[SettingRow] = &[
             ms => Ok(New::ScriptTime(ms)),
         },
     ),
+    of_cluster(SENTINEL_NAMES, "master names of the Sentinel port, separated by commas", |metadata| {
+        metadata.settings.get(SENTINEL_NAMES).unwrap_or(SENTINEL_NAMES_DEFAULT).into()
+    }),
     packing("set-max-intset-entries", &[], "512", "maximum members in a compact integer set", Block::SetIntegers),
     packing("set-max-listpack-entries", &[], "128", "maximum members in a compact set", Block::SetElements),
     packing("set-max-listpack-value", &[], "64", "maximum member bytes in a compact set", Block::SetBytes),
@@ -283,6 +286,13 @@ pub(crate) fn find(name: &str) -> Option<&'static SettingRow> {
     ROWS.iter().find(|row| is(&row.name) || row.aliases.iter().any(is))
 }
 
+/// Validates a `redis.conf` directive that is a runtime setting, and returns the setting's name and default. Returns
+/// `None` for any other directive.
+pub fn check_directive(name: &str, value: &str) -> Option<Result<(&'static str, &'static str), String>> {
+    let row = find(name)?;
+    Some(row.parse(value).transpose()?.map(|_| (row.name, row.default)))
+}
+
 impl SettingRow {
     /// Returns the value in effect on this node.
     pub fn read(&self, node: &Node, metadata: &Metadata) -> String {
@@ -314,6 +324,14 @@ impl SettingRow {
                 "off" => "off".into(),
                 _ => typed.parse::<Schedule>()?.to_string(),
             },
+            SettingKind::Cluster(_) if self.name == SENTINEL_NAMES => {
+                let names: Vec<&str> = typed.split([',', ' ']).filter(|name| !name.is_empty()).collect();
+                let is_name = |name: &&str| name.len() <= 128 && name.bytes().all(|byte| byte.is_ascii_graphic());
+                if !(1..=64).contains(&names.len()) || !names.iter().all(is_name) {
+                    return Err("expected 1 to 64 names of up to 128 ASCII characters".into());
+                }
+                names.join(",")
+            }
             SettingKind::Cluster(_) if self.name == KEY_NAMES => match typed.to_ascii_lowercase().as_str() {
                 choice @ ("plain" | "groups") => choice.into(),
                 _ => return Err("expected plain or groups".into()),
@@ -360,6 +378,11 @@ impl DefaultUnit {
 }
 
 impl Node {
+    /// Makes `CONFIG GET` show the directives that the node was started with. Only the first call has an effect.
+    pub fn show_directives(&self, directives: BTreeMap<String, String>) {
+        let _ = self.directives.set(directives);
+    }
+
     /// Returns all settings with the values in effect on this node.
     pub fn settings(&self) -> Settings {
         let view = self.view();
@@ -456,6 +479,7 @@ impl SettingRow {
             AUTO_REBALANCE => yes(metadata.rebalances_itself_at_first()),
             FAILBACK => yes(true),
             KEY_NAMES => "plain".into(),
+            SENTINEL_NAMES => SENTINEL_NAMES_DEFAULT.into(),
             SNAPSHOT_SCHEDULE => "off".into(),
             _ => self.default.into(),
         }
@@ -530,7 +554,7 @@ fn parse_outputs(value: &str) -> Result<New, String> {
 }
 
 /// Parses a size with Redis's units, where `1k` is 1000 and `1kb` is 1024.
-pub(crate) fn bytes_of(text: &str) -> Option<u64> {
+pub fn bytes_of(text: &str) -> Option<u64> {
     let digits = text.len() - text.trim_start_matches(|c: char| c.is_ascii_digit()).len();
     let factor = match text[digits..].to_ascii_lowercase().as_str() {
         "" | "b" => 1,

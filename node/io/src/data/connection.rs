@@ -81,23 +81,26 @@ const PUSH_WRITES_PER_ITERATION: usize = 16;
 const GATHER_FOR: Duration = Duration::from_millis(5);
 const GATHER_BYTES_MAX: usize = 16 << 10;
 
-/// Serves one client until it disconnects, is killed, or exceeds a limit.
-pub async fn serve(stream: Stream, listener_kind: ListenerKind, worker: Rc<Worker>) {
-    let remote = stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
-    let local = stream.stream().local_addr().map(|a| a.to_string()).unwrap_or_default();
+/// Serves one client until it disconnects, is killed, or exceeds a limit. The node's own connections have no listener.
+pub async fn serve(stream: Stream, listener_kind: Option<ListenerKind>, worker: Rc<Worker>) {
+    let [remote, local] = stream.addresses();
     let notify = Arc::new(TaskNotify::default());
     let wake: Wake = {
         let notify = notify.clone();
         Arc::new(move || notify.notify())
     };
     let shared = worker.shared.clone();
-    let mut session = Session::new(&shared.core, listener_kind, worker.index, remote, local, wake.clone());
+    let mut session = match listener_kind {
+        Some(kind) => Session::new(&shared.core, kind, worker.index, remote, local, wake.clone()),
+        None => Session::of_node(&shared.core, worker.index, wake.clone()),
+    };
     if stream.is_encrypted() {
         session.came_by_tls(stream.common_name());
     }
     let _registered = worker.register(notify.clone());
     let mut connection = Connection {
-        listener_kind,
+        listener_kind: listener_kind.unwrap_or(ListenerKind::Gateway),
+        may_shed: listener_kind == Some(ListenerKind::Gateway) && !shared.is_shedding.load(Ordering::Relaxed),
         input_start: 0,
         is_at_end: false,
         is_gone: false,
@@ -146,6 +149,8 @@ struct Connection {
     /// Number of bytes at the front of `input` that have been consumed.
     input_start: usize,
     listener_kind: ListenerKind,
+    /// Whether the client may be sent to another gateway. One that connects during the shedding has no other.
+    may_shed: bool,
     /// Whether the client has closed its sending side, and whether it can no longer be written to either.
     is_at_end: bool,
     is_gone: bool,
@@ -212,11 +217,11 @@ impl Connection {
                     self.write_pushes(true)?;
                 }
                 self.write_pushes(false)?;
-                self.write()?;
+                self.write_replies()?;
                 if next_wait == NextWait::Unblock && !self.is_blocked() {
                     next_wait = self.process_buffered();
                     self.write_pushes(false)?;
-                    self.write()?;
+                    self.write_replies()?;
                 }
                 if self.is_at_end && (next_wait == NextWait::Read || self.outbox.is_waiting()) {
                     next_wait = NextWait::Close;
@@ -289,7 +294,7 @@ impl Connection {
                     if !self.input.is_empty() {
                         self.read_at = Instant::now();
                     }
-                    self.write()?;
+                    self.write_replies()?;
                 }
                 ConnectionEvent::Writable | ConnectionEvent::Notified => {}
             }
@@ -622,7 +627,7 @@ impl Connection {
 
     fn cut(&self, counter: &AtomicU64, reason: &str) {
         counter.fetch_add(1, Ordering::Relaxed);
-        let remote = self.stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
+        let [remote, _] = self.stream.addresses();
         tracing::warn!(client = remote, unread_bytes = self.outbox.ready_bytes(), "client closed: {reason}");
     }
 

@@ -56,22 +56,17 @@ impl ClientAcceptor {
         ClientAcceptor { tls, handshakes, in_progress: Semaphore::new(HANDSHAKES_MAX), failures }
     }
 
-    /// Returns the TLS mode of the given listener.
-    pub fn mode(&self, listener_kind: ListenerKind) -> TlsMode {
-        crate::net::tls::mode_of(&self.tls.settings.listeners, listener_kind)
-    }
-
     /// Passes a new client to a worker, after a handshake if it uses TLS. Sends an error to an unencrypted client if
     /// TLS is required.
     pub async fn receive(
         self: Arc<Self>,
         stream: TcpStream,
-        listener_kind: ListenerKind,
+        (listener_kind, mode): (ListenerKind, TlsMode),
         arriving: ArrivalPermit,
         shared: Arc<Shared>,
     ) {
         let counts = shared.connections.of(listener_kind);
-        match (is_encrypted(&stream).await, self.mode(listener_kind)) {
+        match (is_encrypted(&stream).await, mode) {
             (Ok(Some(true)), _) => {
                 let Ok(stream) = stream.into_std() else { return };
                 let handshakes = self.handshakes.clone();

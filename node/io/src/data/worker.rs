@@ -1,16 +1,10 @@
-//! Worker threads, and the accept loop that distributes connections among them.
+//! Worker threads, and the pool that distributes connections among them.
 //!
 //! Each worker is one thread with a single-threaded tokio runtime. A connection never moves to another worker.
-//!
-//! One acceptor thread accepts connections on all client ports and passes each to the worker with the fewest
-//! connections. Cache clients keep a few long-lived connections, which `SO_REUSEPORT` would spread unevenly across
-//! cores. It would also let a second process bind the same port unnoticed. The hand-off happens once per connection and
-//! costs nothing per request.
 
 use crate::data::forward::{self, Links};
 use crate::data::prefetch_batch::Round;
 use crate::data::reply_queue::Spares;
-use crate::data::tls_acceptor::ClientAcceptor;
 use crate::data::{api_requests, connection, pubsub_link, replication_link, script_threads};
 use crate::net::stream::{Incoming, Stream};
 use crate::state::OpenLink;
@@ -18,18 +12,13 @@ use crate::state::protected_mode;
 use crate::state::watchdog::Thread;
 use crate::state::{Shared, StopPhase};
 use crate::sys::waker::{BatchWaker, TaskNotify};
-use crate::sys::{process, sockets, threads, timers};
+use crate::sys::{process, threads, timers};
 use dcache_core::ListenerKind;
 use dcache_core::clients::Wake;
 use dcache_core::script::{Job, Machine};
-use dcache_protocol::tls::TlsMode;
-use futures_util::FutureExt;
-use futures_util::future::join_all;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::io;
-use std::net::TcpListener;
-use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -178,6 +167,8 @@ impl Drop for WorkerListing {
 pub enum Arrival {
     /// A client connection, and the listener that accepted it.
     Client(Incoming, ListenerKind),
+    /// A connection from this process, which has all permissions.
+    Own(Incoming),
     /// A data link from another node. It counts as open until the [`OpenLink`] guard is dropped.
     Peer(Incoming, OpenLink),
     /// A replication link from another node.
@@ -393,8 +384,9 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
     let worker = worker.clone();
     let served = async move {
         let _counted = counted;
+        let listener_kind = if let Arrival::Client(_, kind) = arrival { Some(kind) } else { None };
         match arrival {
-            Arrival::Client(incoming, listener_kind) => {
+            Arrival::Client(incoming, _) | Arrival::Own(incoming) => {
                 connection::serve(Stream::new(incoming)?, listener_kind, worker).await
             }
             Arrival::Peer(incoming, _open) => forward::serve(Stream::new(incoming)?, worker).await,
@@ -407,78 +399,6 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
             tracing::warn!("cannot serve a new connection: {error}");
         }
     });
-}
-
-/// Accepts clients on all `listeners` until the node stops.
-///
-/// The future is boxed so that it is compiled, and optimised, in this crate instead of the caller's.
-pub fn accept_all(
-    listeners: Vec<(TcpListener, ListenerKind)>,
-    pool: WorkerPool,
-    acceptor: Option<Arc<ClientAcceptor>>,
-    shared: Arc<Shared>,
-) -> Pin<Box<dyn Future<Output = ()>>> {
-    let listeners = listeners.into_iter().flat_map(|(listener, listener_kind)| {
-        sockets::with_beside(listener).into_iter().map(move |listener| (listener, listener_kind))
-    });
-    let accept =
-        |(listener, listener_kind)| accept(listener, listener_kind, pool.clone(), acceptor.clone(), shared.clone());
-    Box::pin(join_all(listeners.map(accept)).map(drop))
-}
-
-/// Accepts clients on one listener until the node stops. TLS is available only if there is an `acceptor`.
-async fn accept(
-    listener: TcpListener,
-    listener_kind: ListenerKind,
-    pool: WorkerPool,
-    acceptor: Option<Arc<ClientAcceptor>>,
-    shared: Arc<Shared>,
-) {
-    let acceptor = acceptor.filter(|acceptor| acceptor.mode(listener_kind) != TlsMode::Off);
-    let listener = match tokio::net::TcpListener::from_std(listener) {
-        Ok(listener) => listener,
-        Err(error) => {
-            tracing::error!("cannot accept clients: {error}");
-            return;
-        }
-    };
-    let mut stop = shared.stop.clone();
-    let mut refusals = sockets::Refusals::of(match listener_kind {
-        ListenerKind::Gateway => "the gateway port",
-        ListenerKind::Cluster => "the cluster port",
-        ListenerKind::Memcached => "the memcached port",
-        ListenerKind::Peer => "the peer port",
-    });
-    loop {
-        let accepted = tokio::select! {
-            accepted = listener.accept() => accepted,
-            _ = stop.wait_for(|stop| *stop >= StopPhase::Orderly) => return,
-        };
-        match accepted {
-            Ok((stream, _)) => {
-                if let Err(error) = sockets::tune_client(&stream) {
-                    tracing::debug!("client disconnected immediately after connecting: {error}");
-                    continue;
-                }
-                let Some(acceptor) = &acceptor else {
-                    let Ok(stream) = stream.into_std() else { continue };
-                    admit(Incoming::plain(stream), listener_kind, &pool, &shared);
-                    continue;
-                };
-                match pool.arrive() {
-                    Some(arriving) => {
-                        tokio::spawn(acceptor.clone().receive(stream, listener_kind, arriving, shared.clone()));
-                    }
-                    None => shared.core.clients().refuse(),
-                }
-            }
-            Err(error) => {
-                // Errors such as running out of file descriptors are often temporary, so retry after a short delay.
-                refusals.note(&error);
-                tokio::time::sleep(Duration::from_millis(50)).await;
-            }
-        }
-    }
 }
 
 /// Passes a client to a worker, or rejects it with an error because of protected mode or the client limit.

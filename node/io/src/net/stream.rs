@@ -1,6 +1,7 @@
 //! A client or peer connection, with or without TLS, behind one interface.
 //!
-//! The overhead for an unencrypted connection is one branch per call.
+//! The overhead for an unencrypted connection is one branch per call. A Unix socket is held in a `TcpStream` too,
+//! because it needs the same system calls. Only its addresses and TCP options differ.
 
 use crate::net::tls::common_name;
 use crate::net::tls::encrypted::Encrypted;
@@ -14,7 +15,7 @@ use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
 use tokio::net::TcpStream;
 
-/// A TCP connection that is either unencrypted or protected by TLS.
+/// A connection that is either unencrypted or protected by TLS.
 pub enum Stream {
     /// An unencrypted connection.
     Plain(TcpStream),
@@ -66,6 +67,15 @@ impl Stream {
             Stream::Plain(stream) => stream,
             Stream::Tls(encrypted) => encrypted.stream(),
         }
+    }
+
+    /// Returns the remote and the local address. As in Redis, both are `PATH:0` for a Unix socket.
+    pub fn addresses(&self) -> [String; 2] {
+        let socket = socket2::SockRef::from(self.stream());
+        let local = socket.local_addr().ok();
+        let path = local.as_ref().and_then(|local| Some(format!("{}:0", local.as_pathname()?.display())));
+        [socket.peer_addr().ok(), local]
+            .map(|address| path.clone().or_else(|| Some(address?.as_socket()?.to_string())).unwrap_or_default())
     }
 
     /// Returns `true` if the connection uses TLS.

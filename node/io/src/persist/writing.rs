@@ -153,6 +153,23 @@ impl Store {
         self.write_journal();
     }
 
+    /// Runs `load` while no file is written, and then gives every partition with keys a file, if they are persisted.
+    pub fn save_after<T>(&self, metadata: &Metadata, load: impl FnOnce() -> Result<T, String>) -> Result<T, String> {
+        let mut written = self.writing.lock();
+        let result = load()?;
+        written.not_before = Duration::ZERO;
+        drop(written);
+        self.write_due(metadata);
+        let files = self.dir.files();
+        let is_saved = self.core.savable().iter().all(|held| held.items == 0 || files.contains_key(&held.partition));
+        let is_periodic = self.rules(metadata).is_some_and(|rules| rules.every_ms.is_some());
+        if is_saved || !is_periodic {
+            Ok(result)
+        } else {
+            Err("the keys could not be written to the data directory".into())
+        }
+    }
+
     /// Writes the changed partitions whose files are too old, and those whose rules have changed.
     pub(super) fn write_due(&self, metadata: &Metadata) {
         let mut written = self.writing.lock();

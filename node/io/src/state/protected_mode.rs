@@ -28,6 +28,7 @@ pub fn refusal(shared: &Shared, listener_kind: ListenerKind) -> Option<String> {
     let (word, why) = match view.users() {
         _ if shared.is_insecure => return None,
         users if !users.are_known() => ("LOADING", NOT_KNOWN),
+        _ if shared.is_gateway_open && listener_kind == ListenerKind::Gateway => return None,
         users if users.have_no_password() => ("DENIED", NO_PASSWORD),
         _ => return None,
     };

@@ -10,7 +10,7 @@ use tokio::net::TcpStream;
 
 /// Idle time before the first keepalive probe. A client that has vanished is dropped after [`KEEPALIVE_PROBES`]
 /// unanswered probes.
-const CLIENT_KEEPALIVE: Duration = Duration::from_secs(60);
+pub const CLIENT_KEEPALIVE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 const KEEPALIVE_PROBES: u32 = 3;
 
@@ -18,7 +18,7 @@ const KEEPALIVE_PROBES: u32 = 3;
 ///
 /// `listener` and `flag` are the listener's name and command-line flag, for use in error messages.
 pub fn bind(listener: &str, flag: &str, address: SocketAddr) -> Result<TcpListener, ConfigError> {
-    listen(address).map_err(|error| {
+    listen(address, false).map_err(|error| {
         let failed = ConfigError::failed(format!("cannot listen on {address} ({listener} port): {}", plain(&error)));
         if error.kind() != io::ErrorKind::AddrInUse {
             return failed.hint(format!("choose another address; --{flag} 127.0.0.1:0 picks a free port"));
@@ -38,22 +38,26 @@ pub fn bind(listener: &str, flag: &str, address: SocketAddr) -> Result<TcpListen
 /// is unavailable or its port is taken.
 pub fn with_beside(listener: TcpListener) -> Vec<TcpListener> {
     let address = listener.local_addr().ok().filter(|address| address.ip() == Ipv4Addr::LOCALHOST);
-    let beside = address.and_then(|address| listen((Ipv6Addr::LOCALHOST, address.port()).into()).ok());
+    let beside = address.and_then(|address| listen((Ipv6Addr::LOCALHOST, address.port()).into(), true).ok());
     [listener].into_iter().chain(beside).collect()
 }
 
 /// Returns whether a node could listen on `address` right now.
 pub fn is_address_free(address: SocketAddr) -> bool {
-    listen(address).is_ok()
+    listen(address, false).is_ok()
 }
 
-fn listen(address: SocketAddr) -> io::Result<TcpListener> {
+/// Binds a non-blocking listener. With `is_one_family`, an IPv6 wildcard leaves IPv4 to another listener.
+pub fn listen(address: SocketAddr, is_one_family: bool) -> io::Result<TcpListener> {
     if os::would_shadow_listener(address) {
         return Err(io::ErrorKind::AddrInUse.into());
     }
     let socket = socket2::Socket::new(socket2::Domain::for_address(address), socket2::Type::STREAM, None)?;
     // Allow a restart while old connections are in `TIME_WAIT`. Two listeners still cannot share a port.
     socket.set_reuse_address(true)?;
+    if is_one_family && address.is_ipv6() {
+        socket.set_only_v6(true)?;
+    }
     socket.set_nonblocking(true)?;
     socket.bind(&address.into())?;
     socket.listen(4096)?;
@@ -96,14 +100,13 @@ impl Refusals {
     }
 }
 
-/// Enables `TCP_NODELAY` and keepalive on a client connection.
-pub fn tune_client(stream: &TcpStream) -> io::Result<()> {
-    stream.set_nodelay(true)?;
-    let keepalive = socket2::TcpKeepalive::new()
-        .with_time(CLIENT_KEEPALIVE)
-        .with_interval(KEEPALIVE_INTERVAL)
-        .with_retries(KEEPALIVE_PROBES);
-    socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive)
+/// Enables `TCP_NODELAY` and keepalive on a client connection. An `idle` time of zero disables keepalive.
+pub fn tune_client(stream: &impl std::os::fd::AsFd, idle: Duration) -> io::Result<()> {
+    let socket = socket2::SockRef::from(stream);
+    socket.set_tcp_nodelay(true)?;
+    let keepalive =
+        socket2::TcpKeepalive::new().with_time(idle).with_interval(KEEPALIVE_INTERVAL).with_retries(KEEPALIVE_PROBES);
+    if idle.is_zero() { Ok(()) } else { socket.set_tcp_keepalive(&keepalive) }
 }
 
 /// Enables `TCP_NODELAY` on a peer connection, and sets its keepalive and retransmission timeouts from the failure
@@ -125,7 +128,7 @@ mod tests {
     async fn keepalive_detects_dead_client_within_two_minutes() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("free port");
         let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
-        tune_client(&stream).expect("a socket");
+        tune_client(&stream, CLIENT_KEEPALIVE).expect("a socket");
         let socket = socket2::SockRef::from(&stream);
         let probes = socket.tcp_keepalive_interval().expect("set") * socket.tcp_keepalive_retries().expect("set");
         assert!(socket.keepalive().expect("set"));
@@ -143,7 +146,7 @@ mod tests {
             std::net::TcpStream::connect((Ipv6Addr::LOCALHOST, port)).expect("connected over IPv6");
             assert_eq!(with_beside(beside).len(), 1, "only 127.0.0.1 gets a second listener");
         } else {
-            listen((Ipv6Addr::LOCALHOST, 0).into()).expect_err("this machine has no ::1");
+            listen((Ipv6Addr::LOCALHOST, 0).into(), true).expect_err("this machine has no ::1");
         }
     }
 

@@ -34,9 +34,10 @@ pub fn default() -> Targets {
     directive::parse(DEFAULT).unwrap_or_default()
 }
 
-/// Applies `DCACHE_LOG` to the newly installed subscriber and keeps `reload` for later changes.
-pub fn installed(reload: SetFilter) {
-    let (at_start, warnings) = startup_filter(std::env::var("DCACHE_LOG"));
+/// Applies `DCACHE_LOG`, or else `level`, to the newly installed subscriber and keeps `reload` for later changes.
+pub fn installed(reload: SetFilter, level: Option<&str>) {
+    let or_level = |error| level.map(|level| format!("{level},openraft=off")).ok_or(error);
+    let (at_start, warnings) = startup_filter(std::env::var("DCACHE_LOG").or_else(or_level));
     // Logged first, because the requested filter may hide warnings.
     for warning in warnings {
         tracing::warn!("{warning}");

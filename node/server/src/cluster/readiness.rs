@@ -69,7 +69,9 @@ impl Cluster {
             view.metadata.is_formed()
                 && known.is_some_and(|known| known.incarnation == me.incarnation && known.state == NodeState::Up)
         };
-        while self.is_member() && !is_in_place() && Instant::now() < until {
+        while self.is_importing.load(std::sync::atomic::Ordering::Acquire)
+            || self.is_member() && !is_in_place() && Instant::now() < until
+        {
             tokio::time::sleep(REJOIN_POLL_INTERVAL).await;
         }
     }
@@ -85,6 +87,9 @@ impl Cluster {
         }
         if let Some(why) = self.shared.store.unreadable().filter(|_| metadata.persists()) {
             return Some(format!("cannot read the persisted files: {why}"));
+        }
+        if self.is_importing.load(std::sync::atomic::Ordering::Acquire) {
+            return Some("importing the keys of Redis".into());
         }
         if lead.leader.is_none() {
             return Some("no metadata leader".into());

@@ -259,6 +259,9 @@ pub struct PeerIdentity {
     /// Whether the node has applied the entry that forms its cluster.
     pub formed: bool,
     pub items: u64,
+    /// The address of the node's Sentinel port, if it has one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sentinel: Option<String>,
     pub known: BTreeMap<NodeId, Addresses>,
 }
 

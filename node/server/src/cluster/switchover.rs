@@ -26,6 +26,9 @@ const MAX_CONCURRENT: usize = 64;
 /// Interval between progress checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
+/// Time in which clients can finish a last request on a stopping node.
+const SHEDDING_TIME: Duration = Duration::from_secs(1);
+
 impl Cluster {
     /// Switches over the partitions of the node called `name` (`POST /v1/nodes/{name}/failover`). Any node can handle
     /// the request.
@@ -57,6 +60,15 @@ impl Cluster {
         self.hand_over_with_timeout(self.shared.failure_timeout().switchover()).await
     }
 
+    /// Moves active Sentinel clients to other gateways, once no Sentinel names this node any more as of `stopping`.
+    async fn shed_clients(self: &Arc<Cluster>, stopping: Epoch) {
+        if self.sentinel.get().is_some() && self.shared.core.clients().count() > 0 {
+            self.until_others_apply(stopping).await;
+            self.shared.is_shedding.store(true, Ordering::Relaxed);
+            tokio::time::sleep(SHEDDING_TIME).await;
+        }
+    }
+
     /// Prepares for a graceful shutdown: switches this node's partitions over, then marks the node down so that no
     /// primary waits for its replicas.
     pub async fn leave_orderly(self: &Arc<Cluster>, timeout: Duration) {
@@ -69,9 +81,11 @@ impl Cluster {
         // shutdown should not wait for them.
         let propose = |command| self.propose_with_timeout(command, FailureTimeout::DEFAULT.proposal());
         let leaving = async {
-            propose(stopping).await.map_err(|error| error.message)?.map_err(|refusal| refusal.to_string())?;
+            let stopping =
+                propose(stopping).await.map_err(|error| error.message)?.map_err(|refusal| refusal.to_string())?;
             let FailoverResult { moved, kept, took_ms, .. } = self.hand_over_with_timeout(timeout).await;
             tracing::info!("switched over {moved} partitions in {took_ms} ms; {kept} have no replica to promote");
+            self.shed_clients(stopping).await;
             self.until_voters_are_whole().await;
             // Partitions that only this node holds would be dropped once it is marked down. Keep them so that they can
             // be saved to disk.

@@ -65,7 +65,8 @@ pub async fn report(cluster: &Arc<Cluster>) -> Infallible {
 fn is_kept_waiting(cluster: &Cluster) -> bool {
     let unserved = cluster.unserved();
     let lacks_cluster = !cluster.metadata().is_formed() || !cluster.shared.core.has_lease(process::monotonic());
-    unserved.reading == 0 && (lacks_cluster || unserved.waiting > 0)
+    let is_loading = unserved.reading > 0 || cluster.is_importing.load(std::sync::atomic::Ordering::Acquire);
+    !is_loading && (lacks_cluster || unserved.waiting > 0)
 }
 
 /// Notifies systemd that the node is stopping and may need up to `timeout` to do so.

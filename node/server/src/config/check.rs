@@ -19,6 +19,8 @@ const STATE_FILES: [&str; 7] = ["raft", "store", "marks.log", "empty.json", "uns
 pub struct CheckReport {
     /// The config file that was checked, if any.
     pub file: Option<PathBuf>,
+    /// The treatment of each Redis directive that is not among the warnings.
+    pub directives: Vec<String>,
     /// Problems that would not prevent the node from starting.
     pub warnings: Vec<String>,
 }
@@ -27,6 +29,10 @@ pub struct CheckReport {
 pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
     let config = Config::load(options)?;
     let mut warnings = config.warnings.clone();
+    let mut directives = Vec::new();
+    for (line, is_warning) in config.redis.report_lines() {
+        if is_warning { &mut warnings } else { &mut directives }.push(line);
+    }
     if let Some(tls) = config.tls.clone().map(ListenerTls::open).transpose()? {
         warnings.extend(tls.validity_warning().or_else(|| tls.expiry_warning()));
         warnings.extend(tls.name_warning(config.announce.as_deref()));
@@ -53,7 +59,7 @@ pub fn check(options: &StartOptions) -> Result<CheckReport, ConfigError> {
     if let Some(path) = config.token_file.filter(|_| state.is_none_or(|state| state.cluster.is_none())) {
         JoinSecret::from_file(path)?;
     }
-    Ok(CheckReport { file: options.file.clone(), warnings })
+    Ok(CheckReport { file: options.file.clone().or(options.redis_conf.clone()), directives, warnings })
 }
 
 /// Opens the file at `path`, or the files up to `depth` levels below it. A missing file is not an error, because a

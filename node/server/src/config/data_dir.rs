@@ -82,14 +82,18 @@ const FORMAT: u32 = 1;
 impl IdentityFile {
     /// Writes `node.json` in `dir` atomically: a crash leaves either the old file or the new one.
     pub fn write_to(&self, dir: &Path) -> std::io::Result<()> {
-        let bytes = serde_json::to_vec_pretty(self)?;
-        let temporary = dir.join("node.json.tmp");
-        let mut file = File::create(&temporary)?;
-        file.write_all(&bytes)?;
-        file.sync_all()?;
-        fs::rename(&temporary, dir.join("node.json"))?;
-        File::open(dir)?.sync_all()
+        replace_file(dir, "node.json", &serde_json::to_vec_pretty(self)?)
     }
+}
+
+/// Replaces a file in `dir` atomically and durably.
+pub(crate) fn replace_file(dir: &Path, name: &str, bytes: &[u8]) -> std::io::Result<()> {
+    let temporary = dir.join(format!("{name}.tmp"));
+    let mut file = File::create(&temporary)?;
+    file.write_all(bytes)?;
+    file.sync_all()?;
+    fs::rename(&temporary, dir.join(name))?;
+    File::open(dir)?.sync_all()
 }
 
 /// The entries of the data directory that belong to one node id. `node.json` is last, so that an interrupted

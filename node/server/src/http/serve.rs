@@ -92,7 +92,7 @@ struct ConnectionUse {
 
 async fn carry(stream: TcpStream, router: Router, caller: Caller, uses: ConnectionUse) {
     let shared = caller.cluster.shared.clone();
-    if sockets::tune_client(&stream).is_err() {
+    if sockets::tune_client(&stream, sockets::CLIENT_KEEPALIVE).is_err() {
         return;
     }
     let counts = &shared.connections.control;

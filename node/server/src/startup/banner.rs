@@ -1,5 +1,6 @@
 //! The startup banner: the node's addresses, and warnings about who can reach them.
 
+use super::listeners::BoundAddresses;
 use crate::cluster::Cluster;
 use crate::config::Config;
 use dcache_cluster::metadata::users::find;
@@ -7,17 +8,12 @@ use dcache_protocol::control::API_VERSION;
 use dcache_protocol::size::format_size;
 use dcache_protocol::tls::TlsMode;
 use dcache_protocol::user::DEFAULT_USER;
-use dcache_protocol::{Addresses, NodeRecord, VERSION};
+use dcache_protocol::{NodeRecord, VERSION};
 use std::net::SocketAddr;
 
 /// Logs the startup banner. Like all log output, it goes to stderr.
-pub fn banner(
-    config: &Config,
-    me: &NodeRecord,
-    cluster: &Cluster,
-    listening: &Addresses,
-    memcached: Option<SocketAddr>,
-) {
+pub fn banner(config: &Config, me: &NodeRecord, cluster: &Cluster, bound: &BoundAddresses) {
+    let listening = bound.advertised(None);
     let identity = cluster.identify();
     let role = match identity.cluster_id {
         Some(_) => format!("cluster {:?}", identity.cluster_name),
@@ -31,7 +27,7 @@ pub fn banner(
         true => advertised.to_owned(),
         false => format!("{advertised} (advertised; listening on {listening})"),
     };
-    let banner = format!(
+    let mut banner = format!(
         "dcache {VERSION}  {role}  {:?}  memory {}{share}  {} workers\n  gateway   {}   any Redis client\n  cluster   {}   cluster-aware Redis clients\n  control   {scheme}://{}   {API_VERSION}\n  peers     {}\n  data      {}",
         me.name,
         format_size(config.memory_bytes),
@@ -42,10 +38,15 @@ pub fn banner(
         describe(&me.addresses.peers, &listening.peers),
         config.data_dir.display(),
     );
-    let memcached = memcached.map(|address| format!("\n  memcached {address}   memcached text protocol clients"));
+    banner.extend(bound.extra_gateways.iter().map(|address| format!("\n  also      {address}   any Redis client")));
+    banner.extend(bound.memcached.map(|address| format!("\n  memcached {address}   memcached clients")));
+    banner.extend(bound.sentinel.map(|address| format!("\n  sentinel  {address}   Redis Sentinel clients")));
+    banner.extend(
+        config.sockets.iter().map(|(path, kind)| format!("\n  socket    {}   {} clients", path.display(), kind.name())),
+    );
     let tls =
         config.tls.as_ref().map(|tls| format!("\n  tls       {}   certificate {}", tls.listeners, tls.cert.display()));
-    let banner = banner + &memcached.unwrap_or_default() + &tls.unwrap_or_default();
+    banner.extend(tls);
     for line in banner.lines() {
         tracing::info!("{line}");
     }
@@ -58,6 +59,8 @@ pub fn banner(
     let open: Vec<&SocketAddr> = [&config.gateway, &config.cluster, &config.control, &config.peers]
         .into_iter()
         .chain(&config.memcached)
+        .chain(&config.sentinel)
+        .chain(&bound.extra_gateways)
         .filter(|address| !address.ip().is_loopback())
         .collect();
     if !config.insecure && !config.peers.ip().is_loopback() && cluster.shared.links.mode() != TlsMode::Required {
@@ -86,6 +89,11 @@ pub fn banner(
             tracing::warn!("INSECURE: reachable from the network without {lacks}: {open:?}");
         }
         (false, false) if needs_login => tracing::info!("clients and operators must log in"),
+        (false, false) if cluster.shared.is_gateway_open => {
+            tracing::warn!(
+                "INSECURE: protected-mode is off, so remote Redis clients need no login unless a password is set"
+            );
+        }
         (false, false) if is_member => tracing::info!("the cluster's users and passwords apply here"),
         (false, false) => {
             tracing::info!("remote clients are rejected until a password is set: dcache user passwd default")

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 const PORT: u16 = 6379;
 
+/// The address, login and TLS settings of the server to import from.
 #[derive(Clone)]
 pub struct SourceServer {
     /// The server's `HOST:PORT`, without credentials.
@@ -85,6 +86,7 @@ impl SourceServer {
         }
     }
 
+    /// Returns the error for a `command` that the server has rejected with `text`.
     pub fn refused(&self, command: &str, text: &str) -> CliError {
         let error = CliError::failed(format!("{} rejected {command}", self.name)).why(text);
         match error_code(text) {
@@ -99,6 +101,7 @@ impl SourceServer {
         }
     }
 
+    /// Returns the error for a failed connection.
     pub fn away(&self, error: &ClientError) -> CliError {
         let hint = match error {
             ClientError::Distrusted { why: Distrust::UnknownAuthority, .. } => {

@@ -38,7 +38,7 @@ impl PushConnection {
 
     /// Opens a connection to the same node as `gateway`, if that node is reachable.
     pub async fn beside(gateway: &GatewayClient) -> Result<PushConnection> {
-        PushConnection::open(gateway.gateways().await.connect(0).await?, gateway.control.timeout()).await
+        PushConnection::open(gateway.gateways().await.connect(0).await?, gateway.control()?.timeout()).await
     }
 
     /// Subscribes to `channel`.

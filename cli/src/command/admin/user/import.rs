@@ -1,6 +1,6 @@
 //! `dcache user import`: reads users from a file, reports the consequences, and applies them in one change.
 
-use super::{acl_file, find, risks, warn};
+use super::{find, risks, warn};
 use crate::args::user::UserImport;
 use dcache_app::App;
 use dcache_app::confirm::Danger;
@@ -8,6 +8,7 @@ use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::{Style, clean, paint};
 use dcache_client::Control;
+use dcache_node::config::acl_file;
 use dcache_protocol::control::UserChange;
 use dcache_protocol::user::{DEFAULT_USER, User, any_command};
 use std::io::Read;

@@ -2,8 +2,12 @@
 
 use super::overflow::Overflow;
 use super::{BUFFER_POLL_INTERVAL, Connection, ConnectionEvent, NextWait, WRITE_STALL_OVER_BOUND};
+use crate::sys::os;
+use socket2::SockRef;
 use std::future::poll_fn;
 use std::io;
+use std::net::Shutdown;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -11,6 +15,29 @@ use tokio::time::timeout;
 const FINISH_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Connection {
+    /// Writes the ready replies. While the node sheds its clients, ends the connection with the last of them.
+    #[inline]
+    pub(super) fn write_replies(&mut self) -> io::Result<()> {
+        if self.shared.is_shedding.load(Relaxed) && self.may_shed { self.write_and_close() } else { self.write() }
+    }
+
+    /// The reply and the end of the stream share one TCP segment. The client therefore finds the connection closed
+    /// before it sends its next request, and reconnects without an error.
+    #[cold]
+    fn write_and_close(&mut self) -> io::Result<()> {
+        let is_between_requests = self.outbox.ready_bytes() > 0
+            && self.input.is_empty()
+            && !self.session.has_unfinished_work()
+            && !self.session.is_in_transaction();
+        if !is_between_requests || os::set_cork(&SockRef::from(self.stream.stream()), true).is_err() {
+            return self.write();
+        }
+        self.write()?;
+        let socket = SockRef::from(self.stream.stream());
+        self.outbox.is_cut |= self.outbox.is_empty();
+        if self.outbox.is_empty() { socket.shutdown(Shutdown::Write) } else { os::set_cork(&socket, false) }
+    }
+
     /// Runs the requests that were received from a client that has gone, and discards their replies.
     pub(super) async fn run_accepted(&mut self) {
         self.is_gone = true;

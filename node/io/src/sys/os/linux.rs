@@ -110,6 +110,11 @@ pub fn drop_cached_pages(file: &File) {
     let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
 }
 
+/// Holds back partial TCP segments, or sends them.
+pub fn set_cork(socket: &socket2::Socket, is_on: bool) -> io::Result<()> {
+    socket.set_tcp_cork(is_on)
+}
+
 /// Makes the connection fail when sent data stays unacknowledged for `timeout`.
 pub fn set_unacknowledged_timeout(socket: &socket2::Socket, timeout: Duration) -> io::Result<()> {
     socket.set_tcp_user_timeout(Some(timeout))

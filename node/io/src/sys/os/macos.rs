@@ -73,6 +73,10 @@ pub fn trim_heap() {}
 /// The page cache does not count against any limit of the process.
 pub fn drop_cached_pages(_file: &File) {}
 
+pub fn set_cork(_socket: &socket2::Socket, _is_on: bool) -> io::Result<()> {
+    Err(io::ErrorKind::Unsupported.into())
+}
+
 pub fn set_unacknowledged_timeout(socket: &socket2::Socket, timeout: Duration) -> io::Result<()> {
     // The option takes whole seconds, and zero would disable it.
     let seconds = libc::c_int::try_from(timeout.as_millis().div_ceil(1000).max(1)).map_err(io::Error::other)?;

@@ -55,17 +55,17 @@ pub fn parse(path: &str, text: &str) -> Result<AclFile, (usize, String)> {
 }
 
 #[derive(Default)]
-struct Reader {
+pub(super) struct Reader {
     file: AclFile,
     is_config: bool,
     /// The value of the last `requirepass`.
-    password: Vec<u8>,
+    pub password: Vec<u8>,
     /// Whether `acl-pubsub-default` gives new users all channels.
-    allows_all_channels: bool,
+    pub allows_all_channels: bool,
 }
 
 impl Reader {
-    fn read_line(&mut self, line: &str, number: usize) -> Result<(), String> {
+    pub fn read_line(&mut self, line: &str, number: usize) -> Result<(), String> {
         let word = first_word(line);
         match word.as_str() {
             "user" => self.read_user(line)?,
@@ -90,12 +90,17 @@ impl Reader {
     }
 
     fn read_user(&mut self, line: &str) -> Result<(), String> {
-        check_spaces(line)?;
         let args = match self.is_config {
             true => unquoted(line)?,
             false => line.split_ascii_whitespace().map(Into::into).collect(),
         };
-        let [_, name, rules @ ..] = &args[..] else { return Err("missing user name".into()) };
+        self.add_user(args.get(1..).unwrap_or_default())
+    }
+
+    /// Adds a user from its name and rules.
+    pub fn add_user(&mut self, args: &[Vec<u8>]) -> Result<(), String> {
+        args.iter().try_for_each(|arg| check_spaces(&String::from_utf8_lossy(arg)))?;
+        let [name, rules @ ..] = args else { return Err("missing user name".into()) };
         let name = String::from_utf8(name.clone()).map_err(|_| "the user name is not valid UTF-8")?;
         check_user_name(&name)?;
         let hashed: Result<Vec<String>, _> = rules.iter().map(|rule| hash_rule(rule)).collect();
@@ -110,7 +115,7 @@ impl Reader {
     }
 
     /// Applies the settings that affect users, wherever they appear in the file.
-    fn finish(self) -> AclFile {
+    pub fn finish(self) -> AclFile {
         let Reader { mut file, password, allows_all_channels, .. } = self;
         if allows_all_channels {
             let names_channels = |rule: &String| rule.starts_with('&') || rule.eq_ignore_ascii_case("resetchannels");
@@ -157,7 +162,7 @@ fn check_spaces(line: &str) -> Result<(), String> {
 }
 
 /// Splits a `redis.conf` line into arguments. The quoting rules are those of an inline RESP command.
-fn unquoted(line: &str) -> Result<Vec<Vec<u8>>, String> {
+pub(super) fn unquoted(line: &str) -> Result<Vec<Vec<u8>>, String> {
     let (input, mut parser) = (format!("{line}\r\n"), Parser::new(Limits::default()));
     match parser.parse(input.as_bytes()) {
         Ok(Progress::Request { .. }) => Ok(parser.args(input.as_bytes()).iter().map(<[u8]>::to_vec).collect()),

@@ -1,0 +1,283 @@
+//! Translates a `redis.conf` and `redis-server` arguments into a node's configuration.
+//!
+//! ```text
+//! syntax.rs ─ directives ─► table.rs ─ values ─┬─► options.rs: listeners, directories and the log
+//!                                              └─► this file: the default namespace, users and settings
+//! ```
+//!
+//! A directive that is absent has Redis's default, not dcache's. `startup/redis.rs` puts the result into effect.
+
+mod options;
+mod syntax;
+mod table;
+#[cfg(test)]
+mod tests;
+
+pub use options::ExtraGateway;
+pub use table::{Verdict, classify};
+
+use super::data_dir::Identity;
+use super::{StartOptions, acl_file};
+use dcache_core::settings::{bytes_of, check_directive};
+use dcache_node_io::error::ConfigError;
+use dcache_node_io::sys::paths::expand_dir;
+use dcache_protocol::Persist;
+use dcache_protocol::size::format_duration_ms;
+use dcache_protocol::user::hash_password;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::time::Duration;
+use syntax::{Directive, Reader};
+
+/// Redis's defaults for the directives whose absence matters.
+const DEFAULTS: [(&str, &str); 17] = [
+    ("appenddirname", "appendonlydir"),
+    ("appendfilename", "appendonly.aof"),
+    ("appendonly", "no"),
+    ("bind", "* -::*"),
+    ("daemonize", "no"),
+    ("dbfilename", "dump.rdb"),
+    ("logfile", ""),
+    ("loglevel", "notice"),
+    ("maxmemory", "0"),
+    ("maxmemory-policy", "noeviction"),
+    ("port", "6379"),
+    ("protected-mode", "yes"),
+    ("save", "3600 1 300 100 60 10000"),
+    ("tcp-keepalive", "300"),
+    ("tls-auth-clients", "yes"),
+    ("tls-port", "0"),
+    ("unixsocket", ""),
+];
+
+/// The persistence interval that stands in for an append-only file, and the longest interval, in seconds.
+const AOF_INTERVAL: u64 = 30;
+const INTERVAL_MAX: u64 = 30 * 24 * 3600;
+
+/// The directives, besides runtime settings, that concern the whole cluster.
+const CLUSTER_WIDE: &str = "maxmemory maxmemory-policy save appendonly requirepass user aclfile acl-pubsub-default dbfilename \
+                            appendfilename appenddirname";
+
+const OUTPUT_LIMITS: &str = "client-output-buffer-limit";
+
+/// The parts of a Redis configuration that have no flag. Empty if the node was started without one.
+#[derive(Clone, Debug, Default)]
+pub struct RedisConfig {
+    /// The value of each applied directive that is not a runtime setting, as `CONFIG GET` shows it.
+    pub values: BTreeMap<String, String>,
+    /// The treatment of each directive that was given.
+    pub report: BTreeMap<String, Verdict>,
+    /// The runtime settings, by their dcache names.
+    pub settings: BTreeMap<String, String>,
+    /// The rules of each user.
+    pub users: BTreeMap<String, Vec<String>>,
+    /// Gateway listeners besides the advertised one.
+    pub extra_gateways: Vec<ExtraGateway>,
+    /// The flags of the ports that take a free number if their default is in use, so that servers can share a host.
+    pub movable_ports: Vec<&'static str>,
+    /// Whether the node has its own metadata. The members of a cluster share theirs, so no file may change it.
+    pub is_standalone: bool,
+    /// The hash of the password that protects a node until it has joined its cluster.
+    pub first_password: Option<String>,
+    /// Whether Redis clients are served on the Unix socket only.
+    pub is_tcp_off: bool,
+    /// Whether the data directory is removed when the node stops.
+    pub is_data_dir_temporary: bool,
+    /// Idle time before the first TCP keepalive probe.
+    pub keepalive: Option<Duration>,
+}
+
+impl RedisConfig {
+    /// Reads the Redis configuration that `options` name, and fills in the options that are not set.
+    pub(super) fn load(options: &mut StartOptions) -> Result<RedisConfig, ConfigError> {
+        let (mut reader, mut config) = (Reader::default(), RedisConfig::default());
+        if options.redis_conf.is_none() && options.redis_args.is_none() {
+            return Ok(config);
+        }
+        if options.file.is_some() {
+            return Err(ConfigError::usage("a node cannot read both a node.yaml and a Redis configuration")
+                .hint("give the settings that Redis lacks as flags or environment variables"));
+        }
+        options.redis_conf.iter().try_for_each(|path| reader.read_file(path, 0))?;
+        options.redis_args.iter().try_for_each(|args| reader.read_args(args))?;
+        config.add_all(&reader.directives)?;
+        let dir = PathBuf::from(".").join(&reader.dir).canonicalize().map_err(|error| {
+            ConfigError::usage(format!("cannot use dir {}", reader.dir.display())).why(error.to_string())
+        })?;
+        config.values.insert("dir".into(), dir.to_string_lossy().into());
+        for (name, value) in DEFAULTS {
+            config.values.entry(name.into()).or_insert_with(|| value.into());
+        }
+        config.read_output_limits()?;
+        config.read_users(&reader.directives)?;
+        if let Some(ms) = config.persist().every_ms() {
+            let every = format_duration_ms(ms);
+            let text = format!(
+                "applied as --persist {every}: a crash can lose the last {every} of writes, plus the time that a save \
+                 takes; no RDB or append-only file is written"
+            );
+            let name = if config.value("appendonly") == "yes" { "appendonly" } else { "save" };
+            config.report.insert(name.into(), Verdict::Differs(text));
+        }
+        config.fill_in(options)?;
+        let state = options.data_dir.clone().and_then(|dir| Identity::peek(&expand_dir(dir).ok()?).ok()?);
+        config.is_standalone = options.join.is_empty() && state.is_none_or(|state| state.cluster.is_none());
+        if !config.is_standalone {
+            config.defer_to_cluster();
+        }
+        Ok(config)
+    }
+
+    /// Returns whether the node has a Redis configuration.
+    pub fn is_given(&self) -> bool {
+        !self.values.is_empty()
+    }
+
+    /// Returns the value of a directive, or an empty string if it has none.
+    pub fn value(&self, name: &str) -> &str {
+        self.values.get(name).map_or("", String::as_str)
+    }
+
+    /// Returns the path that a directive names, if any.
+    pub fn path(&self, name: &str) -> Option<PathBuf> {
+        Some(self.value(name)).filter(|path| !path.is_empty()).map(|path| PathBuf::from(self.value("dir")).join(path))
+    }
+
+    /// Returns the memory limit for keys in bytes, if there is one.
+    pub fn maxmemory(&self) -> Option<u64> {
+        self.value("maxmemory").parse().ok().filter(|bytes| *bytes > 0)
+    }
+
+    /// Returns the persistence that saves at least as often as any save point.
+    pub fn persist(&self) -> Persist {
+        let points = self.value("save").split(' ').step_by(2).filter_map(|seconds| seconds.parse().ok());
+        let seconds = points.chain((self.value("appendonly") == "yes").then_some(AOF_INTERVAL)).min();
+        seconds.map_or(Persist::Off, |seconds| Persist::Every(seconds.clamp(1, INTERVAL_MAX) * 1000))
+    }
+
+    /// Returns the file or directory with the keys of the Redis server, if it exists.
+    pub fn dump(&self) -> Option<PathBuf> {
+        let manifest = format!("{}.manifest", self.value("appendfilename"));
+        let logs = [self.path("appenddirname").map(|dir| dir.join(manifest)), self.path("appendfilename")];
+        let logs = logs.into_iter().filter(|_| self.value("appendonly") == "yes");
+        // A file that cannot be examined must fail the import, not be skipped.
+        logs.chain([self.path("dbfilename")]).flatten().find(|path| path.try_exists().unwrap_or(true))
+    }
+
+    /// Returns the log filter that `loglevel` selects, unless it is the default.
+    pub fn log_filter(&self) -> Option<&'static str> {
+        match self.value("loglevel") {
+            "debug" | "verbose" => Some("info,dcache_node=debug,dcache_node_io=debug"),
+            "warning" => Some("warn"),
+            "nothing" => Some("off"),
+            _ => None,
+        }
+    }
+
+    /// Returns a line for each directive, and whether it is a warning.
+    pub fn report_lines(&self) -> Vec<(String, bool)> {
+        let line = |(name, verdict): (&String, &Verdict)| {
+            let (treatment, text) = verdict.parts();
+            (format!("directive {name}: {treatment}: {text}"), matches!(verdict, Verdict::Differs(_)))
+        };
+        self.report.iter().map(line).collect()
+    }
+
+    /// Applies the directives in order. Reports all refused ones together, unless a later line overrides them.
+    fn add_all(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
+        let mut refusals = BTreeMap::new();
+        for Directive { name, args, place } in directives {
+            let (verdict, value) = classify(name, args).unwrap_or_else(|| {
+                let hint = table::similar(name).map(|known| format!("; did you mean {known}?")).unwrap_or_default();
+                (Verdict::Refused(format!("unknown directive{hint}")), String::new())
+            });
+            match &verdict {
+                Verdict::Refused(why) => _ = refusals.insert(name, format!("{place}: {name}: {why}")),
+                Verdict::Applied(_) => self.add(name, value),
+                _ => _ = refusals.remove(name),
+            }
+            self.report.insert(name.clone(), verdict);
+        }
+        if refusals.is_empty() {
+            return Ok(());
+        }
+        Err(ConfigError::usage("cannot start with this Redis configuration")
+            .why(refusals.into_values().collect::<Vec<_>>().join("\n"))
+            .hint("change or remove these directives; see dcache help migration"))
+    }
+
+    fn defer_to_cluster(&mut self) {
+        let password = Some(self.value("requirepass")).filter(|password| !password.is_empty());
+        self.first_password = password.map(|password| hash_password(password.as_bytes()));
+        let is_shared =
+            |name: &str| CLUSTER_WIDE.split(' ').any(|shared| shared == name) || check_directive(name, "").is_some();
+        self.values.retain(|name, _| !is_shared(name));
+        for (_, verdict) in self.report.iter_mut().filter(|(name, _)| is_shared(name)) {
+            *verdict = Verdict::Differs(
+                "the cluster's own value applies; use dcache namespace, user, config or import".into(),
+            );
+        }
+    }
+
+    fn add(&mut self, name: &str, value: String) {
+        match (name, check_directive(name, &value)) {
+            ("user" | "include", _) => {}
+            ("save" | OUTPUT_LIMITS, _) if !value.is_empty() => {
+                let all = self.values.entry(name.into()).or_default();
+                all.extend([if all.is_empty() { "" } else { " " }, &value]);
+            }
+            (_, Some(Ok((setting, _)))) => _ = self.settings.insert(setting.into(), value),
+            _ => _ = self.values.insert(name.into(), value),
+        }
+    }
+
+    fn read_output_limits(&mut self) -> Result<(), ConfigError> {
+        let limited = limited_classes(&self.values.remove(OUTPUT_LIMITS).unwrap_or_default());
+        match check_directive(OUTPUT_LIMITS, &limited) {
+            _ if limited.is_empty() => {}
+            Some(Err(why)) => return Err(ConfigError::usage(format!("invalid {OUTPUT_LIMITS}")).why(why)),
+            _ => _ = self.settings.insert(OUTPUT_LIMITS.into(), limited),
+        }
+        Ok(())
+    }
+
+    fn read_users(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
+        let mut users = acl_file::Reader::default();
+        let failed = |place: &str, why: String| ConfigError::usage(format!("{place}: {why}"));
+        for Directive { args, place, .. } in directives.iter().filter(|directive| directive.name == "user") {
+            let args: Vec<Vec<u8>> = args.iter().map(|arg| arg.clone().into_bytes()).collect();
+            users.add_user(&args).map_err(|why| failed(place, why))?;
+        }
+        for (line, place) in self.path("aclfile").map_or(Ok(Vec::new()), |path| syntax::lines_of(&path))? {
+            users.read_line(&line, 0).map_err(|why| failed(&place, why))?;
+        }
+        users.password = self.value("requirepass").into();
+        users.allows_all_channels = self.value("acl-pubsub-default") == "allchannels";
+        let file = users.finish();
+        self.report.extend(file.warnings.into_iter().map(|text| ("requirepass".into(), Verdict::Differs(text))));
+        self.users = file.users;
+        Ok(())
+    }
+}
+
+/// Returns the `--memory` of a node whose keys may take `bytes`. The rest is for hash tables and buffers.
+pub fn node_memory_for(bytes: u64) -> u64 {
+    bytes.saturating_add(bytes / 4).saturating_add(32 << 20)
+}
+
+/// Returns the runtime setting that a directive changes from dcache's default, and its value.
+pub fn changed_setting(name: &str, value: &str) -> Option<(&'static str, String)> {
+    let value = if name == OUTPUT_LIMITS { limited_classes(value) } else { value.into() };
+    let (setting, default) = check_directive(name, &value)?.ok()?;
+    (default != value && !(name == OUTPUT_LIMITS && default.ends_with(&value))).then_some((setting, value))
+}
+
+/// Returns the last output limit of each client class, except for unlimited classes and replicas.
+fn limited_classes(limits: &str) -> String {
+    let limits = limits.to_ascii_lowercase();
+    let words: Vec<&str> = limits.split_ascii_whitespace().collect();
+    let mut classes: BTreeMap<&str, &[&str]> = words.chunks(4).map(|class| (class[0], class)).collect();
+    classes
+        .retain(|name, class| class.len() < 4 || bytes_of(class[1]) != Some(0) && !["slave", "replica"].contains(name));
+    classes.into_values().collect::<Vec<_>>().concat().join(" ")
+}

@@ -1,0 +1,196 @@
+//! The treatment of every Redis and Valkey directive.
+
+use self::Rule::{Applied, Differs, NotNeeded, Only};
+use dcache_core::settings::{bytes_of, check_directive};
+use dcache_protocol::NamespaceSpec;
+use dcache_protocol::glob::{self, Case};
+
+/// The treatment of one directive with its value. The text explains it to the operator.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Verdict {
+    /// The directive takes effect.
+    Applied(String),
+    /// The directive has no effect, and clients cannot notice that.
+    NotNeeded(String),
+    /// The node starts, but behaves differently from Redis.
+    Differs(String),
+    /// The node does not start.
+    Refused(String),
+}
+
+impl Verdict {
+    /// Returns the name of the treatment, and its explanation.
+    pub fn parts(&self) -> (&'static str, &str) {
+        match self {
+            Verdict::Applied(text) => ("applied", text),
+            Verdict::NotNeeded(text) => ("not needed", text),
+            Verdict::Differs(text) => ("differs", text),
+            Verdict::Refused(text) => ("refused", text),
+        }
+    }
+}
+
+#[derive(Clone, Copy)]
+enum Rule {
+    Applied(Syntax),
+    NotNeeded,
+    /// Not needed with one of these values, and a warning with any other.
+    Differs(&'static [&'static str]),
+    /// Not needed with one of these values, and refused with any other.
+    Only(&'static [&'static str]),
+}
+
+#[derive(Clone, Copy)]
+enum Syntax {
+    Text,
+    Words,
+    OneOf(&'static [&'static str]),
+    Number(u64, u64),
+    Memory,
+    Octal,
+    Policy,
+    SavePoints,
+}
+
+const SWITCH: Rule = Applied(Syntax::OneOf(&["yes", "no"]));
+const TEXT: Rule = Applied(Syntax::Text);
+const UP_TO_16: &[&str] = &["1", "2", "3", "4", "5", "6", "7", "8", "9", "10", "11", "12", "13", "14", "15", "16"];
+
+/// Patterns of names, their rule and its explanation. The first match applies. The runtime settings that `CONFIG SET`
+/// accepts are not listed.
+#[rustfmt::skip]
+const RULES: &[(&str, Rule, &str)] = &[
+    ("port", Applied(Syntax::Number(0, 65535)), "as --gateway"),
+    ("bind", Applied(Syntax::Words), "as --gateway"),
+    ("tls-port", Applied(Syntax::Number(0, 65535)), "as a gateway port that requires TLS"),
+    ("tls-cert-file", TEXT, "as --tls-cert"),
+    ("tls-key-file", TEXT, "as --tls-key"),
+    ("tls-ca-cert-file", TEXT, "as --tls-ca"),
+    ("tls-auth-clients", Applied(Syntax::OneOf(&["yes", "no", "optional"])), "as --tls-client-certificates"),
+    ("unixsocket", TEXT, "as --socket"),
+    ("unixsocketperm", Applied(Syntax::Octal), "as --socket-mode"),
+    ("protected-mode", SWITCH, "to the gateway port only"),
+    ("maxclients", Applied(Syntax::Number(1, u32::MAX as u64)), "up to the limit on open files"),
+    ("tcp-keepalive", Applied(Syntax::Number(0, 32767)), "to client connections"),
+    ("availability-zone", TEXT, "as --zone"),
+    ("dir", TEXT, "as the parent of --data-dir"),
+    ("dbfilename appendfilename appenddirname", TEXT, "to the import at the first start"),
+    ("loglevel", Applied(Syntax::OneOf(&["debug", "verbose", "notice", "warning", "nothing"])), "as DCACHE_LOG"),
+    ("log-format", Applied(Syntax::OneOf(&["legacy", "logfmt", "json"])), "as --log-format text or json"),
+    ("logfile pidfile include", TEXT, "as in Redis"),
+    ("daemonize", SWITCH, "as in Redis"),
+    ("supervised", Applied(Syntax::OneOf(&["no", "systemd", "auto"])), "systemd is notified if NOTIFY_SOCKET is set"),
+    ("enable-debug-command", Applied(Syntax::OneOf(&["yes", "no", "local"])), "only yes sets --debug-commands"),
+    ("maxmemory", Applied(Syntax::Memory), "as --memory-max of the default namespace"),
+    ("maxmemory-policy", Applied(Syntax::Policy), "as --eviction and --evict of the default namespace"),
+    ("save", Applied(Syntax::SavePoints), "as --persist of the default namespace"),
+    ("appendonly", SWITCH, "as --persist of the default namespace"),
+    ("requirepass aclfile", TEXT, "to the users"),
+    ("user", Applied(Syntax::Words), "to the users"),
+    ("acl-pubsub-default", Applied(Syntax::OneOf(&["allchannels", "resetchannels"])), "to the configured users"),
+    ("client-output-buffer-limit", Applied(Syntax::Words), "except that 0 keeps dcache's limit, and there is no replica class"),
+
+    ("replicaof slaveof", Only(&["", "no one"]), "nodes replicate within a cluster (dcache cluster init); to follow a Redis server, run dcache import redis://HOST:PORT --live"),
+    ("cluster-enabled", Only(&["no"]), "every node has a port for cluster clients; form a cluster with dcache cluster init"),
+    ("sentinel", Only(&[]), "nodes fail over by themselves; serve Sentinel clients with dcache node start --sentinel"),
+    ("loadmodule", Only(&[]), "modules are not supported; see dcache help migration"),
+    ("rename-command", Only(&[]), "deny the command with an ACL rule instead, such as -flushall on a `user default` line; see dcache help users"),
+    ("databases", Only(UP_TO_16), "there are always 16 databases; separate further keys with dcache namespace set --prefix"),
+    ("min-replicas-to-write min-slaves-to-write", Only(&["0"]), "in a cluster, use dcache namespace set --min-in-sync"),
+    ("unixsocketgroup", Only(&[""]), "the socket gets the node's group, or that of a set-group-ID directory"),
+    ("tls-key-file-pass", Only(&[""]), "the key file must be unencrypted"),
+    ("tls-ca-cert-dir", Only(&[""]), "CA certificates are read from tls-ca-cert-file"),
+    ("tls-protocols", Only(&["", "*TLSv1.2*"]), "TLS 1.2 and 1.3 are always accepted, and no others"),
+    ("import-mode", Only(&["no"]), "keys always expire; migrate with dcache import"),
+
+    ("tls-ciphers tls-ciphersuites", Differs(&[""]), "the cipher suites are fixed; all have forward secrecy and AEAD"),
+    ("tls-auth-clients-user", Differs(&["off"]), "certificate logins are set up per user; see dcache help tls"),
+    ("appendfsync", Differs(&["everysec", "no"]), "there is no append-only file; for writes that survive a failure, use a strong namespace"),
+    ("syslog-enabled", Differs(&["no"]), "the log goes to stderr or to logfile"),
+    ("proto-max-bulk-len", Differs(&["512mb", "536870912"]), "the limit is always 512 MiB"),
+    ("client-query-buffer-limit maxmemory-clients", Differs(&["0", "1gb", "1073741824"]), "client buffers are limited in proportion to the node's memory"),
+    ("tracking-table-max-keys", Differs(&["1000000"]), "the limit is always 1,000,000"),
+    ("shutdown-on-sig*", Differs(&["default"]), "persisted keys are always written at a graceful stop"),
+    ("locale-collate", Differs(&["", "C", "POSIX"]), "strings are compared by their bytes"),
+    ("oom-score-adj *-cpulist *_cpulist socket-mark-id bind-source-addr mptcp rdma-port", Differs(&["", "no", "0"]), "this is left to the operating system"),
+
+    ("io-threads* events-per-io-thread prefetch-batch-max-size lookahead min-*-avoid-copy-reply*", NotNeeded, "there is one worker per core; see --workers"),
+    ("lazyfree-*", NotNeeded, "values are always freed in the background"),
+    ("hz dynamic-hz active-expire-effort activerehashing activedefrag active-defrag-* jemalloc-bg-thread disable-thp", NotNeeded, "maintenance tunes itself"),
+    ("maxmemory-samples maxmemory-eviction-tenacity lfu-log-factor lfu-decay-time", NotNeeded, "eviction tunes itself"),
+    ("list-compress-depth list-max-ziplist-* hll-sparse-max-bytes stream-node-max-bytes hash-seed", NotNeeded, "dcache has its own memory layout"),
+    ("stop-writes-on-bgsave-error", NotNeeded, "writes continue if saving fails, and dcache doctor reports the failure"),
+    ("rdb-* rdbcompression rdbchecksum aof-* auto-aof-* no-appendfsync-on-rewrite sanitize-dump-payload", NotNeeded, "dcache has its own file format"),
+    ("repl-* replica-* slave-* masterauth masteruser primaryauth primaryuser min-*-max-lag dual-channel-replication-enabled propagation-error-behavior shutdown-timeout", NotNeeded, "nodes have their own replication"),
+    ("cluster-* slot-migration-* tls-cluster tls-replication tls-client-*", NotNeeded, "clusters are configured with dcache cluster"),
+    ("tcp-backlog max-new-*connections-per-cycle tls-session-* tls-prefer-server-ciphers tls-dh-params-file tls-auto-reload-interval", NotNeeded, "listeners need no tuning"),
+    ("always-show-logo set-proc-title proc-title-template syslog-* crash-* log-timestamp-format hide-user-data-from-log ignore-warnings latency-tracking* slowlog-entry-* key-memory-histograms", NotNeeded, "dcache has its own logs and metrics"),
+    ("oom-score-adj-values rdma-* enable-module-command enable-protected-configs extended-redis-compatibility lua-replicate-commands array-* vset-* stream-idmp-*", NotNeeded, "it tunes a feature that dcache does not have"),
+];
+
+/// The explanation of a directive that is a runtime setting.
+const AS_SETTING: &str = "as a runtime setting (dcache config)";
+
+/// Returns the treatment of a directive, and its value as `CONFIG GET` shows it. Returns `None` for an unknown name.
+pub fn classify(name: &str, args: &[String]) -> Option<(Verdict, String)> {
+    let matches = |pattern: &str, text: &str| glob::matches(pattern.as_bytes(), text.as_bytes(), Case::Insensitive);
+    let value = args.join(" ");
+    let applied = |parsed: Result<String, String>, text: &str| match parsed {
+        Ok(value) => (Verdict::Applied(text.into()), value),
+        Err(why) => (Verdict::Refused(why), String::new()),
+    };
+    let number = bytes_of(&value).map_or_else(|| value.clone(), |bytes| bytes.to_string());
+    if let Some(checked) = check_directive(name, &number).filter(|_| name != "client-output-buffer-limit") {
+        return Some(applied(Syntax::Text.parse(args).and(checked).map(|_| number), AS_SETTING));
+    }
+    let &(_, rule, text) = RULES.iter().find(|row| row.0.split(' ').any(|pattern| matches(pattern, name)))?;
+    let is_neutral = |values: &[&str]| values.iter().any(|neutral| *neutral == value || matches(neutral, &value));
+    let verdict = match rule {
+        Applied(syntax) => return Some(applied(syntax.parse(args), text)),
+        Differs(values) if !is_neutral(values) => Verdict::Differs,
+        Only(values) if !is_neutral(values) => Verdict::Refused,
+        NotNeeded | Differs(_) | Only(_) => Verdict::NotNeeded,
+    };
+    Some((verdict(text.into()), value))
+}
+
+/// Returns the known directive that an unknown name is probably a misspelling of.
+pub fn similar(name: &str) -> Option<&'static str> {
+    let names = RULES.iter().flat_map(|row| row.0.split(' ')).filter(|known| !known.contains('*'));
+    names.map(|known| (strsim::osa_distance(known, name), known)).min().filter(|best| best.0 <= 2).map(|best| best.1)
+}
+
+impl Syntax {
+    fn parse(self, args: &[String]) -> Result<String, String> {
+        let words: Vec<&str> = args.iter().flat_map(|arg| arg.split_ascii_whitespace()).collect();
+        let (value, expected) = match (self, args) {
+            (_, []) => (None, "a value".into()),
+            (Syntax::Words, _) => return Ok(words.join(" ")),
+            (Syntax::SavePoints, _) => {
+                let are_pairs = words.len().is_multiple_of(2) && words.iter().all(|word| word.parse::<u64>().is_ok());
+                (are_pairs.then(|| words.join(" ")), "pairs of seconds and changes, or \"\"".into())
+            }
+            (Syntax::Text, [value]) => return Ok(value.clone()),
+            (Syntax::OneOf(choices), [value]) => (
+                Some(value.to_ascii_lowercase()).filter(|value| choices.contains(&value.as_str())),
+                format!("one of {}", choices.join(", ")),
+            ),
+            (Syntax::Number(min, max), [value]) => (
+                value.parse().ok().filter(|number| (min..=max).contains(number)).map(|number: u64| number.to_string()),
+                format!("a number from {min} to {max}"),
+            ),
+            (Syntax::Memory, [value]) => {
+                (bytes_of(value).map(|bytes| bytes.to_string()), "a size such as 256mb".into())
+            }
+            (Syntax::Octal, [value]) => (
+                u32::from_str_radix(value, 8).ok().filter(|mode| *mode <= 0o777).map(|mode| format!("{mode:o}")),
+                "permissions such as 770".into(),
+            ),
+            (Syntax::Policy, [value]) => {
+                return NamespaceSpec::default_namespace().set_maxmemory_policy(value).map(|()| value.to_lowercase());
+            }
+            _ => (None, "one value; quote a value with spaces, and put comments on lines of their own".into()),
+        };
+        value.ok_or_else(|| format!("expected {expected}"))
+    }
+}

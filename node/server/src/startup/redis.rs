@@ -1,0 +1,175 @@
+//! Puts a Redis configuration into effect on a standalone node: its metadata, and the keys of its dump file.
+//!
+//! As in Redis, the configuration applies at every start. `redis-conf.json` lists the users and settings that it has
+//! created, so that removing a line undoes it, while those created at run time are kept.
+
+use super::{Importer, OwnedFile};
+use crate::cluster::Cluster;
+use crate::config::Config;
+use crate::config::data_dir::{Identity, replace_file};
+use crate::config::redis::RedisConfig;
+use anyhow::{Context as _, anyhow};
+use dcache_cluster::metadata::users::find;
+use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
+use dcache_node_io::data::worker::{Arrival, WorkerPool};
+use dcache_node_io::net::stream::Incoming;
+use dcache_node_io::sys::{process, threads};
+use dcache_node_io::telemetry;
+use dcache_protocol::namespace::DEFAULT;
+use dcache_protocol::user::{DEFAULT_USER, any_command};
+use dcache_protocol::{NamespaceSpec, Persist};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Release;
+use std::time::Duration;
+
+const RECORD_FILE: &str = "redis-conf.json";
+
+/// The rules of the `default` user of a new node.
+const OPEN_RULES: [&str; 6] = ["reset", "on", "nopass", "~*", "&*", "+@all"];
+
+/// The contents of [`RECORD_FILE`].
+#[derive(Default, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+struct Record {
+    users: Vec<String>,
+    settings: Vec<String>,
+    /// Whether the node's own keys have superseded the dump file.
+    is_imported: bool,
+}
+
+impl Record {
+    fn save(&self, dir: &Path) -> anyhow::Result<()> {
+        replace_file(dir, RECORD_FILE, &serde_json::to_vec_pretty(self)?).context("cannot write redis-conf.json")
+    }
+}
+
+/// A dump file that must be imported before clients are served.
+pub struct PendingImport {
+    file: PathBuf,
+    data_dir: PathBuf,
+    record: Record,
+}
+
+/// Logs the treatment of each directive, and applies those that belong to the metadata.
+pub fn apply(
+    config: &Config,
+    identity: &mut Identity,
+    metadata: &mut Metadata,
+) -> anyhow::Result<Option<PendingImport>> {
+    let redis = &config.redis;
+    for (line, is_warning) in redis.report_lines() {
+        if is_warning { tracing::warn!("{line}") } else { tracing::info!("{line}") }
+    }
+    if !redis.is_given() || !redis.is_standalone {
+        return Ok(None);
+    }
+    let before: Record = match std::fs::read(config.data_dir.join(RECORD_FILE)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+            Record { is_imported: metadata.persists(), ..Record::default() }
+        }
+        read => {
+            serde_json::from_slice(&read.context("cannot read redis-conf.json")?).context("invalid redis-conf.json")?
+        }
+    };
+    for command in changes(redis, &before, metadata).map_err(|why| anyhow!(why))? {
+        match metadata.apply(&command, process::unix_ms()) {
+            Ok(_) | Err(ChangeRefused::NoChange) => {}
+            Err(why) => return Err(why).context("cannot apply the Redis configuration"),
+        }
+    }
+    let dump = redis.dump();
+    let record = Record {
+        users: redis.users.keys().cloned().collect(),
+        settings: redis.settings.keys().cloned().collect(),
+        is_imported: before.is_imported || dump.is_none() && metadata.persists(),
+    };
+    // A crash between the two files must neither skip the import nor forget a user that has to be deleted.
+    let (users, settings) =
+        ([&before.users[..], &record.users].concat(), [&before.settings[..], &record.settings].concat());
+    Record { users, settings, ..record }.save(&config.data_dir)?;
+    identity.state.standalone = Some(metadata.clone());
+    identity.save().context("cannot write node.json")?;
+    record.save(&config.data_dir)?;
+    if let Some(file) = dump.as_ref().filter(|_| record.is_imported) {
+        tracing::info!("{} is imported only at the first start; to load it now, use dcache import", file.display());
+        return Ok(None);
+    }
+    Ok(dump.map(|file| PendingImport { file, data_dir: config.data_dir.clone(), record }))
+}
+
+fn changes(redis: &RedisConfig, before: &Record, metadata: &Metadata) -> Result<Vec<Command>, String> {
+    let mut spec = metadata.namespaces.get(DEFAULT).cloned().unwrap_or_else(NamespaceSpec::default_namespace);
+    spec.set_maxmemory_policy(redis.value("maxmemory-policy"))?;
+    (spec.memory_max_bytes, spec.persist) =
+        (redis.maxmemory(), Some(redis.persist()).filter(|mode| *mode != Persist::Off));
+    let mut values: BTreeMap<_, _> = before.settings.iter().map(|name| (name.clone(), None)).collect();
+    values.extend(redis.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
+    let mut rules = redis.users.clone();
+    if before.users.iter().any(|name| name == DEFAULT_USER) {
+        rules.entry(DEFAULT_USER.into()).or_default().splice(..0, OPEN_RULES.map(String::from));
+    }
+    let is_removed = |name: &&String| !rules.contains_key(*name) && metadata.users.contains_key(*name);
+    let names: Vec<String> = before.users.iter().filter(is_removed).cloned().collect();
+    // Setting a password again would revoke the user's API tokens.
+    rules.retain(|name, rules| {
+        find(&metadata.users, name).is_none_or(|known| {
+            let mut after = known.rules.clone();
+            after.apply_all(rules, &any_command).is_err() || after != known.rules
+        })
+    });
+    let commands = [
+        Some(Command::SetNamespace { spec: Box::new(spec) }),
+        (!values.is_empty()).then(|| Command::ChangeSettings { values, by: "redis.conf".into(), revision: None }),
+        (!names.is_empty()).then_some(Command::DeleteUsers { names }),
+        (!rules.is_empty()).then(|| Command::SetUsers { rules, roles: BTreeMap::new() }),
+    ];
+    Ok(commands.into_iter().flatten().collect())
+}
+
+/// Writes the `pidfile`, if there is one. As in Redis, a failure is not fatal.
+pub fn write_pid_file(redis: &RedisConfig) -> Option<OwnedFile> {
+    // A path such as `/dev/null` must not be changed or removed.
+    let path = redis.path("pidfile").filter(|path| path.is_file() || !path.exists())?;
+    let written =
+        std::fs::write(&path, format!("{}\n", std::process::id())).and_then(|()| OwnedFile::new(&path, 0o644));
+    written.inspect_err(|error| tracing::warn!("cannot write the pidfile {}: {error}", path.display())).ok()
+}
+
+impl PendingImport {
+    /// Starts the import. The node accepts no clients until it has finished, and exits if it fails.
+    pub fn start(mut self, cluster: &Arc<Cluster>, pool: WorkerPool, importer: Importer) -> std::io::Result<()> {
+        let cluster = cluster.clone();
+        cluster.is_importing.store(true, Release);
+        let run = move || {
+            tracing::info!("importing {}", self.file.display());
+            if let Err(error) = self.run(&cluster, &pool, importer) {
+                let hint = "to start without it, move it away; dcache import then loads the keys that it can";
+                tracing::error!("cannot import {}: {error:#}; {hint}", self.file.display());
+                telemetry::finish();
+                std::process::exit(1);
+            }
+            cluster.is_importing.store(false, Release);
+        };
+        threads::spawn("import", run).map(drop)
+    }
+
+    fn run(&mut self, cluster: &Cluster, pool: &WorkerPool, importer: Importer) -> anyhow::Result<()> {
+        // An interrupted import may have left files.
+        while cluster.unserved().reading > 0 {
+            std::thread::sleep(Duration::from_millis(20));
+        }
+        let (client, server) = UnixStream::pair()?;
+        server.set_nonblocking(true)?;
+        let arrival = Arrival::Own(Incoming::plain(OwnedFd::from(server).into()));
+        pool.give(arrival).map_err(|_| anyhow!("the node is stopping"))?;
+        let summary = cluster.shared.store.save_after(&cluster.metadata(), || importer(&self.file, client));
+        tracing::info!("imported {}: {}", self.file.display(), summary.map_err(|why| anyhow!(why))?);
+        self.record.is_imported = true;
+        self.record.save(&self.data_dir)
+    }
+}
