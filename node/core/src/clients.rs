@@ -11,6 +11,7 @@ pub(crate) mod push;
 pub(crate) mod subscribed;
 pub(crate) mod tls;
 pub(crate) mod traced;
+pub mod wire_format;
 
 use crate::access::permissions::Permissions;
 use crate::clients::listener_kind::ListenerKind;

@@ -53,8 +53,10 @@ use crate::blocking::Blocked;
 use crate::clients::Client;
 use crate::clients::order::InProgress;
 use crate::clients::traced::TracedRequest;
+use crate::clients::wire_format::WireFormat;
 use crate::command::{self, Command, Merge};
 use crate::memcached;
+use crate::memcached::binary::{PendingResponse, convert_reply};
 use crate::monitoring::audited::AuditedRequest;
 use crate::monitoring::held::HeldRequest;
 use crate::monitoring::stages::Stages;
@@ -113,6 +115,8 @@ pub struct Fanout {
     audited: Option<Box<AuditedRequest>>,
     /// Set if the client's request has a trace span.
     traced: Option<Box<TracedRequest>>,
+    /// Set if the reply must be converted to memcached's binary protocol.
+    binary: Option<Box<PendingResponse>>,
 }
 
 /// The result of [`Fanout::finish`].
@@ -241,6 +245,7 @@ impl Fanout {
             served: ServedTimes::default(),
             audited: None,
             traced: None,
+            binary: None,
         }
     }
 
@@ -278,6 +283,11 @@ impl Fanout {
     /// Attaches a trace span, which ends once the request has been answered.
     pub(crate) fn trace(&mut self, request: Box<TracedRequest>) {
         self.traced = Some(request);
+    }
+
+    /// Makes the fan-out convert its memcached text reply to a binary response.
+    pub(crate) fn respond_in_binary(&mut self, response: PendingResponse) {
+        self.binary = Some(Box::new(response));
     }
 
     /// Combines `replies`, one per sub-request and in the same order, into the client's reply and appends it to `out`.
@@ -328,13 +338,13 @@ impl Fanout {
     }
 
     fn conclude(
-        self,
+        mut self,
         node: &Node,
         replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
         traced: &mut Option<Box<TracedRequest>>,
     ) -> FanoutOutcome {
-        let origin = self.origin;
+        let (origin, binary) = (self.origin, self.binary.take());
         let stats = node.stats().worker(origin.worker);
         let errors = replies.iter().filter(|reply| reply.is_err()).count() as u64;
         let start = out.len();
@@ -356,7 +366,7 @@ impl Fanout {
         match result {
             Ok(Some(again)) => {
                 stats.forwarded.add(again.sub_requests.len() as u64);
-                return FanoutOutcome::Again(again);
+                return FanoutOutcome::Again(Fanout { binary, ..again });
             }
             Ok(None) => {}
             Err(error) => {
@@ -382,7 +392,18 @@ impl Fanout {
         if let Some(sampled) = sampled {
             sampler.keep(sampled.on_reply(origin.command, out.get(start..).unwrap_or_default()));
         }
-        done(node, origin, stages, start, out, &mut commit_waits, traced.take())
+        if origin.is_memcached && out[start..].starts_with(b"SERVER_ERROR ") {
+            node.record_error(origin.worker, &out[start..], None, origin.client(node).as_deref());
+        }
+        let format = match binary {
+            Some(response) => {
+                convert_reply(response.id, &response.key, out, start);
+                WireFormat::MemcachedBinary(response.id)
+            }
+            None if origin.is_memcached => WireFormat::MemcachedText,
+            None => WireFormat::Resp,
+        };
+        done(node, origin, format, stages, start, out, &mut commit_waits, traced.take())
     }
 
     /// Builds a sample of the request. A split request is attributed to the first key of its first sub-request.
@@ -457,9 +478,11 @@ impl Fanout {
 }
 
 /// Records statistics for the reply at `out[start..]`, and discards the reply if the client has suppressed it.
+#[allow(clippy::too_many_arguments)]
 fn done(
     node: &Node,
     origin: Origin,
+    format: WireFormat,
     stages: Stages,
     start: usize,
     out: &mut Vec<u8>,
@@ -490,7 +513,7 @@ fn done(
     }
     FanoutOutcome::Done(
         std::mem::take(commit_waits),
-        vec![HeldRequest { traced, ..origin.held(node, stages, start..out.len()) }],
+        vec![HeldRequest { traced, format, ..origin.held(node, stages, start..out.len()) }],
     )
 }
 

@@ -19,6 +19,7 @@
 //! passes to the next client.
 //!
 //! ```text
+//! memcached/binary    the opcodes and responses of the binary protocol
 //! memcached/meta      the meta commands
 //! memcached/options   the flags of meta commands
 //! memcached/stats     `stats` and its subcommands, from the counters in `monitoring/memcached`
@@ -28,6 +29,7 @@
 //! dcache has no slabs, so slab management commands are not supported, and per-class stats report all entries in one
 //! class.
 
+pub(crate) mod binary;
 pub(crate) mod dump;
 mod meta;
 mod options;
@@ -44,6 +46,14 @@ use dcache_protocol::error::WireError;
 use dcache_protocol::namespace::NOTES_DATABASE;
 use std::borrow::Cow;
 use std::sync::LazyLock;
+
+/// The version reported to clients. It starts with the memcached release that dcache matches, because clients select
+/// features by that number and libmemcached rejects a major version of 0.
+pub(crate) const VERSION: &str = concat!("1.6.18-dcache-", env!("CARGO_PKG_VERSION"));
+
+/// Marks a command that stands for a binary request. It follows the expiry of `touch` and replaces the data length of
+/// `ms`. Text clients cannot pass it in either position, and older nodes ignore both.
+pub(crate) const FROM_BINARY: &str = "binary";
 
 /// Maximum length of a key, in bytes.
 pub(crate) const KEY_BYTES_MAX: usize = 250;
@@ -140,6 +150,12 @@ pub(crate) fn row_of<'w>(verb: &[u8], mut args: impl Iterator<Item = &'w [u8]>) 
 /// memcached's reply to a malformed command line.
 pub(crate) const BAD_FORMAT: &str = "CLIENT_ERROR bad command line format\r\n";
 
+/// memcached's reply to an oversized value.
+pub(crate) const TOO_LARGE: &str = "SERVER_ERROR object too large for cache\r\n";
+
+const OUT_OF_MEMORY: &str = "SERVER_ERROR out of memory storing object\r\n";
+const NOT_NUMERIC: &str = "CLIENT_ERROR cannot increment or decrement non-numeric value\r\n";
+
 /// The reason that a memcached request failed: a ready-made error line, or an error to translate.
 enum MemcachedError {
     Client(&'static str),
@@ -157,8 +173,8 @@ type MemcachedResult<T = ()> = Result<T, MemcachedError>;
 /// Formats an error as a memcached `SERVER_ERROR` line.
 pub(crate) fn error_line(error: &WireError) -> String {
     match error {
-        WireError::OutOfMemory => "SERVER_ERROR out of memory storing object\r\n".into(),
-        WireError::ValueTooLarge => "SERVER_ERROR object too large for cache\r\n".into(),
+        WireError::OutOfMemory => OUT_OF_MEMORY.into(),
+        WireError::ValueTooLarge => TOO_LARGE.into(),
         error => format!("SERVER_ERROR {}\r\n", error.to_string().replace(['\r', '\n'], " ")),
     }
 }
@@ -530,6 +546,9 @@ impl<'a> Item<'a> {
         let expires_at_ms = self.expiry(self.arg(0))?;
         let mut guard = self.lock();
         let is_there = self.is_there(&mut guard);
+        // A binary response includes the flags and the CAS ID.
+        let shows_note = is_there && self.arg(1) == FROM_BINARY.as_bytes();
+        let found = if shows_note { self.find(&mut guard, false).unwrap_or(None) } else { None };
         if is_there {
             self.set_expiry(&mut guard, expires_at_ms)?;
         } else {
@@ -537,7 +556,10 @@ impl<'a> Item<'a> {
         }
         drop(guard);
         self.count(if is_there { MemcachedCounter::TouchHits } else { MemcachedCounter::TouchMisses });
-        self.write_line(if is_there { "TOUCHED\r\n" } else { "NOT_FOUND\r\n" });
+        match found {
+            Some(FoundItem { note, .. }) => self.write_line(format!("TOUCHED f{} c{}\r\n", note.flags, note.id)),
+            None => self.write_line(if is_there { "TOUCHED\r\n" } else { "NOT_FOUND\r\n" }),
+        }
         Ok(())
     }
 
@@ -583,8 +605,7 @@ fn joined(is_behind: bool, value: &[u8], more: &[u8]) -> MemcachedResult<Vec<u8>
 /// Adds or subtracts `by`. As in memcached, an increment wraps at 64 bits and a decrement stops at 0.
 fn sum(value: &[u8], by: u64, is_less: bool) -> MemcachedResult<String> {
     let number = number_of(value.trim_ascii_end());
-    let number =
-        number.ok_or(MemcachedError::Client("CLIENT_ERROR cannot increment or decrement non-numeric value\r\n"))?;
+    let number = number.ok_or(MemcachedError::Client(NOT_NUMERIC))?;
     Ok(if is_less { number.saturating_sub(by) } else { number.wrapping_add(by) }.to_string())
 }
 

@@ -3,6 +3,7 @@
 use dcache_harness::history::cluster;
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::*;
+use std::io::{Read, Write};
 
 #[test]
 fn pipeline_written_before_any_read_gets_all_replies() {
@@ -38,4 +39,32 @@ fn accepted_requests_run_after_their_client_leaves() {
     RespClient::connect(&nodes[0].gateway).send(lines.as_bytes());
     let mut other = RespClient::connect(&nodes[1].gateway);
     wait_until("all requests have run", || (other.request(&["DBSIZE"]) == ":300\r\n").then_some(()));
+}
+
+#[test]
+fn binary_memcached_overflow_ends_with_an_error_frame() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &["--memory", "64MiB", "--memcached", "127.0.0.1:0"]);
+    let log = node.log();
+    let address = log.split_whitespace().skip_while(|word| *word != "memcached").nth(1).unwrap();
+    let mut stream = std::net::TcpStream::connect(address).unwrap();
+    // Quiet sets of 128 KiB alternate with gets. The opaque field numbers the pairs.
+    for pair in 0..1500_u32 {
+        for (opcode, extras, length) in [(0x11, 8, 128 << 10), (0x00, 0, 1_u32)] {
+            let header = [[0x80, opcode, 0, 1], [extras, 0, 0, 0], length.to_be_bytes(), pair.to_be_bytes()];
+            stream.write_all(&[header.concat(), vec![0; 8 + length as usize]].concat()).unwrap();
+        }
+    }
+    for pair in 0_u32.. {
+        let mut header = [0; 24];
+        stream.read_exact(&mut header).unwrap();
+        let mut body = vec![0; u32::from_be_bytes(header[8..12].try_into().unwrap()) as usize];
+        stream.read_exact(&mut body).unwrap();
+        assert_eq!((header[0], &header[12..16]), (0x81, &pair.to_be_bytes()[..]));
+        if header[7] != 0 {
+            assert!(header[7] == 0x84 && body.starts_with(b"the pipeline is too large"));
+            break;
+        }
+        assert!(pair < 1499, "the pipeline must overflow");
+    }
 }

@@ -1,7 +1,7 @@
 //! Fuzzes a whole node with arbitrary memcached protocol input.
 //!
-//! Checks that there is no panic or endless loop, that replies are complete lines, and that the memory limit holds.
-//! Input bytes of 128 and above expand to protocol keywords, so that the fuzzer reaches argument parsing.
+//! Checks that there is no panic or endless loop, that replies are complete lines or frames, and that the memory limit
+//! holds. The input is sent as it is, or expanded to keywords or binary frames so that the fuzzer reaches the commands.
 #![no_main]
 
 mod node;
@@ -46,12 +46,40 @@ fn lines(input: &[u8]) -> Vec<u8> {
     input.iter().flat_map(of).collect()
 }
 
-fuzz_target!(|input: (bool, &[u8])| {
-    let (raw, bytes) = input;
+/// Builds binary requests with consistent lengths. Each takes an opcode, a byte that selects its layout, and its body.
+fn frames(mut input: &[u8]) -> Vec<u8> {
+    let mut frames = Vec::new();
+    while let [opcode, layout, rest @ ..] = input {
+        let (extras, key) = ([0, 4, 8, 20][usize::from(layout & 3)], layout >> 2 & 3);
+        let length = extras + key + (layout >> 4 & 7);
+        let Some((body, rest)) = rest.split_at_checked(length.into()) else { break };
+        frames.extend([0x80, opcode % 0x26, 0, key, extras, 0, 0, 0, 0, 0, 0, length, 0, 0, 0, 0]);
+        frames.extend(u64::from(layout >> 7).to_be_bytes());
+        frames.extend(body);
+        input = rest;
+    }
+    frames
+}
+
+fn check_frames(mut out: &[u8]) {
+    while !out.is_empty() {
+        let length = u32::from_be_bytes([out[8], out[9], out[10], out[11]]) as usize;
+        assert!(out[0] == 0x81 && usize::from(out[3]) + usize::from(out[4]) <= length);
+        out = &out[24 + length..];
+    }
+}
+
+fuzz_target!(|input: (u8, &[u8])| {
+    let (mode, bytes) = input;
     let node = node();
     let mut session =
         Session::new(node, ListenerKind::Memcached, 0, "127.0.0.1:1".into(), "127.0.0.1:2".into(), Arc::new(|| {}));
-    let bytes = if raw { bytes.to_vec() } else { lines(bytes) };
+    let bytes = match mode % 3 {
+        0 => bytes.to_vec(),
+        1 => lines(bytes),
+        _ => frames(bytes),
+    };
+    let is_binary = bytes.first() == Some(&0x80);
     let mut out = Vec::new();
     let mut at = 0;
     loop {
@@ -61,12 +89,17 @@ fuzz_target!(|input: (bool, &[u8])| {
         match advance.step {
             Step::NeedInput { .. } | Step::Close | Step::SendFile => break,
             Step::OutputFull => out.clear(),
-            Step::Forward(_) => panic!("a single node without users neither forwards nor delays a reply"),
+            // The reply to a failed SASL login is delayed.
+            Step::Forward(fanout) if is_binary && !fanout.delay.is_zero() => {
+                fanout.finish(node, Vec::new(), &mut out);
+            }
+            Step::Forward(_) => panic!("a single node never forwards"),
             Step::Pause | Step::BlockedByScript | Step::Wait(_) => panic!("a single node never waits"),
         }
     }
-    // Binary protocol requests start with this byte, and are rejected with a binary response.
-    let may_be_binary = bytes.contains(&0x80);
-    assert!(out.is_empty() || out.ends_with(b"\r\n") || may_be_binary, "complete lines only");
+    match is_binary {
+        true => check_frames(&out),
+        false => assert!(out.is_empty() || out.ends_with(b"\r\n"), "complete lines only"),
+    }
     check_memory();
 });

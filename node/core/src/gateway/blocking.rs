@@ -22,6 +22,7 @@ use super::merge::{malformed, read_length};
 use super::{Fanout, FanoutOutcome, FanoutPlan, ForwardError, Origin, RETRY_INTERVAL, SubRequest, wait_for_all};
 use crate::blocking::{Blocked, Requester, WaitEnd, Waited};
 use crate::clients::listener_kind::ListenerKind;
+use crate::clients::wire_format::WireFormat;
 use crate::command::{Command, Find, Gateway, key_indexes};
 use crate::monitoring::stages::Stages;
 use crate::node::Node;
@@ -143,7 +144,7 @@ pub(crate) fn resume(node: &Node, blocked: Blocked) -> Waited {
 }
 
 fn finished(node: &Node, origin: Origin, mut out: Vec<u8>, mut commit_waits: Vec<CommitWait>) -> Waited {
-    match super::done(node, origin, Stages::default(), 0, &mut out, &mut commit_waits, None) {
+    match super::done(node, origin, WireFormat::Resp, Stages::default(), 0, &mut out, &mut commit_waits, None) {
         FanoutOutcome::Done(commit_waits, held) => {
             node.on_requests_completed(held);
             Waited::Done(out, commit_waits)

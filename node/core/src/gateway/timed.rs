@@ -2,6 +2,7 @@
 
 use super::{Fanout, FanoutPlan, Origin, own_request};
 use crate::clients::traced::TracedRequest;
+use crate::clients::wire_format::WireFormat;
 use crate::command::{Flags, Gateway, keys_of};
 use crate::monitoring::held::HeldRequest;
 use crate::monitoring::slow::Measurement;
@@ -130,6 +131,7 @@ impl Origin {
             since: node.now(),
             request,
             replies,
+            format: WireFormat::Resp,
             unconfirmed: (b"", 0),
             traced: None,
         }

@@ -128,7 +128,13 @@ impl<'a> Item<'a> {
         self.count(MemcachedCounter::SetCommands);
         self.detail(DetailOp::Set);
         let stored = self.meta_set_if();
-        self.or_forget(stored, true)
+        // A conditional binary write keeps the old value if it fails, as the classic commands do. The value may be
+        // another client's lock.
+        let is_conditional = |options: MetaOptions<'_>| options.mode != Some(b'S') || options.wanted_id.is_some();
+        let keeps_old = stored.is_err()
+            && self.arg(0) == FROM_BINARY.as_bytes()
+            && self.options(1, 1, b"").is_ok_and(is_conditional);
+        self.or_forget(stored, !keeps_old)
     }
 
     fn meta_set_if(&mut self) -> MemcachedResult {

@@ -4,13 +4,13 @@
 //! serves, whichever protocol accessed them. Command stats count only the operations of memcached clients on those
 //! keys.
 
-use super::VALUE_BYTES_MAX;
+use super::{VALUE_BYTES_MAX, VERSION};
 use crate::clients::listener_kind::ListenerKind;
 use crate::monitoring::memcached::{MemcachedCounter, NodeTotals};
 use crate::node::Node;
 use crate::view::View;
 use dcache_protocol::control::Traffic;
-use dcache_protocol::{Eviction, NamespaceSpec, Slot, VERSION};
+use dcache_protocol::{Eviction, NamespaceSpec, Slot};
 use std::fmt::{Display, Write};
 use std::sync::atomic::Ordering::Relaxed;
 
@@ -75,7 +75,7 @@ pub(crate) fn general(node: &Node, view: &View) -> String {
     lines.add("pid", node.config().process_id);
     lines.add("uptime", node.uptime().as_secs());
     lines.add("time", node.wall_ms() / 1000);
-    lines.add("version", format_args!("{VERSION}-dcache"));
+    lines.add("version", VERSION);
     lines.add("pointer_size", usize::BITS);
     lines.add("rusage_user", format_args!("{user:.6}"));
     lines.add("rusage_system", format_args!("{system:.6}"));
@@ -158,8 +158,8 @@ pub(crate) fn settings(node: &Node, view: &View, listener: &str) -> String {
     lines.add("stat_key_prefix", ":");
     lines.add("detail_enabled", yes(node.memcached.has_details()));
     lines.add("cas_enabled", "yes");
-    lines.add("binding_protocol", "ascii");
-    lines.add("auth_enabled_sasl", "no");
+    lines.add("binding_protocol", "auto-negotiate");
+    lines.add("auth_enabled_sasl", yes(!view.users.have_no_password()));
     lines.add("auth_enabled_ascii", yes(!view.users.have_no_password()));
     lines.add("item_size_max", VALUE_BYTES_MAX);
     lines.add("maxconns_fast", "yes");

@@ -270,19 +270,8 @@ fn failed_set_removes_the_old_value() {
 }
 
 #[test]
-fn other_protocols_are_rejected() {
+fn http_requests_are_rejected() {
     let cluster = Cluster::new(1);
-    // A binary protocol GET for the key `Hello`, with `mark` as its opaque field.
-    let header = [&[0x80, 0, 0, 5, 0, 0, 0, 0, 0, 0, 0, 5][..], b"mark", &[0; 8]].concat();
-    let mut client = cluster.client(0, ListenerKind::Memcached);
-    assert_eq!(client.send(&header[..23]), b"");
-    let response = client.send(&[&header[23..], b"Hello"].concat());
-    let (header, body) = response.split_at(24);
-    assert_eq!(header[..8], [0x81, 0, 0, 0, 0, 0, 0, 0x81], "a response with the status `unknown command`");
-    assert_eq!(header[8..12], (body.len() as u32).to_be_bytes());
-    assert_eq!(&header[12..16], b"mark");
-    assert!(String::from_utf8_lossy(body).contains("text protocol"));
-    assert!(client.closed);
     for line in ["GET / HTTP/1.1", "PUT /some/page HTTP/1.0", "DELETE HTTP/1.1"] {
         let mut client = cluster.client(0, ListenerKind::Memcached);
         assert_eq!(client.memcached(&format!("{line}|set a 0 0 1|x|")), "", "{line}");

@@ -4,6 +4,7 @@
 
 use crate::clients::Client;
 use crate::clients::traced::TracedRequest;
+use crate::clients::wire_format::WireFormat;
 use crate::command::Command;
 use crate::monitoring::slow::truncate_args;
 use crate::monitoring::stages::Stages;
@@ -31,6 +32,8 @@ pub struct HeldRequest {
     pub(crate) request: Vec<u8>,
     /// The byte range of the replies in the output buffer.
     pub(crate) replies: Range<usize>,
+    /// The encoding of the replies, and of an error that replaces one.
+    pub(crate) format: WireFormat,
     /// The error that replaced some of the replies, and the number of replies that it replaced.
     pub(crate) unconfirmed: (&'static [u8], u32),
     /// Set if the request has a trace parent.

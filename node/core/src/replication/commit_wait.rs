@@ -4,6 +4,7 @@
 use super::Replication;
 use super::disk_writes::{DISK, NOT_ON_DISK};
 use crate::clients::Wake;
+use crate::clients::wire_format::WireFormat;
 use crate::monitoring::held::HeldRequest;
 use dcache_protocol::PartitionId;
 
@@ -121,9 +122,13 @@ impl HeldReplies {
             CommitWait { is_read: true, .. } => NOT_CONFIRMED_READ,
             CommitWait { .. } => NOT_CONFIRMED,
         };
-        self.bytes.splice(wait.start..wait.end, text.iter().copied());
-        let shift = |at: usize| (at + text.len()).wrapping_sub(wait.end - wait.start);
-        for request in self.requests.iter_mut().filter(|request| request.replies.end > wait.start) {
+        // A memcached request is always held on its own. Its reply is empty if the request is quiet.
+        let format = self.requests.first().map_or(WireFormat::Resp, |request| request.format);
+        let error = if format.fails_as_miss() { Vec::new() } else { format.error(text[1..].trim_ascii_end()) };
+        self.bytes.splice(wait.start..wait.end, error.iter().copied());
+        let shift = |at: usize| (at + error.len()).wrapping_sub(wait.end - wait.start);
+        let is_memcached = format != WireFormat::Resp;
+        for request in self.requests.iter_mut().filter(|request| is_memcached || request.replies.end > wait.start) {
             if request.replies.start <= wait.start {
                 request.unconfirmed = (text, request.unconfirmed.1 + 1);
             } else {

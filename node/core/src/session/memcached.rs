@@ -1,12 +1,14 @@
-//! Sessions that use the memcached text protocol. The per-key operations are in [`crate::memcached`].
+//! Sessions that use memcached's text or binary protocol. The per-key operations are in [`crate::memcached`].
 //!
 //! ```text
 //! line ─► arguments ─► one request per key ─► run locally or on the owner ─► concatenated replies and the final line
 //! ```
 //!
-//! `read.rs` parses the input, and `admin.rs` handles the server commands.
+//! `read.rs` parses text input, `binary.rs` maps binary requests onto text commands, and `admin.rs` handles the server
+//! commands. The first byte of a connection selects its protocol.
 
 mod admin;
+mod binary;
 mod login;
 mod read;
 mod shown;
@@ -14,16 +16,17 @@ mod shown;
 use super::{Advance, OUTPUT_BYTES_MAX, Session, Step};
 use crate::clients::millis;
 use crate::clients::order::OrderedTarget;
+use crate::clients::wire_format::{FrameId, REQUEST_MAGIC, WireFormat};
 use crate::command::Command;
 use crate::gateway::{Fanout, Origin};
+use crate::memcached::binary::{Operation, PendingResponse, convert_reply};
 use crate::memcached::dump::Dump;
-use crate::memcached::{BAD_FORMAT, KEY_BYTES_MAX, error_line, row_of};
+use crate::memcached::{BAD_FORMAT, KEY_BYTES_MAX, TOO_LARGE, VERSION, error_line, row_of};
 use crate::monitoring::memcached::MemcachedCounter;
 use crate::monitoring::stages::Stages;
 use crate::monitoring::stats::CommandOutcome;
 use crate::node::Node;
 use crate::view::View;
-use dcache_protocol::VERSION;
 use dcache_protocol::encoding::from_base64;
 use dcache_protocol::error::WireError;
 use dcache_protocol::peer::PeerCommand;
@@ -36,8 +39,6 @@ use std::time::Duration;
 /// Maximum time spent on a key dump before yielding to other clients.
 const DUMP_STEP: Duration = Duration::from_millis(1);
 
-const TOO_LARGE: &str = "SERVER_ERROR object too large for cache\r\n";
-
 /// Parser state that persists between reads.
 #[derive(Debug, Default)]
 pub(super) struct InputState {
@@ -47,6 +48,30 @@ pub(super) struct InputState {
     searched: usize,
     /// The key dump in progress, if any.
     dump: Option<Dump>,
+    /// The first byte that the client sent.
+    first_byte: Option<u8>,
+}
+
+impl InputState {
+    fn is_binary(&self) -> bool {
+        self.first_byte == Some(REQUEST_MAGIC)
+    }
+}
+
+/// A command that runs once per key, on the key's owner.
+struct KeyCommand<'a> {
+    /// The command that the client asked for, which is used in permission checks and traces.
+    name: &'a [u8],
+    /// The command that runs.
+    verb: &'a [u8],
+    keys: &'a [&'a [u8]],
+    args: &'a [&'a [u8]],
+    /// The `K` flag with the original key, if that was base64-encoded.
+    key_as_sent: Option<&'a [u8]>,
+    data: Option<&'a [u8]>,
+    /// The line that follows the per-key replies.
+    tail: &'static str,
+    is_silent: bool,
 }
 
 /// The outcome of one request.
@@ -63,6 +88,15 @@ enum RequestOutcome {
 }
 
 impl Session {
+    /// Returns the format of the reply to a memcached client's next request. `input` must start at the first unconsumed
+    /// byte.
+    pub fn memcached_format(&self, input: &[u8]) -> WireFormat {
+        if !self.reading.is_binary() {
+            return WireFormat::MemcachedText;
+        }
+        WireFormat::MemcachedBinary(input.get(self.reading.skipped..).and_then(FrameId::of).unwrap_or_default())
+    }
+
     pub(super) fn advance_memcached(&mut self, node: &Node, input: &[u8], out: &mut Vec<u8>) -> Advance {
         node.mark_active();
         let view = node.view_of_worker(self.worker);
@@ -72,6 +106,7 @@ impl Session {
         let now = node.now();
         self.client.active_ms.store(millis(now), Relaxed);
         node.check_lease(now);
+        self.reading.first_byte = self.reading.first_byte.or(input.first().copied());
         let step = loop {
             if self.state.closing || self.client.is_killed() || self.client.is_ending() {
                 break Step::Close;
@@ -95,7 +130,11 @@ impl Session {
                 }
                 continue;
             }
-            let (request, length) = match read::next(rest, &mut self.reading.searched) {
+            let next = match self.reading.is_binary() {
+                true => binary::next(rest, self.needs_login()),
+                false => read::next(rest, &mut self.reading.searched),
+            };
+            let (request, length) = match next {
                 NextInInput::Request(request, length) => (request, length),
                 NextInInput::Wanted(wanted) => break Step::NeedInput { wanted },
                 NextInInput::Refused(text, skipped) => {
@@ -116,21 +155,24 @@ impl Session {
                 break Step::BlockedByScript;
             }
             let (begun, start) = (node.now(), out.len());
-            match self.run_memcached(node, &view, &request, begun, out) {
+            let outcome = match &request.frame {
+                Some(frame) => self.run_binary(node, &view, &request, frame, begun, out),
+                None => self.run_memcached(node, &view, &request, begun, out),
+            };
+            let closes = matches!(outcome, RequestOutcome::Close);
+            match outcome {
                 RequestOutcome::NotServing(why) => {
                     let since = *self.paused_since.get_or_insert(begun);
                     if begun.saturating_sub(since) < self.node.failure_timeout().gateway_retry() {
                         break Step::Pause;
                     }
                     out.extend_from_slice(error_line(&why).as_bytes());
-                    self.note_error(node, &out[start..]);
                 }
-                RequestOutcome::Done => self.note_error(node, &out[start..]),
-                RequestOutcome::Close => {
-                    consumed += length;
-                    break Step::Close;
-                }
-                RequestOutcome::Forward(fanout) => {
+                RequestOutcome::Done | RequestOutcome::Close => {}
+                RequestOutcome::Forward(mut fanout) => {
+                    if let Some(frame) = &request.frame {
+                        fanout.respond_in_binary(PendingResponse { id: frame.id, key: frame.key.to_vec() });
+                    }
                     stats.forwarded.add(fanout.sub_requests.len() as u64);
                     consumed += length;
                     self.reading.skipped = request.excess;
@@ -138,7 +180,14 @@ impl Session {
                     break Step::Forward(fanout.followed(&self.state.order));
                 }
             }
+            self.note_error(node, &out[start..]);
+            if let Some(frame) = &request.frame {
+                convert_reply(frame.id, frame.key, out, start);
+            }
             consumed += length;
+            if closes {
+                break Step::Close;
+            }
             self.reading.skipped = request.excess;
             self.paused_since = None;
         };
@@ -153,7 +202,10 @@ impl Session {
     /// Only requests for the same key are ordered. They go to the same node and run there in order, unless one of them
     /// is being retried or the key has moved. A flush is ordered against all requests.
     fn is_memcached_out_of_order(&self, view: &View, request: &MemcachedRequest<'_>) -> bool {
-        let is_flush = request.args.first().is_some_and(|verb| *verb == b"flush_all");
+        let is_flush = match &request.frame {
+            Some(frame) => Operation::of(frame.id) == Operation::Flush,
+            None => request.args.first().is_some_and(|verb| *verb == b"flush_all"),
+        };
         let target = if is_flush { OrderedTarget::Several } else { OrderedTarget::KeyOwners(view.epoch()) };
         self.state.order.as_ref().is_some_and(|order| !order.admits(target, false))
     }
@@ -217,7 +269,7 @@ impl Session {
             (b"mg" | b"ms" | b"md" | b"ma" | b"me", [_, ..]) => (&rest[..1], &rest[1..]),
             (b"me", []) => return write_line(BAD_FORMAT),
             (b"mn", _) => return write_line("MN\r\n"),
-            (b"version", _) => return write_line(&format!("VERSION {VERSION}-dcache\r\n")),
+            (b"version", _) => return write_line(&format!("VERSION {VERSION}\r\n")),
             (b"quit", _) => return RequestOutcome::Close,
             _ => return self.administer(node, view, verb, rest, begun, is_silent, out),
         };
@@ -234,21 +286,36 @@ impl Session {
         let as_sent = [b"K", keys[0]].concat();
         let one = [decoded.as_deref().unwrap_or(keys[0])];
         let keys: &[&[u8]] = if is_base64 { &one } else { keys };
-        let is_read = row_of(verb, before.iter().copied()).is_read();
-        if let Some(denial) = self.deny_keys(node, view, verb, is_read, keys) {
-            out.extend_from_slice(denial.as_bytes());
-            return RequestOutcome::Done;
-        }
         let (verb, tail): (&[u8], _) = match verb {
             b"get" | b"gets" | b"gat" | b"gats" => (verb, "END\r\n"),
             _ if request.excess > 0 => (b"md", TOO_LARGE),
             _ => (verb, ""),
         };
+        let key_as_sent = is_base64.then_some(&as_sent[..]);
+        let command =
+            KeyCommand { name: args[0], verb, keys, args: before, key_as_sent, data: request.data, tail, is_silent };
+        self.run_on_keys(node, view, &command, begun, out)
+    }
+
+    /// Checks the client's permissions, then runs or forwards `command`.
+    fn run_on_keys(
+        &self,
+        node: &Node,
+        view: &View,
+        command: &KeyCommand<'_>,
+        begun: Duration,
+        out: &mut Vec<u8>,
+    ) -> RequestOutcome {
+        let &KeyCommand { name, verb, keys, args, key_as_sent, data, tail, is_silent } = command;
+        let row = row_of(verb, args.iter().copied());
+        if let Some(denial) = self.deny_keys(node, view, name, row.is_read(), keys) {
+            out.extend_from_slice(denial.as_bytes());
+            return RequestOutcome::Done;
+        }
         let mut frame: Vec<&[u8]> = vec![PeerCommand::Memcached.word(), keys[0], verb];
-        frame.extend(before);
-        frame.extend(is_base64.then_some(&as_sent[..]));
-        frame.extend(request.data);
-        let row = row_of(verb, before.iter().copied());
+        frame.extend(args);
+        frame.extend(key_as_sent);
+        frame.extend(data);
         self.client.command.store(u32::from(row.id) + 1, Relaxed);
         let origin = self.origin(row, view, begun, is_silent);
         let Some(turn) = node.enter_keys(view, self.worker, 0, keys) else {
@@ -268,7 +335,7 @@ impl Session {
         }
         let sampler = node.sampler.worker(self.worker);
         if let Some(weight) = sampler.sample() {
-            let bytes_in = before.iter().chain(keys).chain(&request.data).map(|arg| arg.len()).sum();
+            let bytes_in = args.iter().chain(keys).chain(&data).map(|arg| arg.len()).sum();
             let key = keys.first().map(|key| (0, *key));
             let sampled = node.sampled(view, weight, key, self.client.id, bytes_in);
             sampler.keep(sampled.on_reply(row, out.get(start..).unwrap_or_default()));
@@ -281,7 +348,7 @@ impl Session {
         stats.count(row, CommandOutcome::Replied, 1);
         stats.time(row, &stages, 1);
         if node.tracer.is_on() || stages.total() >= node.slow.bounds().took {
-            self.show(node, &CompletedRequest { verb: args[0], keys, data: request.data, stages });
+            self.show(node, &CompletedRequest { verb: name, keys, data, stages });
         }
         RequestOutcome::Done
     }

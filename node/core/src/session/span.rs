@@ -3,6 +3,7 @@
 
 use crate::clients::Client;
 use crate::clients::traced::TracedRequest;
+use crate::clients::wire_format::WireFormat;
 use crate::command::{Command, Gateway, InternalFlags};
 use crate::monitoring::held::{HeldRequest, kept_request};
 use crate::monitoring::slow::{Bounds, Measurement};
@@ -256,6 +257,7 @@ impl HeldSpan {
             since: self.since,
             request: kept_request(input.get(self.at).unwrap_or_default()),
             replies,
+            format: WireFormat::Resp,
             unconfirmed: (b"", 0),
             traced: self.traced,
         }

@@ -1,8 +1,10 @@
 //! Authentication and permission checks for memcached clients.
 //!
-//! Authentication works as in memcached's text protocol: the value of the first `set` is `user password`, and its key
-//! is ignored. Each command needs the same permissions as the equivalent Redis command. A request is checked after it
-//! has been parsed, so the check sees the same decoded keys as the store.
+//! Authentication works as in memcached. In the text protocol, the value of the first `set` is `user password`, and its
+//! key is ignored. The binary protocol uses SASL PLAIN.
+//!
+//! Each command needs the same permissions as the equivalent Redis command. A request is checked after it has been
+//! parsed, so the check sees the same decoded keys as the store.
 
 use super::read::MemcachedRequest;
 use super::{RequestOutcome, Session};
@@ -11,6 +13,7 @@ use crate::access::permissions::{Permissions, Scope};
 use crate::access::{AccessChecks, denied_text};
 use crate::command::Command;
 use crate::gateway::Fanout;
+use crate::memcached::binary::split_at_byte;
 use crate::memcached::row_of;
 use crate::monitoring::memcached::MemcachedCounter;
 use crate::node::Node;
@@ -34,6 +37,11 @@ const DETAILS_ALL: &str =
     "CLIENT_ERROR this user is restricted to some namespaces, but stats detail covers every key\r\n";
 
 impl Session {
+    /// Returns `true` if the client must log in before it can run commands.
+    pub(super) fn needs_login(&self) -> bool {
+        matches!(self.state.access.limits, AccessChecks::Login)
+    }
+
     /// Handles a request from a client that must still log in. Returns `None` if the request may run.
     pub(super) fn require_login(
         &mut self,
@@ -43,7 +51,7 @@ impl Session {
         begun: Duration,
         out: &mut Vec<u8>,
     ) -> Option<RequestOutcome> {
-        if !matches!(self.state.access.limits, AccessChecks::Login) {
+        if !self.needs_login() {
             return None;
         }
         let reply = match *request.args.first()? {
@@ -51,23 +59,54 @@ impl Session {
             b"set" => self.log_in_by_set(node, view, request.data.unwrap_or_default()),
             _ => NO_LOGIN,
         };
+        Some(self.reply_to_login(view, reply, begun, out))
+    }
+
+    /// Sends `reply`, after a delay if logins are being throttled.
+    pub(super) fn reply_to_login(
+        &mut self,
+        view: &View,
+        reply: &str,
+        begun: Duration,
+        out: &mut Vec<u8>,
+    ) -> RequestOutcome {
         let Some(delay) = self.state.access.login_delay.take() else {
             out.extend_from_slice(reply.as_bytes());
-            return Some(RequestOutcome::Done);
+            return RequestOutcome::Done;
         };
         let origin = self.origin(row_of(b"get", std::iter::empty()), view, begun, false);
-        Some(RequestOutcome::Forward(Fanout::late(origin, reply.into(), Vec::new(), delay.duration)))
+        RequestOutcome::Forward(Fanout::late(origin, reply.into(), Vec::new(), delay.duration))
     }
 
     fn log_in_by_set(&mut self, node: &Node, view: &View, value: &[u8]) -> &'static str {
-        let mut args = value.splitn(2, |byte| *byte == b' ');
-        let (name, password) = (args.next().unwrap_or_default(), args.next().unwrap_or_default());
-        node.memcached.count(MemcachedCounter::AuthCommands);
-        if self.state.authenticate(node, view, b"set", name, password) {
-            return "STORED\r\n";
+        let (name, password) = split_at_byte(value, b' ');
+        if self.check_password(node, view, b"set", name, password) { "STORED\r\n" } else { WRONG_PASSWORD }
+    }
+
+    /// Handles a SASL PLAIN message: an authorization identity, a user name and a password, separated by NUL bytes. The
+    /// identity is ignored, so the client always acts as the user whose password it has.
+    pub(super) fn log_in_by_sasl(
+        &mut self,
+        node: &Node,
+        view: &View,
+        mechanism: &[u8],
+        message: &[u8],
+    ) -> &'static str {
+        if mechanism != b"PLAIN" {
+            return "CLIENT_ERROR unsupported SASL mechanism: use PLAIN\r\n";
         }
-        node.memcached.count(MemcachedCounter::AuthErrors);
-        WRONG_PASSWORD
+        let (name, password) = split_at_byte(split_at_byte(message, 0).1, 0);
+        if self.check_password(node, view, b"sasl", name, password) { "OK Authenticated\r\n" } else { WRONG_PASSWORD }
+    }
+
+    /// Logs the client in if the password is correct, and counts the attempt.
+    fn check_password(&mut self, node: &Node, view: &View, command: &[u8], name: &[u8], password: &[u8]) -> bool {
+        node.memcached.count(MemcachedCounter::AuthCommands);
+        let is_accepted = self.state.authenticate(node, view, command, name, password);
+        if !is_accepted {
+            node.memcached.count(MemcachedCounter::AuthErrors);
+        }
+        is_accepted
     }
 
     /// Returns the error line if the client may not run `verb` on all of `keys`, which must already be decoded.

@@ -4,6 +4,7 @@
 //! A line is limited to [`LINE_BYTES_MAX`] bytes, except for retrieval commands, whose limit is well above the number
 //! of keys that clients send in practice. An oversized value is discarded without being buffered.
 
+use super::binary::Frame;
 use crate::memcached::{BAD_FORMAT, VALUE_BYTES_MAX, number_of};
 
 /// Maximum line length for commands other than retrievals.
@@ -22,20 +23,14 @@ const ARGS_MAX: usize = 1 << 20;
 /// Largest value length that memcached's protocol can express.
 const LENGTH_MAX: usize = i32::MAX as usize - 2;
 
-/// Magic byte of a binary protocol request. No text command starts with it.
-const BINARY: u8 = 0x80;
-
-/// Length of a binary protocol header.
-const BINARY_HEADER: usize = 24;
-
-const BINARY_REFUSAL: &[u8] = b"Unknown command: this server supports only the memcached text protocol";
-
 /// A complete request, borrowed from the input.
 pub(super) struct MemcachedRequest<'a> {
     pub args: Vec<&'a [u8]>,
     pub data: Option<&'a [u8]>,
     /// Number of bytes to discard after the line because the value is too large, or 0.
     pub excess: usize,
+    /// Set for a binary request, which has no `args`.
+    pub frame: Option<Frame<'a>>,
 }
 
 /// The result of parsing the start of the input.
@@ -50,12 +45,6 @@ pub(super) enum NextInInput<'a> {
 
 /// Parses the next request. The first `searched` bytes of `input` are known to contain no newline.
 pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a> {
-    if input.first() == Some(&BINARY) {
-        return match input.len().checked_sub(BINARY_HEADER) {
-            Some(_) => NextInInput::Closed(binary_refusal(input)),
-            None => NextInInput::Wanted(BINARY_HEADER - input.len()),
-        };
-    }
     let from = std::mem::take(searched).min(input.len());
     let end = input[from..].iter().position(|byte| *byte == b'\n').map(|at| from + at);
     let is_retrieval = is_retrieval_command(input);
@@ -81,14 +70,14 @@ pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a>
         (b"set" | b"add" | b"replace" | b"append" | b"prepend" | b"cas", 5..) => args[4],
         (b"ms", 3..) => args[2],
         (b"ms", 2) => return NextInInput::Refused(BAD_FORMAT, at),
-        _ => return NextInInput::Request(MemcachedRequest { args, data: None, excess: 0 }, at),
+        _ => return NextInInput::Request(MemcachedRequest { args, data: None, excess: 0, frame: None }, at),
     };
     let length = number_of(length).and_then(|length| usize::try_from(length).ok());
     let Some(length) = length.filter(|length| *length <= LENGTH_MAX) else {
         return NextInInput::Refused(if is_silent(&args) { "" } else { BAD_FORMAT }, at);
     };
     if length > VALUE_BYTES_MAX {
-        return NextInInput::Request(MemcachedRequest { args, data: None, excess: length + 2 }, at);
+        return NextInInput::Request(MemcachedRequest { args, data: None, excess: length + 2, frame: None }, at);
     }
     let whole = at + length + 2;
     if input.len() < whole {
@@ -100,7 +89,7 @@ pub(super) fn next<'a>(input: &'a [u8], searched: &mut usize) -> NextInInput<'a>
             input[at + length..].iter().position(|byte| *byte == b'\n').map_or(length + 2, |end| length + end + 1);
         return NextInInput::Refused("CLIENT_ERROR bad data chunk\r\n", at + skipped);
     }
-    NextInInput::Request(MemcachedRequest { args, data: Some(&input[at..at + length]), excess: 0 }, whole)
+    NextInInput::Request(MemcachedRequest { args, data: Some(&input[at..at + length]), excess: 0, frame: None }, whole)
 }
 
 fn is_retrieval_command(input: &[u8]) -> bool {
@@ -117,17 +106,4 @@ pub(super) fn is_silent(args: &[&[u8]]) -> bool {
         _ => return false,
     };
     args.len() > before && args.last() == Some(&&b"noreply"[..])
-}
-
-/// Builds a binary protocol error response, so that a binary client reports a failure instead of hanging.
-fn binary_refusal(request: &[u8]) -> Vec<u8> {
-    const RESPONSE: u8 = 0x81;
-    const UNKNOWN_COMMAND: u8 = 0x81;
-    let mut response = vec![0; BINARY_HEADER];
-    (response[0], response[1], response[7]) = (RESPONSE, request[1], UNKNOWN_COMMAND);
-    response[8..12].copy_from_slice(&(BINARY_REFUSAL.len() as u32).to_be_bytes());
-    // Echo the request's opaque field.
-    response[12..16].copy_from_slice(&request[12..16]);
-    response.extend_from_slice(BINARY_REFUSAL);
-    response
 }

@@ -152,3 +152,28 @@ fn wait_covers_writes_in_transactions() {
     assert!(matches!(again.finish(&node, Vec::new(), &mut out), FanoutOutcome::Done(..)));
     assert_eq!(out, b":0\r\n");
 }
+
+#[test]
+fn unconfirmed_memcached_replies_fail_in_their_own_protocol() {
+    use crate::memcached::binary::tests::{FLAGS, GET, GETKQ, SET, SETQ, decode, frame};
+    let (node, _) = primary();
+    let cluster = fixture::Cluster::of(vec![node.clone()]);
+    let unconfirmed = |input: &[u8]| {
+        let (mut client, mut out) = (cluster.client(0, ListenerKind::Memcached), Vec::new());
+        let Step::Forward(fanout) = client.session.advance(&node, input, &mut out).step else { panic!("not held") };
+        let FanoutOutcome::Done(waits, requests) = fanout.finish(&node, Vec::new(), &mut out) else {
+            panic!("retried")
+        };
+        let mut held = HeldReplies::new(out, waits, node.replication(), &(Arc::new(|| {}) as _)).of(requests);
+        assert!(!held.settle(node.replication()));
+        held.give_up();
+        held.bytes
+    };
+    assert!(unconfirmed(b"set k 0 0 1\r\nv\r\n").starts_with(b"SERVER_ERROR TIMEOUT the write"));
+    for request in [frame(SET, FLAGS, "k", "v"), frame(SETQ, FLAGS, "k", "w"), frame(GET, b"", "k", "")] {
+        let response = unconfirmed(&request);
+        assert_eq!((response[1], &response[12..16]), (request[1], &request[12..16]));
+        assert!(decode(&response).starts_with("84///TIMEOUT "));
+    }
+    assert_eq!(unconfirmed(&frame(GETKQ, b"", "k", "")), b"");
+}

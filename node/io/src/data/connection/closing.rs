@@ -91,7 +91,7 @@ impl Connection {
     pub(super) async fn reject_rest(&mut self) -> io::Result<()> {
         self.session.close();
         self.is_overflowing = true;
-        let mut overflow = Overflow::new(self.listener_kind);
+        let mut overflow = Overflow::new(self.listener_kind, &self.session, &self.input[self.input_start..]);
         loop {
             self.settle();
             self.waits = false;

@@ -1,9 +1,10 @@
 //! Rejects the rest of a pipeline that exceeds the buffer limits.
 //!
 //! Such a client does not read until it has written everything. The remaining requests are therefore read and counted
-//! without running, and each gets an error once the client reads.
+//! without running, and each gets an error once the client reads. A memcached client gets one error, for the first of
+//! them.
 
-use dcache_core::ListenerKind;
+use dcache_core::{ListenerKind, Session};
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 
 const ERROR: &str =
@@ -16,19 +17,20 @@ const ERRORS_PER_WRITE: u64 = 512;
 pub struct Overflow {
     /// `None` if the request boundaries are unknown, in which case they share one error.
     parser: Option<Parser>,
-    error: String,
+    error: Vec<u8>,
     unanswered: u64,
 }
 
 impl Overflow {
-    pub fn new(listener_kind: ListenerKind) -> Overflow {
+    /// Prepares to reject the requests that start at `input`.
+    pub fn new(listener_kind: ListenerKind, session: &Session, input: &[u8]) -> Overflow {
         match listener_kind {
             ListenerKind::Memcached => {
-                Overflow { parser: None, error: format!("SERVER_ERROR {ERROR}\r\n"), unanswered: 1 }
+                Overflow { parser: None, error: session.memcached_format(input).error(ERROR.as_bytes()), unanswered: 1 }
             }
             _ => Overflow {
                 parser: Some(Parser::new(Limits::default())),
-                error: format!("-ERR {ERROR}\r\n"),
+                error: format!("-ERR {ERROR}\r\n").into_bytes(),
                 unanswered: 0,
             },
         }
@@ -57,6 +59,6 @@ impl Overflow {
     pub fn write_errors(&mut self, out: &mut Vec<u8>) {
         let count = self.unanswered.min(ERRORS_PER_WRITE);
         self.unanswered -= count;
-        out.extend(self.error.repeat(count as usize).bytes());
+        out.extend(self.error.repeat(count as usize));
     }
 }
