@@ -49,7 +49,7 @@ memory: 40%
 # Peer port, for other nodes.
 #peers: 127.0.0.1:7402
 
-# Port for memcached's text protocol. Disabled by default.
+# Port for memcached's text and binary protocols. Disabled by default.
 #memcached: 127.0.0.1:11211
 
 # Port for Redis Sentinel clients, and the file with its password if it needs one. Disabled by default.
