@@ -11,9 +11,9 @@
 //!
 //! The first case is in [`serve`], and the second in [`crate::gateway::blocking`].
 //!
-//! A waiter's connection sleeps until it is woken or times out, so there is no polling. While there are no waiters, a
-//! write costs one extra relaxed load. No wakeup is lost, because a waiter joins the queues before it rechecks its keys
-//! under their locks, and a writer changes a key under its lock before it checks the queues.
+//! A waiter's connection sleeps until it is woken or times out; only `XREADGROUP … CLAIM` polls. While there are no
+//! waiters, a write costs one extra relaxed load. No wakeup is lost, because a waiter joins the queues before it rechecks
+//! its keys under their locks, and a writer changes a key under its lock before it checks the queues.
 //!
 //! LOCK: `serving` is taken before a stripe's lock. `queues` and a waiter's own locks are leaf locks, taken in that
 //! order.
@@ -42,6 +42,7 @@ use crate::view::{Owner, View};
 use crate::{gateway, route, transaction};
 use dcache_engine::Kind;
 use dcache_keyspace::WaitsFor;
+use dcache_keyspace::stream::read::claim_idle_time;
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::{NodeId, Slot, slot_of};
@@ -66,6 +67,10 @@ const PLACE_BYTES: usize = 128;
 
 /// Number of per-slot counters used to check, without a lock, whether a key might have waiters.
 const BUCKETS: usize = 1024;
+
+/// Bounds on the interval at which a blocked `XREADGROUP … CLAIM` looks for entries that have become idle.
+const CLAIM_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const CLAIM_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 /// A blocked client of this node, shared between its connection and the threads that serve it.
 pub(crate) struct Waiter {
@@ -311,7 +316,9 @@ impl Waiters {
         self.queues.lock().own.insert(waiter.token, Arc::clone(&waiter));
         self.own_count.fetch_add(1, Relaxed);
         let registry = Arc::clone(self);
-        Ok(Blocked { registry, waiter, origin, until: None, retry_at: None, has_waited: false })
+        let poll_interval = poll_interval(origin.command, &waiter.request.lock());
+        let retry_at = poll_interval.map(|interval| origin.started + interval);
+        Ok(Blocked { registry, waiter, origin, until: None, retry_at, poll_interval, has_waited: false })
     }
 
     /// Adds a waiter to the queues of its keys, all of which must be local.
@@ -438,6 +445,8 @@ pub struct Blocked {
     pub(crate) until: Option<Duration>,
     /// The time at which to retry, if a key's owner could not be reached.
     pub(crate) retry_at: Option<Duration>,
+    /// The interval between retries of a request that can become ready without a write.
+    poll_interval: Option<Duration>,
     /// Whether the request has been tried on all its keys at least once.
     pub(crate) has_waited: bool,
 }
@@ -555,7 +564,7 @@ impl Blocked {
             state.again = false;
             state.is_busy = true;
         }
-        self.retry_at = None;
+        self.retry_at = self.poll_interval.map(|interval| now + interval);
         // The retry determines again which queues the waiter belongs in.
         self.registry.unplace(&self.waiter);
         gateway::blocking::resume(node, self)
@@ -608,6 +617,12 @@ impl Drop for Blocked {
         self.waiter.client.is_blocked.store(false, Relaxed);
         self.registry.forget(&self.waiter);
     }
+}
+
+/// Returns the retry interval of an `XREADGROUP … CLAIM` request, which is a tenth of its idle time.
+fn poll_interval(command: &Command, request: &[u8]) -> Option<Duration> {
+    let idle = (command.name == "xreadgroup").then(|| transaction::with_args(request, claim_idle_time)?)??;
+    Some((idle / 10).clamp(CLAIM_INTERVAL_MIN, CLAIM_INTERVAL_MAX))
 }
 
 /// Returns owned copies of all the keys of a request.

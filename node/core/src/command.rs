@@ -10,6 +10,7 @@
 
 pub mod differences;
 mod internal_flags;
+pub(crate) mod level;
 pub mod manual;
 #[cfg(test)]
 mod replies;
@@ -646,7 +647,7 @@ impl KeySpec {
     pub fn are_all_there(&self, args: Args<'_>) -> bool {
         let count = || args.get(self.first.into()).and_then(dcache_keyspace::number::parse_integer);
         self.find != Find::Count
-            || count().and_then(|count| usize::try_from(count).ok()) == Some(self.range(args).len())
+            || count().and_then(|count| usize::try_from(count).ok()) == Some(self.indexes(args).count())
     }
 
     /// Returns `true` if this spec always matches exactly one key, the first argument after the command name.
@@ -675,8 +676,8 @@ impl KeySpec {
         match self.find {
             Find::Count => {
                 let count = args.get(first).and_then(dcache_keyspace::number::parse_integer).unwrap_or(0);
-                let count = usize::try_from(count).unwrap_or(0).min(args.len().saturating_sub(first + 1));
-                first + 1..first + 1 + count
+                let length = usize::try_from(count).unwrap_or(0).saturating_mul(self.step.into());
+                first + 1..first + 1 + length.min(args.len().saturating_sub(first + 1))
             }
             Find::Word(keyword) => operand_of(keyword, args, first),
             Find::Streams => streams(args),

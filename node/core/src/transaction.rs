@@ -132,9 +132,7 @@ pub(crate) fn with_args<T>(request: &[u8], run: impl FnOnce(Args<'_>) -> T) -> O
         /// Reused parsers. A request can contain others, so several may be in use at once.
         static PARSERS: RefCell<Vec<Parser>> = const { RefCell::new(Vec::new()) };
     }
-    // An encoded transaction has more arguments than it has requests.
-    let limits = Limits { args_max: 4 * REQUESTS_MAX, ..Limits::default() };
-    let mut parser = PARSERS.with_borrow_mut(Vec::pop).unwrap_or_else(|| Parser::new(limits));
+    let mut parser = PARSERS.with_borrow_mut(Vec::pop).unwrap_or_else(|| Parser::new(Limits::default()));
     if parser.parse_more(request) != Ok(Progress::Request { consumed: request.len() }) {
         return None;
     }

@@ -42,7 +42,11 @@ const EXPONENT_MIN: i32 = -16446;
 const DECIMALS: u32 = 17;
 
 impl Extended {
-    const ZERO: Extended = Extended::Finite { negative: false, mantissa: 0, exponent: 0 };
+    /// The largest finite value.
+    pub(crate) const MAX: Extended =
+        Extended::Finite { negative: false, mantissa: u64::MAX, exponent: EXPONENT_MAX - 63 };
+
+    pub(crate) const ZERO: Extended = Extended::Finite { negative: false, mantissa: 0, exponent: 0 };
 
     /// Parses all of `text` like C's `strtold`. Returns `None` for invalid syntax, NaN, overflow or underflow.
     pub fn parse(text: &[u8]) -> Option<Extended> {
@@ -117,6 +121,26 @@ impl Extended {
         let small = shifted | u128::from(lost);
         let sum = if negative == small_negative { large + small } else { large - small };
         rounded(negative, sum, exponent - 63, false)
+    }
+
+    /// Returns the value with the opposite sign.
+    pub(crate) fn negated(mut self) -> Extended {
+        if let Extended::Finite { negative, mantissa: 1.., .. } = &mut self {
+            *negative = !*negative;
+        }
+        self
+    }
+
+    /// Returns a number that orders values. Infinity counts as positive.
+    pub(crate) fn rank(self) -> i128 {
+        match self {
+            Extended::Finite { mantissa: 0, .. } => 0,
+            Extended::Finite { negative, mantissa, exponent } => {
+                let size = i128::from(exponent.abs_diff(i32::MIN)) << 64 | i128::from(mantissa);
+                if negative { -size } else { size }
+            }
+            Extended::Infinite => i128::MAX,
+        }
     }
 
     /// Returns whether the value is infinite or out of range.

@@ -1,17 +1,21 @@
 //! Stream commands that add, read, delete and trim entries, and helpers shared by all stream commands.
 //!
-//! `XREAD` and `XREADGROUP` are in `read`, consumer groups in `groups`, and `XINFO` in `info`.
+//! `XREAD` and `XREADGROUP` are in `read`, consumer groups in `groups`, and `XINFO` in `info`. `delete` has the deletions
+//! that take consumer groups into account.
 
+pub mod delete;
 pub mod groups;
 pub mod info;
 pub mod read;
 
 use super::collection::{bytes_needed, error, is, when};
 use crate::number::parse_integer;
-use crate::{Context, wrong_arity};
+use crate::{Context, require_redis_8, wrong_arity};
 use dcache_engine::{Edit, Guard, Keep, Kind, Limit, Precision, Stream, StreamEntry, StreamId};
 use dcache_protocol::error::WireError;
+use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
+use delete::References;
 use std::ops::RangeInclusive;
 
 /// Maximum size of one entry in bytes, as in Redis.
@@ -65,6 +69,10 @@ pub(super) fn parse_count(text: &[u8]) -> Result<usize, WireError> {
 
 pub(super) fn put_entry(reply: &mut Reply<'_>, entry: StreamEntry<'_>) {
     reply.array(2);
+    put_id_and_fields(reply, entry);
+}
+
+fn put_id_and_fields(reply: &mut Reply<'_>, entry: StreamEntry<'_>) {
     reply.bulk_display(&entry.id);
     reply.array(2 * entry.fields().count());
     for (name, value) in entry.fields() {
@@ -105,6 +113,7 @@ impl Context<'_> {
 #[derive(Default)]
 struct AddOptions {
     trim: Option<(Keep, Precision)>,
+    references: Option<References>,
     only_if_there: bool,
     id: NewId,
     /// Index of the first field argument.
@@ -131,7 +140,15 @@ impl NewId {
 
 impl AddOptions {
     fn parse(context: &Context<'_>, is_add: bool) -> Result<AddOptions, WireError> {
-        let args = context.args;
+        let options = AddOptions::of(context.args, is_add, context.keyspace.engine.limit(Limit::NodeEntries) as u64)?;
+        if options.references.is_some() {
+            require_redis_8(context.level)?;
+        }
+        Ok(options)
+    }
+
+    /// Parses the options for a stream whose nodes hold `node_entries` entries.
+    fn of(args: Args<'_>, is_add: bool, node_entries: u64) -> Result<AddOptions, WireError> {
         let mut options = AddOptions::default();
         let (mut keep, mut is_about, mut limit) = (None, false, None);
         let arg = |at: usize| args.get(at).unwrap_or_default();
@@ -160,6 +177,8 @@ impl AddOptions {
                 limit = Some(u64::try_from(number).map_err(|_| error("The LIMIT argument must be >= 0."))?);
             } else if is_add && is(argument, "nomkstream") {
                 options.only_if_there = true;
+            } else if let (None, Some(references)) = (options.references, References::named(argument)) {
+                options.references = Some(references);
             } else if is_add {
                 options.id = NewId::parse(argument)?;
                 break;
@@ -178,20 +197,25 @@ impl AddOptions {
             return Err(error("syntax error, LIMIT cannot be used without the special ~ option"));
         }
         let precision = match is_about {
-            true => {
-                let usual = || NODES_TRIMMED * context.keyspace.engine.limit(Limit::NodeEntries) as u64;
-                Precision::Nodes { limit: Some(limit.unwrap_or_else(usual)).filter(|limit| *limit > 0) }
-            }
+            true => Precision::Nodes {
+                limit: Some(limit.unwrap_or(NODES_TRIMMED * node_entries)).filter(|limit| *limit > 0),
+            },
             false => Precision::Exact,
         };
         options.trim = keep.map(|keep| (keep, precision));
         options.end = at + 1;
         Ok(options)
     }
+
+    /// Trims the stream as requested, and returns the number of entries removed.
+    fn trim(&self, edit: &mut Edit) -> u64 {
+        self.trim.map_or(0, |(keep, precision)| self.references.unwrap_or_default().trim(edit, keep, precision))
+    }
 }
 
-fn trim(edit: &mut Edit, (keep, precision): (Keep, Precision)) -> u64 {
-    edit.trim_entries(keep, precision)
+/// Returns whether an `XADD` or `XTRIM` request has a `KEEPREF`, `DELREF` or `ACKED` option.
+pub fn has_reference_option(args: Args<'_>, is_add: bool) -> bool {
+    AddOptions::of(args, is_add, 0).is_ok_and(|options| options.references.is_some())
 }
 
 fn append(edit: &mut Edit, requested: NewId, now_ms: u64, fields: &[(&[u8], &[u8])]) -> Result<StreamId, WireError> {
@@ -240,18 +264,17 @@ pub fn xadd(context: &mut Context<'_>) -> Result<(), WireError> {
     let now_ms = context.keyspace.unix.at(context.now_ms);
     let (id, _) = context.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
         let id = append(edit, options.id, now_ms, &fields)?;
-        Ok((id, options.trim.map_or(0, |how| trim(edit, how))))
+        Ok((id, options.trim(edit)))
     })?;
     context.reply.bulk_display(&id);
     Ok(())
 }
 
-/// Implements `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count]`.
+/// Implements `XTRIM key MAXLEN|MINID [=|~] threshold [LIMIT count] [KEEPREF|DELREF|ACKED]`.
 pub fn xtrim(context: &mut Context<'_>) -> Result<(), WireError> {
     let options = AddOptions::parse(context, false)?;
     let events = |trimmed: &u64| when(*trimmed > 0, &["xtrim"]);
-    let trimmed = context
-        .shrink(context.arg(1), Kind::Stream, events, |edit| Ok(options.trim.map_or(0, |how| trim(edit, how))))?;
+    let trimmed = context.shrink(context.arg(1), Kind::Stream, events, |edit| Ok(options.trim(edit)))?;
     context.reply.integer(trimmed as i64);
     Ok(())
 }

@@ -6,10 +6,19 @@
 //! A write that replaces a value gets the namespace's default TTL unless it specifies one, and has only the tags that
 //! it specifies. A write that modifies a value in place (`INCR`, `APPEND`, `SETRANGE`) keeps the key's TTL and tags.
 
+mod compare;
+mod increx;
+mod msetex;
+
+pub use compare::{delex, digest, is_comparison};
+pub use increx::increx;
+pub use msetex::{Msetex, msetex};
+
 use crate::events::EventClass;
 use crate::number::{Extended, parse_integer};
 use crate::tag::NewTags;
-use crate::{Context, refused, string_of as string, tag};
+use crate::{Context, Keyspace, refused, require_redis_8, string_of as string, tag};
+use compare::Comparison;
 use dcache_engine::{ENTRY_OVERHEAD, Guard, NamespaceId, Spliced, ValueRef};
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::{SPLICES, TAGS};
@@ -107,6 +116,9 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
         return Ok(());
     }
     let options = SetOptions::parse(context.args.from(SET_OPTIONS), OptionsOf::Set)?;
+    if options.needs_redis_8() {
+        require_redis_8(context.level)?;
+    }
     let requested_ms = options.expiry.at_ms(context, "set")?;
     let tags = options.tags.with_those_of(context, options.parts.map(|at| context.arg(SET_OPTIONS + at)))?;
     let namespace = context.namespace_of(key);
@@ -120,14 +132,19 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
     };
     let before = if options.returns_old {
         context.read(&mut guard, key, namespace)
-    } else if matches!(options.condition, Condition::None) && !matches!(options.expiry, Expiry::Keep) {
+    } else if matches!(options.condition, Condition::None)
+        && options.comparison.is_none()
+        && !matches!(options.expiry, Expiry::Keep)
+    {
         None
     } else {
         guard.peek(context.database, key, context.now_ms)
     };
     let is_met = match (&options.condition, &before) {
-        (Condition::None, _) | (Condition::Absent, None) | (Condition::Present, Some(_)) => true,
-        (Condition::Equal(wanted), Some(entry)) => string(entry.value())? == *wanted,
+        (Condition::None, _) | (Condition::Absent, None) | (Condition::Present, Some(_)) => match options.comparison {
+            Some((comparison, operand)) => comparison.holds(before.as_ref().map(|entry| entry.value()), operand)?,
+            None => true,
+        },
         _ => false,
     } && is_valid;
     let kept_ms = before.as_ref().map(|entry| entry.expires_at_ms());
@@ -162,6 +179,11 @@ pub fn set(context: &mut Context<'_>) -> Result<(), WireError> {
 /// Returns whether a `SET` request has a `TAGS` or `TAGDUMP` option.
 pub fn is_tagged_set(args: Args<'_>) -> bool {
     args.iter().skip(SET_OPTIONS).any(|arg| arg.eq_ignore_ascii_case(b"tags") || arg.eq_ignore_ascii_case(b"tagdump"))
+}
+
+/// Returns whether a `SET` request has an `IFNE`, `IFDEQ` or `IFDNE` option.
+pub fn set_needs_redis_8(args: Args<'_>) -> bool {
+    SetOptions::parse(args.from(SET_OPTIONS), OptionsOf::Set).is_ok_and(|options| options.needs_redis_8())
 }
 
 /// Returns the argument indexes of the `TAGSOF` keys of a `SET` request. The range is empty if there are none or the
@@ -556,16 +578,19 @@ fn put(
     Ok(())
 }
 
-/// The command whose options are being parsed. Each accepts some options that the other does not.
+/// The command whose options are being parsed. Each accepts some options that the others do not.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OptionsOf {
     Set,
     Getex,
+    Msetex,
 }
 
-/// The parsed options of `SET` and `GETEX`.
+/// The parsed options of `SET`, `GETEX` and `MSETEX`.
 struct SetOptions<'a> {
-    condition: Condition<'a>,
+    condition: Condition,
+    /// A test of the current value, and its operand.
+    comparison: Option<(Comparison, &'a [u8])>,
     /// Whether to reply with the previous value (`GET`).
     returns_old: bool,
     expiry: Expiry<'a>,
@@ -576,12 +601,11 @@ struct SetOptions<'a> {
     lease: Option<u64>,
 }
 
-/// The `NX`, `XX` or `IFEQ` condition of `SET`.
-enum Condition<'a> {
+/// The `NX` or `XX` condition.
+enum Condition {
     None,
     Absent,
     Present,
-    Equal(&'a [u8]),
 }
 
 /// The expiry option of `SET` or `GETEX`. Numbers stay unparsed, because `GETEX` validates them only if the key exists.
@@ -605,30 +629,45 @@ enum TimeUnit {
 }
 
 impl<'a> SetOptions<'a> {
+    fn needs_redis_8(&self) -> bool {
+        self.comparison.is_some_and(|(comparison, _)| comparison != Comparison::Equal)
+    }
+
     fn parse(args: Args<'a>, form: OptionsOf) -> Result<SetOptions<'a>, WireError> {
         let (condition, tags) = (Condition::None, NewTags::default());
-        let mut options =
-            SetOptions { condition, returns_old: false, expiry: Expiry::None, tags, parts: 0..0, lease: None };
+        let mut options = SetOptions {
+            condition,
+            comparison: None,
+            returns_old: false,
+            expiry: Expiry::None,
+            tags,
+            parts: 0..0,
+            lease: None,
+        };
         let (total, mut args) = (args.len(), args.iter());
         while let Some(arg) = args.next() {
             let is = |name: &str| arg.eq_ignore_ascii_case(name.as_bytes());
             // Redis allows an option to be repeated, but rejects conflicting options.
             let (condition, expiry) = (&options.condition, &options.expiry);
-            let conditions_free = form == OptionsOf::Set && matches!(condition, Condition::None);
-            let is_set = form == OptionsOf::Set;
-            if is("nx") && (conditions_free || is_set && matches!(condition, Condition::Absent)) {
+            let (is_set, stores) = (form == OptionsOf::Set, form != OptionsOf::Getex);
+            if is("nx") && stores && !matches!(condition, Condition::Present) {
                 options.condition = Condition::Absent;
-            } else if is("xx") && (conditions_free || is_set && matches!(condition, Condition::Present)) {
+            } else if is("xx") && stores && !matches!(condition, Condition::Absent) {
                 options.condition = Condition::Present;
-            } else if is("ifeq") && conditions_free {
-                options.condition = Condition::Equal(args.next().ok_or(WireError::Syntax)?);
+            } else if let Some(comparison) = Comparison::named(arg)
+                && is_set
+                // Redis accepts `NX` and `XX` after a comparison, but not before it.
+                && matches!(condition, Condition::None)
+                && options.comparison.is_none_or(|(earlier, _)| earlier == comparison)
+            {
+                options.comparison = Some((comparison, args.next().ok_or(WireError::Syntax)?));
             } else if is("get") && is_set {
                 options.returns_old = true;
             } else if is("lease") && is_set && options.lease.is_none() {
                 let token = parse_integer(args.next().ok_or(WireError::Syntax)?).ok_or(WireError::NotInteger)?;
                 // Map negative tokens to 0, which matches no lease.
                 options.lease = Some(u64::try_from(token).unwrap_or(0));
-            } else if is("keepttl") && is_set && matches!(expiry, Expiry::None | Expiry::Keep) {
+            } else if is("keepttl") && stores && matches!(expiry, Expiry::None | Expiry::Keep) {
                 options.expiry = Expiry::Keep;
             } else if is("tags") && is_set {
                 let count = tag::count_of(args.next())?;
@@ -645,7 +684,7 @@ impl<'a> SetOptions<'a> {
                 }
             } else if is("tagdump") && is_set {
                 options.tags.add_dump(args.next().ok_or(WireError::Syntax)?)?;
-            } else if is("persist") && !is_set && matches!(expiry, Expiry::None | Expiry::Persist) {
+            } else if is("persist") && !stores && matches!(expiry, Expiry::None | Expiry::Persist) {
                 options.expiry = Expiry::Persist;
             } else {
                 let next = expiry.successor(arg, args.next().ok_or(WireError::Syntax)?);
@@ -679,10 +718,15 @@ impl<'a> Expiry<'a> {
     /// Returns the requested expiry in entry time, if there is one. Fails if the number is not positive or overflows
     /// `i64`.
     fn at_ms(&self, context: &Context<'_>, command: &'static str) -> Result<Option<u64>, WireError> {
+        self.resolve(context.keyspace, context.now_ms, command)
+    }
+
+    /// Like `at_ms`, for a caller that has no context.
+    fn resolve(&self, keyspace: &Keyspace, now_ms: u64, command: &'static str) -> Result<Option<u64>, WireError> {
         let (unit, number, base_ms) = match self {
             Expiry::None | Expiry::Keep | Expiry::Persist => return Ok(None),
-            Expiry::In(unit, number) => (unit, number, context.now_ms as i64),
-            Expiry::At(unit, number) => (unit, number, context.keyspace.unix.epoch_ms()),
+            Expiry::In(unit, number) => (unit, number, now_ms as i64),
+            Expiry::At(unit, number) => (unit, number, keyspace.unix.epoch_ms()),
         };
         let invalid = WireError::InvalidExpire { command };
         let number = parse_integer(number).ok_or(WireError::NotInteger)?;

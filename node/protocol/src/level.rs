@@ -107,6 +107,10 @@ pub const CLUSTER_WIDE_CLIENTS: u16 = 6;
 /// The first level at which a prefix or database 0 can be pinned.
 pub const PINNED_PREFIXES: u16 = 6;
 
+/// The first level that supports `MSETEX`, `DELEX`, `DIGEST`, `INCREX`, `XACKDEL`, `XDELEX`, the related options of
+/// older commands, and requests with more than 2^20 arguments.
+pub const REDIS_8_COMMANDS: u16 = 7;
+
 /// The first level at which a namespace can restrict eviction to keys with a TTL.
 pub const EVICTION_SCOPE: u16 = 7;
 

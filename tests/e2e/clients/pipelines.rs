@@ -68,3 +68,15 @@ fn binary_memcached_overflow_ends_with_an_error_frame() {
         assert!(pair < 1499, "the pipeline must overflow");
     }
 }
+
+#[test]
+fn one_request_deletes_over_a_million_keys() {
+    let home = Home::new();
+    let nodes = cluster(&home);
+    let mut client = RespClient::connect(&nodes[0].gateway);
+    let keys: Vec<String> = (0..1_100_000).map(|n| n.to_string()).collect();
+    keys.iter().step_by(11_000).for_each(|key| drop(client.request(&["SET", key, "v"])));
+    let delete: Vec<&str> = ["DEL"].into_iter().chain(keys.iter().map(String::as_str)).collect();
+    client.be_patient_for(std::time::Duration::from_secs(60));
+    assert_eq!(client.request(&delete), ":100\r\n");
+}

@@ -33,8 +33,8 @@ pub const GENERAL: &[(&str, &str)] = &[
     ),
     (
         "Limits",
-        "A request can have at most 1,048,576 arguments, each at most 512 MiB. Client output buffers \
-             always have a limit.",
+        "A request can have at most 640 MiB and 16,777,216 arguments, each at most 512 MiB. Client output \
+             buffers always have a limit.",
     ),
     (
         "Keyspace events",
@@ -173,7 +173,9 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     ("debug|jmap", "Refused: dcache has no equivalent."),
     ("debug|object", "The address and the lru field are always 0."),
+    ("delex", "Added in Redis 8.4. A condition requires read permission on the key."),
     ("delifeq", "Added in Valkey 9."),
+    ("digest", "Added in Redis 8.4."),
     (
         "dump",
         "The payload can be read by Redis 7.0 and later. Hashes with field TTLs use the Redis 7.4 format. \
@@ -235,6 +237,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("hscan", "NOVALUES was added in Redis 7.4."),
     ("hsetex", REDIS_8),
     ("httl", REDIS_7_4),
+    ("increx", "Added in Redis 8.8."),
     (
         "info",
         "Fields with a Redis equivalent use the Redis name, and other fields have the prefix dcache_. \
@@ -268,6 +271,7 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ("migrate", "Refused: use dcache rebalance or dcache cluster add to move keys between nodes."),
     ("monitor", "Shows only the commands run by clients of the receiving node."),
     ("move", "Refused between a pinned database and another database. Use COPY, then delete the original key."),
+    ("msetex", "Added in Redis 8.4 and Valkey 9.1."),
     ("multi", "A transaction is limited to 1,048,576 commands and 256 MiB in total."),
     (
         "object|encoding",
@@ -318,8 +322,9 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
     ),
     (
         "set",
-        "IFEQ was added in Valkey 8.1. LEASE is specific to dcache: if the key has changed in any way \
-             since LEASE GET, SET stores nothing and returns nil.",
+        "IFEQ was added in Valkey 8.1, and IFNE, IFDEQ and IFDNE in Redis 8.4. They require read permission on \
+             the key. LEASE is specific to dcache: if the key has changed in any way since LEASE GET, SET stores \
+             nothing and returns nil.",
     ),
     (
         "shutdown",
@@ -357,12 +362,18 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
              to the key. In rare cases, such as after a node is replaced, a transaction is aborted although \
              none of its keys changed. Retry it as after any other conflict.",
     ),
+    ("xackdel", "Added in Redis 8.2."),
+    ("xadd", "KEEPREF, DELREF and ACKED were added in Redis 8.2. IDMP and IDMPAUTO are not supported."),
+    ("xdelex", "Added in Redis 8.2."),
     ("xinfo|stream", "There is no radix tree, so radix-tree-nodes is always radix-tree-keys plus one."),
     (
         "xreadgroup",
         "A read that returns no entries does not update the consumer's idle time on replicas, so the idle \
-             time may be higher after a failover.",
+             time may be higher after a failover. CLAIM was added in Redis 8.4. It scans the group's pending entries, \
+             and returns equally idle ones in ID order. A blocked client looks for idle entries at intervals of a \
+             tenth of min-idle-time, between 50 ms and 1 s.",
     ),
+    ("xtrim", "KEEPREF, DELREF and ACKED were added in Redis 8.2."),
 ];
 
 /// Redis 7.2 commands that dcache does not implement, sorted by name, each with the reason or an alternative.

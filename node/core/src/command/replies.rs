@@ -3,5 +3,6 @@
 mod collection;
 mod events;
 mod key;
+mod redis8;
 mod stream;
 mod string;

@@ -2,7 +2,7 @@
 //!
 //! Each entry is called a row, and a subcommand's row follows that of its parent command (its container). Arity, flags,
 //! key positions and tips match Redis 7.2, because clients rely on them. `LEASE` is specific to dcache; `IFEQ`,
-//! `DELIFEQ` and `CLIENT CAPA` come from Valkey; and `CLIENT MAINT_NOTIFICATIONS` comes from Redis 8. `MIGRATE` and the
+//! `DELIFEQ` and `CLIENT CAPA` come from Valkey, and `differences.rs` marks the commands from Redis 8. `MIGRATE` and the
 //! `CLUSTER` subcommands that change the cluster only return an error that names the equivalent `dcache` command.
 //!
 //! Names are looked up in a hash table that is built at compile time. A name of up to eight bytes is compared as a
@@ -323,6 +323,8 @@ mod tests {
         assert_eq!(keys("GET a"), ["a"]);
         assert_eq!(keys("DEL a b a"), ["a", "b", "a"]);
         assert_eq!(keys("MSET a 1 b 2"), ["a", "b"]);
+        assert_eq!(keys("MSETEX 2 a 1 b 2 EX 5"), ["a", "b"]);
+        assert_eq!(keys("XREADGROUP GROUP g c CLAIM 5 STREAMS a >"), ["a"]);
         assert_eq!(keys("RENAME a b"), ["a", "b"]);
         assert_eq!(keys("COPY a b DB 1 REPLACE"), ["a", "b"]);
         assert_eq!(keys("OBJECT ENCODING a"), ["a"]);

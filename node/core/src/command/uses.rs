@@ -2,7 +2,7 @@
 //!
 //! It is computed from the key spec flags at compile time, because every request from a restricted user is checked.
 
-use super::{Command, KeySpec};
+use super::{Command, KeySpec, string};
 use dcache_protocol::resp::parse::Args;
 
 /// The access that a command needs to the keys of one key spec.
@@ -83,19 +83,19 @@ impl Command {
     }
 }
 
-/// Returns the flags of `spec` that apply to this particular request. `SET` reads its key only with `GET` or `IFEQ`,
-/// and `BITFIELD` writes only with `SET` or `INCRBY`.
+/// Returns the flags of `spec` that apply to this particular request. `SET` and `DELEX` read their key only to return
+/// or compare its value, and `BITFIELD` writes only with `SET` or `INCRBY`.
 pub(crate) fn actual_flags(command: &Command, spec: &KeySpec, request: Args<'_>) -> &'static [&'static str] {
     if !spec.flags.contains(&"variable_flags") {
         return spec.flags;
     }
-    let has = |first: usize, args: [&str; 2]| {
-        let is_one = |arg: &[u8]| args.iter().any(|known| arg.eq_ignore_ascii_case(known.as_bytes()));
-        request.iter().skip(first).any(is_one)
-    };
+    let reads = |arg: &[u8]| arg.eq_ignore_ascii_case(b"get") || string::is_comparison(arg);
+    let writes = |arg: &[u8]| arg.eq_ignore_ascii_case(b"set") || arg.eq_ignore_ascii_case(b"incrby");
     match command.name {
-        "bitfield" if !has(2, ["set", "incrby"]) => &["RO", "access"],
-        "set" if !has(3, ["get", "ifeq"]) => &["OW", "update"],
+        "bitfield" if !request.iter().skip(2).any(writes) => &["RO", "access"],
+        "set" if !request.iter().skip(3).any(reads) => &["OW", "update"],
+        "delex" if request.get(2).is_some_and(string::is_comparison) => &["RW", "access", "delete"],
+        "delex" => &["RM", "delete"],
         _ => &["RW", "access", "update"],
     }
 }

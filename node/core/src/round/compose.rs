@@ -9,6 +9,7 @@
 //! They run on a script thread, in a round that isolates them like a script. The destination is written first, so that
 //! an error there leaves the source unchanged.
 
+use super::plan::by_owner;
 use super::scratch::{Dumped, ScratchOutcome};
 use crate::command::{Command, Gateway, InternalFlags, key, keys_of, string};
 use crate::gateway::blocking::{join_streams, reads_streams, requests_in_turn};
@@ -44,6 +45,7 @@ impl Composed<'_, '_> {
             "rpoplpush" | "brpoplpush" => self.move_item(false, true, &mut reply)?,
             "smove" => reply.integer(self.move_member()?.into()),
             "msetnx" => reply.integer(self.set_all_new()?.into()),
+            "msetex" => reply.integer(self.set_all_expiring()?.into()),
             "rename" => self.rename(true).map(|_| reply.ok())?,
             "renamenx" => reply.integer(self.rename(false)?.into()),
             "copy" => {
@@ -94,9 +96,34 @@ impl Composed<'_, '_> {
         Ok(is_member)
     }
 
-    fn set_all_new(&mut self) -> Result<bool, WireError> {
+    /// Returns whether exactly `count` of the command's keys exist.
+    fn has_existing(&mut self, count: usize) -> Result<bool, WireError> {
         let exists: Vec<&[u8]> = [&b"EXISTS"[..]].into_iter().chain(keys_of(self.command, self.args)).collect();
-        let are_new = self.call(&exists)? == Value::Integer(0);
+        Ok(self.call(&exists)? == Value::Integer(count as i64))
+    }
+
+    /// Checks the condition of `MSETEX`, and sends each owner its pairs without the condition.
+    fn set_all_expiring(&mut self) -> Result<bool, WireError> {
+        let (args, mut calls) = (self.args, Vec::new());
+        let request = string::Msetex::parse(args, &self.node.keyspace, self.node.unix_ms())?;
+        if let Some(count) = request.must_exist
+            && !self.has_existing(count)?
+        {
+            return Ok(false);
+        }
+        let is_expiry = |arg: &&[u8]| !arg.eq_ignore_ascii_case(b"nx") && !arg.eq_ignore_ascii_case(b"xx");
+        for (_, places) in by_owner(self.view, self.database, self.command, args)? {
+            let count = places.len().to_string();
+            let mut call = vec![&args[0], count.as_bytes()];
+            places.iter().for_each(|place| call.extend([&args[2 + 2 * place], &args[3 + 2 * place]]));
+            call.extend(args.from(request.options_at).iter().filter(is_expiry));
+            calls.push(encoded(&call));
+        }
+        self.ask(self.database, &calls).map(|_| true)
+    }
+
+    fn set_all_new(&mut self) -> Result<bool, WireError> {
+        let are_new = self.has_existing(0)?;
         if are_new {
             self.call(&[&b"MSET"[..]].into_iter().chain(self.args.iter().skip(1)).collect::<Vec<_>>())?;
         }

@@ -26,11 +26,16 @@ use std::time::Duration;
 /// The rate, in bytes per millisecond, at which a node is assumed to receive and run calls at the least.
 const BYTES_PER_MS: usize = 16 << 10;
 
+/// The same for the keys of a split command. Locking, deleting and replicating a short key costs more than its bytes.
+const KEYS_PER_MS: usize = 20;
+
 /// One node's work in a wave, and its result.
 #[derive(Debug)]
 pub(crate) struct Part {
     pub node: NodeId,
     pub work: Work<Vec<u8>>,
+    /// Number of keys in the fragments of split commands.
+    pub split_keys: usize,
     sent: Option<(Arc<RemoteCall>, Duration)>,
     pub result: Option<Result<Response, ForwardError>>,
 }
@@ -41,7 +46,7 @@ impl Part {
     pub fn work_of(parts: &mut Vec<Part>, node: NodeId) -> &mut Work<Vec<u8>> {
         let index = parts.iter().position(|part| part.node == node).unwrap_or_else(|| {
             let work = Work { calls: Vec::with_capacity(1024), ..Work::default() };
-            parts.push(Part { node, work, sent: None, result: None });
+            parts.push(Part { node, work, split_keys: 0, sent: None, result: None });
             parts.len() - 1
         });
         &mut parts[index].work
@@ -199,7 +204,8 @@ impl Round {
         }
         let (mut is_done, mut has_sent) = (true, false);
         for part in parts.iter_mut().filter(|part| part.result.is_none()) {
-            self.allowance = self.allowance.max(Duration::from_millis((part.work.calls.len() / BYTES_PER_MS) as u64));
+            let ms = part.work.calls.len() / BYTES_PER_MS + part.split_keys / KEYS_PER_MS;
+            self.allowance = self.allowance.max(Duration::from_millis(ms as u64));
             if part.node == me {
                 let mut replies = Vec::new();
                 let Some(status) = self.local.step(cx, header, mode, part.work.borrow(), &mut replies) else {

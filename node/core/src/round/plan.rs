@@ -76,6 +76,10 @@ impl Plan {
                     fragment.clear();
                     encoded.clear();
                 }
+                for part in &mut self.parts {
+                    let group = groups.iter().find(|(node, _)| *node == part.node);
+                    part.split_keys += group.map_or(0, |(_, places)| places.len());
+                }
                 Sources::Split(merge, groups)
             }
             (_, implied) => {
@@ -140,7 +144,7 @@ impl Plan {
 }
 
 /// Groups the positions of a command's keys by owner.
-fn by_owner(
+pub(super) fn by_owner(
     view: &View,
     database: u16,
     command: &'static Command,

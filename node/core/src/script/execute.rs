@@ -53,6 +53,7 @@ impl<'a> Execution<'a> {
         if self.view.owns_everything() || self.job.request().is_one_slot {
             return Ok(Route::Local);
         }
+        crate::command::level::check(self.view.level(), command, args)?;
         let database = self.state.database;
         let first = command.first_key(args).map(|key| self.view.slot_in(database, key));
         route::route(self.view, ListenerKind::Gateway, command, args, (database, first), Duration::ZERO)

@@ -122,7 +122,7 @@ impl Request<'_> {
                 Err(WireError::Other("ERR Command not allowed inside a transaction".into()))
             }
             () if is_full => routed.and(Err(WireError::OutOfMemory)),
-            () => routed,
+            () => routed.and_then(|()| crate::command::level::check(self.view.level(), command, self.args)),
         };
         if let Err(error) = routed.and_then(|()| transaction.queue(self.args)) {
             return self.reject(command, &error, state, out);

@@ -21,6 +21,7 @@ use crate::round::plan::owner_of;
 use crate::script::job::{Job, JobState};
 use crate::sub_request::ForwardError;
 use dcache_protocol::NodeId;
+use dcache_protocol::level::REDIS_8_COMMANDS;
 use dcache_protocol::namespace::PINNED;
 use dcache_protocol::peer::DataHeader;
 use dcache_protocol::resp::parse::Args;
@@ -184,7 +185,10 @@ impl Session {
     fn survey(&self, common: &Common<'_>, input: &[u8]) -> Run {
         let (Common { node, view, .. }, state, database) = (*common, &self.state, self.state.database);
         let (replication, permissions) = (node.replication(), state.access.permissions());
-        let has_special_keys = replication.has_strong() || replication.allows_replica_reads() || state.reads_replicas;
+        let has_special_cases = view.level() < REDIS_8_COMMANDS
+            || replication.has_strong()
+            || replication.allows_replica_reads()
+            || state.reads_replicas;
         let (mut run, mut bytes, mut grows) = (Run::default(), 0, false);
         if matches!(state.access.limits, AccessChecks::Login) {
             return run;
@@ -194,9 +198,10 @@ impl Session {
             let (Some(command), Some(place)) = (ahead.command, ahead.place) else { break };
             bytes += request.len();
             let has_one_key = command.is_plain() || matches!(command.gateway, Gateway::Split(_)) && args.len() == 2;
-            let is_special_key = || {
+            let is_special_case = || {
                 let namespace = view.namespace_of(database, &args[1]);
-                replication.is_strong(namespace)
+                crate::command::level::check(view.level(), command, args).is_err()
+                    || replication.is_strong(namespace)
                     || command.is_read() && replication.may_read_replicas(namespace, state.reads_replicas)
             };
             let is_denied = permissions
@@ -209,7 +214,7 @@ impl Session {
                 || bytes > BYTES_MAX
                 || is_denied
                 || is_unbounded
-                || has_special_keys && is_special_key()
+                || has_special_cases && is_special_case()
             {
                 break;
             }

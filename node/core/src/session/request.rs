@@ -24,7 +24,7 @@ use crate::view::{Owner, View};
 use dcache_keyspace::{KeyPlace, tag};
 use dcache_protocol::Slot;
 use dcache_protocol::error::WireError;
-use dcache_protocol::level::{CLUSTER_WIDE_INFO, TAGS};
+use dcache_protocol::level::{CLUSTER_WIDE_INFO, REDIS_8_COMMANDS};
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::Reply;
 use std::sync::atomic::Ordering::Relaxed;
@@ -190,9 +190,8 @@ impl Request<'_> {
             _ if self.is_tracked_script(command, state) => {
                 Ok(Some(self.job(command, state).with_barrier(Duration::ZERO)))
             }
-            // A node on the previous release would reply with a syntax error.
-            Route::Remote(_) if self.view.level() < TAGS && command::needs_tags(command, self.args) => {
-                tag::check_level(self.view.level()).map(|()| None)
+            _ if self.view.level() < REDIS_8_COMMANDS && self.check_level(command).is_err() => {
+                self.check_level(command).map(|()| None)
             }
             Route::Remote(node) => Ok(Some(Fanout::whole(self.origin(command, state), node, self.args))),
             Route::Split(_) if self.view.has_rounds() => Ok(Some(self.job(command, state))),
@@ -225,6 +224,15 @@ impl Request<'_> {
             return self.delay_login(executed, state, (out, start), (commit_waits, held));
         }
         executed
+    }
+
+    /// Fails if the request must not be forwarded, because an older node would not understand it.
+    #[cold]
+    fn check_level(&self, command: &'static Command) -> Result<(), WireError> {
+        if command::needs_tags(command, self.args) {
+            tag::check_level(self.view.level())?;
+        }
+        command::level::check(self.view.level(), command, self.args)
     }
 
     /// Handles an error from running the command: writes it as the reply, unless the request must be retried.

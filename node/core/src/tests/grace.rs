@@ -105,6 +105,8 @@ fn commands_that_delete_also_remove_stale_values() {
         (string, "PEXPIREAT p:k 1"),
         (string, "GETEX p:k PXAT 1"),
         (string, "DELIFEQ p:k old"),
+        (string, "DELEX p:k IFEQ old"),
+        (string, "INCREX p:k PXAT 1"),
         (string, "RENAME p:k p:other"),
         (string, "MOVE p:k 1"),
         (string, "md p:k|"),

@@ -5,16 +5,17 @@
 //! are in `groups`.
 
 use super::groups::no_group;
-use super::{parse_count, parse_id, put_entries, put_entry};
-use crate::Context;
-use crate::WaitsFor;
+use super::{parse_count, parse_id, put_entries, put_entry, put_id_and_fields};
 use crate::collection::{error, is, when};
 use crate::number::parse_integer;
-use dcache_engine::{Edit, Kind, StreamId};
+use crate::{Context, WaitsFor, require_redis_8};
+use dcache_engine::{Edit, Kind, StreamEntry, StreamId};
 use dcache_protocol::error::WireError;
 use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::resp::value::encode_request;
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
 use std::time::Duration;
 
 /// Bytes reserved per pending entry, covering both the group's tree and the consumer's.
@@ -37,6 +38,8 @@ struct ReadOptions<'a> {
     until: Option<Option<Duration>>,
     count: usize,
     no_ack: bool,
+    /// The idle time from which pending entries are claimed (`CLAIM`).
+    min_idle_ms: Option<u64>,
     group: Option<(&'a [u8], &'a [u8])>,
     keys: Vec<&'a [u8]>,
     ids: Vec<&'a [u8]>,
@@ -49,7 +52,8 @@ impl<'a> ReadOptions<'a> {
         let args: Args<'a> = context.args;
         let arg = |at: usize| args.get(at).unwrap_or_default();
         let (keys, ids) = (Vec::new(), Vec::new());
-        let mut options = ReadOptions { until: None, count: 0, no_ack: false, group: None, keys, ids, ids_at: 0 };
+        let mut options =
+            ReadOptions { until: None, count: 0, no_ack: false, min_idle_ms: None, group: None, keys, ids, ids_at: 0 };
         let only = |option: &str| {
             error(format!("The {option} option is only supported by XREADGROUP. You called XREAD instead."))
         };
@@ -80,6 +84,16 @@ impl<'a> ReadOptions<'a> {
                 }
                 options.group = Some((arg(at + 1), arg(at + 2)));
                 at += 2;
+            } else if is(argument, "claim") && more > 0 {
+                if !of_group {
+                    return Err(only("CLAIM"));
+                }
+                require_redis_8(context.level)?;
+                at += 1;
+                let ms =
+                    parse_integer(arg(at)).ok_or_else(|| error("min-idle-time is not an integer or out of range"))?;
+                options.min_idle_ms =
+                    Some(u64::try_from(ms).map_err(|_| error("min-idle-time must be a positive integer"))?);
             } else if is(argument, "noack") {
                 if !of_group {
                     return Err(only("NOACK"));
@@ -154,15 +168,15 @@ impl<'a> ReadOptions<'a> {
     }
 }
 
-/// Calls `visit` with each option name up to `STREAMS`. Returns the index after `STREAMS`, or `None` if the options are
-/// invalid.
-fn each_option(args: Args<'_>, mut visit: impl FnMut(&[u8])) -> Option<usize> {
+/// Calls `visit` with the index of each option up to `STREAMS`. Returns the index after `STREAMS`, or `None` if the
+/// options are invalid.
+fn each_option(args: Args<'_>, mut visit: impl FnMut(usize)) -> Option<usize> {
     let mut at = 1;
     while let Some(arg) = args.get(at) {
-        visit(arg);
+        visit(at);
         at += match () {
             () if is(arg, "streams") => return Some(at + 1),
-            () if is(arg, "block") || is(arg, "count") => 2,
+            () if is(arg, "block") || is(arg, "count") || is(arg, "claim") => 2,
             () if is(arg, "group") => 3,
             () if is(arg, "noack") => 1,
             () => return None,
@@ -174,6 +188,13 @@ fn each_option(args: Args<'_>, mut visit: impl FnMut(&[u8])) -> Option<usize> {
 /// Returns the index of the first key of an `XREAD` or `XREADGROUP` request, or `None` if the request is invalid.
 pub fn streams_at(args: Args<'_>) -> Option<usize> {
     each_option(args, |_| {})
+}
+
+/// Returns the idle time in the `CLAIM` option of an `XREADGROUP` request, if it has a valid one.
+pub fn claim_idle_time(args: Args<'_>) -> Option<Duration> {
+    let mut operand = None;
+    each_option(args, |at| operand = args.get(at + 1).filter(|_| is(&args[at], "claim")).or(operand));
+    u64::try_from(parse_integer(operand?)?).ok().map(Duration::from_millis)
 }
 
 /// Parses a timeout in milliseconds and returns its deadline on the monotonic clock, or `None` to block indefinitely.
@@ -259,7 +280,8 @@ pub fn xreadgroup(context: &mut Context<'_>) -> Result<(), WireError> {
         let reserve = (added + usize::from(is_new)) * (PENDING_OVERHEAD + consumer.len());
         let version = context.reply.version();
         let now_ms = context.now_ms;
-        let reading = Reading { group, consumer, count: options.count, no_ack: options.no_ack, now_ms, version };
+        let ReadOptions { count, no_ack, min_idle_ms, .. } = options;
+        let reading = Reading { group, consumer, count, no_ack, min_idle_ms, now_ms, version };
         let events = |_: &Option<Vec<u8>>| when(is_new, &["xgroup-createconsumer"]);
         let entries = context.edit_in(&mut guard, key, Kind::Stream, reserve, events, |edit| {
             if is_new {
@@ -282,19 +304,52 @@ struct Reading<'a> {
     consumer: &'a [u8],
     count: usize,
     no_ack: bool,
+    min_idle_ms: Option<u64>,
     now_ms: u64,
     version: Version,
 }
 
 impl Reading<'_> {
-    /// Delivers entries that the group has not yet received. Returns the encoded reply, or `None` if there are none.
+    /// Writes an entry. With `CLAIM`, adds its idle time and the number of its earlier deliveries.
+    fn put(&self, reply: &mut Reply<'_>, entry: StreamEntry<'_>, idle_ms: u64, deliveries: u64) {
+        if self.min_idle_ms.is_none() {
+            return put_entry(reply, entry);
+        }
+        reply.array(4);
+        put_id_and_fields(reply, entry);
+        reply.integer(idle_ms as i64);
+        reply.integer(deliveries as i64);
+    }
+
+    /// Claims and writes idle pending entries, longest idle first. Returns their number.
+    fn claim_idle(&self, edit: &mut Edit, reply: &mut Reply<'_>) -> usize {
+        let (Some(min_idle_ms), Some(group)) = (self.min_idle_ms, edit.stream().group(self.group)) else { return 0 };
+        let pending =
+            group.pending(..).map(|(id, of)| (self.now_ms.saturating_sub(of.delivered_ms), Reverse(id), of.count));
+        let mut idle: BinaryHeap<_> = pending.filter(|(idle_ms, ..)| *idle_ms >= min_idle_ms).collect();
+        let mut claimed = 0;
+        while claimed < self.count
+            && let Some((idle_ms, Reverse(id), deliveries)) = idle.pop()
+        {
+            let Some(entry) = edit.stream().get(id) else { continue };
+            self.put(reply, entry, idle_ms, deliveries);
+            edit.put_pending(self.group, id, self.consumer, self.now_ms, deliveries.saturating_add(1));
+            claimed += 1;
+        }
+        claimed
+    }
+
+    /// Delivers claimed entries, then those that the group has not yet received. Returns the encoded reply, or `None`
+    /// if there are none.
     fn give_new(&self, edit: &mut Edit) -> Option<Vec<u8>> {
+        let (mut ids, mut bytes) = (Vec::new(), Vec::new());
+        let mut reply = Reply::new(&mut bytes, self.version);
+        let claimed = self.claim_idle(edit, &mut reply);
         let stream = edit.stream();
         let group = stream.group(self.group)?;
         let (mut last, mut read) = (group.last_delivered(), group.entries_read());
-        let (mut ids, mut bytes) = (Vec::new(), Vec::new());
-        let mut reply = Reply::new(&mut bytes, self.version);
-        for entry in stream.range(last.next()?..=StreamId::MAX).take(self.count) {
+        let (first, count) = last.next().map_or((last, 0), |next| (next, self.count - claimed));
+        for entry in stream.range(first..=StreamId::MAX).take(count) {
             read = match read {
                 Some(read) if last >= stream.first_id() && !stream.has_holes_from(last) => Some(read.saturating_add(1)),
                 read if stream.entries_added() == 0 => read,
@@ -302,21 +357,24 @@ impl Reading<'_> {
             };
             last = entry.id;
             ids.push(entry.id);
-            put_entry(&mut reply, entry);
+            self.put(&mut reply, entry, 0, 0);
         }
-        if ids.is_empty() {
+        if !ids.is_empty() {
+            edit.put_group(self.group, last, read);
+        } else if claimed == 0 {
             return None;
         }
-        edit.put_group(self.group, last, read);
         if !self.no_ack {
             for id in &ids {
                 edit.put_pending(self.group, *id, self.consumer, self.now_ms, 1);
             }
+        }
+        if !self.no_ack || claimed > 0 {
             edit.put_consumer(self.group, self.consumer, self.now_ms, Some(self.now_ms));
         }
         let mut whole = Vec::with_capacity(bytes.len() + 16);
         let mut reply = Reply::new(&mut whole, self.version);
-        reply.array(ids.len());
+        reply.array(claimed + ids.len());
         reply.raw(&bytes);
         Some(whole)
     }

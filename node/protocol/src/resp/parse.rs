@@ -37,13 +37,19 @@ pub struct Limits {
     pub request_bytes_max: usize,
 }
 
+/// Default limit on a request's encoded size, and separately on the memory for locating and locking its arguments.
+const REQUEST_BYTES_MAX: usize = 640 << 20;
+
+/// Memory needed to locate and lock one argument, however short it is.
+const ARG_OVERHEAD_BYTES: usize = 40;
+
 impl Default for Limits {
     fn default() -> Limits {
         Limits {
             bulk_bytes_max: 512 << 20,
-            args_max: 1024 * 1024,
+            args_max: REQUEST_BYTES_MAX / ARG_OVERHEAD_BYTES,
             inline_bytes_max: 64 << 10,
-            request_bytes_max: 640 << 20,
+            request_bytes_max: REQUEST_BYTES_MAX,
         }
     }
 }

@@ -5,7 +5,7 @@ use crate::command::transcript::play;
 use crate::tests::fixture::{self, Cluster};
 use dcache_protocol::{Eviction, Match, NamespaceSpec};
 
-fn with_namespace(spec: NamespaceSpec) -> Cluster {
+pub(super) fn with_namespace(spec: NamespaceSpec) -> Cluster {
     let cluster = Cluster::new(1);
     let mut metadata = fixture::metadata(1);
     metadata.epoch.0 += 1;
@@ -14,7 +14,7 @@ fn with_namespace(spec: NamespaceSpec) -> Cluster {
     cluster
 }
 
-fn namespace(default_ttl_ms: Option<u64>, max_ttl_ms: Option<u64>) -> NamespaceSpec {
+pub(super) fn namespace(default_ttl_ms: Option<u64>, max_ttl_ms: Option<u64>) -> NamespaceSpec {
     NamespaceSpec {
         name: "ns".into(),
         matches: Some(Match::Prefix("ns:".into())),
@@ -52,9 +52,9 @@ fn ifeq_and_delifeq_compare_before_writing() {
          GET a => $1 3
          SET b 4 IFEQ 2 GET => $-1
          SET a 4 IFEQ => -ERR syntax error
-         SET a 4 IFEQ 3 NX => -ERR syntax error
+         SET a 4 IFEQ 3 NX => $-1
          SET a 4 XX IFEQ 3 => -ERR syntax error
-         SET a 4 IFEQ 3 IFEQ 3 => -ERR syntax error
+         SET a 4 IFEQ 3 IFEQ x => $-1
          DELIFEQ a x => :0
          DELIFEQ a 3 => :1
          DELIFEQ a 3 => :0

@@ -1,7 +1,7 @@
 //! Command table rows for streams.
 
 use super::row::{KEY, arg, block, command, docs, integer, key_arg, keys, oneof, pure_token, row, string_arg};
-use crate::command::stream::{self, groups, info, read};
+use crate::command::stream::{self, delete, groups, info, read};
 use crate::command::{Arg, Categories, Command, Docs, Find, Flags, Gateway, KeySpec, Run};
 
 const WRITE: Flags = Flags::WRITE;
@@ -35,6 +35,12 @@ const TRIM: &[Arg] = &[
     string_arg("threshold"),
     integer("count").token("LIMIT").optional(),
 ];
+const REFERENCES: Arg = oneof(
+    "condition",
+    &[pure_token("keepref", "KEEPREF"), pure_token("delref", "DELREF"), pure_token("acked", "ACKED")],
+)
+.optional();
+const IDS: Arg = block("ids", &[integer("numids"), ID.multiple()]).token("IDS");
 const READ_FROM: Arg = block("streams", &[key_arg("key").at(0).multiple(), ID.multiple()]).token("STREAMS");
 
 const fn of(name: &'static str, arity: i16, flags: Flags, keys: &'static [KeySpec], docs: Docs, run: Run) -> Command {
@@ -72,6 +78,7 @@ pub(super) const ROWS: &[Command] = &[
                 &[
                     KEY,
                     pure_token("nomkstream", "NOMKSTREAM").optional(),
+                    REFERENCES.since("8.2.0"),
                     block("trim", TRIM).optional(),
                     oneof("id-selector", &[pure_token("auto-id", "*"), string_arg("id")]),
                     block("data", &[string_arg("field"), string_arg("value")]).multiple(),
@@ -137,6 +144,7 @@ pub(super) const ROWS: &[Command] = &[
                 block("group-block", &[GROUP, CONSUMER]).token("GROUP"),
                 COUNT,
                 BLOCK,
+                integer("min-idle-time").token("CLAIM").since("8.4.0").optional(),
                 pure_token("noack", "NOACK").optional(),
                 READ_FROM,
             ],
@@ -154,7 +162,7 @@ pub(super) const ROWS: &[Command] = &[
                 "5.0.0",
                 "O(N), with N being the number of evicted entries",
                 "Removes the oldest entries from a stream.",
-                &[KEY, block("trim", TRIM)],
+                &[KEY, block("trim", TRIM), REFERENCES.since("8.2.0")],
             ),
             Run::Keys(stream::xtrim),
         )
@@ -166,6 +174,32 @@ pub(super) const ROWS: &[Command] = &[
         DELETE,
         about("5.0.0", "O(1) for each entry", "Removes entries from a stream by ID.", &[KEY, ID.multiple()]),
         Run::Keys(stream::xdel),
+    ),
+    of(
+        "xdelex",
+        -5,
+        WRITE_FAST,
+        DELETE,
+        about(
+            "8.2.0",
+            "O(N) for each ID, where N is the number of consumer groups",
+            "Removes entries from a stream, taking its consumer groups into account.",
+            &[KEY, REFERENCES, IDS],
+        ),
+        Run::Keys(delete::xdelex),
+    ),
+    of(
+        "xackdel",
+        -6,
+        WRITE_FAST,
+        &[keys(1, 0, 1, &["RW", "update", "delete"])],
+        about(
+            "8.2.0",
+            "O(N) for each ID, where N is the number of consumer groups",
+            "Acknowledges entries for a consumer group and removes them from the stream.",
+            &[KEY, GROUP, REFERENCES, IDS],
+        ),
+        Run::Keys(delete::xackdel),
     ),
     of(
         "xsetid",

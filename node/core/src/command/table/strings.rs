@@ -1,7 +1,17 @@
 //! Command table rows for strings.
 
-use super::row::{KEY, block, command, docs, double, integer, keys, oneof, pure_token, string_arg, unix_time};
-use crate::command::{Categories, Command, Docs, Flags, Gateway, KeySpec, Merge, Run, string};
+use super::row::{
+    KEY, block, command, counted_keys, docs, double, integer, keys, oneof, pure_token, string_arg, unix_time,
+};
+use crate::command::{Arg, Categories, Command, Docs, Flags, Gateway, KeySpec, Merge, Run, string};
+
+const EX: Arg = integer("seconds").token("EX");
+const PX: Arg = integer("milliseconds").token("PX");
+const EXAT: Arg = unix_time("unix-time-seconds").token("EXAT");
+const PXAT: Arg = unix_time("unix-time-milliseconds").token("PXAT");
+const IFNE: Arg = string_arg("ifne-value").token("IFNE");
+const IFDEQ: Arg = string_arg("ifdeq-digest").token("IFDEQ");
+const IFDNE: Arg = string_arg("ifdne-digest").token("IFDNE");
 
 pub(super) const ROWS: &[Command] = &[
     Command {
@@ -30,6 +40,9 @@ pub(super) const ROWS: &[Command] = &[
                         pure_token("nx", "NX"),
                         pure_token("xx", "XX"),
                         string_arg("comparison-value").token("IFEQ").since("8.1.0"),
+                        IFNE.since("8.4.0"),
+                        IFDEQ.since("8.4.0"),
+                        IFDNE.since("8.4.0"),
                     ],
                 )
                 .since("2.6.12")
@@ -65,20 +78,7 @@ pub(super) const ROWS: &[Command] = &[
             "6.2.0",
             "O(1)",
             "Returns a key's value and optionally changes its expiry.",
-            &[
-                KEY,
-                oneof(
-                    "expiration",
-                    &[
-                        integer("seconds").token("EX"),
-                        integer("milliseconds").token("PX"),
-                        unix_time("unix-time-seconds").token("EXAT"),
-                        unix_time("unix-time-milliseconds").token("PXAT"),
-                        pure_token("persist", "PERSIST"),
-                    ],
-                )
-                .optional(),
-            ],
+            &[KEY, oneof("expiration", &[EX, PX, EXAT, PXAT, pure_token("persist", "PERSIST")]).optional()],
         ),
         ..command("getex", -2, Flags::WRITE.or(Flags::FAST), Categories::STRING, Run::Keys(string::getex))
     },
@@ -356,5 +356,79 @@ pub(super) const ROWS: &[Command] = &[
             &[KEY, integer("offset"), string_arg("value")],
         ),
         ..command("setrange", 4, Flags::WRITE.or(Flags::DENYOOM), Categories::STRING, Run::Keys(string::setrange))
+    },
+    Command {
+        keys: &[KeySpec { step: 2, ..counted_keys(1, &["OW", "update"]) }],
+        tips: &["request_policy:multi_shard", "response_policy:all_succeeded"],
+        gateway: Gateway::SameSlot,
+        docs: docs(
+            "string",
+            "8.4.0",
+            "O(N) where N is the number of keys",
+            "Sets the values of several keys, with an optional expiry and condition.",
+            &[
+                integer("numkeys"),
+                block("data", &[KEY, string_arg("value")]).multiple(),
+                oneof("condition", &[pure_token("nx", "NX"), pure_token("xx", "XX")]).optional(),
+                oneof("expiration", &[EX, PX, EXAT, PXAT, pure_token("keepttl", "KEEPTTL")]).optional(),
+            ],
+        ),
+        ..command(
+            "msetex",
+            -4,
+            Flags::WRITE.or(Flags::DENYOOM).or(Flags::MOVABLE_KEYS),
+            Categories::STRING,
+            Run::Keys(string::msetex),
+        )
+    },
+    Command {
+        keys: &[keys(1, 0, 1, &["RW", "delete", "variable_flags"])],
+        gateway: Gateway::Single,
+        docs: docs(
+            "string",
+            "8.4.0",
+            "O(N) where N is the length of the compared value",
+            "Deletes a key, optionally depending on its value or digest.",
+            &[KEY, oneof("condition", &[string_arg("ifeq-value").token("IFEQ"), IFNE, IFDEQ, IFDNE]).optional()],
+        ),
+        ..command("delex", -2, Flags::WRITE.or(Flags::FAST), Categories::STRING, Run::Keys(string::delex))
+    },
+    Command {
+        keys: &[keys(1, 0, 1, &["RO", "access"])],
+        gateway: Gateway::Single,
+        docs: docs(
+            "string",
+            "8.4.0",
+            "O(N) where N is the length of the value",
+            "Returns the XXH3 hash of a key's value.",
+            &[KEY],
+        ),
+        ..command("digest", 2, Flags::READONLY.or(Flags::FAST), Categories::STRING, Run::Keys(string::digest))
+    },
+    Command {
+        keys: &[keys(1, 0, 1, &["RW", "access", "update"])],
+        gateway: Gateway::Single,
+        docs: docs(
+            "string",
+            "8.8.0",
+            "O(1)",
+            "Adds a number to a key's value, with optional bounds and expiry. A missing key counts as 0.",
+            &[
+                KEY,
+                oneof("increment", &[double("float").token("BYFLOAT"), integer("integer").token("BYINT")]).optional(),
+                pure_token("saturate", "SATURATE").optional(),
+                string_arg("lowerbound").token("LBOUND").optional(),
+                string_arg("upperbound").token("UBOUND").optional(),
+                oneof("expiration", &[EX, PX, EXAT, PXAT, pure_token("persist", "PERSIST")]).optional(),
+                pure_token("enx", "ENX").optional(),
+            ],
+        ),
+        ..command(
+            "increx",
+            -2,
+            Flags::WRITE.or(Flags::DENYOOM).or(Flags::FAST),
+            Categories::STRING,
+            Run::Keys(string::increx),
+        )
     },
 ];

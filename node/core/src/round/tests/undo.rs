@@ -44,7 +44,10 @@ const WRITES: &str = "APPEND a x;BITFIELD a SET u8 0 1;BITOP XOR a a b;BLMOVE a 
     XGROUP CREATE a h 0;XGROUP CREATECONSUMER a g other;XGROUP DELCONSUMER a g me;XGROUP DESTROY a g;XGROUP SETID a g 0;\
     XREADGROUP GROUP g other STREAMS a >;XSETID a 9999-1;XTRIM a MAXLEN 1;ZADD a 9 1 9 n;ZDIFFSTORE a 2 a b;\
     ZINCRBY a 5 1;ZINTERSTORE a 2 a b;ZMPOP 1 a MAX;ZPOPMAX a 2;ZPOPMIN a 9999;ZRANGESTORE b a 0 0;ZREM a 1;\
-    ZREMRANGEBYLEX a - +;ZREMRANGEBYRANK a 0 1;ZREMRANGEBYSCORE a 2 50;ZUNIONSTORE a 2 a b;STALE a";
+    ZREMRANGEBYLEX a - +;ZREMRANGEBYRANK a 0 1;ZREMRANGEBYSCORE a 2 50;ZUNIONSTORE a 2 a b;STALE a;\
+    DELEX a IFNE x;INCREX a EX 5;MSETEX 2 a 1 c 2 EX 5;SET a x IFNE x;XACKDEL a g ACKED IDS 1 2-1;\
+    XDELEX a DELREF IDS 1 1-1;XTRIM a MAXLEN 1 DELREF;XREADGROUP GROUP g other CLAIM 0 NOACK STREAMS a >;\
+    XTRIM a MAXLEN 0 ACKED";
 
 /// Returns the contents, TTL and tags of the keys. `DUMP` would also show the order of a hash table and the node
 /// boundaries of a stream, which an undo does not restore.
@@ -106,7 +109,7 @@ fn undo_restores_every_type_after_every_write() {
         client.run("CONFIG SET notify-keyspace-events KA");
         subscriber.run("PSUBSCRIBE __key*");
         let before = state(&mut client);
-        for lines in writes.chunks(1).chain(writes.chunks(7)) {
+        for lines in writes.chunks(1).chain(writes.chunks(7)).chain(writes.rchunks(2).take(1)) {
             if run_and_undo(&mut client, lines, &dump[10..dump.len() - 2]) && lines.len() == 1 {
                 effective.insert(lines[0].to_lowercase());
             }

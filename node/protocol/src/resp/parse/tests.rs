@@ -87,7 +87,7 @@ fn empty_requests_are_skipped() {
 fn error_messages_match_redis() {
     assert_eq!(refused(b"*a\r\n"), "Protocol error: invalid multibulk length");
     assert_eq!(refused(b"*\r\n"), "Protocol error: invalid multibulk length");
-    assert_eq!(refused(b"*1048577\r\n"), "Protocol error: invalid multibulk length");
+    assert_eq!(refused(b"*16777217\r\n"), "Protocol error: invalid multibulk length");
     assert_eq!(refused(b"*99999999999999999999\r\n"), "Protocol error: invalid multibulk length");
     assert_eq!(refused(b"*01\r\n"), "Protocol error: invalid multibulk length");
     assert_eq!(refused(b"*1\r\nx"), "Protocol error: expected '$', got 'x'");
@@ -116,7 +116,7 @@ fn request_over_total_size_limit_is_rejected() {
 #[test]
 fn declared_lengths_allocate_nothing() {
     let mut parser = Parser::new(Limits::default());
-    let progress = parser.parse(b"*1048576\r\n$536870912\r\nabc").unwrap();
+    let progress = parser.parse(b"*16777216\r\n$536870912\r\nabc").unwrap();
     assert_eq!(progress, Progress::Incomplete { wanted: 536870912 + 2 - 3 });
     assert_eq!(parser.ranges.capacity(), 0);
 }
