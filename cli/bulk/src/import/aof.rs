@@ -53,7 +53,8 @@ impl Replay {
     pub fn load(&mut self, name: &str, mut input: impl Read) -> Result<()> {
         let mut reader = CommandReader::default();
         let read = |input: &mut dyn Read, to: &mut Vec<u8>| {
-            input.take(READ_BYTES as u64).read_to_end(to).map_err(|error| unreadable(name, &error))
+            // An incomplete command is parsed again after each read, so doubling keeps a long one linear.
+            input.take(READ_BYTES.max(to.len()) as u64).read_to_end(to).map_err(|error| unreadable(name, &error))
         };
         read(&mut input, &mut reader.rest)?;
         let before = self.report.bytes;

@@ -78,6 +78,8 @@ impl SourceWrite {
         match &*self.name {
             "DEL" | "UNLINK" | "SETEX" | "PSETEX" | "MSET" | "GETSET" => true,
             "SET" => self.args.len() == 3 || (self.args.len() == 5 && self.expiry().is_some()),
+            "DELEX" => self.args.len() == 2,
+            "MSETEX" => ["NX", "XX", "KEEPTTL"].iter().all(|option| self.option(self.pairs_end(), option).is_none()),
             _ => false,
         }
     }
@@ -108,10 +110,35 @@ impl SourceWrite {
             "PEXPIREAT" | "HPEXPIREAT" => (2, 1, false),
             "RESTORE" if self.number(2) != Some(0) => (2, 1, self.option(4, "ABSTTL").is_none()),
             "SET" => by_option(3)?,
+            "MSETEX" => by_option(self.pairs_end())?,
             "GETEX" | "HGETEX" | "HSETEX" => by_option(2)?,
             _ => return None,
         };
         Some(ExpiryArg { index, value: self.number(index)?, unit_ms, is_relative, scope })
+    }
+
+    /// Returns the index after the last value of `MSETEX`.
+    fn pairs_end(&self) -> usize {
+        2 + 2 * self.number(1).unwrap_or(0).min(self.args.len() as u64) as usize
+    }
+
+    /// Removes options that have already had their effect on the source.
+    fn drop_settled_options(&mut self) {
+        let (mut at, is_stream) = match &*self.name {
+            "SET" => (3, false),
+            "XADD" | "XTRIM" => (2, true),
+            _ => return,
+        };
+        while at + 1 < self.args.len() {
+            match (&*self.arg(at).to_ascii_uppercase(), is_stream) {
+                // The source logs `SET` only if its comparison held. It logs approximate trimming with an exact
+                // threshold, but keeps a `LIMIT` that is then invalid.
+                (b"IFEQ" | b"IFNE" | b"IFDEQ" | b"IFDNE", false) | (b"LIMIT", true) => _ = self.args.drain(at..at + 2),
+                (b"MAXLEN" | b"MINID", true) if self.arg(at + 1) == b"=" => at += 3,
+                (b"NOMKSTREAM" | b"KEEPREF" | b"DELREF" | b"ACKED", true) | (_, false) => at += 1,
+                _ => return,
+            }
+        }
     }
 }
 
@@ -148,7 +175,8 @@ impl CommandReader {
             let Some(name) = args.first().map(|name| String::from_utf8_lossy(name).to_ascii_uppercase()) else {
                 continue;
             };
-            let command = SourceWrite { database: self.database, name, args, end: self.offset };
+            let mut command = SourceWrite { database: self.database, name, args, end: self.offset };
+            command.drop_settled_options();
             match &*command.name {
                 "SELECT" => self.database = command.number(1).ok_or("SELECT has no valid database number")?,
                 // The commands of a transaction are applied individually.
@@ -220,11 +248,25 @@ pub mod tests {
     }
 
     #[test]
+    fn settled_options_are_dropped() {
+        for (logged, replayed) in [
+            ("SET k ifne ifne x KEEPTTL", "SET k ifne KEEPTTL"),
+            ("XTRIM s ACKED MAXLEN = 7 LIMIT 4", "XTRIM s ACKED MAXLEN = 7"),
+            ("XADD s MINID = 1-0 limit 4 2-0 limit 5", "XADD s MINID = 1-0 2-0 limit 5"),
+        ] {
+            assert_eq!(command(logged).args.join(&b' '), replayed.as_bytes());
+        }
+    }
+
+    #[test]
     fn expiries_are_found_in_every_form() {
         for (text, at_ms) in [
             ("SET ex ex", None),
             ("SET k v NX EX 2", Some(2100)),
             ("set k v pxat 7", Some(7)),
+            ("SET k v IFNE ex PXAT 7", Some(7)),
+            ("MSETEX 2 a 1 px 2 NX PXAT 7", Some(7)),
+            ("MSETEX 1 ex 2", None),
             ("EXPIREAT k 7", Some(7000)),
             ("PSETEX k 7 v", Some(107)),
             ("RESTORE k 0 payload", None),

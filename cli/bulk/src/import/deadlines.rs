@@ -79,8 +79,8 @@ impl Deadlines {
             _ if command.overwrites() => ids.iter().for_each(|id| self.remove(*id)),
             _ => {}
         }
-        if let (Some(expiry), [id]) = (command.expiry(), ids) {
-            self.set(*id, expiry.scope, expiry.at_ms(now_ms));
+        if let Some(expiry) = command.expiry() {
+            ids.iter().for_each(|id| self.set(*id, expiry.scope, expiry.at_ms(now_ms)));
         }
     }
 
@@ -121,6 +121,9 @@ mod tests {
             ("HPEXPIREAT b 90 FIELDS 1 g", &[2], [70, 30]),
             ("SET a v", &[1], [u64::MAX, 30]),
             ("DEL b", &[2], [u64::MAX, u64::MAX]),
+            ("MSETEX 2 a v b v PXAT 50", &[1, 2], [50, 50]),
+            ("MSETEX 2 a v b v KEEPTTL", &[1, 2], [50, 50]),
+            ("MSETEX 1 a keepttl", &[1], [u64::MAX, 50]),
         ] {
             deadlines.apply(&command(text), ids, 10);
             assert_eq!([deadlines.soonest(1), deadlines.soonest(2)], expected, "{text}");

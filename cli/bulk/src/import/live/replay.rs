@@ -83,7 +83,7 @@ impl Live<'_> {
                 None | Some(Value::Error(_)) => false,
                 // The source replicates these commands only if they changed the key.
                 Some(Value::Integer(0)) => {
-                    !matches!(&*command.name, "PEXPIREAT" | "EXPIREAT" | "PEXPIRE" | "EXPIRE" | "PERSIST")
+                    !matches!(&*command.name, "PEXPIREAT" | "EXPIREAT" | "PEXPIRE" | "EXPIRE" | "PERSIST" | "MSETEX")
                 }
                 Some(_) => true,
             };
