@@ -61,6 +61,11 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
     import("excel.CSV", "\u{feff}Key;TTL;Value\r\na;;1\r\n\r\nb;60;\"Zürich, \"\"x\"\"\"\r\n".as_bytes(), 0, &both);
     import("blank.csv", b"key,value\n,\na,1\n  \n", 0, &both[..1]);
     import("tabs.tsv", "value\tkey\n1\ta\nZürich, \"\"x\"\"\tb\n".replace("\"\"x\"\"", "\"x\"").as_bytes(), 0, &both);
+    import("sep.csv", b"sep=|\r\n||\r\nkey|value|ttl\r\na|1|600,00\r\n", 0, &both[..1]);
+    import("spaced.csv", b"\n;;\nkey;value;\na;1;\n", 0, &both[..1]);
+    let pandas = b",key,value,ttl,note\n0,a,1.0,600.0,x\n1,b,2,,\n";
+    let pandas = import("pandas.csv", pandas, 0, &[("a", "1.0"), ("b", "2")]);
+    assert!(pandas.contains("unnamed column 1: 2 keys") && pandas.contains("column \"note\": 1 keys (a)"), "{pandas}");
 
     let partly = import("partly.ndjson", b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"c\"}\nnonsense\n", 9, &both[..1]);
     assert!(partly.contains("missing value: 1 keys (line 2)") && partly.contains("(line 3)"), "{partly}");
@@ -75,6 +80,9 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
         ("list.json", b"[{\"key\":\"a\",\"value\":1}]", "jq -c '.[]'"),
         ("typo.json", b"{\"kee\":\"a\",\"value\":1}", "line 1: unknown field `kee`"),
         ("headless.csv", b"a,1\nb,2\n", "the header row must include the columns"),
+        ("twice.csv", b"key,value,Value\na,1,2\n", "more than one value column"),
+        ("thousands.csv", b"key;value;ttl\na;1;6.000\n", "write a whole number"),
+        ("rounded.csv", b"key,value,expiresAtMs\na,1,4.10244E+12\n", "write a whole number"),
         ("short.csv", b"key,value\na\n", "the row has 1 fields, but the header has 2"),
     ] {
         let output = import(name, text, 2, &[]);

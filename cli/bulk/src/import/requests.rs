@@ -299,6 +299,13 @@ impl ImportRequests {
         self.batch.report.add(report);
     }
 
+    /// Reports that the current key, if it is being imported, lacks the data described by `what`.
+    pub fn omit(&mut self, what: &str) {
+        if let Some(current) = &self.current {
+            self.batch.report.partly(what, &current.key.name);
+        }
+    }
+
     /// Reports the item `what` as skipped for the reason `why`.
     pub fn skip(&mut self, why: &str, what: &[u8]) {
         self.batch.report.skipped(why, what);

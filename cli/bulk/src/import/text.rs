@@ -1,7 +1,8 @@
 //! Reads NDJSON or CSV rows, and converts them into the same requests as an RDB import.
 //!
 //! An invalid row is skipped and reported with its line number. If the first row is invalid, the import fails, because
-//! the file is probably the wrong one.
+//! the file is probably the wrong one. Unknown CSV columns are left out, and reported with the keys that had a value
+//! in them.
 
 use super::requests::{ImportBatch, ImportRequests};
 use super::whole_rows::WholeRows;
@@ -26,6 +27,13 @@ pub enum FileFormat {
 
 /// Number of consecutive invalid rows after which reading aborts.
 const WRONG_MAX: u32 = 1000;
+
+/// The CSV columns that are imported.
+const COLUMNS: [&str; 9] =
+    ["key", "keyEncoding", "type", "value", "encoding", "expiresAtMs", "ttlMs", "ttl", "database"];
+
+/// The separators that are detected. Spreadsheets use semicolons in many locales. The last one wins a tie.
+const SEPARATORS: [u8; 3] = [b';', b'\t', b','];
 
 const BOM: &[u8] = b"\xEF\xBB\xBF";
 
@@ -62,6 +70,7 @@ pub fn format_of(begin: &[u8], name: &str) -> FileFormat {
         }
         // Pass UTF-16, which PowerShell's `>` writes, to the text reader, because it gives a specific error.
         _ if begin.starts_with(b"\xFF\xFE") || begin.starts_with(b"\xFE\xFF") => FileFormat::Ndjson,
+        _ if is_table(text) => FileFormat::Csv,
         _ => FileFormat::Rdb,
     }
 }
@@ -126,35 +135,23 @@ impl<'a> TextReader<'a> {
             }
             let row = std::str::from_utf8(text).map_err(|_| "invalid UTF-8".to_owned());
             let row = row.and_then(|text| serde_json::from_str::<Row>(text).map_err(|error| without_place(&error)));
-            self.take(row, number, at)?;
+            self.take(row, &[], number, at)?;
         }
         Ok(())
     }
 
     fn read_table(&mut self, mut input: impl BufRead, begins_at: u64) -> Result<(), ReadingEnd> {
-        let begin = input.fill_buf()?;
-        let header = begin.split(|byte| *byte == b'\n').next().unwrap_or_default();
-        let count = |separator: &u8| header.iter().filter(|byte| *byte == separator).count();
-        // Spreadsheets use semicolons in many locales.
-        let separator = [b',', b';', b'\t']
-            .into_iter()
-            .max_by_key(|separator| (count(separator), *separator == b','))
-            .unwrap_or(b',');
+        let first = first_line(input.fill_buf()?);
+        let (separator, mut is_declaration) = (separator_of(first), declared_separator(first).is_some());
         let input = WholeRows::new(input, Some(separator));
-        let mut reader = csv::ReaderBuilder::new().delimiter(separator).flexible(true).from_reader(input);
-        let foreign = |why: String| ReadingEnd::Foreign(why);
-        let header = reader.byte_headers().map_err(|error| foreign(error.to_string()))?.clone();
-        let names: Vec<String> = header.iter().map(|name| field_of(&String::from_utf8_lossy(name))).collect();
-        if !names.iter().any(|name| name == "key") || !names.iter().any(|name| name == "value") {
-            let column_list = names.join(", ");
-            return Err(foreign(format!(
-                "the header row must include the columns key and value, but is {column_list:?}"
-            )));
-        }
+        let mut reader =
+            csv::ReaderBuilder::new().delimiter(separator).has_headers(false).flexible(true).from_reader(input);
+        let (mut columns, foreign) = (Vec::new(), ReadingEnd::Foreign);
         let mut record = csv::ByteRecord::new();
         loop {
             let line = reader.position().line();
             match reader.read_byte_record(&mut record) {
+                Ok(false) if columns.is_empty() => return Err(foreign("the file has no header row".into())),
                 Ok(false) => return Ok(()),
                 Ok(true) => {}
                 Err(error) => {
@@ -167,13 +164,21 @@ impl<'a> TextReader<'a> {
             let at = begins_at + reader.position().byte();
             // Spreadsheets save an empty row as a line of separators.
             let is_blank = record.iter().all(|field| field.trim_ascii().is_empty());
-            if at > self.from && !is_blank {
-                self.take(row_of(&names, &record), line, at)?;
+            if is_blank || std::mem::take(&mut is_declaration) {
+                continue;
+            }
+            if columns.is_empty() {
+                columns = columns_of(&record).map_err(foreign)?;
+            } else if at > self.from {
+                let mut omitted = Vec::new();
+                let row = row_of(&columns, &record, &mut omitted);
+                self.take(row, &omitted, line, at)?;
             }
         }
     }
 
-    fn take(&mut self, row: Result<Row, String>, line: u64, at: u64) -> Result<(), ReadingEnd> {
+    /// Imports a row. `omitted` describes the columns that were left out of it.
+    fn take(&mut self, row: Result<Row, String>, omitted: &[&str], line: u64, at: u64) -> Result<(), ReadingEnd> {
         let is_first = std::mem::take(&mut self.is_first);
         match row.and_then(|row| row.records(self.now_ms)) {
             Ok(records) => {
@@ -187,6 +192,9 @@ impl<'a> TextReader<'a> {
                         checksum: 0,
                     });
                     self.requests.take(record, at, bookmark);
+                    if index == 0 {
+                        omitted.iter().for_each(|column| self.requests.omit(column));
+                    }
                 }
             }
             Err(why) if is_first => return Err(ReadingEnd::Foreign(format!("line {line}: {why}"))),
@@ -215,32 +223,96 @@ fn without_place(error: &serde_json::Error) -> String {
     text.split(" at line ").next().unwrap_or_default().to_owned()
 }
 
-/// Normalizes a column name, so that `Expires At ms` and `expires_at_ms` both become `expiresAtMs`.
-fn field_of(name: &str) -> String {
-    let name: String = name.chars().filter(|letter| letter.is_alphanumeric()).collect();
-    let known = ["key", "keyEncoding", "type", "value", "encoding", "expiresAtMs", "ttlMs", "ttl", "database"];
-    known.into_iter().find(|known| known.eq_ignore_ascii_case(&name)).map_or(name.clone(), Into::into)
+/// Returns the first line of `text` that is not an empty row.
+fn first_line(text: &[u8]) -> &[u8] {
+    let mut lines = text.split(|byte| matches!(byte, b'\r' | b'\n'));
+    lines.find(|line| line.iter().any(|byte| !SEPARATORS.contains(byte) && !b" \"".contains(byte))).unwrap_or_default()
 }
 
-/// Converts a CSV record into a row. An empty field counts as missing, except in the `value` column.
-fn row_of(names: &[String], record: &csv::ByteRecord) -> Result<Row, String> {
-    if record.len() != names.len() {
-        return Err(format!("the row has {} fields, but the header has {}", record.len(), names.len()));
+/// Returns the separator that a line such as `sep=;` declares for Excel.
+fn declared_separator(line: &[u8]) -> Option<u8> {
+    let (name, rest) = line.strip_prefix(b"\"").unwrap_or(line).split_at_checked(4)?;
+    rest.first().copied().filter(|_| name.eq_ignore_ascii_case(b"sep="))
+}
+
+/// Returns the separator of a table, given its first line.
+fn separator_of(line: &[u8]) -> u8 {
+    let count = |separator: &u8| line.iter().filter(|byte| *byte == separator).count();
+    declared_separator(line).or(SEPARATORS.into_iter().max_by_key(count)).unwrap_or(b',')
+}
+
+/// Returns whether `text` starts like a table of keys.
+fn is_table(text: &[u8]) -> bool {
+    let (line, separator) = (first_line(text), separator_of(first_line(text)));
+    declared_separator(line).is_some() || columns_of(&line.split(|byte| *byte == separator).collect()).is_ok()
+}
+
+#[derive(PartialEq)]
+enum Column {
+    /// One of [`COLUMNS`].
+    Known(&'static str),
+    /// Any other column, with its description for the report.
+    Extra(String),
+}
+
+/// Interprets a header row. Case and punctuation are ignored, so `Expires At ms` means `expiresAtMs`.
+fn columns_of(header: &csv::ByteRecord) -> Result<Vec<Column>, String> {
+    let (names, mut columns) = (header.iter().map(String::from_utf8_lossy).collect::<Vec<_>>(), Vec::new());
+    for name in &names {
+        let letters: String = name.chars().filter(|letter| letter.is_alphanumeric()).collect();
+        columns.push(match COLUMNS.into_iter().find(|known| known.eq_ignore_ascii_case(&letters)) {
+            Some(known) if columns.contains(&Column::Known(known)) => {
+                return Err(format!("the header row has more than one {known} column"));
+            }
+            Some(known) => Column::Known(known),
+            None if name.trim().is_empty() => Column::Extra(format!("the unnamed column {}", columns.len() + 1)),
+            None => Column::Extra(format!("the column {name:?}")),
+        });
+    }
+    if !columns.contains(&Column::Known("key")) || !columns.contains(&Column::Known("value")) {
+        return Err(format!("the header row must include the columns key and value, but is {:?}", names.join(", ")));
+    }
+    Ok(columns)
+}
+
+/// Parses a whole number. pandas writes `600.0` if the column has an empty cell. Three zeros are rejected, because they
+/// may follow a thousands separator.
+fn whole_number(text: &str) -> Option<u64> {
+    let (whole, decimals) = text.split_once(['.', ',']).unwrap_or((text, ""));
+    whole.parse().ok().filter(|_| decimals.len() != 3 && decimals.bytes().all(|digit| digit == b'0'))
+}
+
+/// Converts a CSV record into a row, and adds the extra columns in which it has data to `omitted`. An empty field counts
+/// as missing, except in the `value` column.
+fn row_of<'a>(columns: &'a [Column], record: &csv::ByteRecord, omitted: &mut Vec<&'a str>) -> Result<Row, String> {
+    if record.len() != columns.len() {
+        return Err(format!("the row has {} fields, but the header has {}", record.len(), columns.len()));
     }
     let mut fields = Map::new();
-    for (name, field) in names.iter().zip(record) {
+    for (column, field) in columns.iter().zip(record) {
+        let name = match column {
+            Column::Known(name) => *name,
+            Column::Extra(description) => {
+                omitted.extend((!field.is_empty()).then_some(description.as_str()));
+                continue;
+            }
+        };
         let text = std::str::from_utf8(field)
             .map_err(|_| format!("{name} is not valid UTF-8; save the table as CSV UTF-8"))?;
-        let value = match name.as_str() {
+        let value = match name {
             "value" => Value::String(text.into()),
             _ if text.is_empty() => continue,
-            "expiresAtMs" | "ttlMs" | "database" | "ttl" => {
-                let number = text.trim().parse::<u64>();
-                number.map_or_else(|_| Value::String(text.trim().into()), Value::from)
-            }
+            "expiresAtMs" | "ttlMs" | "database" | "ttl" => match whole_number(text.trim()) {
+                Some(number) => number.into(),
+                None if text.trim().is_empty() => continue,
+                None if name == "ttl" && text.trim().ends_with(char::is_alphabetic) => text.trim().into(),
+                None => {
+                    return Err(format!("{name} is {text:?}; write a whole number without separators or an exponent"));
+                }
+            },
             _ => Value::String(text.into()),
         };
-        fields.insert(name.clone(), value);
+        fields.insert(name.into(), value);
     }
     let is_text =
         fields.get("type").is_none_or(|kind| kind.as_str().is_some_and(|kind| kind.eq_ignore_ascii_case("string")));
