@@ -1,4 +1,4 @@
-//! `dcache import` with append-only files, in each of the layouts that Redis writes.
+//! `dcache import` with append-only files, in each of the layouts that Redis writes, and with gzipped files.
 
 use dcache_harness::resp::{RespClient, request};
 use dcache_harness::{Home, Node, run_with_input};
@@ -9,6 +9,15 @@ const BASE: &[u8] = b"REDIS0009\xfe\x00\x00\x07balance\x03100\x00\x04gone\x01x\
 
 fn commands(lines: &[&str]) -> Vec<u8> {
     lines.iter().flat_map(|line| request(&line.split(' ').collect::<Vec<_>>())).collect()
+}
+
+/// Compresses each half of `data` into its own gzip member.
+fn gzip(data: &[u8]) -> Vec<u8> {
+    let mut members = Vec::new();
+    for half in data.chunks(data.len().div_ceil(2)) {
+        std::io::copy(&mut flate2::read::GzEncoder::new(half, flate2::Compression::fast()), &mut members).unwrap();
+    }
+    members
 }
 
 #[test]
@@ -35,6 +44,13 @@ fn commands_after_the_rdb_data_are_replayed() {
     let manifest = "file a.aof.2.base.rdb seq 2 type b\nfile a.aof.2.incr.aof seq 2 type i\n";
     expect_replayed(&home.file("dir/a.aof.manifest", manifest));
     expect_replayed(&home.path().join("dir"));
+    std::fs::create_dir(home.path().join("gz")).unwrap();
+    home.file("gz/a.aof.2.incr.aof.gz", gzip(&log));
+    let base = home.file("gz/a.aof.2.base.rdb.gz", gzip(BASE));
+    expect_replayed(&base);
+    expect_replayed(&home.file("gz/a.aof.manifest.gz", gzip(manifest.as_bytes())));
+    expect_replayed(&base);
+    expect_replayed(&home.path().join("gz"));
 }
 
 #[test]
@@ -48,9 +64,41 @@ fn input_that_is_not_replayed_fails_the_import() {
         ([&log[..], &commands(&["JSON.SET j $ 1"])].concat(), 9, "JSON.SET: unknown command"),
         ([BASE, &log].concat(), 9, "--format aof"),
         ([BASE, &[b'a'; 40]].concat(), 0, "imported 2 keys"),
-        (b"\x1f\x8b\x08\0\0\0\0\0\0\x03".to_vec(), 2, "gzip -dc FILE | "),
+        (b"\x1f\x8b\x08\0\0\0\0\0\0\x03".to_vec(), 9, "the gzip data is truncated"),
+        (b"\x28\xb5\x2f\xfd".to_vec(), 2, "zstd -dc FILE | "),
+        (gzip(&[&[0; 257][..], b"ustar"].concat()), 2, "tar archive"),
+        (commands(&["MSETEX 2 a 1 b 2 PXAT 4102444800000", "DELEX a", "SET c 1 IFNE 2"]), 0, "imported 2 keys"),
+        (commands(&["XADD s ACKED MAXLEN = 1 LIMIT 9 1-0 f v", "XDELEX s IDS 1 1"]), 0, "imported 1 keys"),
     ] {
         let outcome = run_with_input(node.dcache(&home).args(["import", "-"]), &input);
         assert!(outcome.code == code && outcome.stderr.contains(message), "{message}: {outcome:?}");
+    }
+}
+
+#[test]
+fn gzipped_input_is_imported_unless_damaged() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let mut client = RespClient::connect(&node.gateway);
+    // Longer than the part that is read to detect the format.
+    let value = "v".repeat(0x2000);
+    let rdb = [b"REDIS0009\x00\x01k\x60\x00", value.as_bytes(), b"\xff\0\0\0\0\0\0\0\0"].concat();
+    let (csv, json) = (format!("key,value\nk,{value}\n"), format!(r#"{{"key":"k","value":"{value}"}}"#));
+    for data in [rdb, request(&["SET", "k", &value]), csv.into(), json.into()] {
+        let (intact, mut corrupt) = (gzip(&data), gzip(&data));
+        corrupt[intact.len() - 6] ^= 1;
+        for (input, codes, message, length) in [
+            (&intact[..], [0, 0], "imported 1 keys", ":8192\r\n"),
+            (&intact[..intact.len() - 3], [2, 9], "gzip data is truncated", ":0\r\n"),
+            (&corrupt[..], [2, 9], "gzip data is corrupt", ":0\r\n"),
+        ] {
+            client.request(&["FLUSHALL"]);
+            let from_file = node.run(&home, &["import", home.file("input.gz", input).to_str().unwrap()]);
+            assert_eq!(client.request(&["STRLEN", "k"]), length, "{from_file:?}");
+            let piped = run_with_input(node.dcache(&home).args(["import", "-"]), input);
+            for (outcome, code) in [from_file, piped].into_iter().zip(codes) {
+                assert!(outcome.code == code && outcome.stderr.contains(message), "{message}: {outcome:?}");
+            }
+        }
     }
 }

@@ -3,6 +3,8 @@
 //! A dedicated thread reads the input and converts it into requests, staying a few batches ahead of the cluster's
 //! replies.
 
+pub(super) mod gzip;
+
 use super::aof::{Replay, files};
 use super::ledger::Ledger;
 use super::report::ImportReport;
@@ -16,8 +18,8 @@ use dcache_app::output::quoted;
 use dcache_rdb::file::{Bookmark, Damage, FileReader};
 use dcache_rdb::{RdbVersion, checksum};
 use serde::{Deserialize, Serialize};
-use std::fs::{self, File};
-use std::io::{self, BufReader, Cursor, Read, Seek, SeekFrom};
+use std::fs;
+use std::io::{self, BufReader, Cursor, Read};
 use std::path::{Path, PathBuf};
 use tokio::sync::mpsc::{Receiver, channel};
 
@@ -33,7 +35,8 @@ const PIPED_AOF_BYTES: u64 = 4 << 30;
 /// Length of the hexadecimal marker that `redis-cli --rdb -` leaves after the RDB data.
 const EOF_MARKER_BYTES: usize = 40;
 
-/// The first bytes of compressed files, and the command that decompresses each.
+/// The first bytes of compressed data that is not read directly, and the command that decompresses each. The gzip entry
+/// applies to a file that was compressed twice.
 const COMPRESSED: [(&[u8], &str); 5] = [
     (b"\x1f\x8b", "gzip -dc"),
     (b"\x28\xb5\x2f\xfd", "zstd -dc"),
@@ -41,6 +44,9 @@ const COMPRESSED: [(&[u8], &str); 5] = [
     (b"BZh9", "bzip2 -dc"),
     (b"PK\x03\x04", "unzip -p"),
 ];
+
+/// Offset of the `ustar` signature in a tar archive.
+const TAR_MAGIC_AT: usize = 257;
 
 /// Maximum number of batches that wait to be sent.
 const AHEAD: usize = 2;
@@ -52,7 +58,7 @@ pub struct ImportSource {
     path: Option<PathBuf>,
     /// The name of the input in messages.
     pub name: String,
-    /// The size of the input in bytes, if known.
+    /// The decompressed size of the input in bytes, if known.
     pub bytes: Option<u64>,
     /// The format of the file. `None` detects it from the first bytes.
     format: Option<FileFormat>,
@@ -78,17 +84,16 @@ impl ImportSource {
         if path.as_os_str() == "-" {
             return Ok(source);
         }
-        let facts = |path: &Path| fs::metadata(path).map_err(|error| unreadable(&path.display().to_string(), &error));
-        let own = facts(path)?;
+        let own = fs::metadata(path).map_err(|error| unreadable(&path.display().to_string(), &error))?;
         (source.path, source.name) = (Some(path.into()), path.display().to_string());
-        // A pipe has no length and cannot be read twice.
-        source.bytes = own.is_file().then_some(own.len());
         if format.is_none() || own.is_dir() {
             source.parts = files::parts_of(path)?;
         }
         if !source.parts.is_empty() {
-            let lengths = source.parts.iter().map(|part| facts(part).map(|facts| facts.len()));
-            source.bytes = Some(lengths.sum::<Result<u64>>()?);
+            source.bytes = Some(source.parts.iter().map(|part| gzip::verified_length(part)).sum::<Result<u64>>()?);
+        } else if own.is_file() {
+            // A pipe has no length and cannot be read twice.
+            source.bytes = Some(gzip::verified_length(path)?);
         }
         Ok(source)
     }
@@ -104,12 +109,10 @@ impl ImportSource {
     }
 
     fn reader(&self, from: Option<Bookmark>) -> io::Result<Box<dyn Read + Send>> {
-        let Some(path) = &self.path else { return Ok(Box::new(io::stdin())) };
-        let mut file = File::open(path)?;
-        if let Some(from) = from {
-            file.seek(SeekFrom::Start(from.at))?;
+        match &self.path {
+            Some(path) => gzip::open(path, from.map_or(0, |from| from.at)),
+            None => gzip::decoded(Box::new(io::stdin())),
         }
-        Ok(Box::new(file))
     }
 
     /// Starts the reader thread at the bookmark `from`, and returns a channel of batches. If reading fails, the last
@@ -144,7 +147,7 @@ impl ImportSource {
             let mut replay = Replay::new(wanted, aof_bytes, now_ms);
             let loaded = self.parts.iter().try_for_each(|part| {
                 let name = part.display().to_string();
-                replay.load(&name, File::open(part).map_err(|error| unreadable(&name, &error))?)
+                replay.load(&name, gzip::open(part, 0).map_err(|error| unreadable(&name, &error))?)
             });
             return replay.finish(send).and(loaded);
         }
@@ -185,8 +188,13 @@ impl ImportSource {
                 .why("the file is compressed")
                 .hint(format!("{command} {file} | dcache import -")));
         }
-        let format = self.format.unwrap_or_else(|| format_of(begin, &self.name));
-        let is_aof = match self.path.as_ref().filter(|_| self.can_resume()) {
+        if begin.get(TAR_MAGIC_AT - 1..).is_some_and(|rest| rest.starts_with(b"\0ustar")) && self.format.is_none() {
+            return Err(CliError::usage(format!("cannot import {}", self.name))
+                .why("the file is a tar archive")
+                .hint("unpack it with tar -xf, and import the file or directory in it"));
+        }
+        let format = self.format.unwrap_or_else(|| format_of(begin, gzip::plain_name(&self.name)));
+        let is_aof = match self.path.as_ref().filter(|path| self.can_resume() && !gzip::is_compressed(path)) {
             _ if self.format.is_some() || format != FileFormat::Rdb => false,
             Some(path) => files::has_commands(path).map_err(|error| unreadable(&self.name, &error))?,
             None => files::is_preamble(begin),
@@ -264,6 +272,11 @@ pub(super) fn read_rdb(
 }
 
 pub(super) fn unreadable(name: &str, error: &io::Error) -> CliError {
+    if gzip::is_damage(error) {
+        return CliError::new(Exit::Partial, format!("cannot read all of {name}"))
+            .why(error)
+            .hint("any keys that were imported may be damaged; import an intact copy with --on-conflict replace");
+    }
     CliError::failed(format!("cannot read {name}")).why(error)
 }
 

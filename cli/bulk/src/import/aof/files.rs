@@ -4,8 +4,10 @@
 //! appendonlydir/appendonly.aof.manifest     file appendonly.aof.2.base.rdb seq 2 type b
 //!                                           file appendonly.aof.2.incr.aof seq 2 type i
 //! ```
+//!
+//! Any of these files may be gzipped, with `.gz` appended to its name.
 
-use crate::import::source::{READ_BYTES, unreadable};
+use crate::import::source::{READ_BYTES, gzip, unreadable};
 use dcache_app::error::{CliError, Result};
 use dcache_rdb::file::FileReader;
 use std::fs::{self, File};
@@ -26,17 +28,18 @@ pub fn parts_of(path: &Path) -> Result<Vec<PathBuf>> {
                 .why(format!("an append-only directory has one manifest, but this one has {}", manifests.len()))
                 .hint("pass a file in it; for a dcache snapshot, use dcache snapshot restore"));
         };
-        return listed_in(&path.join(manifest));
+        return listed_in(&stored(path.join(manifest)));
     }
     let name = path.file_name().unwrap_or_default().to_string_lossy();
+    let name = gzip::plain_name(&name);
     if name.ends_with(".manifest") {
         return listed_in(path);
     }
-    let Some((prefix, ..)) = part_name(&name) else { return Ok(Vec::new()) };
-    let manifest = path.with_file_name(format!("{prefix}.manifest"));
+    let Some((prefix, ..)) = part_name(name) else { return Ok(Vec::new()) };
+    let manifest = stored(path.with_file_name(format!("{prefix}.manifest")));
     if manifest.exists() {
         let parts = listed_in(&manifest)?;
-        if parts.iter().any(|part| part.file_name() == path.file_name()) {
+        if parts.contains(&stored(path.with_file_name(name))) {
             return Ok(parts);
         }
         return Err(CliError::usage(format!("{} is not listed in {}", path.display(), manifest.display()))
@@ -51,7 +54,7 @@ pub fn parts_of(path: &Path) -> Result<Vec<PathBuf>> {
             .why(format!("there are several base files, and {} is missing", manifest.display()))
             .hint("copy the manifest too, or pass --format to read only this file"));
     }
-    Ok(parts.into_iter().map(|(_, name)| path.with_file_name(name)).collect())
+    Ok(parts.into_iter().map(|(_, name)| stored(path.with_file_name(name))).collect())
 }
 
 /// Returns whether the first bytes of an RDB file mark it as the start of an append-only file.
@@ -93,19 +96,31 @@ fn part_name(name: &str) -> Option<(&str, bool, u64)> {
     Some((prefix, base.is_none(), sequence.parse().ok()?))
 }
 
+/// Returns `path`, or its gzipped version if only that exists.
+fn stored(path: PathBuf) -> PathBuf {
+    Some(path.with_added_extension("gz")).filter(|gzipped| !path.exists() && gzipped.exists()).unwrap_or(path)
+}
+
+/// Returns the distinct names of the files in `dir`, without any `.gz` suffix.
 fn names_in(dir: &Path) -> Result<Vec<String>> {
-    let name = |entry: io::Result<fs::DirEntry>| entry.map(|entry| entry.file_name().to_string_lossy().into_owned());
-    let names = fs::read_dir(dir).and_then(|entries| entries.map(name).collect());
-    names.map_err(|error| unreadable(&dir.display().to_string(), &error))
+    let (mut names, failed) = (Vec::new(), |error| unreadable(&dir.display().to_string(), &error));
+    for entry in fs::read_dir(dir).map_err(failed)? {
+        let name = entry.map_err(failed)?.file_name().to_string_lossy().into_owned();
+        let plain = gzip::plain_name(&name);
+        if plain == name || !dir.join(plain).exists() {
+            names.push(plain.to_owned());
+        }
+    }
+    Ok(names)
 }
 
 fn listed_in(manifest: &Path) -> Result<Vec<PathBuf>> {
     let (name, mut text) = (manifest.display().to_string(), String::new());
-    let read = File::open(manifest).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
+    let read = gzip::open(manifest, 0).and_then(|file| file.take(MANIFEST_BYTES_MAX).read_to_string(&mut text));
     let length = read.map_err(|error| unreadable(&name, &error))?;
     let files = parse_manifest(&text).filter(|_| (length as u64) < MANIFEST_BYTES_MAX);
     let files = files.ok_or_else(|| CliError::usage(format!("{name} is not the manifest of an append-only file")))?;
-    Ok(files.into_iter().map(|file| manifest.with_file_name(file)).collect())
+    Ok(files.into_iter().map(|file| stored(manifest.with_file_name(file))).collect())
 }
 
 /// Returns the base file and the incremental files of a manifest, or `None` if it is invalid.
