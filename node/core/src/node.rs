@@ -1,5 +1,6 @@
 //! The [`Node`] type: its shared state, current view, lease and background work.
 
+mod bulk;
 mod clocks;
 mod delayed_flush;
 mod idle;
@@ -109,6 +110,7 @@ pub struct Node {
     pub(crate) scripts: Arc<script::Scripts>,
     pub(crate) intents: Arc<Intents>,
     pub(crate) rounds: Rounds,
+    bulk_deadline_ms: Arc<AtomicU64>,
     pub(crate) interests: Interests,
     pub(crate) memcached: MemcachedStats,
     pub(crate) delayed_flush: DelayedFlush,
@@ -216,6 +218,7 @@ impl Node {
             scripts: Arc::new(script::Scripts::new(threads, config.workers.div_ceil(2))),
             intents: Arc::new(Intents::new(threads)),
             rounds: Rounds::new(config.workers),
+            bulk_deadline_ms: Arc::default(),
             interests: Interests::default(),
             memcached: MemcachedStats::default(),
             delayed_flush: DelayedFlush::default(),

@@ -26,7 +26,7 @@ use std::time::Duration;
 /// The rate, in bytes per millisecond, at which a node is assumed to receive and run calls at the least.
 const BYTES_PER_MS: usize = 16 << 10;
 
-/// The same for the keys of a split command. Locking, deleting and replicating a short key costs more than its bytes.
+/// The lowest assumed rate for the keys of a split command. Locking and deleting a short key costs more than its bytes.
 const KEYS_PER_MS: usize = 20;
 
 /// One node's work in a wave, and its result.

@@ -478,7 +478,9 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                 if has_sent || std::mem::take(&mut has_read) && input.is_within_frame() {
                     link.put_off(DEADLINE_STEP);
                 }
-                if !link.expire(Instant::now()) {
+                // The peer may be busy with its part of a bulk request, whose reply would be lost with the stream.
+                let excused = worker.shared.watchdog.excused_pause(worker.shared.core.monotonic());
+                if Instant::now().checked_sub(excused).is_some_and(|now| !link.expire(now)) {
                     // An overdue reply blocks all replies behind it, so abandon this stream.
                     return Err(io::Error::from(io::ErrorKind::TimedOut));
                 }

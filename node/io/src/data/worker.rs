@@ -274,6 +274,7 @@ fn run(
             return;
         }
     };
+    shared.watchdog.excuse_workers_until(shared.core.bulk_deadline_ms());
     let machine = Machine::of_worker(&shared.core, index, script_threads::OUTSIDE);
     let worker = Rc::new(Worker {
         index,

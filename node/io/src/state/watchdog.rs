@@ -8,14 +8,17 @@ use crate::state::Shared;
 use crate::sys::process;
 use crate::sys::timers;
 use dcache_protocol::FailureTimeout;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
 /// Interval at which [`keep`] records progress. Workers record it during maintenance instead, and the heartbeat thread
 /// on each tick.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Longest pause that bulk requests excuse, so that a series of them cannot hide a hung worker.
+const BULK_PAUSE_MAX: Duration = Duration::from_secs(30);
 
 /// A thread that the node cannot work without.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,24 +64,46 @@ impl std::fmt::Display for Thread {
 
 /// The time of each thread's last progress, in milliseconds on the monotonic clock.
 #[derive(Debug)]
-pub struct Watchdog(Vec<AtomicU64>);
+pub struct Watchdog {
+    progress_ms: Vec<AtomicU64>,
+    bulk_deadline_ms: OnceLock<Arc<AtomicU64>>,
+}
 
 impl Watchdog {
     /// Creates a watchdog that treats every thread as having made progress at `now`.
     pub fn new(workers: usize, now: Duration) -> Watchdog {
         let last_progress = || AtomicU64::new(now.as_millis() as u64);
-        Watchdog((0..Thread::BESIDE_WORKERS.len() + workers).map(|_| last_progress()).collect())
+        let progress_ms = (0..Thread::BESIDE_WORKERS.len() + workers).map(|_| last_progress()).collect();
+        Watchdog { progress_ms, bulk_deadline_ms: OnceLock::new() }
+    }
+
+    /// Tolerates longer pauses of workers before `deadline_ms`, which the node extends for each bulk request. This covers
+    /// all workers, because they may wait for the one that runs it.
+    pub fn excuse_workers_until(&self, deadline_ms: Arc<AtomicU64>) {
+        self.bulk_deadline_ms.get_or_init(|| deadline_ms);
     }
 
     /// Records that `thread` made progress at `now`.
     pub fn record_progress(&self, thread: Thread, now: Duration) {
-        self.0[thread.place()].store(now.as_millis() as u64, Relaxed);
+        self.progress_ms[thread.place()].store(now.as_millis() as u64, Relaxed);
+    }
+
+    /// Returns the pause of a worker that a bulk request explains at `now`, which is usually zero.
+    pub fn excused_pause(&self, now: Duration) -> Duration {
+        let deadline_ms = self.bulk_deadline_ms.get().map_or(0, |deadline| deadline.load(Relaxed));
+        if now < Duration::from_millis(deadline_ms) { BULK_PAUSE_MAX } else { Duration::ZERO }
     }
 
     fn pauses(&self, now: Duration) -> impl Iterator<Item = (Thread, Duration)> + '_ {
         let since =
             move |last_progress: &AtomicU64| now.saturating_sub(Duration::from_millis(last_progress.load(Relaxed)));
-        self.0.iter().enumerate().map(move |(place, last_progress)| (Thread::at(place), since(last_progress)))
+        let excused = self.excused_pause(now);
+        self.progress_ms.iter().enumerate().map(move |(place, last_progress)| {
+            match (Thread::at(place), since(last_progress)) {
+                (thread @ Thread::Worker(_), pause) if pause <= excused => (thread, Duration::ZERO),
+                other => other,
+            }
+        })
     }
 
     /// Returns `true` if the node may renew its lease. No thread may be stalled, because the node must serve clients
@@ -112,6 +137,16 @@ pub async fn keep(thread: Thread, shared: Arc<Shared>) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn bulk_request_excuses_a_bounded_pause() {
+        for (deadline_ms, now_ms, may_renew) in [(9000, 8000, true), (9000, 9001, false), (90_000, 30_001, false)] {
+            let (watchdog, now) = (Watchdog::new(1, Duration::ZERO), Duration::from_millis(now_ms));
+            watchdog.excuse_workers_until(Arc::new(AtomicU64::new(deadline_ms)));
+            Thread::BESIDE_WORKERS.into_iter().for_each(|thread| watchdog.record_progress(thread, now));
+            assert_eq!(watchdog.may_renew(now, FailureTimeout::DEFAULT), may_renew, "{now_ms}");
+        }
+    }
 
     #[test]
     fn stalled_thread_stops_lease_then_fails_health() {
