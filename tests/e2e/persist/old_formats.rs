@@ -83,3 +83,22 @@ fn every_data_directory_format_opens_intact() {
         }
     }
 }
+
+/// The sample is a standalone node with `volatile-lru`, whose `redis.conf` defined the user `gone`.
+#[test]
+fn data_directory_of_a_redis_conf_opens_intact() {
+    let home = Home::new();
+    let dir = home.path().join("kept");
+    copy(&Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/redis-conf-data-dir"), &dir);
+    home.file("dump.rdb", "must not be read again");
+    let file = home.file("redis.conf", format!("dir {}\n", home.path().display()));
+    let args = ["--data-dir", dir.to_str().unwrap(), "--redis-conf", file.to_str().unwrap()];
+    for (args, policy, has_user) in [(&args[..2], "volatile-lru", true), (&args[..], "noeviction", false)] {
+        let node = Node::start(&home, "kept", args);
+        node.wait_until_ready();
+        let mut client = RespClient::connect(&node.gateway);
+        assert_eq!(client.request(&["GET", "key"]), "$4\r\nkept\r\n");
+        assert!(client.request(&["CONFIG", "GET", "maxmemory-policy"]).contains(policy));
+        assert_eq!(client.request(&["ACL", "USERS"]).contains("gone"), has_user);
+    }
+}
