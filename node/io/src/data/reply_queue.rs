@@ -142,16 +142,18 @@ impl Outbox {
     }
 
     pub fn give_up_unconfirmed(&mut self, core: &Node) {
+        let mut has_changed = false;
         for entry in &mut self.queue {
             if let OutboxEntry::Held(held, since) = entry
                 && since.elapsed() >= core.failure_timeout().write_confirmation()
             {
-                let before = held.bytes.len();
                 held.give_up();
-                // Giving up rewrites the replies, so adjust `sealed_bytes` for the new length.
-                let after = held.bytes.len();
-                self.sealed_bytes = (self.sealed_bytes + after).saturating_sub(before);
+                has_changed = true;
             }
+        }
+        // Giving up rewrites the replies.
+        if has_changed {
+            self.sealed_bytes = self.queue.iter().rev().skip(1).map(OutboxEntry::len).sum();
         }
     }
 
