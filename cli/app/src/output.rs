@@ -313,7 +313,8 @@ fn error_json(error: &CliError) -> String {
 fn program() -> String {
     // A path that is not valid UTF-8 cannot be displayed in a form that can be copied.
     let called = std::env::args_os().next().and_then(|called| called.into_string().ok());
-    let called = called.filter(|called| called.contains('/'));
+    // Under the name `redis-server`, the program has no other commands.
+    let called = called.filter(|called| called.contains('/') && !called.ends_with("-server"));
     called.map_or_else(|| "dcache".into(), |path| quoted(&path))
 }
 

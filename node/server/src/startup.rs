@@ -198,6 +198,7 @@ fn serve(
     }
     let audit = Audit::start(config.audit, &config.data_dir, &config.name).context("cannot start the audit log")?;
     let shared = Arc::new(Shared {
+        watchdog: Watchdog::new(config.workers, process::monotonic(), core.bulk_deadline_ms()),
         core,
         store,
         id: me.id,
@@ -210,7 +211,6 @@ fn serve(
         links: Arc::new(links),
         replication_links: ReplicationLinks::default(),
         inbound_data_links: LinkCount::default(),
-        watchdog: Watchdog::new(config.workers, process::monotonic()),
         stop: stopping,
         is_insecure: config.insecure,
         is_gateway_open: config.redis.value("protected-mode") == "no",
@@ -255,7 +255,7 @@ fn serve(
     start_control(control_runtime, &cluster, pool.clone(), peers, control_inputs, config.join.clone())?;
     start_heartbeat(heartbeat_runtime, &cluster, heartbeat_messages)?;
     let http = start_http(&cluster, control_listener, config.host_names.as_slice().into())?;
-    let acceptor = start_acceptor(&cluster, clients, pool, hooks.on_accepting)?;
+    let acceptor = start_acceptor(&cluster, clients, pool, config.redis.is_standalone, hooks.on_accepting)?;
     if let Some(listener) = sentinel {
         let runtime = runtime().context("cannot create the Sentinel runtime")?;
         let serve = sentinel::serve(listener, cluster.clone(), config.sentinel_password, clients_max);
@@ -334,11 +334,13 @@ fn start_http(
     Ok(threads::spawn_beside("http", move || runtime.block_on(http::serve(listeners, cluster, host_names)))?)
 }
 
-/// Starts the thread that accepts clients and passes them to the workers.
+/// Starts the thread that accepts clients and passes them to the workers. With `awaits_keys`, it first waits for the
+/// persisted keys, because the clients of a Redis server do not expect `CLUSTERDOWN`.
 fn start_acceptor(
     cluster: &Arc<Cluster>,
     listeners: Vec<ClientListener>,
     pool: worker::WorkerPool,
+    awaits_keys: bool,
     on_accepting: fn(),
 ) -> anyhow::Result<JoinHandle<()>> {
     let (cluster, shared) = (cluster.clone(), cluster.shared.clone());
@@ -348,6 +350,9 @@ fn start_acceptor(
         runtime.block_on(async {
             tokio::spawn(watchdog::keep(Thread::Acceptor, shared.clone()));
             cluster.until_in_place().await;
+            while awaits_keys && cluster.is_loading_keys() && *shared.stop.borrow() == StopPhase::No {
+                tokio::time::sleep(Duration::from_millis(10)).await;
+            }
             on_accepting();
             accept_all(listeners, pool, acceptor, shared).await;
         });

@@ -144,7 +144,7 @@ impl Report {
         };
         if let Some(why) = why.filter(|_| calls > 0) {
             let status = if ADMINISTRATIVE.split(' ').any(|known| known == container) { "differs" } else { "missing" };
-            self.add(status, "command", &commands::manual::title(name), &format!("{calls} calls. {why}"));
+            self.add(status, "command", &commands::manual::title(name), &format!("{why} Calls: {calls}"));
         }
     }
 
@@ -195,7 +195,7 @@ impl Report {
 
     fn print(&self, app: &App, server: &str) -> Result<()> {
         let out = &app.out;
-        out.line(&format!("{}: version {}, {} keys\n", clean(server), clean(&self.version), self.keys))?;
+        out.line(&format!("{}: version {}, keys: {}\n", clean(server), clean(&self.version), self.keys))?;
         let mut table = Table::new(COLUMNS);
         for Finding { status, kind, name, detail } in &self.findings {
             table.row([*status, *kind, name, detail].map(clean).into());

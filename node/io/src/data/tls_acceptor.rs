@@ -12,6 +12,7 @@ use crate::net::tls::{ListenerTls, explain_handshake_error};
 use crate::state::{ConnectionCounts, Shared};
 use crate::sys::sockets::Refusals;
 use dcache_core::ListenerKind;
+use dcache_core::clients::wire_format::{FrameId, WireFormat};
 use dcache_protocol::tls::TlsMode;
 use parking_lot::Mutex;
 use std::io;
@@ -80,11 +81,17 @@ impl ClientAcceptor {
             (Ok(Some(false)), TlsMode::Required) => {
                 counts.refused.fetch_add(1, Relaxed);
                 let words = match listener_kind {
-                    ListenerKind::Memcached => format!("SERVER_ERROR {TLS_ONLY}\r\n"),
-                    _ => format!("-ERR {TLS_ONLY}: use rediss:// or --tls\r\n"),
+                    ListenerKind::Memcached => {
+                        let mut header = [0; 24];
+                        let length = stream.peek(&mut header).await.unwrap_or(0);
+                        let format = FrameId::of(&header[..length])
+                            .map_or(WireFormat::MemcachedText, WireFormat::MemcachedBinary);
+                        format.error(TLS_ONLY.as_bytes())
+                    }
+                    _ => format!("-ERR {TLS_ONLY}: use rediss:// or --tls\r\n").into_bytes(),
                 };
                 // Close the connection even if the client does not read the error.
-                let _ = tokio::time::timeout(LEAVE_TIMEOUT, dismiss(stream, words.as_bytes())).await;
+                let _ = tokio::time::timeout(LEAVE_TIMEOUT, dismiss(stream, &words)).await;
             }
             // The client disconnected or sent nothing.
             (Ok(None) | Err(_), _) => {}

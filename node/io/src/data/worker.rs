@@ -274,7 +274,6 @@ fn run(
             return;
         }
     };
-    shared.watchdog.excuse_workers_until(shared.core.bulk_deadline_ms());
     let machine = Machine::of_worker(&shared.core, index, script_threads::OUTSIDE);
     let worker = Rc::new(Worker {
         index,

@@ -8,8 +8,8 @@ use crate::state::Shared;
 use crate::sys::process;
 use crate::sys::timers;
 use dcache_protocol::FailureTimeout;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
-use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::time::{Instant, sleep_until};
 
@@ -66,21 +66,17 @@ impl std::fmt::Display for Thread {
 #[derive(Debug)]
 pub struct Watchdog {
     progress_ms: Vec<AtomicU64>,
-    bulk_deadline_ms: OnceLock<Arc<AtomicU64>>,
+    /// The time until which workers may pause for a bulk request. This covers all of them, because they may wait for
+    /// the one that runs it.
+    bulk_deadline_ms: Arc<AtomicU64>,
 }
 
 impl Watchdog {
     /// Creates a watchdog that treats every thread as having made progress at `now`.
-    pub fn new(workers: usize, now: Duration) -> Watchdog {
+    pub fn new(workers: usize, now: Duration, bulk_deadline_ms: Arc<AtomicU64>) -> Watchdog {
         let last_progress = || AtomicU64::new(now.as_millis() as u64);
         let progress_ms = (0..Thread::BESIDE_WORKERS.len() + workers).map(|_| last_progress()).collect();
-        Watchdog { progress_ms, bulk_deadline_ms: OnceLock::new() }
-    }
-
-    /// Tolerates longer pauses of workers before `deadline_ms`, which the node extends for each bulk request. This covers
-    /// all workers, because they may wait for the one that runs it.
-    pub fn excuse_workers_until(&self, deadline_ms: Arc<AtomicU64>) {
-        self.bulk_deadline_ms.get_or_init(|| deadline_ms);
+        Watchdog { progress_ms, bulk_deadline_ms }
     }
 
     /// Records that `thread` made progress at `now`.
@@ -90,7 +86,7 @@ impl Watchdog {
 
     /// Returns the pause of a worker that a bulk request explains at `now`, which is usually zero.
     pub fn excused_pause(&self, now: Duration) -> Duration {
-        let deadline_ms = self.bulk_deadline_ms.get().map_or(0, |deadline| deadline.load(Relaxed));
+        let deadline_ms = self.bulk_deadline_ms.load(Relaxed);
         if now < Duration::from_millis(deadline_ms) { BULK_PAUSE_MAX } else { Duration::ZERO }
     }
 
@@ -141,8 +137,10 @@ mod tests {
     #[test]
     fn bulk_request_excuses_a_bounded_pause() {
         for (deadline_ms, now_ms, may_renew) in [(9000, 8000, true), (9000, 9001, false), (90_000, 30_001, false)] {
-            let (watchdog, now) = (Watchdog::new(1, Duration::ZERO), Duration::from_millis(now_ms));
-            watchdog.excuse_workers_until(Arc::new(AtomicU64::new(deadline_ms)));
+            let (watchdog, now) = (
+                Watchdog::new(1, Duration::ZERO, Arc::new(AtomicU64::new(deadline_ms))),
+                Duration::from_millis(now_ms),
+            );
             Thread::BESIDE_WORKERS.into_iter().for_each(|thread| watchdog.record_progress(thread, now));
             assert_eq!(watchdog.may_renew(now, FailureTimeout::DEFAULT), may_renew, "{now_ms}");
         }
@@ -151,7 +149,7 @@ mod tests {
     #[test]
     fn stalled_thread_stops_lease_then_fails_health() {
         let (ms, timeout) = (Duration::from_millis, FailureTimeout::DEFAULT);
-        let watchdog = Watchdog::new(2, ms(0));
+        let watchdog = Watchdog::new(2, ms(0), Arc::default());
         let all = [Thread::Acceptor, Thread::Control, Thread::Heartbeat, Thread::Worker(0), Thread::Worker(1)];
         let record_progress =
             |but: Thread, now| all.iter().filter(|t| **t != but).for_each(|t| watchdog.record_progress(*t, now));

@@ -12,6 +12,7 @@ use dcache_node_io::sys::process;
 use dcache_protocol::NodeState;
 use parking_lot::Mutex;
 use std::convert::Infallible;
+use std::sync::atomic::Ordering::Acquire;
 use std::time::{Duration, Instant};
 
 /// Interval between readiness checks during startup.
@@ -69,9 +70,7 @@ impl Cluster {
             view.metadata.is_formed()
                 && known.is_some_and(|known| known.incarnation == me.incarnation && known.state == NodeState::Up)
         };
-        while self.is_importing.load(std::sync::atomic::Ordering::Acquire)
-            || self.is_member() && !is_in_place() && Instant::now() < until
-        {
+        while self.is_member() && !is_in_place() && Instant::now() < until {
             tokio::time::sleep(REJOIN_POLL_INTERVAL).await;
         }
     }
@@ -88,7 +87,7 @@ impl Cluster {
         if let Some(why) = self.shared.store.unreadable().filter(|_| metadata.persists()) {
             return Some(format!("cannot read the persisted files: {why}"));
         }
-        if self.is_importing.load(std::sync::atomic::Ordering::Acquire) {
+        if self.is_importing.load(Acquire) {
             return Some("importing the keys of Redis".into());
         }
         if lead.leader.is_none() {
@@ -119,6 +118,11 @@ impl Cluster {
         }
         let ReplicaCount { in_sync, wanted } = self.first_sync.missing(now, self.held(&metadata))?;
         Some(format!("{in_sync} of {wanted} replicas are in sync"))
+    }
+
+    /// Returns whether keys are being imported, or loaded from files that can be read.
+    pub fn is_loading_keys(&self) -> bool {
+        self.is_importing.load(Acquire) || self.unserved().reading > 0 && self.shared.store.unreadable().is_none()
     }
 
     pub fn unserved(&self) -> Unserved {

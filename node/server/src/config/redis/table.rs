@@ -118,13 +118,13 @@ const RULES: &[(&str, Rule, &str)] = &[
     ("lazyfree-*", NotNeeded, "values are always freed in the background"),
     ("hz dynamic-hz active-expire-effort activerehashing activedefrag active-defrag-* jemalloc-bg-thread disable-thp", NotNeeded, "maintenance tunes itself"),
     ("maxmemory-samples maxmemory-eviction-tenacity lfu-log-factor lfu-decay-time", NotNeeded, "eviction tunes itself"),
-    ("list-compress-depth list-max-ziplist-* hll-sparse-max-bytes stream-node-max-bytes hash-seed", NotNeeded, "dcache has its own memory layout"),
+    ("list-compress-depth list-max-ziplist-* hash-max-zipmap-* hll-sparse-max-bytes stream-node-max-bytes hash-seed", NotNeeded, "dcache has its own memory layout"),
     ("stop-writes-on-bgsave-error", NotNeeded, "writes continue if saving fails, and dcache doctor reports the failure"),
     ("rdb-* rdbcompression rdbchecksum aof-* auto-aof-* no-appendfsync-on-rewrite sanitize-dump-payload", NotNeeded, "dcache has its own file format"),
     ("repl-* replica-* slave-* masterauth masteruser primaryauth primaryuser min-*-max-lag dual-channel-replication-enabled propagation-error-behavior shutdown-timeout", NotNeeded, "nodes have their own replication"),
     ("cluster-* slot-migration-* tls-cluster tls-replication tls-client-*", NotNeeded, "clusters are configured with dcache cluster"),
     ("tcp-backlog max-new-*connections-per-cycle tls-session-* tls-prefer-server-ciphers tls-dh-params-file tls-auto-reload-interval", NotNeeded, "listeners need no tuning"),
-    ("always-show-logo set-proc-title proc-title-template syslog-* crash-* log-timestamp-format hide-user-data-from-log ignore-warnings latency-tracking* slowlog-entry-* key-memory-histograms", NotNeeded, "dcache has its own logs and metrics"),
+    ("always-show-logo set-proc-title proc-title-template syslog-* crash-* enable-debug-assert watchdog-period log-timestamp-format hide-user-data-from-log ignore-warnings latency-tracking* slowlog-entry-* key-memory-histograms", NotNeeded, "dcache has its own logs and metrics"),
     ("oom-score-adj-values rdma-* enable-module-command enable-protected-configs extended-redis-compatibility lua-replicate-commands array-* vset-* stream-idmp-*", NotNeeded, "it tunes a feature that dcache does not have"),
 ];
 
