@@ -1,4 +1,4 @@
-//! Announces requests with so many arguments that their worker could be mistaken for a hung one.
+//! Announces very large requests, whose worker could otherwise be mistaken for a hung one.
 
 use super::Node;
 use dcache_protocol::resp::parse::Args;
