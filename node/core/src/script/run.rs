@@ -311,7 +311,9 @@ impl Machine {
         }
         {
             let view = node.view_of_worker(self.host.worker);
-            let is_local = request.is_one_slot || !view.has_rounds() || job.script.is_some() && job.slots.len() == 1;
+            // A tracked script stays on its client's node, which records its reads.
+            let follows_slot = job.script.is_some() && job.slots.len() == 1 && !request.tracks;
+            let is_local = request.is_one_slot || !view.has_rounds() || follows_slot;
             if is_local && !view.owns_everything() && !route::is_all_mine(&view, command, args, database) {
                 return ScriptOutcome::Refused(WireError::NotServing);
             }
