@@ -80,7 +80,6 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "import",
         &[
-            ("dcache import /var/lib/redis/dump.rdb --dry-run", "show the contents and what would be skipped"),
             ("dcache import dump.rdb", "import keys and TTLs; resumes if interrupted"),
             (
                 "dcache import dump.rdb --database 3=0 --match 'user:*'",
@@ -107,10 +106,6 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
             ("dcache node start", "start a local node with the default configuration"),
             ("dcache node start --redis-conf redis.conf", "start with the configuration and keys of Redis"),
             ("dcache node start -f node.yaml --check", "validate the configuration file"),
-            (
-                "dcache node start --name cache-a1 --memory 2GiB --data-dir data/cache-a1",
-                "configure the node with flags",
-            ),
             ("dcache node start --join 10.0.1.12:7402 --listen 10.0.1.11:7400 --insecure", "join an existing cluster"),
         ],
     ),
