@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 
 const COLUMNS: &[Column] = &[
     Column::new("STATUS", "missing in dcache, differs, or unchecked because the server refused a request"),
-    Column::new("KIND", "command, module, setting or database"),
+    Column::new("KIND", "command, module, setting, user or database"),
     Column::new("NAME", "name on the server"),
     Column::new("DETAIL", "its use on the server, and the alternative in dcache"),
 ];
@@ -80,7 +80,9 @@ pub async fn run(app: &App, args: &Import) -> Result<Exit> {
 
 impl Report {
     fn of(info: &Value, config: &Value, modules: &Value, users: &Value) -> Report {
-        let info: Fields = text(info)
+        let info = text(info);
+        let counts_commands = info.contains("# Commandstats") || info.contains("cmdstat_");
+        let info: Fields = info
             .lines()
             .filter_map(|line| line.split_once(':'))
             .map(|(name, value)| (name.into(), value.into()))
@@ -102,7 +104,15 @@ impl Report {
                 }
             }
         }
-        for (kind, name, reply) in [("setting", "CONFIG GET", config), ("module", "MODULE LIST", modules)] {
+        if !counts_commands {
+            report.add("unchecked", "command", "INFO commandstats", "the server does not report the commands in use");
+        }
+        // Redis has had users since version 6.
+        let lacks_users = report.version.split('.').next().is_some_and(|major| matches!(major.parse(), Ok(..6_u32)));
+        let users = if lacks_users { &Value::Null } else { users };
+        for (kind, name, reply) in
+            [("setting", "CONFIG GET", config), ("module", "MODULE LIST", modules), ("user", "ACL USERS", users)]
+        {
             if let Value::Error(why) = reply {
                 report.add("unchecked", kind, name, why);
             }
@@ -249,7 +259,16 @@ mod tests {
         assert_eq!(report.configuration[0], "dcache node start --memory 112MiB --password-file FILE");
         assert!(report.configuration[1].ends_with("--eviction lfu --evict expiring --memory-max 67108864"));
         assert!(report.configuration[2].contains("timeout=5") && report.configuration.len() == 3);
-        let refused = Value::Error("ERR unknown command".into());
-        assert_eq!(Report::of(&Value::Null, &refused, &Value::Null, &refused).findings[0].status, "unchecked");
+    }
+
+    #[test]
+    fn everything_that_the_server_withholds_is_unchecked() {
+        let unchecked = |info: &str| {
+            let refused = Value::Error("NOPERM".into());
+            let findings = Report::of(&Value::Bulk(info.into()), &refused, &refused, &refused).findings.into_iter();
+            findings.filter(|found| found.status == "unchecked").map(|found| found.name).collect::<Vec<_>>()
+        };
+        assert_eq!(unchecked("redis_version:7.2.0"), ["INFO commandstats", "CONFIG GET", "MODULE LIST", "ACL USERS"]);
+        assert_eq!(unchecked("redis_version:5.0.7\r\n# Commandstats\r\n"), ["CONFIG GET", "MODULE LIST"]);
     }
 }
