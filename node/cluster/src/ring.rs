@@ -70,7 +70,7 @@ fn place_of(slot: Slot) -> u64 {
 
 /// Mixes two 64-bit words with splitmix64 (Steele et al., OOPSLA 2014). Placement depends on this function, so it must
 /// never change.
-fn hash(a: u64, b: u64) -> u64 {
+pub fn hash(a: u64, b: u64) -> u64 {
     mix(mix(a) ^ b.wrapping_mul(0x9E37_79B9_7F4A_7C15))
 }
 

@@ -2,7 +2,7 @@
 //!
 //! See <https://redis.io/docs/latest/develop/reference/sentinel-clients/>.
 
-use super::topology::{Instance, Topology, run_id};
+use super::topology::{Instance, Topology};
 use dcache_protocol::glob::{self, Case};
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_protocol::user::DEFAULT_USER;
@@ -195,7 +195,7 @@ impl Session {
                 reply.array(topology.sentinels.len());
                 for other in &topology.sentinels {
                     let flags = if other.is_down { "s_down,sentinel,disconnected" } else { "sentinel" };
-                    describe(reply, (&run_id(other.node), other), flags, &[]);
+                    describe(reply, (&other.node.redis_id(), other), flags, &[]);
                 }
             }
             ("ckquorum", [name]) => {
@@ -280,7 +280,7 @@ fn strings(reply: &mut Reply<'_>, items: &[&[u8]]) {
 }
 
 fn describe(reply: &mut Reply<'_>, (name, instance): (&str, &Instance), flags: &str, more: &[(&str, &str)]) {
-    let id = run_id(instance.node);
+    let id = instance.node.redis_id();
     let fields = [("name", name), ("ip", &instance.host), ("port", &instance.port), ("runid", &id), ("flags", flags)];
     reply.map(fields.len() + more.len());
     for (field, value) in fields.iter().chain(more) {

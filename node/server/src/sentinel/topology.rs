@@ -5,6 +5,7 @@
 //! the clients of that node.
 
 use dcache_cluster::metadata::Metadata;
+use dcache_cluster::ring::hash;
 use dcache_protocol::settings::{SENTINEL_NAMES, SENTINEL_NAMES_DEFAULT};
 use dcache_protocol::{Incarnation, NodeId, NodeRecord, NodeState, Share};
 use std::collections::BTreeMap;
@@ -57,7 +58,7 @@ impl Topology {
         let names = metadata.settings.get(SENTINEL_NAMES).unwrap_or(SENTINEL_NAMES_DEFAULT);
         Topology {
             names: names.split(',').map(String::from).collect(),
-            run_id: run_id(me),
+            run_id: me.redis_id(),
             gateways: gateways.map(|node| Instance::new(node, &node.addresses.gateway)).collect(),
             sentinels: metadata.nodes.values().filter(|node| node.id != me).filter_map(sentinel).collect(),
         }
@@ -70,18 +71,7 @@ impl Topology {
             IpAddr::V6(ip) if ip.is_loopback() => u128::from(std::net::Ipv4Addr::LOCALHOST.to_bits()),
             IpAddr::V6(ip) => ip.to_bits(),
         };
-        let client = mix(mix((bits >> 64) as u64) ^ bits as u64);
-        self.gateways.iter().max_by_key(|gateway| mix(client ^ mix(gateway.node.0)))
+        let client = hash((bits >> 64) as u64, bits as u64);
+        self.gateways.iter().max_by_key(|gateway| hash(gateway.node.0, client))
     }
-}
-
-pub fn run_id(node: NodeId) -> String {
-    format!("{:040x}", node.0)
-}
-
-/// The finaliser of SplitMix64.
-fn mix(value: u64) -> u64 {
-    let value = (value ^ value >> 30).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-    let value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
-    value ^ value >> 31
 }
