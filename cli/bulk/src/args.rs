@@ -10,8 +10,8 @@ use std::time::Duration;
 /// Arguments of `dcache import`.
 #[derive(Debug, Args)]
 pub struct Import {
-    /// Source to import: an RDB file, AOF or appendonlydir from Redis, Valkey or KeyDB, an NDJSON or CSV file, also gzipped, `-` for
-    /// stdin, or a running server as redis://HOST:PORT
+    /// Source to import: an RDB file, AOF or appendonlydir from Redis, Valkey or KeyDB, an NDJSON or CSV file, `-` for
+    /// stdin, or a running server as redis://HOST:PORT. Files may be gzipped
     #[arg(value_hint = ValueHint::FilePath)]
     pub file: PathBuf,
 

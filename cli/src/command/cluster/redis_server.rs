@@ -19,7 +19,7 @@ const READY: &str = "ready";
 const USAGE: &str = "Usage: redis-server [FILE] [--DIRECTIVE VALUE...]...
 
 Start a dcache node with a Redis or Valkey configuration. Directives on the
-command line follow those in the file. See: dcache help migration";
+command line follow those in the file. See: dcache help redis-conf";
 
 /// Returns whether the program was called by the name of a Redis or Valkey server.
 pub fn is_program() -> bool {
@@ -42,7 +42,7 @@ pub fn information(args: &[String]) -> Option<String> {
     }
 }
 
-pub fn is_daemon() -> bool {
+fn is_daemon() -> bool {
     std::env::var_os(DAEMON_VARIABLE).is_some()
 }
 

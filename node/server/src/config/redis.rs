@@ -108,6 +108,10 @@ impl RedisConfig {
         for (name, value) in DEFAULTS {
             config.values.entry(name.into()).or_insert_with(|| value.into());
         }
+        if options.password_file.is_some() && !config.value("requirepass").is_empty() {
+            return Err(ConfigError::usage("both requirepass and --password-file set the default user's password")
+                .hint("remove one of them"));
+        }
         config.read_output_limits()?;
         config.read_users(&reader.directives)?;
         if let Some(ms) = config.persist().every_ms() {
@@ -203,7 +207,7 @@ impl RedisConfig {
         }
         Err(ConfigError::usage("cannot start with this Redis configuration")
             .why(refusals.into_values().collect::<Vec<_>>().join("\n"))
-            .hint("change or remove these directives; see dcache help migration"))
+            .hint("change or remove these directives; see dcache help redis-conf"))
     }
 
     fn defer_to_cluster(&mut self) {

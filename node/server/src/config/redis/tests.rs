@@ -74,3 +74,10 @@ fn only_the_gateway_follows_bind() {
     assert_eq!(config.redis.extra_gateways[0].address.to_string(), "[::]:7401");
     assert!(config.cluster.ip().is_loopback() && config.peers.ip().is_loopback());
 }
+
+#[test]
+fn requirepass_conflicts_with_a_password_file() {
+    let (redis_args, password_file) = (Some(vec!["--requirepass secret".into()]), Some("password".into()));
+    let result = RedisConfig::load(&mut StartOptions { redis_args, password_file, ..StartOptions::default() });
+    assert!(result.is_err_and(|error| error.to_string().contains("--password-file")));
+}
