@@ -278,7 +278,11 @@ impl Budget {
         // Runs are rounded up to whole pages.
         let wanted = bytes.saturating_add(self.arena.run_bytes_min() as u64);
         let is_passed = account.bytes.load(Relaxed).saturating_add(wanted) > soft(max);
-        max != u64::MAX && is_passed || self.is_near_max(namespace)
+        // A new segment can exceed the maximum although the entry would not. If the engine lacks space for the segment
+        // too, other namespaces must evict for one that may have nothing to evict.
+        let can_evict_all = account.is_evictable.load(Relaxed) && account.protected.load(Relaxed) == 0;
+        let has_space = self.arena.free_bytes() >= wanted.max(self.segment_bytes_max);
+        max != u64::MAX && is_passed || self.is_near_max(namespace) && (can_evict_all || has_space)
     }
 
     /// Returns whether the namespace cannot allocate another page, even after evicting all that its policy allows.

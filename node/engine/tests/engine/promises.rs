@@ -155,6 +155,23 @@ fn namespace_at_its_maximum_evicts_own_entries() {
 }
 
 #[test]
+fn namespace_reaches_its_maximum_in_a_full_engine() {
+    let engine = engine(8 * MIB);
+    let bounded = NamespaceConfig { memory_max_bytes: Some(3 * MIB), ..config(Policy::None) };
+    engine.configure(&[Some(config(Policy::Lru)), Some(bounded)]);
+    set(&engine, NS0, 10_000..30_000, 0);
+    for number in 0..10_000u32 {
+        // Growing buffers take the memory that eviction frees in advance.
+        engine.set_outside_bytes(u64::from(number) * 1100);
+        if set_sized(&engine, NS1, &number.to_be_bytes(), &value_of(number), 0).is_err() {
+            break;
+        }
+    }
+    let percent = engine.stats()[1].bytes * 100 / (3 * MIB);
+    assert!(percent >= 92, "writes were rejected at {percent} % of the maximum");
+}
+
+#[test]
 fn largest_namespace_is_evicted_first() {
     let engine = engine(8 * MIB);
     engine.configure(&[Some(config(Policy::Lru)), Some(config(Policy::Lru)), Some(config(Policy::None))]);
