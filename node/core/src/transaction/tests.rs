@@ -63,6 +63,18 @@ fn commands_are_queued_and_run_together() {
 }
 
 #[test]
+fn writes_to_other_keys_never_abort_a_transaction() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let mut other = cluster.client(0, ListenerKind::Gateway);
+    (0..3_000).for_each(|job| assert_eq!(client.request(&format!("WATCH job:{job}")), "+OK|"));
+    for key in 0..3_000 {
+        play(&mut other, &[(&format!("WATCH other:{key}"), "+OK|"), (&format!("SET other:{key} 1"), "+OK|")]);
+    }
+    play(&mut client, &[("MULTI", "+OK|"), ("SET job:0 1", "+QUEUED|"), ("EXEC", "*1|+OK|")]);
+}
+
+#[test]
 fn changed_watched_key_aborts_transaction() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
