@@ -4,6 +4,7 @@
 //! responses. The API runs on its own thread, so that a slow scrape cannot delay heartbeats or clients.
 
 mod access;
+mod apply;
 mod body;
 mod change_events;
 mod error;
@@ -85,6 +86,7 @@ fn routes() -> Routes {
         .post(Role::Admin, access::FORMS_A_CLUSTER, "cluster.init", cluster_init)
         .post(Role::Admin, "/v1/cluster/recover", "cluster.recover", cluster_recover)
         .merge(users::routes())
+        .merge(apply::routes())
         .merge(tokens::routes())
         .merge(links::routes())
         .merge(invalidate::routes())

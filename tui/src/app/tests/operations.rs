@@ -45,6 +45,7 @@ fn running() -> OperationStatus {
         p99_rise_us: 310,
         upgrade: None,
         snapshot: None,
+        to: None,
         moving: vec![
             moving(300, &["cache-2", "cache-1"], &["cache-3", "cache-1"], 82),
             moving(301, &["cache-2", "cache-1"], &["cache-1", "cache-3"], 34),
