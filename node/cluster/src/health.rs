@@ -52,7 +52,7 @@ impl ReplicaHealth {
         let mut replicas = ReplicaHealth::default();
         // The configured replica set size, limited by the number of nodes that may hold partitions.
         let holders = metadata.nodes.values().filter(|node| node.share == Share::Full).count();
-        let kept = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.replicas) + 1).min(holders);
+        let kept = (usize::from(metadata.replica_count()) + 1).min(holders);
         for partition in &metadata.table {
             let wanted = if partition.moving.is_some() { kept } else { kept.max(partition.replicas.len()) };
             let is_served = partition.primary.is_some();

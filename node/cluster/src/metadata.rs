@@ -6,6 +6,7 @@
 //! A node that belongs to no cluster uses [`Metadata::standalone`], in which it owns every partition.
 
 pub mod authority;
+mod declared;
 mod disk_recovery;
 mod events;
 mod invalidation_clock;
@@ -18,6 +19,7 @@ pub mod settings;
 mod table;
 pub mod users;
 
+pub use declared::{ChangeSet, Owners};
 pub use invalidation_clock::InvalidationClock;
 pub use lost_partitions::LostPartitions;
 pub use operations::{OPERATIONS_MAX, OperationStep, Start};
@@ -29,11 +31,11 @@ use crate::failover::{Change, Configuration, Member, Registry};
 use crate::placement::{Assignment, runs};
 use authority::{Authority, AuthorityChange};
 use dcache_protocol::control::ClusterSpec;
+use dcache_protocol::level::{APPLY, INCIDENTS, LAYOUT_CHANGES, ZONE_CHANGES};
 use dcache_protocol::level::{
     FAILURE_TIMEOUT, FUNCTIONS, INVALIDATION_CLOCK, LEVEL, PERSIST, RESTARTS, SECURE_LINKS, SETTINGS, SNAPSHOTS, USERS,
     level_first,
 };
-use dcache_protocol::level::{INCIDENTS, ZONE_CHANGES};
 use dcache_protocol::operation::{Operation, OperationId, OperationKind, OperationState};
 use dcache_protocol::settings::SettingValues;
 use dcache_protocol::token::Token;
@@ -113,6 +115,12 @@ pub struct Metadata {
     /// The number of times that a partition lost its data, and the time of the latest loss. `None` until the first.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lost_partitions: Option<LostPartitions>,
+    /// The replica count, if it has been changed since `cluster init`. See [`Metadata::replica_count`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replicas: Option<u8>,
+    /// The owners of the objects that `dcache apply` created.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub owners: Owners,
 }
 
 /// A change to the metadata, replicated through the metadata log.
@@ -315,6 +323,18 @@ pub enum Command {
         /// The new end of the range.
         end: u64,
     },
+    /// Lets a node's configuration determine its zone again, because it now matches the assigned zone.
+    ReleaseZone {
+        /// The proposing node.
+        node: NodeId,
+        /// The zone that the node is configured with.
+        zone: String,
+    },
+    /// Changes namespaces, users and settings atomically.
+    Apply {
+        /// The changes.
+        set: Box<ChangeSet>,
+    },
 }
 
 impl Command {
@@ -339,6 +359,9 @@ impl Command {
             Command::StartOperation { start } if start.kind == OperationKind::Secure => SECURE_LINKS,
             Command::StartOperation { start } if start.kind == OperationKind::Restart => RESTARTS,
             Command::StartOperation { start } if start.kind == OperationKind::Snapshot => SNAPSHOTS,
+            Command::StartOperation { start } if start.kind.changes_layout() => LAYOUT_CHANGES,
+            Command::ReleaseZone { .. } => LAYOUT_CHANGES,
+            Command::Apply { set } => set.namespaces.iter().map(NamespaceSpec::level).fold(APPLY, u16::max),
             _ => level_first(),
         }
     }
@@ -442,6 +465,8 @@ impl Metadata {
             last_operation: 0,
             invalidation_clock: None,
             lost_partitions: None,
+            replicas: None,
+            owners: Owners::new(),
         }
     }
 
@@ -469,6 +494,8 @@ impl Metadata {
             last_operation: 0,
             invalidation_clock: None,
             lost_partitions: None,
+            replicas: None,
+            owners: Owners::new(),
         }
     }
 
@@ -480,6 +507,15 @@ impl Metadata {
     /// Returns the failure timeout set by `cluster init`, or the default if the cluster is not formed.
     pub fn failure_timeout(&self) -> FailureTimeout {
         self.spec.as_ref().map_or(FailureTimeout::DEFAULT, |spec| spec.failure_timeout)
+    }
+
+    /// Returns the number of replicas that each partition should have, not counting the primary.
+    ///
+    /// While an operation changes the count, the lower of the two applies. Repair then neither builds the new replicas
+    /// ahead of the operation's pace, nor rebuilds the ones that it drops.
+    pub fn replica_count(&self) -> u8 {
+        let count = self.replicas.or(self.spec.as_ref().map(|spec| spec.replicas)).unwrap_or(0);
+        self.operation().and_then(operations::new_replica_count).map_or(count, |new| new.min(count))
     }
 
     /// Validates metadata that was read from a file or received in full. The error is a message for operators.
@@ -540,25 +576,14 @@ impl Metadata {
     /// cannot parse the entry even if it would be refused.
     pub fn check_level(&self, command: &Command) -> Result<(), ChangeRefused> {
         // Before the cluster is formed, the levels come from the node records in the command.
-        let (nodes, level): (Vec<&NodeRecord>, u16) = match command {
-            Command::Form { nodes, .. } => {
-                (nodes.iter().collect(), nodes.iter().map(|node| node.level).min().unwrap_or(self.level))
-            }
-            _ => (self.nodes.values().collect(), self.level),
-        };
-        if command.level() <= level {
-            return Ok(());
-        }
-        let old = |node: &&NodeRecord| node.level < command.level();
-        let old: Vec<String> =
-            nodes.into_iter().filter(old).map(|node| format!("{} runs {}", node.name, node.version)).collect();
-        Err(ChangeRefused::TooEarly(format!(
-            "this change requires protocol level {}, but the cluster is at level {} until all nodes are \
-                 upgraded: {}",
-            command.level(),
-            level,
-            old.join(", ")
-        )))
+        let Command::Form { nodes, .. } = command else { return self.require_level(command.level()) };
+        let level = nodes.iter().map(|node| node.level).min().unwrap_or(self.level);
+        require_level(command.level(), level, nodes.iter())
+    }
+
+    /// Checks that the cluster has reached the protocol level `needed`.
+    pub(crate) fn require_level(&self, needed: u16) -> Result<(), ChangeRefused> {
+        require_level(needed, self.level, self.nodes.values())
     }
 
     /// Applies a command that was proposed at `at_unix_ms`, and returns the new epoch. A refused command changes
@@ -605,7 +630,10 @@ impl Metadata {
             Command::SetStopping { node, incarnation } => self.set_stopping(*node, *incarnation)?,
             Command::RemoveNode { node, loses } => self.remove_node(*node, *loses)?,
             Command::ExtendInvalidationClock { end } => self.extend_invalidation_clock(*end)?,
+            Command::ReleaseZone { node, zone } => self.release_zone(*node, zone)?,
+            Command::Apply { set } => self.apply_set(set, at_unix_ms)?,
         }
+        self.drop_owners_of_deleted();
         self.epoch = Epoch(self.epoch.0 + 1);
         let lowest = self.nodes.values().map(|node| node.level).min().unwrap_or(self.level);
         self.level = self.level.max(lowest);
@@ -690,9 +718,10 @@ impl Metadata {
         let mut record = NodeRecord { state: NodeState::Up, share: share.unwrap_or(node.share), ..node.clone() };
         if let Some(known) = self.nodes.get(&node.id) {
             // Registration keeps these fields. Weight and zone determine placement, so they change only through
-            // `SetZoneAndWeight`.
+            // `SetZoneAndWeight` or an operation.
             record.weight = known.weight;
             record.zone = known.zone.clone();
+            record.is_zone_assigned = known.is_zone_assigned;
             record.share = known.share;
             record.maintenance_until_unix_ms = known.maintenance_until_unix_ms;
             record.is_stopping = known.is_stopping && known.incarnation == node.incarnation;
@@ -797,6 +826,22 @@ impl Metadata {
     pub fn peers_besides(&self, me: NodeId) -> impl Iterator<Item = (NodeId, &Addresses)> {
         self.nodes.values().filter(move |n| n.id != me).map(|n| (n.id, &n.addresses))
     }
+}
+
+fn require_level<'a>(
+    needed: u16,
+    level: u16,
+    nodes: impl Iterator<Item = &'a NodeRecord>,
+) -> Result<(), ChangeRefused> {
+    if needed <= level {
+        return Ok(());
+    }
+    let old = nodes.filter(|node| node.level < needed).map(|node| format!("{} runs {}", node.name, node.version));
+    Err(ChangeRefused::TooEarly(format!(
+        "this change requires protocol level {needed}, but the cluster is at level {level} until all nodes are \
+         upgraded: {}",
+        old.collect::<Vec<_>>().join(", ")
+    )))
 }
 
 /// Returns the initial configuration for `assignment`, in which only the primary is in sync.

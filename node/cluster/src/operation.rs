@@ -21,14 +21,14 @@
 //! decrease; V. Jacobson, "Congestion avoidance and control", SIGCOMM 1988).
 //!
 //! Moves start in rounds. All nodes start as many moves as they may at the same time, so that the resulting metadata
-//! changes are batched.
+//! changes are batched. Small moves count in proportion to their size ([`Pace::cost`]).
 //!
 //! [`crate::plan`] decides which partitions move, and [`crate::replication`] moves a single partition.
 
 use crate::failover::Configuration;
 use crate::metadata::{Command, Metadata, OperationStep};
 use crate::snapshot;
-use dcache_protocol::operation::{Move, MoveState, Operation, OperationId, OperationKind, OperationState};
+use dcache_protocol::operation::{Move, MoveState, Operation, OperationId, OperationKind, OperationState, Pace};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeId, NodeState, PartitionId, Share};
 use std::collections::{BTreeMap, BTreeSet};
@@ -218,12 +218,13 @@ impl Operations {
         metadata: &Metadata,
         pressure: Pressure,
     ) -> (Vec<(PartitionId, u64)>, Option<String>) {
-        let concurrency = usize::from(self.allowed.unwrap_or(operation.pace.moves_at_once));
+        let concurrency = u64::from(self.allowed.unwrap_or(operation.pace.moves_at_once));
         let is_turn = self.until_turn(now).is_zero();
-        let mut busy: BTreeMap<NodeId, usize> = BTreeMap::new();
+        let mut busy: BTreeMap<NodeId, u64> = BTreeMap::new();
         let mut begin = Vec::new();
         for (each, partition) in of_state(operation, metadata, MoveState::Moving) {
-            parts_of(each, partition).into_iter().for_each(|node| *busy.entry(node).or_default() += 1);
+            let cost = operation.pace.cost(each.bytes);
+            parts_of(each, partition).into_iter().for_each(|node| *busy.entry(node).or_default() += cost);
         }
         let (mut is_any, mut held) = (!busy.is_empty(), None);
         for (each, partition) in of_state(operation, metadata, MoveState::Waiting) {
@@ -245,12 +246,13 @@ impl Operations {
                 held.get_or_insert(format!("client p99 latency rose by {rise:.1} ms; the limit is {allowed:.1} ms"));
                 continue;
             }
-            let parts = parts_of(each, partition);
-            let is_full = |node: &NodeId| busy.get(node).is_some_and(|busy| *busy >= concurrency);
+            let (parts, cost) = (parts_of(each, partition), operation.pace.cost(each.bytes));
+            let is_full =
+                |node: &NodeId| busy.get(node).is_some_and(|busy| busy + cost > concurrency * Pace::BATCH_BYTES);
             if !is_turn {
                 is_any = true;
             } else if begin.len() < BEGIN_MAX && partition.moving.is_none() && !parts.iter().any(is_full) {
-                parts.into_iter().for_each(|node| *busy.entry(node).or_default() += 1);
+                parts.into_iter().for_each(|node| *busy.entry(node).or_default() += cost);
                 begin.push((each.partition, partition.version));
                 is_any = true;
             }
@@ -363,7 +365,7 @@ mod tests {
     use crate::metadata::Start;
     use crate::metadata::tests::{cluster, node};
     use crate::plan;
-    use dcache_protocol::operation::{Pace, PlanRequest};
+    use dcache_protocol::operation::PlanRequest;
 
     /// Returns a cluster of three nodes with an operation in progress that adds a fourth.
     fn growing(pace: Pace) -> Metadata {
@@ -377,6 +379,7 @@ mod tests {
         let request = PlanRequest { nodes: vec!["n4".into()], ..PlanRequest::of(kind) };
         let plan = plan::plan(&metadata, &plan::Load::default(), &request).expect("a plan");
         let moves = plan::check(&plan, &metadata).expect("the plan is current");
+        let moves = moves.into_iter().map(|each| Move { bytes: Pace::BATCH_BYTES, ..each }).collect();
         let start = Start {
             kind: plan.kind,
             nodes: vec![NodeId(4)],
@@ -429,6 +432,17 @@ mod tests {
     }
 
     #[test]
+    fn small_moves_start_in_batches() {
+        for (moves_at_once, bytes, started) in [(2, 0, 32), (2, 1 << 20, 8), (2, 1 << 30, 2), (1, 0, 1)] {
+            let mut metadata = growing(Pace { moves_at_once, ..Pace::default() });
+            let operation = std::sync::Arc::make_mut(metadata.operations.values_mut().next().expect("in progress"));
+            operation.moves.retain(|each| each.to.contains(&NodeId(4)));
+            operation.moves.iter_mut().for_each(|each| each.bytes = bytes);
+            assert_eq!(begun(&mut metadata, 1000..1001), [(1000, started)]);
+        }
+    }
+
+    #[test]
     fn raised_rate_applies_immediately() {
         let slow = Pace { rate_bytes: 64 << 10, moves_at_once: 1, guard_p99_us: 0 };
         let (mut metadata, mut operations, now) = (growing(slow), Operations::default(), Duration::from_secs(1));
@@ -443,7 +457,7 @@ mod tests {
 
     #[test]
     fn moves_start_in_rounds_up_to_concurrency_limit() {
-        // Each move counts as at least 4 MiB, so a round takes 750 ms.
+        // Each move has 4 MiB, so a round takes 750 ms.
         let pace = Pace { rate_bytes: 16 << 20, moves_at_once: 3, guard_p99_us: 0 };
         // The new node takes part in every move.
         let in_turns = [(1000, 3), (1750, 3), (2500, 3)];

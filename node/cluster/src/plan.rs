@@ -26,6 +26,7 @@
 
 mod check;
 mod count;
+mod layout;
 mod order;
 mod roles;
 mod shares;
@@ -113,6 +114,12 @@ pub enum PlanError {
     /// The request names nodes where none are allowed, or names none where some are required.
     #[error("{0}")]
     Nodes(String),
+    /// The requested replica count or zone is malformed.
+    #[error("{0}")]
+    Target(String),
+    /// The replica count or zone cannot safely change in the cluster's current state.
+    #[error("{0}")]
+    Unsafe(String),
     /// The node to add is down.
     #[error("node {0} is down and cannot receive partitions until it is back")]
     Down(String),
@@ -161,8 +168,11 @@ pub fn topology_of(metadata: &Metadata) -> Epoch {
 
 /// Computes the plan for `request`.
 pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<Plan, PlanError> {
+    let changed = layout::changed(metadata, request.kind, &request.nodes, request.to.as_deref())?;
+    let mut warnings = layout::warnings(metadata, &changed);
+    let metadata = &*changed;
     let situation = Situation::of(metadata, request)?;
-    let mut warnings = situation.warnings(metadata);
+    warnings.extend(situation.warnings(metadata));
     warnings.extend(shares::unreported_nodes(metadata, load, &situation));
     let name = |node: &NodeId| metadata.nodes.get(node).map(|node| node.name.clone()).unwrap_or_default();
     let after = match request.by {
@@ -182,7 +192,7 @@ pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<P
     let changed: Vec<usize> =
         (0..after.len()).filter(|partition| !is_same(&situation.today[*partition], &after[*partition])).collect();
     let ordered = order::of(&changed, &situation.today, &after, load);
-    warnings.extend(ordered.hot.iter().map(|hot| hot.warning(name)));
+    warnings.extend(ordered.hot.iter().map(|hot| hot.warning(request.kind, name)));
     let planned = |partition: &usize| PlannedMove {
         partition: PartitionId(*partition as u16),
         from: situation.today[*partition].iter().map(&name).collect(),
@@ -205,7 +215,7 @@ pub fn plan(metadata: &Metadata, load: &Load, request: &PlanRequest) -> Result<P
         imbalance_before: imbalance(&situation.today),
         imbalance_after: imbalance(&after),
         bytes: moves.iter().map(|each| each.bytes).sum(),
-        to: None,
+        to: request.to.clone().filter(|_| request.kind.changes_layout()),
         moves,
         shares,
         warnings,

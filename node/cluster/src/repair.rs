@@ -156,13 +156,15 @@ fn voters(metadata: &Metadata, members: &Members, away: &BTreeSet<NodeId>) -> BT
 
 /// Returns the partitions that need new replicas, each with its current version and new replica set.
 fn rebuilt(metadata: &Metadata, away: &BTreeSet<NodeId>) -> Vec<(PartitionId, u64, Vec<NodeId>)> {
-    let Some(spec) = &metadata.spec else { return Vec::new() };
+    if !metadata.is_formed() {
+        return Vec::new();
+    }
     let is_candidate = |node: &&NodeRecord| !away.contains(&node.id) && node.share == Share::Full;
     let there = metadata.nodes.values().filter(is_candidate);
     let candidates: Vec<Candidate> =
         there.map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() }).collect();
     let is_up = |node: &NodeId| metadata.nodes.get(node).is_some_and(|node| node.state == NodeState::Up);
-    let wanted = (usize::from(spec.replicas) + 1).min(candidates.len());
+    let wanted = (usize::from(metadata.replica_count()) + 1).min(candidates.len());
     let stays = |number: usize| -> Vec<NodeId> {
         let partition = &metadata.table[number];
         let in_sync = |node: &NodeId| partition.in_sync.iter().any(|member| member.node == *node);

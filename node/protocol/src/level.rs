@@ -8,7 +8,7 @@
 //! the older release. A node whose level is below the cluster's is rejected with an explanation.
 
 /// The highest protocol level that this build supports.
-pub const LEVEL: u16 = 7;
+pub const LEVEL: u16 = 8;
 
 /// The first level at which values may be collections, which have their own replication format.
 pub const COLLECTIONS: u16 = 2;
@@ -113,6 +113,12 @@ pub const REDIS_8_COMMANDS: u16 = 7;
 
 /// The first level at which a namespace can restrict eviction to keys with a TTL.
 pub const EVICTION_SCOPE: u16 = 7;
+
+/// The first level at which an operation can change the replica count or a node's zone.
+pub const LAYOUT_CHANGES: u16 = 8;
+
+/// The first level that supports `dcache apply`.
+pub const APPLY: u16 = 8;
 
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;

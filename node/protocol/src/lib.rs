@@ -10,6 +10,7 @@
 
 pub mod address;
 pub mod advice;
+pub mod apply;
 pub mod checks;
 pub mod client_errors;
 pub mod clock;

@@ -113,6 +113,9 @@ pub struct NodeRecord {
     /// Whether the process is shutting down. If so, it is not made primary for any more partitions.
     #[serde(default, skip_serializing_if = "is_false")]
     pub is_stopping: bool,
+    /// Whether the zone was set by an operation, and overrides the zone that the node is configured with.
+    #[serde(default, skip_serializing_if = "is_false")]
+    pub is_zone_assigned: bool,
 }
 
 fn is_false(is_so: &bool) -> bool {
@@ -143,6 +146,7 @@ impl NodeRecord {
             share: Share::default(),
             maintenance_until_unix_ms: 0,
             is_stopping: false,
+            is_zone_assigned: false,
         }
     }
 }

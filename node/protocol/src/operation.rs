@@ -65,6 +65,17 @@ pub enum OperationKind {
     Restart,
     /// Writes all keys to a directory.
     Snapshot,
+    /// Changes the number of replicas per partition.
+    Replicas,
+    /// Changes the zone of nodes, and spreads the replicas across the new zones.
+    Zone,
+}
+
+impl OperationKind {
+    /// Returns `true` if the operation changes the replica count or a zone.
+    pub fn changes_layout(self) -> bool {
+        matches!(self, OperationKind::Replicas | OperationKind::Zone)
+    }
 }
 
 impl fmt::Display for OperationKind {
@@ -78,6 +89,8 @@ impl fmt::Display for OperationKind {
             OperationKind::Secure => "secure",
             OperationKind::Restart => "restart",
             OperationKind::Snapshot => "snapshot",
+            OperationKind::Replicas => "replicas",
+            OperationKind::Zone => "zone",
         })
     }
 }
@@ -124,10 +137,9 @@ impl fmt::Display for OperationState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
 pub struct Pace {
-    /// The maximum bytes per second that one node sends for moves, or 0 for no limit. Each move counts as at least
-    /// [`Pace::MOVE_BYTES_LEAST`].
+    /// The maximum bytes per second that one node sends for moves, or 0 for no limit.
     pub rate_bytes: u64,
-    /// The maximum number of concurrent moves per node, from 1 to 64.
+    /// The maximum number of concurrent moves per node, from 1 to 64. Above 1, a batch of small moves counts as one.
     pub moves_at_once: u16,
     /// The allowed rise in clients' p99 latency, in microseconds. The operation slows down if it is exceeded. 0
     /// disables the check.
@@ -138,16 +150,26 @@ impl Pace {
     /// Upper bound for `moves_at_once`.
     pub const MAX_CONCURRENT_MOVES: u16 = 64;
 
-    /// The minimum cost of a move against the rate limit, in bytes. Even an empty partition takes four metadata commits
-    /// to move and pauses its clients for a round trip.
-    pub const MOVE_BYTES_LEAST: u64 = 4 << 20;
+    /// The size of a batch of small moves, which counts as one move against `moves_at_once`.
+    pub const BATCH_BYTES: u64 = 4 << 20;
 
-    /// Returns the minimum interval between two batches of `moves_at_once` moves on one node.
+    /// The maximum number of moves in a batch. Even an empty partition pauses its clients for a round trip.
+    const BATCH_MOVES_MAX: u64 = 16;
+
+    /// Returns the part of a batch that a move of `bytes` occupies. It is a power of two, so that batches fill up.
+    pub fn cost(&self, bytes: u64) -> u64 {
+        match self.moves_at_once {
+            1 => Pace::BATCH_BYTES,
+            _ => bytes.clamp(Pace::BATCH_BYTES / Pace::BATCH_MOVES_MAX, Pace::BATCH_BYTES).next_power_of_two(),
+        }
+    }
+
+    /// Returns the minimum interval between two rounds of `moves_at_once` batches on one node.
     pub fn turn(&self) -> Duration {
         match self.rate_bytes {
             0 => Duration::ZERO,
             rate => {
-                let bytes = Pace::MOVE_BYTES_LEAST * u64::from(self.moves_at_once);
+                let bytes = Pace::BATCH_BYTES * u64::from(self.moves_at_once);
                 Duration::from_secs_f64(bytes as f64 / rate as f64)
             }
         }
@@ -236,6 +258,9 @@ pub struct Operation {
     /// Progress of a snapshot.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<Snapshot>,
+    /// The new replica count or zone, if the operation changes one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
     /// The partition moves. For a snapshot, these list the partitions to write, which do not move. Cleared when the
     /// operation ends.
     pub moves: Vec<Move>,
@@ -339,7 +364,8 @@ pub struct PlanRequest {
     /// Partitions that must not be moved.
     #[serde(default)]
     pub pins: Vec<PartitionId>,
-    /// The target version of an upgrade. For a `Secure` operation, either `None` or [`crate::tls::NEW_ROOT`].
+    /// The target version of an upgrade, the new replica count or the new zone. For a `Secure` operation, either
+    /// `None` or [`crate::tls::NEW_ROOT`].
     #[serde(default)]
     pub to: Option<String>,
 }
@@ -380,7 +406,8 @@ pub struct Plan {
     pub imbalance_after: f64,
     /// The total bytes that the moves copy.
     pub bytes: u64,
-    /// The target version of an upgrade. Nodes are upgraded in the order of `nodes`.
+    /// The target version of an upgrade, the new replica count or the new zone. Nodes are upgraded in the order
+    /// of `nodes`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
     /// The moves, in the order in which they start.
@@ -496,6 +523,9 @@ pub struct OperationStatus {
     /// The directory of a snapshot on each node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
+    /// The new replica count or zone, if the operation changes one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<String>,
     /// The moves in progress.
     #[serde(default)]
     pub moving: Vec<MoveStatus>,
@@ -620,6 +650,7 @@ mod tests {
             p99_rise_us: -3,
             upgrade: None,
             snapshot: None,
+            to: None,
             moving: Vec::new(),
             moves: Vec::new(),
             notes: Vec::new(),

@@ -510,7 +510,7 @@ pub fn hash_rule(rule: &[u8]) -> Result<String, RuleError> {
     }
 }
 
-fn check_hash(hash: &str) -> Result<(), RuleError> {
+pub(crate) fn check_hash(hash: &str) -> Result<(), RuleError> {
     let is_digit = |byte: u8| matches!(byte, b'0'..=b'9' | b'a'..=b'f');
     match hash.len() == 64 && hash.bytes().all(is_digit) {
         true => Ok(()),

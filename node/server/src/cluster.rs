@@ -5,6 +5,7 @@
 //! [`ControlInput::Committed`]. See `cluster/bootstrap.rs` for forming and joining a cluster, and
 //! `cluster/query/status.rs` for collecting stats from all nodes.
 
+pub mod apply;
 pub mod bootstrap;
 pub mod catch_up;
 pub mod certificates;

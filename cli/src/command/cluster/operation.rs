@@ -74,6 +74,7 @@ const FIELDS: &[&str] = &[
     "p99RiseUs",
     "upgrade",
     "snapshot",
+    "to",
     "moving",
     "moves",
     "notes",

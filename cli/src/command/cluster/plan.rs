@@ -86,20 +86,20 @@ fn without<'a>(all: &'a [String], others: &[String]) -> Vec<&'a str> {
 /// Returns a lower bound for the plan's duration in milliseconds, or `None` if the rate is unlimited.
 ///
 /// Each primary sends its outgoing partitions at the rate limit, and every move that a node takes part in counts as at
-/// least `Pace::MOVE_BYTES_LEAST` bytes. The busiest node determines the result.
+/// least [`Pace::cost`] bytes. The busiest node determines the result.
 fn copying_ms(plan: &Plan, pace: &Pace) -> Option<u64> {
     let (mut sent, mut turns): (BTreeMap<&str, u64>, BTreeMap<&str, u64>) = Default::default();
     for each in &plan.moves {
         let primary = each.from.first().map(String::as_str);
         let drop = without(&each.from, &each.to);
         let parts: BTreeSet<&str> = primary.into_iter().chain(new_holders(each)).chain(drop).collect();
-        parts.into_iter().for_each(|node| *turns.entry(node).or_default() += 1);
+        parts.into_iter().for_each(|node| *turns.entry(node).or_default() += pace.cost(each.bytes));
         if let Some(primary) = primary {
             *sent.entry(primary).or_default() += each.bytes;
         }
     }
     let [most, turns] = [sent, turns].map(|by_node| by_node.into_values().max().unwrap_or_default());
-    let most = most.max(turns * Pace::MOVE_BYTES_LEAST);
+    let most = most.max(turns);
     (pace.rate_bytes > 0).then(|| (most as f64 / pace.rate_bytes as f64 * 1000.0) as u64)
 }
 
@@ -180,7 +180,7 @@ pub fn remarks(plan: &Plan) -> Vec<String> {
     plan.warnings.iter().map(|warning| format!("  {} {}", paint(Style::Yellow, "▲"), clean(warning))).collect()
 }
 
-/// Summarizes an add, drain or remove plan. The first line starts with `begins`, which is `Plan:` or `would`.
+/// Summarizes a plan other than a rebalance. The first line starts with `begins`, which is `Plan:` or `would`.
 pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
     let share = |name: &String| plan.shares.iter().find(|share| share.node == *name);
     let describe = |name: &String| match share(name) {
@@ -193,13 +193,18 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
         _ => clean(name),
     };
     let nodes: Vec<String> = plan.nodes.iter().map(describe).collect();
-    let mut lines = vec![format!("{begins} {} {}", plan.kind, nodes.join(", "))];
+    let (nodes, to) = (nodes.join(", "), clean(plan.to.as_deref().unwrap_or_default()));
+    let mut lines = vec![match plan.kind {
+        OperationKind::Replicas => format!("{begins} set the replica count to {to}"),
+        OperationKind::Zone => format!("{begins} move {nodes} to zone {to}"),
+        kind => format!("{begins} {kind} {nodes}"),
+    }];
     if plan.moves.is_empty() {
         lines.push("  moves   nothing".into());
     } else {
         lines.push(format!("  moves   {}", amount(plan, pace)));
     }
-    if plan.kind != OperationKind::Add {
+    if matches!(plan.kind, OperationKind::Drain | OperationKind::Remove) {
         let held: Vec<&PlannedShare> = plan.nodes.iter().filter_map(share).collect();
         let primaries: u64 = held.iter().map(|share| u64::from(share.primaries_before)).sum();
         let replicas: u64 = held.iter().map(|share| u64::from(share.replicas_before)).sum();
@@ -345,7 +350,7 @@ mod tests {
         assert_eq!(copying_ms(&plan, &Pace::default()), Some(4000));
         assert_eq!(copying_ms(&plan, &Pace { rate_bytes: 0, ..Pace::default() }), None);
         let small: Vec<(&[&str], &[&str], u64)> = vec![(&["a"], &["d"], 100); 32];
-        assert_eq!(copying_ms(&self::plan(&small), &Pace::default()), Some(4000), "32 of 4 MiB");
+        assert_eq!(copying_ms(&self::plan(&small), &Pace::default()), Some(250), "one round of two batches");
         let expected = "3 partitions   160 MiB   about 4s at 32.0 MiB/s per node (limit), 2 at a time";
         assert_eq!(amount(&plan, &Pace::default()), expected);
     }

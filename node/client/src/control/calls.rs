@@ -5,6 +5,7 @@ use crate::Error;
 use crate::endpoint::{base_url, short};
 use dcache_protocol::NamespaceSpec;
 use dcache_protocol::advice::Advice;
+use dcache_protocol::apply::{ApplyRequest, ApplyResult};
 use dcache_protocol::checks::Checkup;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::control::{
@@ -279,6 +280,11 @@ impl Control {
     /// Changes settings and returns the result. A dry run only returns it.
     pub async fn change_settings(&self, request: &SettingsRequest) -> Result<Settings, Error> {
         self.change(Method::PUT, "/v1/settings", Some(request)).await
+    }
+
+    /// Makes namespaces, users and settings match a declaration. A dry run only returns the changes.
+    pub async fn apply(&self, request: &ApplyRequest) -> Result<ApplyResult, Error> {
+        self.change(Method::POST, "/v1/apply", Some(request)).await
     }
 
     /// Forms a cluster through the first reachable endpoint. With `dry_run`, only plans it.

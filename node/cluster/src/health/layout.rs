@@ -37,14 +37,16 @@ fn crowded_voters(metadata: &Metadata, voters: &BTreeSet<NodeId>) -> Option<Find
 }
 
 fn crowded_replicas(metadata: &Metadata) -> Option<Finding> {
-    let spec = metadata.spec.as_ref().filter(|_| metadata.operation().is_none())?;
+    if !metadata.is_formed() || metadata.operation().is_some() {
+        return None;
+    }
     let holders = metadata.nodes.values().filter(|node| node.share == Share::Full);
     let holders: Vec<Candidate> =
         holders.map(|node| Candidate { id: node.id, weight: node.weight, zone: node.zone.clone() }).collect();
     if holders.iter().all(|node| node.zone == holders[0].zone) {
         return None;
     }
-    let cap = zone_cap(&holders, (usize::from(spec.replicas) + 1).min(holders.len()));
+    let cap = zone_cap(&holders, (usize::from(metadata.replica_count()) + 1).min(holders.len()));
     let fullest = metadata.table.iter().filter_map(|partition| fullest_zone(metadata, partition.replicas.iter()));
     let crowded = fullest.filter(|(_, count)| *count > cap).count();
     (crowded > 0).then(|| {

@@ -11,7 +11,7 @@ use dcache_protocol::{Persist, Share};
 pub fn shape(metadata: &Metadata) -> ClusterShape {
     let holders = || metadata.nodes.values().filter(|node| node.share == Share::Full);
     ClusterShape {
-        replicas: metadata.spec.as_ref().map(|spec| spec.replicas),
+        replicas: metadata.spec.as_ref().map(|_| metadata.replica_count()),
         nodes: holders().count(),
         memory_bytes: holders().map(|node| node.memory_bytes).min(),
     }

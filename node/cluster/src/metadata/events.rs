@@ -25,6 +25,7 @@ fn topology_of(metadata: &Metadata, command: &Command) -> u64 {
     use std::hash::{DefaultHasher, Hash, Hasher};
     // Hashes are compared only within one call to `apply`, so the algorithm need not be stable.
     let mut hasher = DefaultHasher::new();
+    metadata.replica_count().hash(&mut hasher);
     for node in metadata.nodes.values() {
         (node.id, node.state == NodeState::Up, node.share as u8, node.weight, &node.zone).hash(&mut hasher);
     }
@@ -116,19 +117,12 @@ impl Before {
                 }]
             }
             Command::RecoverFromDisk { recoveries } => recovery_events(metadata, recoveries, name),
-            Command::SetNamespace { spec } => {
-                vec![NewEvent {
-                    node: None,
-                    detail: spec.name.clone(),
-                    ..NewEvent::of_node(EventKind::NamespaceSet, "")
-                }]
-            }
-            Command::DeleteNamespace { name } => {
-                vec![NewEvent {
-                    node: None,
-                    detail: name.clone(),
-                    ..NewEvent::of_node(EventKind::NamespaceDeleted, "")
-                }]
+            Command::SetNamespace { spec } => vec![of_cluster(EventKind::NamespaceSet, &spec.name)],
+            Command::DeleteNamespace { name } => vec![of_cluster(EventKind::NamespaceDeleted, name)],
+            Command::Apply { set } => {
+                let deleted = set.deleted_namespaces.iter().map(|name| of_cluster(EventKind::NamespaceDeleted, name));
+                let changed = set.namespaces.iter().map(|spec| of_cluster(EventKind::NamespaceSet, &spec.name));
+                deleted.chain(changed).chain((!set.settings.is_empty()).then(|| settings_changed(metadata))).collect()
             }
             Command::SetLibrary { .. } | Command::DeleteLibrary { .. } | Command::RestoreLibraries { .. } => Vec::new(),
             // Users and tokens produce no events, because every user who can view the cluster can read events.
@@ -138,15 +132,7 @@ impl Before {
             Command::ChangeAuthority { .. } => Vec::new(),
             // Join tokens produce no events. One is recorded later, when a node joins.
             Command::ChangeTokens { .. } => Vec::new(),
-            Command::ChangeSettings { .. } => {
-                let changes =
-                    metadata.settings.revisions().last().map(|revision| &revision.changes[..]).unwrap_or_default();
-                let texts = changes.iter().map(|change| {
-                    format!("{} {}", change.name, change.after.as_deref().unwrap_or("reset to its default"))
-                });
-                let detail = texts.collect::<Vec<_>>().join(", ");
-                vec![NewEvent { node: None, detail, ..NewEvent::of_node(EventKind::SettingsChanged, "") }]
-            }
+            Command::ChangeSettings { .. } => vec![settings_changed(metadata)],
             Command::StartOperation { .. } => {
                 let detail = metadata.operation().map(|operation| {
                     let names: Vec<String> = operation.nodes.iter().map(&name).collect();
@@ -157,13 +143,14 @@ impl Before {
                         (_, Some(snapshot)) => snapshot.dir.clone(),
                         (None, None) => counted(operation.moves.len(), "move"),
                     };
-                    format!("{} {}{of}: {what}", operation.kind, operation.id)
+                    let to = operation.to.as_ref().map(|to| format!(" to {to}")).unwrap_or_default();
+                    format!("{} {}{of}{to}: {what}", operation.kind, operation.id)
                 });
                 let detail = detail.unwrap_or_default();
                 vec![NewEvent { node: None, detail, ..NewEvent::of_node(EventKind::OperationStarted, "") }]
             }
             Command::StepOperation { operation, step } => stepped(metadata, *operation, step).into_iter().collect(),
-            Command::ExtendInvalidationClock { .. } => Vec::new(),
+            Command::ExtendInvalidationClock { .. } | Command::ReleaseZone { .. } => Vec::new(),
             Command::SetShare { node, share } => {
                 let kind = match share {
                     Share::Drained => EventKind::NodeDrained,
@@ -240,6 +227,19 @@ impl Before {
         }
         events
     }
+}
+
+fn of_cluster(kind: EventKind, detail: &str) -> NewEvent {
+    NewEvent { node: None, detail: detail.into(), ..NewEvent::of_node(kind, "") }
+}
+
+/// Returns the event for the latest revision of the settings.
+fn settings_changed(metadata: &Metadata) -> NewEvent {
+    let changes = metadata.settings.revisions().last().map(|revision| &revision.changes[..]).unwrap_or_default();
+    let texts = changes
+        .iter()
+        .map(|change| format!("{} {}", change.name, change.after.as_deref().unwrap_or("reset to its default")));
+    of_cluster(EventKind::SettingsChanged, &texts.collect::<Vec<_>>().join(", "))
 }
 
 /// Formats a count with a noun that has a regular plural.

@@ -35,7 +35,8 @@ pub struct Start {
     pub pace: Pace,
     /// The planned moves, in order.
     pub moves: Vec<Move>,
-    /// The target version of an upgrade, the directory of a snapshot, or `NEW_ROOT` for a CA rotation.
+    /// The target version of an upgrade, the directory of a snapshot, `NEW_ROOT` for a CA rotation, or the new
+    /// replica count or zone.
     #[serde(default)]
     pub to: Option<String>,
 }
@@ -124,10 +125,15 @@ impl Metadata {
             | OperationKind::Upgrade
             | OperationKind::Secure
             | OperationKind::Restart
+            | OperationKind::Replicas
+            | OperationKind::Zone
             | OperationKind::Snapshot => None,
         };
         for node in &start.nodes {
             self.nodes.entry(*node).and_modify(|record| record.share = share.unwrap_or(record.share));
+            if let (OperationKind::Zone, Some(zone)) = (start.kind, &start.to) {
+                self.assign_zone(*node, zone);
+            }
         }
         self.last_operation += 1;
         let id = OperationId(self.last_operation);
@@ -151,6 +157,7 @@ impl Metadata {
                 _ => None,
             },
             snapshot: start.to.clone().filter(|_| start.kind == OperationKind::Snapshot).map(snapshot_in),
+            to: start.to.clone().filter(|_| start.kind.changes_layout()),
             moves: start.moves.clone(),
             totals: Totals::of(&start.moves),
             notes: Vec::new(),
@@ -331,6 +338,9 @@ impl Metadata {
                     // Cancelled moves do not count as failures.
                     operation.totals.failed = 0;
                 }
+                if *state == OperationState::Done {
+                    self.replicas = new_replica_count(operation).or(self.replicas);
+                }
                 let (kind, nodes) = (operation.kind, operation.nodes.clone());
                 // After a cancelled drain, the node keeps its remaining partitions and may receive more.
                 if matches!(kind, OperationKind::Drain | OperationKind::Remove) && *state == OperationState::Cancelled {
@@ -433,6 +443,11 @@ impl Metadata {
         }
         Ok(())
     }
+}
+
+/// Returns the replica count that `operation` establishes, if it changes the count.
+pub(super) fn new_replica_count(operation: &Operation) -> Option<u8> {
+    operation.to.as_ref().filter(|_| operation.kind == OperationKind::Replicas)?.parse().ok()
 }
 
 /// Returns the nodes in `nodes` that are in no replica set.

@@ -2,6 +2,9 @@
 //!
 //! Registration keeps the recorded values. A node that was restarted with a different `--zone` or `--weight` proposes
 //! the change itself, unless the cluster file overrides that setting. If the change cannot be made, the node warns.
+//!
+//! A zone that an operation assigned overrides `--zone`, so that a restart with the old flag does not undo the
+//! operation. The override ends once the node runs with a matching flag.
 
 use super::{ChangeRefused, Command, Metadata};
 use dcache_protocol::control::ClusterSpecNode;
@@ -16,7 +19,11 @@ impl Metadata {
         if self.obstacle().is_some() {
             return None;
         }
-        let zone = if me.zone.is_empty() || self.file_sets_zone(known) { &known.zone } else { &me.zone };
+        if known.is_zone_assigned && known.zone == me.zone {
+            return Some(Command::ReleaseZone { node: me.id, zone: me.zone.clone() });
+        }
+        let keeps_zone = me.zone.is_empty() || known.is_zone_assigned || self.file_sets_zone(known);
+        let zone = if keeps_zone { &known.zone } else { &me.zone };
         let weight = weight.filter(|_| !self.file_sets_weight(known)).unwrap_or(known.weight);
         (*zone != known.zone || weight != known.weight).then(|| Command::SetZoneAndWeight {
             node: me.id,
@@ -29,10 +36,11 @@ impl Metadata {
     pub fn zone_and_weight_warnings(&self, me: &NodeRecord, weight: Option<u32>) -> Vec<String> {
         let Some(known) = self.nodes.get(&me.id) else { return Vec::new() };
         let reason = |is_in_file: bool| is_in_file.then_some("the cluster file overrides it").or(self.obstacle());
+        let assigned = known.is_zone_assigned.then_some("`dcache cluster zone` overrides it");
         let mut warnings = Vec::new();
         if !me.zone.is_empty()
             && me.zone != known.zone
-            && let Some(reason) = reason(self.file_sets_zone(known))
+            && let Some(reason) = assigned.or(reason(self.file_sets_zone(known)))
         {
             warnings
                 .push(format!("--zone {} is ignored and the node stays in zone {:?}: {reason}", me.zone, known.zone));
@@ -59,10 +67,22 @@ impl Metadata {
             return Err(ChangeRefused::OperationRuns { id: running.id, kind: running.kind });
         }
         let record = self.nodes.get_mut(&node).ok_or(ChangeRefused::NoSuchNode(node))?;
-        if record.zone == zone && record.weight == weight {
+        // The node may have proposed this before it learned of an assigned zone.
+        let is_stale = record.is_zone_assigned && record.zone != zone;
+        if is_stale || record.zone == zone && record.weight == weight {
             return Err(ChangeRefused::NoChange);
         }
         (record.zone, record.weight) = (zone.into(), weight);
+        Ok(())
+    }
+
+    pub(crate) fn assign_zone(&mut self, node: NodeId, zone: &str) {
+        self.nodes.entry(node).and_modify(|record| (record.zone, record.is_zone_assigned) = (zone.into(), true));
+    }
+
+    pub(super) fn release_zone(&mut self, node: NodeId, zone: &str) -> Result<(), ChangeRefused> {
+        let record = self.nodes.get_mut(&node).filter(|record| record.is_zone_assigned && record.zone == zone);
+        record.ok_or(ChangeRefused::NoChange)?.is_zone_assigned = false;
         Ok(())
     }
 

@@ -27,6 +27,7 @@ pub fn check(plan: &Plan, metadata: &Metadata) -> Result<Vec<Move>, PlanError> {
     for name in &plan.nodes {
         node_named(metadata, name)?;
     }
+    let metadata = &*super::layout::changed(metadata, plan.kind, &plan.nodes, plan.to.as_deref())?;
     let mut met = BTreeSet::new();
     let mut moves = Vec::with_capacity(plan.moves.len());
     for planned in &plan.moves {
@@ -63,7 +64,7 @@ fn checked(planned: &PlannedMove, metadata: &Metadata) -> Result<Move, PlanError
         return invalid(format!("would have a duplicate holder: {}", planned.to.join(", ")));
     }
     // A move may leave a replica set above the configured size, but must not grow it beyond that size.
-    let most = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.replicas) + 1).max(from.len());
+    let most = (usize::from(metadata.replica_count()) + 1).max(from.len());
     if to.len() > most {
         return invalid(format!("would have {} holders, but at most {most} are allowed", to.len()));
     }

@@ -5,7 +5,7 @@
 //! due at the middle of its stride. Hot partitions move last, so that the effect of the other moves is known before
 //! deciding to move them.
 
-use super::{Load, NodeId};
+use super::{Load, NodeId, OperationKind};
 use dcache_protocol::sort::ColdSort;
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
@@ -29,13 +29,15 @@ pub(super) struct Hot {
 }
 
 impl Hot {
-    pub fn warning(&self, name: impl Fn(&NodeId) -> String) -> String {
+    pub fn warning(&self, kind: OperationKind, name: impl Fn(&NodeId) -> String) -> String {
         let Hot { partition, node, percent } = self;
         let node = name(node);
-        format!(
-            "partition {partition} is hot ({percent} % of the requests on {node}) and moves last; use --pin \
-             {partition} to keep it in place"
-        )
+        let warning = format!("partition {partition} is hot ({percent} % of the requests on {node}) and moves last");
+        match kind {
+            // Only `dcache rebalance` has this flag. A drain, for example, cannot leave a partition behind.
+            OperationKind::Rebalance => format!("{warning}; use --pin {partition} to keep it in place"),
+            _ => warning,
+        }
     }
 }
 
@@ -128,11 +130,16 @@ mod tests {
         load.partitions[13].ops = 1100;
         let ordered = of(&(10..20).collect::<Vec<_>>(), &before, &after, &load);
         assert_eq!(ordered.partitions, [10, 11, 12, 14, 15, 16, 17, 18, 19, 13]);
-        let warnings: Vec<String> = ordered.hot.iter().map(|hot| hot.warning(|node| format!("n{}", node.0))).collect();
+        let warnings: Vec<String> = ordered
+            .hot
+            .iter()
+            .map(|hot| hot.warning(OperationKind::Rebalance, |node| format!("n{}", node.0)))
+            .collect();
         assert_eq!(
             warnings,
             ["partition 13 is hot (55 % of the requests on n2) and moves last; use --pin 13 to keep it in place"]
         );
+        assert!(ordered.hot[0].warning(OperationKind::Drain, |_| "n2".into()).ends_with("moves last"));
         // Each partition has 10% of its node's requests, but none is above the mean.
         load.partitions[13].ops = 100;
         assert!(of(&[1, 13], &before, &after, &load).hot.is_empty());

@@ -47,7 +47,7 @@ impl Situation {
             let names: Vec<&str> = named.iter().map(|node| metadata.nodes[node].name.as_str()).collect();
             return Err(PlanError::NoNodeLeft(if names.is_empty() { "the cluster".into() } else { names.join(", ") }));
         }
-        let replicas = metadata.spec.as_ref().map_or(1, |spec| usize::from(spec.replicas) + 1);
+        let replicas = usize::from(metadata.replica_count()) + 1;
         let mut situation = Situation {
             named,
             nodes,
@@ -145,7 +145,10 @@ fn named(metadata: &Metadata, request: &PlanRequest) -> Result<Vec<NodeId>, Plan
         OperationKind::Rebalance if !named.is_empty() => {
             Err(PlanError::Nodes("a rebalance applies to all nodes and takes no node names".into()))
         }
-        OperationKind::Drain | OperationKind::Remove if named.is_empty() => {
+        OperationKind::Replicas if !named.is_empty() => {
+            Err(PlanError::Nodes("the replica count applies to all nodes and takes no node names".into()))
+        }
+        OperationKind::Zone | OperationKind::Drain | OperationKind::Remove if named.is_empty() => {
             Err(PlanError::Nodes(format!("a {} requires at least one node name", request.kind)))
         }
         OperationKind::Add if named.is_empty() => {

@@ -64,10 +64,9 @@ impl NamespaceSpec {
             add(Impossible, format!("prefix {prefix:?} is matched literally, not as a pattern; omit the trailing *"));
         }
         match (self.replicas, shape.replicas) {
-            (Some(wanted), Some(kept)) if wanted > kept => add(
-                Impossible,
-                format!("replicas {wanted} exceeds the cluster's replica count of {kept}, which is fixed at init"),
-            ),
+            (Some(wanted), Some(kept)) if wanted > kept => {
+                add(Impossible, format!("replicas {wanted} exceeds the cluster's replica count of {kept}"))
+            }
             (Some(wanted), Some(kept)) if wanted > 0 && wanted < kept => {
                 add(
                     Ignored,

@@ -431,6 +431,9 @@ fn check_spec(spec: &ClusterSpec) -> Result<(), ApiError> {
 
 fn already_formed(metadata: &Metadata, spec: &ClusterSpec) -> Result<Option<InitResult>, ApiError> {
     let (Some(cluster_id), Some(before)) = (metadata.cluster_id, &metadata.spec) else { return Ok(None) };
+    // The file may have either the initial replica count or the current one.
+    let replicas = if spec.replicas == before.replicas { before.replicas } else { metadata.replica_count() };
+    let before = &ClusterSpec { replicas, ..before.clone() };
     if before == spec {
         let records: Vec<NodeRecord> = metadata.nodes.values().cloned().collect();
         let held = |p: &Configuration| Assignment { primary: p.holder(), backups: p.backups().collect() };
@@ -439,11 +442,15 @@ fn already_formed(metadata: &Metadata, spec: &ClusterSpec) -> Result<Option<Init
         let outcome = InitOutcome::AlreadyFormed;
         return Ok(Some(InitResult { outcome, cluster_id: cluster_id.to_string(), plan }));
     }
+    let mut hints = vec!["running init again cannot change the settings that a cluster was created with".into()];
+    if before.replicas != spec.replicas {
+        hints.push(format!("to change the replica count: dcache cluster replicas {}", spec.replicas));
+    }
     Err(ApiError {
         code: ErrorCode::Conflict,
         message: format!("cluster {} (id {cluster_id}) is already initialised with different settings", metadata.name),
         why: Some(differences(before, spec).join("; ")),
-        hints: vec!["running init again cannot change the settings that a cluster was created with".into()],
+        hints,
     })
 }
 

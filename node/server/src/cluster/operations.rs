@@ -202,6 +202,10 @@ impl Cluster {
         let moves = plan::check(&plan, &metadata).map_err(|error| plan_error(&error))?;
         let alone = moves.iter().filter(|each| each.to.len() == 1 && each.from.len() > 1).count();
         if alone > 0 && !force.iter().any(|check| check == "last-replica") {
+            if plan.kind == OperationKind::Replicas {
+                let message = "without replicas, a node that fails loses its keys".into();
+                return Err(conflict(message, "to continue anyway, pass --force=last-replica"));
+            }
             return Err(ApiError {
                 code: ErrorCode::Conflict,
                 message: format!("{alone} partitions would be left without a replica"),
@@ -379,6 +383,7 @@ impl Cluster {
             p99_rise_us,
             upgrade: upgrade::status_of(metadata, operation),
             snapshot: operation.snapshot.as_ref().map(|snapshot| snapshot.dir.clone()),
+            to: operation.to.clone(),
             moving,
             moves: if with_moves { operation.moves.iter().map(status).collect() } else { Vec::new() },
             notes: operation.notes.clone(),
@@ -488,10 +493,12 @@ fn plan_error(error: &PlanError) -> ApiError {
         }
         PlanError::Down(_) => (ErrorCode::Conflict, Some("start the node, or omit it from the command")),
         PlanError::NoNodeLeft(_) => (ErrorCode::Conflict, Some("add a node first: dcache cluster add NODE")),
-        PlanError::Pinned { .. } => (ErrorCode::Conflict, None),
-        PlanError::NotPlanned(_) | PlanError::NoSuchPartition(..) | PlanError::Nodes(_) | PlanError::Invalid(_) => {
-            (ErrorCode::Invalid, None)
-        }
+        PlanError::Pinned { .. } | PlanError::Unsafe(_) => (ErrorCode::Conflict, None),
+        PlanError::NotPlanned(_)
+        | PlanError::NoSuchPartition(..)
+        | PlanError::Nodes(_)
+        | PlanError::Target(_)
+        | PlanError::Invalid(_) => (ErrorCode::Invalid, None),
     };
     ApiError { code, message: error.to_string(), why: None, hints: hint.map(Into::into).into_iter().collect() }
 }

@@ -35,16 +35,21 @@ const DECEIVING: [(char, &str, &str); 10] = [
 /// Reads and parses a YAML file of at most 1 MiB. Rejects unknown fields and duplicate keys. Errors include an excerpt
 /// with a caret.
 pub fn load_yaml<T: DeserializeOwned>(path: &Path) -> Result<T, ConfigError> {
-    let unreadable = |why: String| ConfigError::usage(format!("cannot read {}", path.display())).why(why);
+    let file = path.display().to_string();
+    parse_yaml(&read_config(File::open(path), &file)?, &file)
+}
+
+/// Reads and decodes at most 1 MiB from `source`, which is the result of opening `file`.
+pub fn read_config(source: std::io::Result<impl Read>, file: &str) -> Result<String, ConfigError> {
+    let unreadable = |why: String| ConfigError::usage(format!("cannot read {file}")).why(why);
     let access = |error: std::io::Error| unreadable(error.to_string()).hint("check the path and its permissions");
     // Limit the read itself, because pipes and devices report no size.
     let mut bytes = Vec::new();
-    File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)).map_err(access)?;
+    source.and_then(|source| source.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes)).map_err(access)?;
     if bytes.len() as u64 > FILE_BYTES_MAX {
         return Err(unreadable(format!("a configuration file is limited to {FILE_BYTES_MAX} bytes")));
     }
-    let text = decode(&bytes).map_err(|why| unreadable(why).hint("save it as UTF-8"))?;
-    parse_yaml(&text, &path.display().to_string())
+    decode(&bytes).map_err(|why| unreadable(why).hint("save it as UTF-8"))
 }
 
 /// Decodes UTF-8, or UTF-16 as written by `>` in Windows PowerShell.
@@ -77,7 +82,8 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
     }
 }
 
-pub(crate) fn parse_yaml<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, ConfigError> {
+/// Parses one YAML document. `file` is its name in error messages.
+pub fn parse_yaml<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, ConfigError> {
     let text = plain(text);
     serde_yaml::from_str(&text).map_err(|error| {
         let printed = error.to_string();

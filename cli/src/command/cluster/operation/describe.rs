@@ -10,7 +10,8 @@ use dcache_protocol::size::{format_duration_ms, format_size};
 pub fn named(status: &OperationStatus) -> String {
     let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
     let of = if nodes.is_empty() { String::new() } else { format!(" of {}", nodes.join(", ")) };
-    format!("{} {}{of}", status.kind, status.id)
+    let to = status.to.as_ref().map(|to| format!(" to {}", clean(to))).unwrap_or_default();
+    format!("{} {}{of}{to}", status.kind, status.id)
 }
 
 /// Describes an operation's progress, such as `338 of 512 moves done` or `2 of 3 nodes run 0.2.0`.
@@ -146,6 +147,7 @@ pub fn guard(status: &OperationStatus) -> String {
 pub(super) fn outcome(status: &OperationStatus) -> String {
     let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
     let (nodes, is, took) = (nodes.join(", "), if nodes.len() == 1 { "is" } else { "are" }, took(status));
+    let to = clean(status.to.as_deref().unwrap_or_default());
     let moved = format!("{} moved, {} failed", status.moves_done, status.moves_failed);
     match status.kind {
         OperationKind::Snapshot => {
@@ -153,6 +155,8 @@ pub(super) fn outcome(status: &OperationStatus) -> String {
             format!("all {} partitions written to {dir} in {took}", status.moves_total)
         }
         OperationKind::Rebalance => format!("{moved}, in {took}"),
+        OperationKind::Replicas => format!("the replica count is {to}: {moved}, in {took}"),
+        OperationKind::Zone => format!("{nodes} {is} in zone {to}: {moved}, in {took}"),
         OperationKind::Add => format!("{nodes} {is} added: {moved}, in {took}"),
         OperationKind::Drain => format!("{nodes} {is} empty after {took}; it still serves as a proxy until removed"),
         OperationKind::Remove => format!("{nodes} {is} removed after {took}; you can now stop its process"),
@@ -173,7 +177,8 @@ pub(super) fn next(status: &OperationStatus) -> Option<String> {
         OperationKind::Upgrade => {
             Some("restarted nodes serve fewer partitions at first; check the balance: dcache rebalance --plan".into())
         }
-        OperationKind::Restart => Some("dcache cluster status".into()),
+        OperationKind::Restart | OperationKind::Replicas => Some("dcache cluster status".into()),
+        OperationKind::Zone => Some(format!("set the same zone in the flags or node.yaml of {node}")),
         OperationKind::Secure => Some("dcache cert list".into()),
         OperationKind::Snapshot => status.snapshot.as_ref().map(|dir| format!("dcache snapshot verify {}", clean(dir))),
         OperationKind::Rebalance => None,

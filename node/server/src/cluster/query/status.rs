@@ -108,7 +108,7 @@ impl Cluster {
             findings,
             partitions: metadata.partitions,
             partitions_served: (0..metadata.partitions).map(PartitionId).filter(is_served).count() as u16,
-            replicas: metadata.spec.as_ref().map_or(0, |spec| spec.replicas),
+            replicas: metadata.replica_count(),
             partitions_in_sync: metadata.partitions - replicas.behind(),
             partitions_moving: metadata.table.iter().filter(|partition| partition.moving.is_some()).count() as u16,
             operation,

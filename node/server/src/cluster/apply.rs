@@ -1,0 +1,109 @@
+//! Plans `dcache apply`: turns a declaration into one metadata command.
+//!
+//! The command is tried on a copy of the metadata. A dry run therefore fails in the same cases as a real run, and the
+//! diff describes the command's actual effect.
+
+mod diff;
+mod users;
+
+use dcache_cluster::health::namespaces::shape;
+use dcache_cluster::metadata::{ChangeRefused, ChangeSet, Command, Metadata};
+use dcache_core::Node;
+use dcache_protocol::apply::{ApplyRequest, ApplyResult, ObjectKind};
+use dcache_protocol::encoding::to_hex;
+use dcache_protocol::namespace::is_name;
+use dcache_protocol::settings::Setting;
+use std::collections::BTreeSet;
+use std::hash::{DefaultHasher, Hash, Hasher};
+
+/// Returns the command that makes `metadata` match `request`, and a description of its effect. `by` is the caller.
+pub fn plan(
+    core: &Node,
+    metadata: &Metadata,
+    request: &ApplyRequest,
+    by: &str,
+) -> Result<(Command, ApplyResult), ChangeRefused> {
+    let (settings, mut remarks) = (core.settings().items, Vec::new());
+    let set = change_set(core, metadata, request, &settings, &mut remarks).map_err(ChangeRefused::Invalid)?;
+    let command = Command::Apply { set: Box::new(ChangeSet { by: by.into(), ..set }) };
+    let mut after = metadata.clone();
+    match after.apply(&command, 0) {
+        Ok(_) | Err(ChangeRefused::NoChange) => {}
+        Err(refusal) => return Err(refusal),
+    }
+    let changes = diff::between(metadata, &after, &settings);
+    // Plan IDs are compared only between a dry run and the request that follows it, so the hash need not be stable.
+    let mut hasher = DefaultHasher::new();
+    format!("{changes:?}").hash(&mut hasher);
+    let (plan, risks) = (to_hex(&hasher.finish().to_be_bytes()), users::risks(metadata, &after));
+    Ok((command, ApplyResult { plan, applied: false, changes, risks, remarks }))
+}
+
+/// Returns a warning for each stored number that the node has clamped to its setting's range.
+pub fn clamped_settings(core: &Node, metadata: &Metadata) -> Vec<String> {
+    let warning = |setting: &Setting| {
+        let stored: i64 = metadata.settings.get(&setting.name)?.parse().ok()?;
+        let limit: i64 = setting.value.parse().ok()?;
+        (stored != limit).then(|| format!("{} is limited to {limit}; {stored} is out of range", setting.name))
+    };
+    core.settings().items.iter().filter_map(warning).collect()
+}
+
+fn change_set(
+    core: &Node,
+    metadata: &Metadata,
+    request: &ApplyRequest,
+    settings: &[Setting],
+    remarks: &mut Vec<String>,
+) -> Result<ChangeSet, String> {
+    if !is_name(&request.owner) {
+        return Err(format!("invalid owner {:?}: must be 1 to 64 letters, digits, '-', '_' or '.'", request.owner));
+    }
+    let mut set = ChangeSet { owner: request.owner.clone(), ..ChangeSet::default() };
+    let (mut declared, shape) = (BTreeSet::new(), shape(metadata));
+    for spec in &request.namespaces {
+        let (name, before) = (&spec.name, metadata.namespaces.get(&spec.name));
+        if !declared.insert((ObjectKind::Namespace, name)) {
+            return Err(format!("namespace {name} is declared twice"));
+        }
+        spec.check_fit(before, shape)?;
+        remarks.extend(spec.misfits(shape).iter().map(|misfit| format!("namespace {name}: {}", misfit.message)));
+        if before != Some(spec) {
+            set.namespaces.push(spec.clone());
+        }
+    }
+    for (name, user) in &request.users {
+        declared.insert((ObjectKind::User, name));
+        users::plan(metadata, name, user, &mut set).map_err(|why| format!("user {name}: {why}"))?;
+    }
+    let typed = request.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone()))).collect();
+    let values = core.understood(&typed)?;
+    for setting in settings {
+        let Some(value) = values.get(&setting.name) else { continue };
+        declared.insert((ObjectKind::Setting, &setting.name));
+        if value.as_deref() != Some(stored_value(metadata, setting)) {
+            set.settings.insert(setting.name.clone(), value.clone());
+        }
+    }
+    for (kind, owners) in &metadata.owners {
+        for (name, owner) in owners {
+            match (declared.contains(&(*kind, name)), *owner == request.owner) {
+                (true, false) => {
+                    remarks.push(format!("{} {name} belongs to owner {owner}, which may prune it", kind.name()))
+                }
+                (false, true) if request.prune => match kind {
+                    ObjectKind::Namespace => set.deleted_namespaces.push(name.clone()),
+                    ObjectKind::User => set.deleted_users.push(name.clone()),
+                    ObjectKind::Setting => _ = set.settings.insert(name.clone(), None),
+                },
+                _ => {}
+            }
+        }
+    }
+    Ok(set)
+}
+
+/// Returns a setting as it was written. The value in effect may be clamped or reordered, and would look like drift.
+fn stored_value<'a>(metadata: &'a Metadata, setting: &'a Setting) -> &'a str {
+    metadata.settings.get(&setting.name).unwrap_or(&setting.default)
+}
