@@ -145,6 +145,12 @@ impl Walk<'_> {
             let by_old_cli =
                 run(old_dcache(self.home).args(["cluster", "status", "-o", "json", "--endpoint", &node.control]));
             assert_eq!(by_old_cli.json()["id"], status["id"], "{by_old_cli:?}");
+            let file = self.home.file("apply.yaml", "{apiVersion: dcache/v1, kind: Settings, settings: {timeout: 9}}");
+            let apply = ["apply", "-f", file.to_str().unwrap()];
+            for args in [&apply[..], &["cluster", "replicas", "2"], &["cluster", "zone", &node.name, "z"]] {
+                let refused = node.run(self.home, args);
+                assert!(refused.code == 7 && refused.stderr.contains("until all nodes are upgraded"), "{refused:?}");
+            }
             let refused = init_with_failure_timeout(self.home, node, &self.nodes);
             let why = match version_of(&status, &node.name).as_str() {
                 NEW => "failure-timeout: 1500ms -> 15s",

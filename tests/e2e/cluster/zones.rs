@@ -34,3 +34,20 @@ fn changed_zone_takes_effect_and_moves_a_vote() {
     let doctor = nodes[0].run(&home, &["doctor", "ZONE"]);
     assert!(doctor.text().contains("ZONE-02") && doctor.text().contains("ZONE-03"), "{doctor:?}");
 }
+
+#[test]
+fn assigned_zone_spreads_replicas_and_survives_restart() {
+    let home = Home::new();
+    let mut nodes = formed(&home, start_in_zones(&home, &["a"; 3]), 1);
+    let admin = Admin::of(&nodes[..1]);
+    assert_eq!(nodes[0].run(&home, &["cluster", "zone", "n3", "b c", "--yes"]).code, 2);
+    nodes[0].ok(&home, &["cluster", "zone", "n3", "b", "--yes"]);
+    wait_until("the only node in zone b holds every partition", || (admin.held()["n3"].1 == PARTITIONS).then_some(()));
+    let mut moved = nodes.remove(2);
+    send("TERM", moved.process.id());
+    moved.process.wait();
+    let moved = Node::start(&home, "n3", &["--zone", "a"]);
+    moved.wait_until_ready();
+    wait_until("the node warns", || moved.log().contains("`dcache cluster zone` overrides it").then_some(()));
+    assert!(admin.status().nodes.iter().any(|node| node.name == "n3" && node.zone == "b"));
+}

@@ -37,7 +37,7 @@ fn holdings(node: &NodeStatus) -> String {
     format!("{primaries} and {}", count(node.backups, "replica", "replicas"))
 }
 
-fn describe_plan(app: &App) -> Result<Exit> {
+pub(super) fn describe_plan(app: &App) -> Result<Exit> {
     app.out.describe(&[], "Plan (with --dry-run) or Operation", plan::FIELDS)?;
     Ok(Exit::Ok)
 }
@@ -75,10 +75,8 @@ pub async fn add(app: &App, args: &ClusterAdd) -> Result<Exit> {
     }
     let nodes = wanted.iter().map(|node| node.name.clone()).collect();
     let question = |plan: &Plan| format!("Add {}?", list(&plan.nodes));
-    carry_out(app, &control, OperationKind::Add, nodes, &args.start, running, |plan| {
-        (question(plan), Some(Danger::Moderate))
-    })
-    .await
+    let wanted = PlanRequest { nodes, ..PlanRequest::of(OperationKind::Add) };
+    carry_out(app, &control, wanted, &args.start, running, |plan| (question(plan), Some(Danger::Moderate))).await
 }
 
 fn list(names: &[String]) -> String {
@@ -122,7 +120,8 @@ pub async fn drain(app: &App, args: &ClusterDrain) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let question = |_: &Plan| (format!("Drain {}?", clean(&args.node)), Some(Danger::Moderate));
-    carry_out(app, &control, OperationKind::Drain, vec![args.node.clone()], &args.start, running, question).await
+    let wanted = PlanRequest { nodes: vec![args.node.clone()], ..PlanRequest::of(OperationKind::Drain) };
+    carry_out(app, &control, wanted, &args.start, running, question).await
 }
 
 /// Returns whether `running` is an operation of this kind on exactly these nodes.
@@ -136,16 +135,14 @@ fn same(running: Option<&OperationStatus>, kind: OperationKind, node: &str) -> O
 }
 
 /// Plans an operation, asks for confirmation, starts it and watches it. With `--dry-run`, only prints the plan.
-async fn carry_out<'a>(
+pub(super) async fn carry_out<'a>(
     app: &App,
     control: &Control,
-    kind: OperationKind,
-    nodes: Vec<String>,
+    wanted: PlanRequest,
     flags: &StartFlags,
     running: Option<OperationStatus>,
     question: impl Fn(&Plan) -> (String, Option<Danger<'a>>),
 ) -> Result<Exit> {
-    let wanted = PlanRequest { nodes, ..PlanRequest::of(kind) };
     let made = control.plan(&wanted).await?;
     let pace = flags.pace.on(Pace::default());
     if flags.dry_run {
@@ -222,7 +219,8 @@ pub async fn remove(app: &App, args: &ClusterRemove) -> Result<Exit> {
         let danger = (!is_empty || !plan.moves.is_empty()).then_some(Danger::Severe(&args.node));
         (format!("Move all partitions off {name} and remove it from the cluster?"), danger)
     };
-    carry_out(app, &control, OperationKind::Remove, vec![args.node.clone()], &args.start, running, confirm).await
+    let wanted = PlanRequest { nodes: vec![args.node.clone()], ..PlanRequest::of(OperationKind::Remove) };
+    carry_out(app, &control, wanted, &args.start, running, confirm).await
 }
 
 /// Finds the node `name`. If it has already been removed from the cluster, prints a message and returns `None`.
