@@ -7,6 +7,7 @@
 //! flag has the same meaning in every command. The only short flags are `-o -f -n -c -q -v -y -w`. Commands that are
 //! not implemented are not listed.
 
+pub mod apply;
 pub mod bundle;
 pub mod cert;
 pub mod cluster;
@@ -14,6 +15,7 @@ pub mod config;
 pub mod context;
 pub mod data;
 pub mod keys;
+pub mod layout;
 pub mod manual;
 pub mod metrics;
 pub mod namespace;
@@ -98,6 +100,8 @@ pub enum Verb {
     /// Manage eviction, memory and TTL policies for groups of keys
     #[command(subcommand, disable_help_subcommand = true)]
     Namespace(NamespaceVerb),
+    /// Apply namespaces, users and settings from files
+    Apply(apply::Apply),
     /// Manage users and their permissions
     #[command(subcommand, disable_help_subcommand = true)]
     User(UserVerb),

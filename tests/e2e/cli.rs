@@ -1,5 +1,6 @@
 //! The command line: flags, output, exit codes and operator workflows.
 
+mod apply;
 mod bench;
 mod bundle;
 mod cluster;

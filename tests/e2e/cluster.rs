@@ -7,6 +7,7 @@ mod invalidation;
 mod joined_under_load;
 mod joining;
 mod node_flags;
+mod replica_count;
 mod replication;
 mod restarts;
 mod routing;

@@ -1,5 +1,6 @@
 //! Arguments of `dcache cluster`: creation, health, membership and upgrades.
 
+use super::layout::{ClusterReplicas, ClusterZone};
 use super::operation::{OpCancel, OpName, OpWatch, SafetyCheck, StartFlags, WaitFlags};
 use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
@@ -26,6 +27,10 @@ pub enum ClusterVerb {
     Remove(ClusterRemove),
     /// Remove a permanently failed node from the cluster
     Forget(ClusterForget),
+    /// Change the number of replicas per partition
+    Replicas(ClusterReplicas),
+    /// Change a node's zone, and spread the replicas accordingly
+    Zone(ClusterZone),
     /// Recover from permanent loss of quorum using the surviving nodes
     Recover(ClusterRecover),
     /// Turn maintenance mode on or off; a node in maintenance serves no partitions, and its replicas are not rebuilt

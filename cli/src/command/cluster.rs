@@ -1,7 +1,9 @@
 //! Commands that operate nodes and clusters.
 
+pub mod apply;
 pub mod discard_files;
 pub mod init;
+pub mod layout;
 pub mod local;
 pub mod logs;
 pub mod membership;

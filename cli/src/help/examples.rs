@@ -192,6 +192,20 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
+        "cluster replicas",
+        &[
+            ("dcache cluster replicas 2 --dry-run", "show the moves and the resulting memory usage"),
+            ("dcache cluster replicas 2", "keep each partition on three nodes"),
+        ],
+    ),
+    (
+        "cluster zone",
+        &[
+            ("dcache cluster zone cache-b2 eu-west-1c --dry-run", "show the moves"),
+            ("dcache cluster zone cache-b2 eu-west-1c", "change the zone without a restart"),
+        ],
+    ),
+    (
         "cluster undrain",
         &[
             ("dcache cluster undrain cache-b2", "allow partitions on the node again; moves no data"),
@@ -495,6 +509,14 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
             ),
             ("dcache snapshot schedule", "show the interval, destination and retention"),
             ("dcache snapshot schedule --off", "disable automatic snapshots"),
+        ],
+    ),
+    (
+        "apply",
+        &[
+            ("dcache apply -f cache.yaml", "apply a file; for the format, see dcache help declarative"),
+            ("dcache apply -f cache/ --dry-run --exit-code", "show the diff; exit with code 10 if there is one"),
+            ("dcache apply -f cache/ --prune --yes", "also delete objects that were removed from the files"),
         ],
     ),
     (

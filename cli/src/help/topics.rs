@@ -9,7 +9,7 @@ macro_rules! pages {
 }
 
 /// The hand-written pages, as (topic, Markdown), in reading order.
-const PAGES: [(&str, &str); 30] = pages![
+const PAGES: [(&str, &str); 31] = pages![
     "architecture",
     "install",
     "nodes",
@@ -33,6 +33,7 @@ const PAGES: [(&str, &str); 30] = pages![
     "persistence",
     "backup",
     "config",
+    "declarative",
     "users",
     "security",
     "tls",

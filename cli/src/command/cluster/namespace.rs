@@ -1,6 +1,6 @@
 //! `dcache namespace`: manages groups of keys that have their own policy. Changes apply to all nodes.
 
-mod placement;
+pub(super) mod placement;
 
 use super::spec_files;
 use crate::args::namespace::{NamespaceSet, NamespaceVerb};

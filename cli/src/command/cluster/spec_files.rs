@@ -46,7 +46,7 @@ struct ClusterFile {
 
 #[derive(Deserialize)]
 #[serde(rename_all = "kebab-case", deny_unknown_fields)]
-struct NamespaceFile {
+pub(super) struct NamespaceFile {
     #[serde(rename = "apiVersion", default)]
     api_version: Option<String>,
     #[serde(default)]
@@ -151,7 +151,7 @@ fn check_header(path: &Path, api_version: &Option<String>, kind: &Option<String>
 }
 
 impl NamespaceFile {
-    fn spec(self, path: &Path) -> Result<NamespaceSpec> {
+    pub(super) fn spec(self, path: &Path) -> Result<NamespaceSpec> {
         Ok(NamespaceSpec {
             name: self.name,
             matches: self.matches,
