@@ -12,7 +12,7 @@ use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 
 use dcache_protocol::operation::{
-    MoveStatus, OperationKind, OperationState, OperationStatus, PlanRequest, StartRequest,
+    MoveStatus, OperationKind, OperationState, OperationStatus, Pace, PlanRequest, StartRequest,
 };
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -138,7 +138,10 @@ fn is_noticed(admin: &Admin, nodes: &[String], over: Option<dcache_protocol::ope
 fn begin_and_go(admin: &Admin, node: &Node, kind: OperationKind, name: &str) -> OperationStatus {
     let before = admin.call(admin.control.operations()).unwrap().first().map(|operation| operation.id);
     let request = || {
-        let request = StartRequest { plan: admin.plan(kind, &[name]), pace: unbounded(3), force: Vec::new() };
+        let mut plan = admin.plan(kind, &[name]);
+        // Small moves would all start in one round, and finish before a node is killed.
+        plan.moves.iter_mut().for_each(|each| each.bytes = Pace::BATCH_BYTES);
+        let request = StartRequest { plan, pace: unbounded(3), force: Vec::new() };
         let body = serde_json::to_string(&request).unwrap();
         let mut stream = TcpStream::connect(&node.control).unwrap();
         let head = format!(

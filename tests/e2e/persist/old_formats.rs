@@ -65,6 +65,13 @@ fn every_data_directory_format_opens_intact() {
             let found = RespClient::connect(&node.gateway).request(&["EXISTS", "queue:1", "queue:2"]);
             assert_eq!(found, ":2\r\n");
         }
+        if format.ends_with("format-1-level-8") {
+            assert_eq!(status["nodes"][0]["zone"], "assigned");
+            assert_eq!(node.ok(&home, &["op", "show", "0002", "-o", "json"]).json()["to"], "0");
+            let file = home.file("empty.yaml", "{apiVersion: dcache/v1, kind: Settings, settings: {}}");
+            let pruned = node.ok(&home, &["apply", "-f", file.to_str().unwrap(), "--prune", "--yes", "-o", "name"]);
+            assert_eq!(pruned.text(), "namespace/declared\n");
+        }
         let failure_timeout_ms = if format.ends_with("format-1-failure-timeout") { 15_000 } else { 1500 };
         assert_eq!(status["failureTimeoutMs"], failure_timeout_ms, "{format:?}");
         if has("settings") {

@@ -59,7 +59,9 @@ fn next(world: &Rc<World>, metadata: &Metadata) -> Option<Command> {
 
 fn start(metadata: &Metadata, request: &PlanRequest) -> Option<Command> {
     let made = plan(metadata, &Load::default(), request).ok()?;
-    let moves = check(&made, metadata).ok()?;
+    let mut moves = check(&made, metadata).ok()?;
+    // Small moves would all start in one round, which leaves faults little time to interrupt the operation.
+    moves.iter_mut().for_each(|each| each.bytes = Pace::BATCH_BYTES);
     let nodes = metadata.nodes.values().filter(|node| request.nodes.contains(&node.name)).map(|node| node.id);
     let start = Start {
         kind: request.kind,
