@@ -192,20 +192,6 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
-        "cluster replicas",
-        &[
-            ("dcache cluster replicas 2 --dry-run", "show the moves and the resulting memory usage"),
-            ("dcache cluster replicas 2", "keep each partition on three nodes"),
-        ],
-    ),
-    (
-        "cluster zone",
-        &[
-            ("dcache cluster zone cache-b2 eu-west-1c --dry-run", "show the moves"),
-            ("dcache cluster zone cache-b2 eu-west-1c", "change the zone without a restart"),
-        ],
-    ),
-    (
         "cluster undrain",
         &[
             ("dcache cluster undrain cache-b2", "allow partitions on the node again; moves no data"),
@@ -225,6 +211,20 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("dcache cluster forget cache-b2", "forget a failed node and rebuild its replicas elsewhere"),
             ("dcache cluster forget cache-b2 --force=last-replica", "also accept the loss of keys that only it held"),
+        ],
+    ),
+    (
+        "cluster replicas",
+        &[
+            ("dcache cluster replicas 2 --dry-run", "show the moves and the resulting memory usage"),
+            ("dcache cluster replicas 2", "keep each partition on three nodes"),
+        ],
+    ),
+    (
+        "cluster zone",
+        &[
+            ("dcache cluster zone cache-b2 eu-west-1c --dry-run", "show the moves"),
+            ("dcache cluster zone cache-b2 eu-west-1c", "change the zone without a restart"),
         ],
     ),
     (
@@ -512,14 +512,6 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
-        "apply",
-        &[
-            ("dcache apply -f cache.yaml", "apply a file; for the format, see dcache help declarative"),
-            ("dcache apply -f cache/ --dry-run --exit-code", "show the diff; exit with code 10 if there is one"),
-            ("dcache apply -f cache/ --prune --yes", "also delete objects that were removed from the files"),
-        ],
-    ),
-    (
         "namespace list",
         &[
             ("dcache namespace list", "list namespaces and their statistics"),
@@ -560,6 +552,14 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("dcache namespace delete sessions", "asks for confirmation; keys are not deleted"),
             ("dcache namespace delete sessions --yes", "skip the confirmation"),
+        ],
+    ),
+    (
+        "apply",
+        &[
+            ("dcache apply -f cache.yaml", "apply a file; for the format, see dcache help declarative"),
+            ("dcache apply -f cache/ --dry-run --exit-code", "show the diff; exit with code 10 if there is one"),
+            ("dcache apply -f cache/ --prune --yes", "also delete objects that were removed from the files"),
         ],
     ),
     (
