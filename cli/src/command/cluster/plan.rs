@@ -209,9 +209,9 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
         let primaries: u64 = held.iter().map(|share| u64::from(share.primaries_before)).sum();
         let replicas: u64 = held.iter().map(|share| u64::from(share.replicas_before)).sum();
         let targets: BTreeSet<&str> = plan.moves.iter().flat_map(new_holders).collect();
+        let targets = if targets.len() == 1 { "1 node".into() } else { format!("{} nodes", targets.len()) };
         let further = replicas.saturating_sub(primaries);
-        lines
-            .push(format!("  holds   {primaries} primaries and {further} replicas, moving to {} nodes", targets.len()));
+        lines.push(format!("  holds   {primaries} primaries and {further} replicas, moving to {targets}"));
     }
     lines.extend(after(plan));
     lines.extend(remarks(plan));
@@ -237,7 +237,8 @@ fn after(plan: &Plan) -> Option<String> {
         (Some(before), Some(then)) => format!(", memory {before} % -> {then} %"),
         _ => String::new(),
     };
-    Some(format!("  after   {} nodes, {each}{memory}", holding.len()))
+    let nodes = if holding.len() == 1 { "node" } else { "nodes" };
+    Some(format!("  after   {} {nodes}, {each}{memory}", holding.len()))
 }
 
 /// Writes a plan to `path` as YAML, for `rebalance apply`.
