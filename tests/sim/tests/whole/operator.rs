@@ -52,16 +52,22 @@ fn next(world: &Rc<World>, metadata: &Metadata) -> Option<Command> {
         // Drain only one node at a time, or there would be no node left for some replicas.
         (0..=3, None) => PlanRequest { nodes: vec![some], ..PlanRequest::of(OperationKind::Drain) },
         (0..=5, Some(drained)) => return Some(Command::SetShare { node: drained.id, share: Share::Full }),
+        (4..=8, None) if world.setting.changes_replicas => PlanRequest {
+            to: Some((3 - metadata.replica_count()).to_string()),
+            ..PlanRequest::of(OperationKind::Replicas)
+        },
         _ => PlanRequest::of(OperationKind::Rebalance),
     };
-    start(metadata, &request)
+    start(world, metadata, &request)
 }
 
-fn start(metadata: &Metadata, request: &PlanRequest) -> Option<Command> {
+fn start(world: &World, metadata: &Metadata, request: &PlanRequest) -> Option<Command> {
     let made = plan(metadata, &Load::default(), request).ok()?;
     let mut moves = check(&made, metadata).ok()?;
     // Small moves would all start in one round, which leaves faults little time to interrupt the operation.
-    moves.iter_mut().for_each(|each| each.bytes = Pace::BATCH_BYTES);
+    if !world.setting.changes_replicas || world.random(0..2) == 0 {
+        moves.iter_mut().for_each(|each| each.bytes = Pace::BATCH_BYTES);
+    }
     let nodes = metadata.nodes.values().filter(|node| request.nodes.contains(&node.name)).map(|node| node.id);
     let start = Start {
         kind: request.kind,
@@ -70,7 +76,7 @@ fn start(metadata: &Metadata, request: &PlanRequest) -> Option<Command> {
         topology: made.epoch,
         pace: Pace { rate_bytes: 0, moves_at_once: 2, guard_p99_us: 0 },
         moves,
-        to: None,
+        to: made.to,
     };
     Some(Command::StartOperation { start })
 }

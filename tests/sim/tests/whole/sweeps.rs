@@ -118,6 +118,18 @@ fn partition_moves_are_invisible_to_clients() {
 }
 
 #[test]
+fn replica_count_changes_stay_linearizable() {
+    let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(4));
+    let mut moves = 0;
+    for seed in first..first + seeds {
+        let outcome = world::run(seed, Setting { changes_replicas: true, moves: Some(true), ..Setting::default() });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+        moves += outcome.moves;
+    }
+    assert!(moves > seeds * 3, "{moves} moves");
+}
+
+#[test]
 fn invalidations_hold_despite_targeted_faults() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(4));
     let (mut invalidations, is_traced) = (0, std::env::var("DCACHE_SIM_TRACE").is_ok());

@@ -61,6 +61,8 @@ pub struct Setting {
     pub moves: Option<bool>,
     /// Whether to run without faults. Clients must then see no effect of partition moves.
     pub is_calm: bool,
+    /// Whether the operator also alternates the replica count between 1 and 2.
+    pub changes_replicas: bool,
     /// Whether the only fault is to cut the leader off, first from one voter and then from all. Other runs rarely
     /// expose the bugs that this finds.
     pub only_unseats: bool,
@@ -551,7 +553,13 @@ impl World {
                 outcome.moves += operation.totals.done;
                 outcome.operations_cancelled += u64::from(operation.state == OperationState::Cancelled);
             }
-            let whole = view.metadata.table.iter().all(|partition| partition.in_sync.len() == 2);
+            let whole = view.metadata.table.iter().all(|partition| match partition.in_sync.len() {
+                // A cancelled increase leaves surplus replicas until the next rebalance.
+                held if self.setting.changes_replicas => {
+                    held == partition.replicas.len() && held > usize::from(view.metadata.replica_count())
+                }
+                held => held == 2,
+            });
             if outcome.violation.is_none() && !whole {
                 outcome.violation = Some(format!("not every replica is in sync again: {:?}", view.metadata.table));
             }
