@@ -214,6 +214,20 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
+        "cluster replicas",
+        &[
+            ("dcache cluster replicas 2 --dry-run", "show the moves and the resulting memory usage"),
+            ("dcache cluster replicas 2", "keep each partition on three nodes"),
+        ],
+    ),
+    (
+        "cluster zone",
+        &[
+            ("dcache cluster zone cache-b2 eu-west-1c --dry-run", "show the moves"),
+            ("dcache cluster zone cache-b2 eu-west-1c", "change the zone without a restart"),
+        ],
+    ),
+    (
         "cluster recover",
         &[
             ("dcache cluster recover --dry-run --endpoint 10.0.1.11:7401", "show the surviving and unreachable nodes"),
@@ -538,6 +552,14 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("dcache namespace delete sessions", "asks for confirmation; keys are not deleted"),
             ("dcache namespace delete sessions --yes", "skip the confirmation"),
+        ],
+    ),
+    (
+        "apply",
+        &[
+            ("dcache apply -f cache.yaml", "apply a file; for the format, see dcache help declarative"),
+            ("dcache apply -f cache/ --dry-run --exit-code", "show the diff; exit with code 10 if there is one"),
+            ("dcache apply -f cache/ --prune --yes", "also delete objects that were removed from the files"),
         ],
     ),
     (
