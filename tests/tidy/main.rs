@@ -7,6 +7,7 @@
 
 mod layering;
 mod manual;
+mod openapi;
 mod profiles;
 mod serialized;
 

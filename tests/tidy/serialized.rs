@@ -13,7 +13,7 @@
 mod compare;
 mod describe;
 mod shape;
-mod sources;
+pub mod sources;
 
 use shape::Shape;
 

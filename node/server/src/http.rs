@@ -2,6 +2,9 @@
 //!
 //! Request and response bodies are defined in `dcache_protocol::control`, and `http/error.rs` maps errors to HTTP
 //! responses. The API runs on its own thread, so that a slow scrape cannot delay heartbeats or clients.
+//!
+//! `tests/tidy/openapi.rs` generates `http/openapi.json` from the handlers' signatures, so their doc comments are
+//! written for users of the API.
 
 mod access;
 mod apply;
@@ -27,8 +30,8 @@ use self::access::Operator;
 use self::routes::Routes;
 use crate::cluster::Cluster;
 use axum::Router;
-use axum::extract::{Extension, Path, Query, State};
-use axum::http::StatusCode;
+use axum::extract::{Extension, State};
+use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dcache_cluster::metadata::{ChangeRefused, Command, OperationStep};
 use dcache_node_io::sys::process;
@@ -43,7 +46,7 @@ use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::operation::{OperationStatus, Pace, Plan, PlanRequest, StartRequest};
 use dcache_protocol::snapshot::SnapshotRequest;
 use dcache_protocol::{NamespaceSpec, Role};
-use error::{Failure, Json};
+use error::{Failure, Json, Path, Query};
 use futures_util::future::join_all;
 use serde::Deserialize;
 use std::sync::Arc;
@@ -57,6 +60,7 @@ fn routes() -> Routes {
         .open("/readyz", ready)
         // Any authenticated user may read what a client needs to locate its keys.
         .get(Role::None, "/v1/whoami", whoami)
+        .get(Role::None, "/v1/openapi.json", openapi)
         .get(Role::None, "/v1/node", node)
         .get(Role::None, "/v1/locate", locate)
         .get(Role::None, "/v1/namespaces", namespace_list)
@@ -135,20 +139,29 @@ fn wrap<T>(kind: &str, body: T) -> ApiResult<T> {
     Ok(axum::Json(Envelope::new(kind, body)))
 }
 
+/// Returns the OpenAPI description of this API.
+async fn openapi() -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, "application/json")], include_str!("http/openapi.json"))
+}
+
+/// Returns the caller's user and role.
 async fn whoami(State(cluster): ClusterState, Extension(operator): Extension<Operator>) -> ApiResult<CallerStatus> {
     let needs_login = !cluster.shared.core.view().users().have_no_password();
     let user = operator.user.map(|name| name.to_string());
     wrap("Caller", CallerStatus { user, role: operator.role, needs_login })
 }
 
+/// Returns the cluster's health, nodes and findings.
 async fn cluster_status(State(cluster): ClusterState) -> ApiResult<ClusterStatus> {
     wrap("ClusterStatus", cluster.status().await)
 }
 
+/// Runs the health checks of `dcache doctor`.
 async fn doctor(State(cluster): ClusterState) -> ApiResult<Checkup> {
     wrap("Checkup", cluster.checkup().await)
 }
 
+/// Forms a cluster from running nodes. Repeating the request changes nothing.
 async fn cluster_init(State(cluster): ClusterState, Json(request): Json<InitRequest>) -> ApiResult<InitResult> {
     // Spawn a task, so that a client disconnect does not cancel the work halfway.
     let forming = tokio::spawn(async move { cluster.init(request).await });
@@ -156,6 +169,7 @@ async fn cluster_init(State(cluster): ClusterState, Json(request): Json<InitRequ
     wrap("InitResult", result?)
 }
 
+/// Recovers from permanent loss of quorum, using the surviving nodes.
 async fn cluster_recover(State(cluster): ClusterState) -> ApiResult<RecoverResult> {
     // Spawn a task, so that a client disconnect does not cancel the work halfway.
     let recovering = tokio::spawn(async move { cluster.recover().await });
@@ -163,10 +177,12 @@ async fn cluster_recover(State(cluster): ClusterState) -> ApiResult<RecoverResul
     wrap("RecoverResult", result?)
 }
 
+/// Returns this node's identity and addresses.
 async fn node(State(cluster): ClusterState) -> ApiResult<NodeIdentity> {
     wrap("Node", cluster.node_identity())
 }
 
+/// Switches a node's partitions over to their replicas.
 async fn node_failover(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<FailoverResult> {
     // Spawn a task, so that a client disconnect does not cancel the work halfway.
     let failing_over = tokio::spawn(async move { cluster.failover(&name).await });
@@ -174,13 +190,14 @@ async fn node_failover(State(cluster): ClusterState, Path(name): Path<String>) -
     wrap("FailoverResult", result?)
 }
 
-/// Query parameters for removing a node. `loses` allows the removal even if the node holds the only copy of some keys.
 #[derive(Deserialize)]
 struct ForgetQuery {
+    /// Whether to remove the node even if no other node holds some of its keys.
     #[serde(default)]
     loses: bool,
 }
 
+/// Removes a permanently failed node from the cluster.
 async fn node_forget(
     State(cluster): ClusterState,
     Path(name): Path<String>,
@@ -190,16 +207,19 @@ async fn node_forget(
     wrap("Node", NodeName { name })
 }
 
+/// Discards the partition files that a node cannot read.
 async fn node_discard_files(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NodeName> {
     cluster.discard_files(&name).await?;
     wrap("Node", NodeName { name })
 }
 
+/// Allows a drained node to hold partitions again.
 async fn node_undrain(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NodeName> {
     cluster.undrain(&name).await?;
     wrap("Node", NodeName { name })
 }
 
+/// Starts or ends a node's maintenance window.
 async fn node_maintenance(
     State(cluster): ClusterState,
     Path(name): Path<String>,
@@ -209,14 +229,18 @@ async fn node_maintenance(
     wrap("Node", NodeName { name })
 }
 
+/// Plans an operation without starting it.
 async fn plan(State(cluster): ClusterState, Json(request): Json<PlanRequest>) -> ApiResult<Plan> {
     wrap("Plan", cluster.plan(&request).await?)
 }
 
+/// Lists the current and recent operations.
 async fn operation_list(State(cluster): ClusterState) -> ApiResult<List<OperationStatus>> {
     wrap("OperationList", List { items: cluster.operations().await })
 }
 
+/// Starts an operation. The plan is a response of `POST /v1/plan` without `apiVersion`, `kind` and `warnings`. `force`
+/// requires the `admin` role.
 async fn operation_start(
     State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,
@@ -232,6 +256,7 @@ async fn operation_start(
     wrap("Operation", result?)
 }
 
+/// Starts a snapshot.
 async fn snapshot_create(
     State(cluster): ClusterState,
     Json(request): Json<SnapshotRequest>,
@@ -249,6 +274,7 @@ struct OperationQuery {
     moves: bool,
 }
 
+/// Returns an operation's progress.
 async fn operation_show(
     State(cluster): ClusterState,
     Path(id): Path<String>,
@@ -257,6 +283,7 @@ async fn operation_show(
     wrap("Operation", cluster.operation(&id, query.moves).await?)
 }
 
+/// Pauses, resumes or cancels an operation. `verb` is `pause`, `resume` or `cancel`.
 async fn operation_steer(
     State(cluster): ClusterState,
     Path((id, verb)): Path<(String, String)>,
@@ -275,6 +302,7 @@ async fn operation_steer(
     wrap("Operation", cluster.steer_operation(&id, step).await?)
 }
 
+/// Changes an operation's rate and concurrency limits.
 async fn operation_pace(
     State(cluster): ClusterState,
     Path(id): Path<String>,
@@ -283,41 +311,50 @@ async fn operation_pace(
     wrap("Operation", cluster.steer_operation(&id, OperationStep::Pace(pace)).await?)
 }
 
+/// Returns this node's statistics.
 async fn report(State(cluster): ClusterState) -> ApiResult<NodeReport> {
     wrap("NodeReport", cluster.report())
 }
 
+/// Returns the primary and replicas of every partition.
 async fn partitions(State(cluster): ClusterState) -> ApiResult<PartitionTable> {
     wrap("PartitionTable", cluster.partition_table().await)
 }
 
 #[derive(Deserialize)]
 struct EventsQuery {
+    /// The sequence number after which to start.
     #[serde(default)]
     after: u64,
 }
 
+/// Lists recent cluster events.
 async fn events(State(cluster): ClusterState, Query(query): Query<EventsQuery>) -> ApiResult<List<ClusterEvent>> {
     wrap("EventList", List { items: cluster.metadata().events.after(query.after).cloned().collect() })
 }
 
+/// Lists the namespaces.
 async fn namespace_list(State(cluster): ClusterState) -> ApiResult<List<NamespaceStatus>> {
     wrap("NamespaceList", List { items: cluster.namespaces().await })
 }
 
+/// Returns a namespace's settings and usage.
 async fn namespace_show(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NamespaceStatus> {
     wrap("Namespace", cluster.namespace(&name).await?)
 }
 
 #[derive(Deserialize)]
 struct ReloadQuery {
+    /// The name of one node. Defaults to all nodes.
     node: Option<String>,
 }
 
+/// Reloads the nodes' TLS certificate files.
 async fn reload(State(cluster): ClusterState, Query(query): Query<ReloadQuery>) -> ApiResult<Reloads> {
     wrap("ReloadList", cluster.reload(query.node.as_deref()).await?)
 }
 
+/// Creates or replaces a namespace. The names in the path and the body must match.
 async fn namespace_set(
     State(cluster): ClusterState,
     Path(name): Path<String>,
@@ -338,6 +375,7 @@ async fn namespace_set(
     Ok(axum::Json(Envelope { warnings, ..Envelope::new("Namespace", cluster.namespace(&name).await?) }))
 }
 
+/// Deletes a namespace.
 async fn namespace_delete(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<NamespaceStatus> {
     let before = cluster.namespace(&name).await?;
     commit_namespace(&cluster, Command::DeleteNamespace { name }).await?;
@@ -389,12 +427,15 @@ async fn commit(cluster: &Arc<Cluster>, command: Command) -> Result<(), Failure>
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct LocateQuery {
+    /// The key as text. Exactly one of `key` and `keyBase64` is required.
     key: Option<String>,
+    /// The key in base64.
     key_base64: Option<String>,
     /// The database number. Defaults to 0.
     database: Option<u16>,
 }
 
+/// Returns a key's slot, namespace and nodes.
 async fn locate(State(cluster): ClusterState, Query(query): Query<LocateQuery>) -> ApiResult<Location> {
     let key = match (query.key, query.key_base64) {
         (Some(key), None) => key.into_bytes(),
@@ -410,7 +451,7 @@ async fn locate(State(cluster): ClusterState, Query(query): Query<LocateQuery>) 
     wrap("Location", cluster.locate(database, &key))
 }
 
-/// Liveness probe (`/healthz`). Returns 200 unless a thread has stalled, which only a restart can fix.
+/// Liveness probe. Returns 200 unless a thread has stalled, which only a restart can fix.
 async fn healthy(State(cluster): ClusterState) -> Response {
     match cluster.shared.watchdog.longest_stall(process::monotonic(), cluster.shared.failure_timeout()) {
         None => "ok\n".into_response(),
@@ -421,7 +462,7 @@ async fn healthy(State(cluster): ClusterState) -> Response {
     }
 }
 
-/// Readiness probe (`/readyz`). Returns 200 once the node serves its partitions and its replicas are in sync, so that
+/// Readiness probe. Returns 200 once the node serves its partitions and its replicas are in sync, so that
 /// the next node can be restarted.
 async fn ready(State(cluster): ClusterState) -> Response {
     match cluster.unready() {

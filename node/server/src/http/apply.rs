@@ -15,6 +15,7 @@ pub fn routes() -> Routes {
     Routes::default().post(Role::Operate, "/v1/apply", "apply", apply)
 }
 
+/// Makes namespaces, users and settings match a declaration. Declaring or pruning users requires the `admin` role.
 async fn apply(
     State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,

@@ -47,7 +47,7 @@ pub static MATCHED_EVENTS: AtomicU64 = AtomicU64::new(0);
 pub static UNMATCHED_EVENTS: AtomicU64 = AtomicU64::new(0);
 pub static SKIPPED_NAMES: AtomicU64 = AtomicU64::new(0);
 
-/// Handles a request with one event or an array of events.
+/// Invalidates the keys affected by a database's change event, or by an array of events.
 pub async fn invalidate(
     State(cluster): ClusterState,
     Query(query): Query<Vec<(String, String)>>,

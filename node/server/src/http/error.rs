@@ -2,11 +2,13 @@
 
 use super::body;
 use axum::extract::rejection::JsonRejection;
-use axum::extract::{FromRequest, Request};
+use axum::extract::{FromRequest, FromRequestParts, Request};
+use axum::http::request::Parts;
 use axum::http::{HeaderValue, Method, StatusCode, Uri, header};
 use axum::response::{IntoResponse, Response};
 use dcache_node_io::data::tls_acceptor::TLS_ONLY;
 use dcache_protocol::control::{ApiError, ErrorBody, ErrorCode};
+use serde::de::DeserializeOwned;
 
 /// The `WWW-Authenticate` challenge that RFC 9110 requires in a 401 response.
 const AUTH_CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"dcache\", charset=\"UTF-8\"");
@@ -82,6 +84,30 @@ where
             Ok(axum::Json(body)) => Ok(Json(body)),
             Err(rejection) => Err(Failure::invalid(rejection.body_text())),
         }
+    }
+}
+
+/// A wrapper around axum's path extractor that returns dcache's error body.
+pub struct Path<T>(pub T);
+
+impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Path<T> {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
+        let extracted = axum::extract::Path::from_request_parts(parts, state).await;
+        extracted.map(|value| Path(value.0)).map_err(|rejection| Failure::invalid(rejection.body_text()))
+    }
+}
+
+/// A wrapper around axum's query extractor that returns dcache's error body.
+pub struct Query<T>(pub T);
+
+impl<S: Send + Sync, T: DeserializeOwned + Send> FromRequestParts<S> for Query<T> {
+    type Rejection = Failure;
+
+    async fn from_request_parts(parts: &mut Parts, state: &S) -> Result<Self, Failure> {
+        let extracted = axum::extract::Query::from_request_parts(parts, state).await;
+        extracted.map(|value| Query(value.0)).map_err(|rejection| Failure::invalid(rejection.body_text()))
     }
 }
 

@@ -21,6 +21,7 @@ pub fn routes() -> Routes {
     )
 }
 
+/// Invalidates keys by name, prefix or tag.
 async fn invalidate(
     State(cluster): ClusterState,
     Json(request): Json<InvalidateRequest, LIST_VALUES_MAX>,

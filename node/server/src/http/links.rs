@@ -21,10 +21,12 @@ pub fn routes() -> Routes {
         .post(Role::Admin, "/v1/join-tokens", "token.join", token_create)
 }
 
+/// Lists the cluster's certificates.
 async fn certificate_list(State(cluster): ClusterState) -> ApiResult<List<CertificateStatus>> {
     wrap("CertificateList", List { items: cluster.certificates().await })
 }
 
+/// Issues new peer certificates to the nodes.
 async fn certificate_rotate(State(cluster): ClusterState) -> ApiResult<List<CertificateStatus>> {
     // Spawn a task, so that a client disconnect does not cancel the work halfway.
     let rotating = tokio::spawn(async move { cluster.rotate_certificates().await });
@@ -32,6 +34,7 @@ async fn certificate_rotate(State(cluster): ClusterState) -> ApiResult<List<Cert
     wrap("CertificateList", List { items })
 }
 
+/// Creates a join token for new nodes.
 async fn token_create(State(cluster): ClusterState, Json(request): Json<JoinTokenRequest>) -> ApiResult<JoinToken> {
     let lasts = Duration::from_millis(request.lasts_ms);
     if lasts.is_zero() || lasts > TOKEN_LASTS_MAX {

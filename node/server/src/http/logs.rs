@@ -2,10 +2,10 @@
 //!
 //! Log lines contain client addresses and user names, so reading them requires the `Operate` role.
 
-use super::error::{Failure, Json};
+use super::error::{Failure, Json, Query};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, wrap};
-use axum::extract::{Query, State};
+use axum::extract::State;
 use dcache_node_io::telemetry::filter;
 use dcache_protocol::Role;
 use dcache_protocol::log::{FILTER_MS_MAX, LINES_MAX, LogFilterChange, LogFilters, LogLevel, LogLines, LogQuery};
@@ -26,13 +26,18 @@ pub fn routes() -> Routes {
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct LinesQuery {
+    /// The name of one node. Defaults to all nodes.
     node: Option<String>,
+    /// The maximum age of a line, in milliseconds.
     age_ms: Option<u64>,
+    /// The minimum severity.
     #[serde(default)]
     level: LogLevel,
+    /// The maximum number of lines. Defaults to 100.
     limit: Option<usize>,
 }
 
+/// Returns the nodes' recent log lines.
 async fn lines(State(cluster): ClusterState, Query(query): Query<LinesQuery>) -> ApiResult<LogLines> {
     let limit = query.limit.unwrap_or(LIMIT);
     if !(1..=LINES_MAX).contains(&limit) {
@@ -42,10 +47,12 @@ async fn lines(State(cluster): ClusterState, Query(query): Query<LinesQuery>) ->
     wrap("LogLineList", cluster.log_lines(node.as_deref(), query).await?)
 }
 
+/// Returns each node's log filter.
 async fn filters(State(cluster): ClusterState) -> ApiResult<LogFilters> {
     wrap("LogFilterList", cluster.log_filters(None, None).await?)
 }
 
+/// Temporarily changes the log filter, or resets it.
 async fn change(State(cluster): ClusterState, Json(change): Json<LogFilterChange>) -> ApiResult<LogFilters> {
     if let Some(words) = &change.filter {
         filter::check(words).map_err(Failure::invalid)?;

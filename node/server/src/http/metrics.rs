@@ -40,6 +40,7 @@ const LATENCY_BOUNDS: [Duration; 12] = [
     Duration::from_secs(1),
 ];
 
+/// Returns this node's metrics in the Prometheus text format.
 pub async fn metrics(State(cluster): State<Arc<Cluster>>) -> impl IntoResponse {
     ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], all(&cluster).await.text())
 }

@@ -11,6 +11,7 @@ use axum::handler::Handler;
 use axum::middleware::{Next, from_fn};
 use axum::routing::{MethodRouter, delete, get, post, put};
 use dcache_protocol::Role;
+use std::any::type_name_of_val;
 use std::sync::Arc;
 
 /// One route of the control API: a method and a path.
@@ -24,6 +25,8 @@ pub struct HttpRoute {
     pub needs: Option<Role>,
     /// The name of the audit event that the route records, or `None` if it records none.
     pub event: Option<&'static str>,
+    /// The Rust path of the handler, from whose source the OpenAPI description is generated.
+    pub handler: &'static str,
 }
 
 #[derive(Default)]
@@ -37,17 +40,23 @@ type RouterState = Arc<Cluster>;
 impl Routes {
     /// Adds a `GET` route that requires no authentication.
     pub fn open<T: 'static>(mut self, path: &'static str, handler: impl Handler<T, RouterState>) -> Routes {
-        self.list.push(HttpRoute { method: "GET", path, needs: None, event: None });
+        self.list.push(HttpRoute {
+            method: "GET",
+            path,
+            needs: None,
+            event: None,
+            handler: type_name_of_val(&handler),
+        });
         Routes { router: self.router.route(path, get(handler)), ..self }
     }
 
     pub fn get<T: 'static>(self, needs: Role, path: &'static str, handler: impl Handler<T, RouterState>) -> Routes {
-        self.with("GET", needs, path, None, get(handler))
+        self.with("GET", needs, path, None, type_name_of_val(&handler), get(handler))
     }
 
     /// Adds a `POST` route that records no audit event, typically a query that does not fit in a URL.
     pub fn query<T: 'static>(self, needs: Role, path: &'static str, handler: impl Handler<T, RouterState>) -> Routes {
-        self.with("POST", needs, path, None, post(handler))
+        self.with("POST", needs, path, None, type_name_of_val(&handler), post(handler))
     }
 
     pub fn post<T: 'static>(
@@ -57,7 +66,7 @@ impl Routes {
         event: &'static str,
         handler: impl Handler<T, RouterState>,
     ) -> Routes {
-        self.with("POST", needs, path, Some(event), post(handler))
+        self.with("POST", needs, path, Some(event), type_name_of_val(&handler), post(handler))
     }
 
     pub fn put<T: 'static>(
@@ -67,7 +76,7 @@ impl Routes {
         event: &'static str,
         handler: impl Handler<T, RouterState>,
     ) -> Routes {
-        self.with("PUT", needs, path, Some(event), put(handler))
+        self.with("PUT", needs, path, Some(event), type_name_of_val(&handler), put(handler))
     }
 
     pub fn delete<T: 'static>(
@@ -77,7 +86,7 @@ impl Routes {
         event: &'static str,
         handler: impl Handler<T, RouterState>,
     ) -> Routes {
-        self.with("DELETE", needs, path, Some(event), delete(handler))
+        self.with("DELETE", needs, path, Some(event), type_name_of_val(&handler), delete(handler))
     }
 
     fn with(
@@ -86,9 +95,10 @@ impl Routes {
         needs: Role,
         path: &'static str,
         event: Option<&'static str>,
+        handler_name: &'static str,
         handler: MethodRouter<RouterState>,
     ) -> Routes {
-        let route = HttpRoute { method, path, needs: Some(needs), event };
+        let route = HttpRoute { method, path, needs: Some(needs), event, handler: handler_name };
         self.list.push(route);
         let guard = from_fn(move |request: Request, next: Next| access::guard(route, needs, request, next));
         // The guard runs first, so that an unauthorized caller cannot use up the budget for bodies.

@@ -19,14 +19,17 @@ pub fn routes() -> Routes {
     )
 }
 
+/// Returns the runtime settings.
 async fn list(State(cluster): ClusterState) -> ApiResult<Settings> {
     wrap("Settings", cluster.shared.core.settings())
 }
 
+/// Lists recent changes to the runtime settings.
 async fn revisions(State(cluster): ClusterState) -> ApiResult<List<SettingsRevision>> {
     wrap("SettingsRevisionList", List { items: cluster.metadata().settings.revisions().cloned().collect() })
 }
 
+/// Changes runtime settings.
 async fn set(
     State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,

@@ -2,10 +2,10 @@
 //! user's.
 
 use super::access::{AccessSubject, Operator};
-use super::error::{Failure, Json};
+use super::error::{Failure, Json, Path};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, commit, wrap};
-use axum::extract::{Extension, Path, State};
+use axum::extract::{Extension, State};
 use dcache_cluster::metadata::Command;
 use dcache_cluster::metadata::users::find;
 use dcache_node_io::sys::process::unix_ms;
@@ -37,6 +37,7 @@ fn status(user: &str, token: &Token) -> TokenStatus {
     }
 }
 
+/// Lists the caller's API tokens. An admin sees those of all users.
 async fn token_list(
     State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,
@@ -48,6 +49,7 @@ async fn token_list(
     wrap("TokenList", List { items })
 }
 
+/// Creates an API token. Creating one for another user requires the `admin` role.
 async fn token_make(
     State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,
@@ -100,6 +102,7 @@ async fn token_make(
     wrap("NewToken", NewToken { status, token: text })
 }
 
+/// Revokes an API token. Revoking another user's requires the `admin` role.
 async fn token_delete(
     State(cluster): ClusterState,
     Extension(operator): Extension<Operator>,

@@ -4,10 +4,10 @@
 //! stats require only `View`, which gets groups of redacted names.
 
 use super::access::Operator;
-use super::error::Failure;
+use super::error::{Failure, Query};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, wrap};
-use axum::extract::{Extension, Query, State};
+use axum::extract::{Extension, State};
 use dcache_core::monitoring::usage::Question;
 use dcache_protocol::Role;
 use dcache_protocol::advice::Advice;
@@ -22,7 +22,9 @@ const LIMIT: usize = 20;
 
 #[derive(Deserialize)]
 struct UsageQuery {
+    /// The maximum number of rows. Defaults to 20.
     limit: Option<usize>,
+    /// The namespace to filter by. Not supported for clients and errors.
     namespace: Option<String>,
 }
 
@@ -68,6 +70,7 @@ async fn respond(app: ClusterState, caller: &Operator, query: UsageQuery, by: Us
     wrap("Usage", app.usage_for(question, caller.role >= Role::Operate).await)
 }
 
+/// Lists the most requested keys.
 async fn hot(
     app: ClusterState,
     Extension(caller): Extension<Operator>,
@@ -76,6 +79,7 @@ async fn hot(
     respond(app, &caller, query, UsageBy::Keys).await
 }
 
+/// Lists the most requested key groups.
 async fn groups(
     app: ClusterState,
     Extension(caller): Extension<Operator>,
@@ -84,6 +88,7 @@ async fn groups(
     respond(app, &caller, query, UsageBy::Groups).await
 }
 
+/// Lists the busiest clients.
 async fn clients(
     app: ClusterState,
     Extension(caller): Extension<Operator>,
@@ -95,10 +100,12 @@ async fn clients(
     respond(app, &caller, query, UsageBy::Clients).await
 }
 
+/// Returns the causes of cache misses.
 async fn misses(State(cluster): ClusterState) -> ApiResult<Misses> {
     wrap("Misses", cluster.misses().await)
 }
 
+/// Lists the errors that clients have received.
 async fn errors(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<ClientErrors> {
     if query.namespace.is_some() {
         return Err(Failure::invalid("errors cannot be filtered by namespace".into()));
@@ -106,21 +113,26 @@ async fn errors(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult
     wrap("Errors", app.client_errors(query.limit()?).await)
 }
 
+/// Returns miss-ratio curves and sizing advice.
 async fn advice(State(cluster): ClusterState) -> ApiResult<Advice> {
     wrap("Advice", cluster.advice().await)
 }
 
+/// Returns statistics from a sample of the keys.
 async fn sample(State(cluster): ClusterState) -> ApiResult<KeySample> {
     wrap("KeySample", cluster.key_sample().await)
 }
 
 #[derive(Deserialize)]
 struct SlowLogQuery {
+    /// The maximum number of rows. Defaults to 20.
     limit: Option<usize>,
+    /// The log to read.
     #[serde(default)]
     which: SlowLogReason,
 }
 
+/// Returns the slow log of all nodes.
 async fn slow_log(app: ClusterState, Query(query): Query<SlowLogQuery>) -> ApiResult<SlowRequests> {
     let limit = UsageQuery { limit: query.limit, namespace: None }.limit()?;
     wrap("SlowLog", app.slow_requests(query.which, limit).await)
@@ -131,13 +143,18 @@ async fn slow_log(app: ClusterState, Query(query): Query<SlowLogQuery>) -> ApiRe
 struct TraceQuery {
     /// The trace id. The caller chooses it and sends the same id with every poll.
     id: u64,
+    /// The client to filter by.
     client: Option<String>,
+    /// The key pattern to filter by.
     key: Option<String>,
+    /// The key group to filter by.
     group: Option<String>,
+    /// The minimum duration of a request, in microseconds.
     #[serde(default)]
     slower_us: u64,
 }
 
+/// Starts or polls a trace of matching requests.
 async fn trace(State(cluster): ClusterState, Query(query): Query<TraceQuery>) -> ApiResult<TracedRequests> {
     let TraceQuery { id, client, key, group, slower_us } = query;
     if [&client, &key, &group].into_iter().flatten().any(|word| word.len() > WORD_BYTES_MAX) {
@@ -146,6 +163,7 @@ async fn trace(State(cluster): ClusterState, Query(query): Query<TraceQuery>) ->
     wrap("Trace", cluster.traced(id, TraceFilter { client, key, group, slower_us }).await)
 }
 
+/// Lists the largest keys.
 async fn largest(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<LargestKeys> {
     query.check(&app)?;
     wrap("LargestKeys", app.largest_keys(query.limit()?, query.namespace.as_deref()).await)

@@ -4,11 +4,11 @@
 //! before any other processing.
 
 use super::access::{AccessSubject, Operator};
-use super::error::{Failure, Json};
+use super::error::{Failure, Json, Path};
 use super::routes::Routes;
 use super::{ApiResult, ClusterState, commit, wrap};
 use crate::cluster::Cluster;
-use axum::extract::{Extension, Path, State};
+use axum::extract::{Extension, State};
 use dcache_cluster::metadata::Command;
 use dcache_cluster::metadata::users::{Account, all, changed, find};
 use dcache_core::access::permissions::check_command;
@@ -50,15 +50,18 @@ fn named(cluster: &Cluster, name: &str) -> Result<Arc<Account>, Failure> {
     find(&cluster.metadata().users, name).ok_or_else(missing)
 }
 
+/// Lists the users.
 async fn user_list(State(cluster): ClusterState) -> ApiResult<List<UserStatus>> {
     let metadata = cluster.metadata();
     wrap("UserList", List { items: all(&metadata.users).map(|(name, account)| status(name, &account)).collect() })
 }
 
+/// Returns a user's rules and role.
 async fn user_show(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<UserStatus> {
     wrap("User", status(&name, &*named(&cluster, &name)?))
 }
 
+/// Creates or changes users.
 async fn user_change(
     State(cluster): ClusterState,
     Extension(subject): Extension<AccessSubject>,
@@ -89,12 +92,14 @@ async fn apply(cluster: &Arc<Cluster>, change: UserChange) -> Result<(), Failure
     commit(cluster, Command::SetUsers { rules, roles }).await
 }
 
+/// Deletes a user.
 async fn user_delete(State(cluster): ClusterState, Path(name): Path<String>) -> ApiResult<UserStatus> {
     let before = status(&name, &*named(&cluster, &name)?);
     commit(&cluster, Command::DeleteUsers { names: vec![name] }).await?;
     wrap("User", before)
 }
 
+/// Checks whether a user may run a command.
 async fn user_can(
     State(cluster): ClusterState,
     Path(name): Path<String>,
@@ -106,13 +111,14 @@ async fn user_can(
     wrap("UserAnswer", UserCheckResult { allowed: why.is_none(), why })
 }
 
+/// Returns all users as the lines of an ACL file, with password hashes.
 async fn user_export(State(cluster): ClusterState) -> ApiResult<UserExport> {
     let metadata = cluster.metadata();
     let lines = all(&metadata.users).map(|(name, account)| format!("user {name} {}", account.rules)).collect();
     wrap("UserExport", UserExport { lines })
 }
 
-/// Returns this node's denials. Key names may contain personal data, so they require the `Operate` role.
+/// Returns this node's ACL denials. Key names may contain personal data, so they require the `operate` role.
 async fn user_log(
     State(cluster): ClusterState,
     Extension(caller): Extension<Operator>,
