@@ -1,3 +1,5 @@
+# Generated from the Helm chart by cli/package/manifest. For a password or TLS, use the chart: dcache help kubernetes
+#
 # A three-node cluster that forms automatically and supports rolling updates without losing keys:
 #
 #   kubectl apply -f kubernetes.yaml
@@ -5,37 +7,6 @@
 #   kubectl exec dcache-0 -- dcache cluster status
 #
 # Set your image below (see cli/package/Containerfile). Redis clients in the same Kubernetes namespace connect to dcache:6379.
-#
-#   sed -i 's/#~//' kubernetes.yaml    enables authentication, with the password in the Secret below
-#   sed -i 's/#+//' kubernetes.yaml    enables TLS for clients, with the certificate in the Secret `dcache-tls`
-#
-# The Secret sets the password only when the cluster is first started. In a running cluster, also run dcache user passwd default.
----
-# Service for clients and operators. Selects only ready nodes.
-apiVersion: v1
-kind: Service
-metadata:
-  name: dcache
-  labels: {app: dcache}
-spec:
-  selector: {app: dcache}
-  ports:
-    - {name: gateway, port: 6379}
-    - {name: cluster, port: 7400}
-    - {name: control, port: 7401}
----
-# Headless Service that gives each node a stable name, even while it is not ready.
-apiVersion: v1
-kind: Service
-metadata:
-  name: dcache-nodes
-  labels: {app: dcache}
-spec:
-  clusterIP: None
-  publishNotReadyAddresses: true
-  selector: {app: dcache}
-  ports:
-    - {name: peers, port: 7402}
 ---
 # Peer connections are unencrypted until `dcache cluster secure` has run, and without a password every caller is an administrator.
 # This policy limits the peer port to the nodes, and the other ports to this Kubernetes namespace.
@@ -66,26 +37,56 @@ kind: ConfigMap
 metadata:
   name: dcache
 data:
-  # The initial cluster. Later edits have no effect: see dcache help scaling and dcache namespace set.
+  # The initial cluster. Later edits have no effect.
   cluster.yaml: |
     name: dcache
-    copies: 1
-    auto-rebalance: true     # assigns partitions to new nodes after kubectl scale
-    nodes: ['dcache-0.dcache-nodes:7402', 'dcache-1.dcache-nodes:7402', 'dcache-2.dcache-nodes:7402']
+    partitions: 1024
+    replicas: 1
+    failure-timeout: 1500ms
+    auto-rebalance: true
+    nodes:
+      - dcache-0.dcache-nodes:7402
+      - dcache-1.dcache-nodes:7402
+      - dcache-2.dcache-nodes:7402
+  # The input of `dcache apply`. Only the Helm hook reads it.
+  declared.yaml: |
+    ---
+    apiVersion: dcache/v1
+    kind: Settings
+    settings: {}
 ---
-# Password of the user `default`, on one line.
-#~apiVersion: v1
-#~kind: Secret
-#~metadata:
-#~  name: dcache-password
-#~stringData:
-#~  password: change-me
-#~---
+# Service for clients and operators. Selects only ready nodes.
+apiVersion: v1
+kind: Service
+metadata:
+  name: dcache
+  labels: {app: dcache}
+spec:
+  selector: {app: dcache}
+  ports:
+    - {name: gateway, port: 6379}
+    - {name: cluster, port: 7400}
+    - {name: control, port: 7401}
+---
+# Headless Service that gives each node a stable name, even while it is not ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: dcache-nodes
+  labels: {app: dcache}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app: dcache}
+  ports:
+    - {name: peers, port: 7402}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: dcache
   labels: {app: dcache}
+  annotations: {checksum/pod: "80273bfcafc4ab23"}
 spec:
   serviceName: dcache-nodes
   replicas: 3
@@ -96,19 +97,19 @@ spec:
     metadata:
       labels: {app: dcache}
     spec:
-      # Service link variables would start with DCACHE_ and collide with the node's own.
+      # Service link variables would start with DCACHE_ and collide with dcache's own.
       enableServiceLinks: false
       automountServiceAccountToken: false
-      # 5 s for the preStop hook, 10 s for the switchover and 30 s to persist keys.
-      terminationGracePeriodSeconds: 60
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-        # Preserves the restrictive permissions of the node's files.
+        # Preserves the restrictive permissions of a node's files.
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      # 5 s for the preStop hook, 10 s for the switchover and 30 s to persist keys.
+      terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -116,20 +117,21 @@ spec:
           labelSelector: {matchLabels: {app: dcache}}
       containers:
         - name: dcache
-          image: dcache:latest
+          image: "dcache:latest"
+          imagePullPolicy: IfNotPresent
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
           env:
-            - name: DCACHE_NAME
-              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            - {name: DCACHE_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             # A stable name, independent of the pod's IP address.
-            - {name: DCACHE_ANNOUNCE, value: $(DCACHE_NAME).dcache-nodes}
+            - {name: DCACHE_ANNOUNCE, value: $(DCACHE_NAME).dcache-nodes.$(POD_NAMESPACE).svc}
             # Seed address for joining, and for reconnecting after all pods have new addresses.
             - {name: DCACHE_JOIN, value: 'dcache-nodes:7402'}
-            # A percentage of the limit below. Resident memory can exceed it by 15 %, plus replies that clients have not read.
-            - {name: DCACHE_MEMORY, value: 60%}
+            - {name: DCACHE_MEMORY, value: "60%"}
             - {name: DCACHE_INSECURE, value: 'true'}
-            #~- {name: DCACHE_PASSWORD_FILE, value: /etc/dcache/password/password}
-            #+- {name: DCACHE_TLS_CERT, value: /etc/dcache/tls/tls.crt}
-            #+- {name: DCACHE_TLS_KEY, value: /etc/dcache/tls/tls.key}
           ports:
             - {name: gateway, containerPort: 6379}
             - {name: cluster, containerPort: 7400}
@@ -150,42 +152,36 @@ spec:
             # Gives the Service time to route clients to other nodes.
             preStop: {exec: {command: [sleep, '5']}}
           resources:
-            requests: {cpu: 500m, memory: 2Gi}
-            limits: {memory: 2Gi}
-          securityContext:
-            allowPrivilegeEscalation: false
-            readOnlyRootFilesystem: true
-            capabilities: {drop: [ALL]}
+            limits:
+              memory: 2Gi
+            requests:
+              cpu: 500m
+              memory: 2Gi
           volumeMounts:
             - {name: data, mountPath: /var/lib/dcache}
             - {name: tmp, mountPath: /tmp}
-            #~- {name: password, mountPath: /etc/dcache/password, readOnly: true}
-            #+- {name: tls, mountPath: /etc/dcache/tls, readOnly: true}
       volumes:
         - {name: tmp, emptyDir: {sizeLimit: 1Gi}}
-        #~- {name: password, secret: {secretName: dcache-password}}
-        #+- {name: tls, secret: {secretName: dcache-tls}}
   volumeClaimTemplates:
     - metadata:
         name: data
       spec:
         accessModes: [ReadWriteOnce]
-        # Allow twice the size of the namespaces with --persist.
-        resources: {requests: {storage: 4Gi}}
+        resources: {requests: {storage: "4Gi"}}
 ---
-# Forms the cluster once. Running it again changes nothing.
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: dcache-init
+  # A Job's template is immutable, so its hash is part of the name.
+  name: dcache-init-55d3a95b
   labels: {app: dcache-init}
 spec:
-  backoffLimit: 20
   template:
     metadata:
       labels: {app: dcache-init}
     spec:
-      restartPolicy: OnFailure
+      restartPolicy: Never
+      # Service link variables would start with DCACHE_ and collide with dcache's own.
       enableServiceLinks: false
       automountServiceAccountToken: false
       securityContext:
@@ -193,22 +189,40 @@ spec:
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
+        # Preserves the restrictive permissions of a node's files.
+        fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: init
-          image: dcache:latest
-          args: [cluster, init, --file, /etc/dcache/cluster.yaml, --yes]
-          env:
-            - {name: DCACHE_ENDPOINTS, value: 'dcache-0.dcache-nodes:7401'}
-            #~- {name: DCACHE_USER, value: default}
-            #~- {name: DCACHE_PASSWORD_FILE, value: /etc/dcache/password}
+          image: "dcache:latest"
+          imagePullPolicy: IfNotPresent
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
+          command:
+            - bash
+            - -c
+            - |
+              #!/bin/bash
+              # Forms the cluster, unless it exists. The file may list other nodes than it was formed with.
+              until dcache cluster status -o yaml | grep -x 'formed: true' || dcache cluster init --file /etc/dcache/config/cluster.yaml --yes; do
+                sleep 2
+              done
+          env:
+            - {name: POD_NAMESPACE, valueFrom: {fieldRef: {fieldPath: metadata.namespace}}}
+            # `cluster init` saves a context.
+            - {name: HOME, value: /tmp}
+            - {name: NAME, value: dcache}
+            - {name: DOMAIN, value: dcache-nodes.$(POD_NAMESPACE).svc}
+            - {name: DCACHE_ENDPOINTS, value: '$(NAME)-0.$(DOMAIN):7401'}
+          resources:
+            requests:
+              cpu: 50m
+              memory: 64Mi
           volumeMounts:
-            - {name: cluster, mountPath: /etc/dcache/cluster.yaml, subPath: cluster.yaml}
-            #~- {name: password, mountPath: /etc/dcache/password, subPath: password, readOnly: true}
+            - {name: tmp, mountPath: /tmp}
+            - {name: config, mountPath: /etc/dcache/config, readOnly: true}
       volumes:
-        - {name: cluster, configMap: {name: dcache}}
-        #~- {name: password, secret: {secretName: dcache-password}}
+        - {name: tmp, emptyDir: {sizeLimit: 1Mi}}
+        - {name: config, configMap: {name: dcache, optional: false}}

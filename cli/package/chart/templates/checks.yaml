@@ -1,0 +1,23 @@
+{{- /* Rules that values.schema.json cannot express. This file renders nothing. */}}
+{{- $name := include "dcache.name" . }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]{0,48}$" $name) }}
+  {{- fail (printf "the name %s must start with a letter and have at most 49 letters, digits and hyphens; choose another release name" $name) }}
+{{- end }}
+{{- if ge (int .Values.cluster.replicasPerPartition) (int .Values.replicas) }}
+  {{- fail "cluster.replicasPerPartition must be less than replicas" }}
+{{- end }}
+{{- if and (not .Values.auth.enabled) (or .Values.auth.existingSecret .Values.users) }}
+  {{- fail "auth.existingSecret and users require auth.enabled" }}
+{{- end }}
+{{- if hasKey .Values.users "default" }}
+  {{- fail "the user default is configured by auth, not by users" }}
+{{- end }}
+{{- if and (hasSuffix "%" .Values.memory) (not ((.Values.resources).limits).memory) }}
+  {{- fail "a percentage in memory requires resources.limits.memory" }}
+{{- end }}
+{{- with (lookup "v1" "ConfigMap" .Release.Namespace $name).data }}
+  {{- $old := get . "cluster.yaml" | fromYaml }}
+  {{- if or (ne (int ($old.partitions | default 1024)) (int $.Values.cluster.partitions)) (ne (get $old "failure-timeout" | default "1500ms") $.Values.cluster.failureTimeout) }}
+    {{- fail "cluster.partitions and cluster.failureTimeout cannot be changed after the install" }}
+  {{- end }}
+{{- end }}

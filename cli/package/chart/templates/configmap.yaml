@@ -1,0 +1,47 @@
+{{- $name := include "dcache.name" . }}
+{{- $settings := deepCopy .Values.settings }}
+{{- if .Values.sentinel.enabled }}
+  {{- $settings = merge $settings (dict "sentinel-names" (join "," .Values.sentinel.names)) }}
+{{- end }}
+{{- $documents := list (dict "kind" "Settings" "settings" $settings) }}
+
+{{- $namespaces := deepCopy .Values.namespaces }}
+{{- $defaults := dict }}
+{{- with .Values.persistence.keys }}
+  {{- $namespaces = merge $namespaces (dict "default" dict) }}
+  {{- $defaults = dict "persist" . }}
+{{- end }}
+{{- range $namespace, $fields := $namespaces }}
+  {{- $documents = append $documents (mergeOverwrite (deepCopy $defaults) $fields (dict "kind" "Namespace" "name" $namespace)) }}
+{{- end }}
+
+{{- /* Nodes read the password only at their first start. Declaring it also covers later changes. */}}
+{{- if .Values.auth.enabled }}
+  {{- $documents = append $documents (dict "kind" "User" "name" "default" "rules" "~* &* +@all" "password-file" "/etc/dcache/password/password") }}
+{{- end }}
+{{- range $user, $fields := .Values.users }}
+  {{- $documents = append $documents (merge (omit $fields "existingSecret" "key") (dict "kind" "User" "name" $user "password-file" (print "/etc/dcache/users/" $user))) }}
+{{- end -}}
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: {{ $name }}
+data:
+  # The initial cluster. Later edits have no effect.
+  cluster.yaml: |
+    name: {{ $name }}
+    partitions: {{ .Values.cluster.partitions }}
+    replicas: {{ .Values.cluster.replicasPerPartition }}
+    failure-timeout: {{ .Values.cluster.failureTimeout }}
+    auto-rebalance: true
+    nodes:
+      {{- range until (int .Values.replicas) }}
+      - {{ $name }}-{{ . }}.{{ $name }}-nodes:7402
+      {{- end }}
+  # The input of `dcache apply`. Only the Helm hook reads it.
+  declared.yaml: |
+    {{- range $documents }}
+    ---
+    apiVersion: dcache/v1
+    {{- toYaml . | nindent 4 }}
+    {{- end }}

@@ -1,0 +1,77 @@
+# See `dcache help kubernetes`. Build the image from cli/package/Containerfile.
+image:
+  repository: dcache
+  tag: ''                  # default: the chart's appVersion
+  pullPolicy: IfNotPresent
+  pullSecrets: []          # such as [{name: registry}]
+
+# Number of nodes. Lowering it drains the last nodes first.
+replicas: 3
+
+# Memory for cached data on each node: a size, or a percentage of the limit below.
+# Resident memory can exceed it by 15 %, plus replies that clients have not read.
+memory: 60%
+resources:
+  requests: {cpu: 500m, memory: 2Gi}
+  limits: {memory: 2Gi}
+
+cluster:
+  replicasPerPartition: 1  # besides the primary
+  partitions: 1024         # cannot be changed later
+  failureTimeout: 1500ms   # cannot be changed later
+
+auth:
+  enabled: true
+  existingSecret: ''       # holds the password of the user `default`; if empty, one is generated and kept
+  key: password
+
+tls:
+  existingSecret: ''       # holds tls.crt, tls.key and ca.crt; enables TLS
+  mode: required           # or optional; the control API port always accepts both, for the probes
+
+# Every node has a volume for its identity and the cluster metadata.
+persistence:
+  size: 4Gi                # allow twice the size of the persisted keys
+  storageClass: ''
+  keys: ''                 # 'off', stop, or an interval such as 5m: `persist` for `default` and the namespaces below
+
+zones:
+  enabled: true            # spreads pods by zone, and takes each node's zone from its pod's label
+  whenUnsatisfiable: ScheduleAnyway
+  preferSameZone: false    # routes clients to a node in their zone; needs Kubernetes 1.31
+
+sentinel:
+  enabled: false
+  names: [mymaster]
+
+metrics:
+  serviceMonitor:
+    enabled: false
+    interval: 30s
+    labels: {}
+    user: default          # or one of the users below, with the role `view`
+
+networkPolicy:
+  enabled: true
+  extraClients: []         # NetworkPolicy peers that may connect, besides the pods of this Kubernetes namespace
+
+# These three are applied after every install and upgrade; see `dcache help declarative`.
+namespaces: {}             # such as {sessions: {match: {prefix: 'session:'}, default-ttl: 30m}}
+users: {}                  # such as {app: {rules: '~session:* +@read +@write', existingSecret: app, key: password}}
+settings: {}               # such as {timeout: 5m}
+
+jobs:
+  timeoutSeconds: 1800     # limits each drain and rebalance; give Helm a --timeout to match
+  resources:
+    requests: {cpu: 50m, memory: 64Mi}
+
+# These two apply to the nodes and the Jobs.
+nodeSelector: {}
+tolerations: []
+
+# These apply only to the nodes.
+affinity: {}
+podAnnotations: {}
+extraEnv: []
+extraVolumes: []
+extraVolumeMounts: []
