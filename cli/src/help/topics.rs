@@ -9,9 +9,10 @@ macro_rules! pages {
 }
 
 /// The hand-written pages, as (topic, Markdown), in reading order.
-const PAGES: [(&str, &str); 31] = pages![
+const PAGES: [(&str, &str); 33] = pages![
     "architecture",
     "install",
+    "kubernetes",
     "nodes",
     "production",
     "quickstart",
@@ -41,6 +42,7 @@ const PAGES: [(&str, &str); 31] = pages![
     "monitoring",
     "observability",
     "benchmarking",
+    "api",
 ];
 
 /// The page that is generated from the table of health checks.
