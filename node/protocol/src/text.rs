@@ -27,6 +27,12 @@ pub fn escape_unsafe<'a>(text: &'a str, allowed: &[char]) -> Cow<'a, str> {
     escaped.into()
 }
 
+/// Returns `count` followed by `noun`, which gets an `s` unless the count is 1.
+pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
+    let count = count.to_string();
+    format!("{count} {noun}{}", if count == "1" { "" } else { "s" })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -15,6 +15,7 @@ pub mod enroll;
 pub mod event_log;
 pub mod failback;
 pub mod heartbeat;
+mod join_failures;
 pub mod listener;
 pub mod node_file;
 pub mod operations;

@@ -5,6 +5,7 @@
 //! first log entry. Every step is idempotent, so an interrupted run is completed by running it again. Validation
 //! happens before any node is changed.
 
+use crate::cluster::join_failures::JoinFailures;
 use crate::cluster::rpc::{Call, PeerIdentity, Response};
 use crate::cluster::{Cluster, internal, unavailable};
 use crate::config::data_dir::KnownMembership;
@@ -253,7 +254,7 @@ impl Cluster {
     /// One response is not enough for an existing member: if every node has changed address, the first node to respond
     /// knows only the old addresses of the others.
     pub async fn find_cluster(self: &Arc<Cluster>, endpoints: Vec<String>) {
-        let mut last_error = String::new();
+        let mut failures = JoinFailures::default();
         loop {
             for address in &endpoints {
                 let calls = match dial::resolve(address).await {
@@ -267,11 +268,7 @@ impl Cluster {
                         return;
                     }
                     Ok(()) => {}
-                    Err(error) if error != last_error => {
-                        tracing::info!(door = address, "cannot join the cluster yet: {error}");
-                        last_error = error;
-                    }
-                    Err(_) => {}
+                    Err(error) => failures.log(address, &error, self.is_member()),
                 }
             }
             tokio::time::sleep(JOIN_AGAIN_AFTER).await;
@@ -579,7 +576,7 @@ fn conflict(message: String) -> ApiError {
 fn holds_keys(name: &str, items: u64) -> ApiError {
     ApiError {
         code: ErrorCode::Conflict,
-        message: format!("node {name} already holds {items} keys"),
+        message: format!("node {name} already holds {}", dcache_protocol::text::counted(items, "key")),
         why: Some("a node must be empty to join a cluster".into()),
         hints: vec!["run FLUSHALL on the node first, or discard its keys: dcache cluster init --drop-keys".into()],
     }

@@ -14,6 +14,7 @@
 //! The new node writes nothing before the last step, so a rejected node leaves no state behind.
 
 use crate::cluster::Cluster;
+use crate::cluster::join_failures::JoinFailures;
 use crate::cluster::rpc::{CONTROL_FRAME_BYTES_MAX, Call, Response, read_frame, write_frame};
 use dcache_cluster::metadata::join_tokens::JoinTokenChange;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
@@ -62,18 +63,14 @@ pub fn enroll(addresses: &[String], token: &JoinSecret, node: NodeId) -> Result<
     let runtime = runtime.map_err(|error| ConfigError::failed("cannot contact the cluster").why(error.to_string()))?;
     let config = newcomer(&token.fingerprint).map_err(|error| ConfigError::failed(error.to_string()))?;
     runtime.block_on(async {
-        let mut last_error = String::new();
+        let mut failures = JoinFailures::default();
         loop {
             for address in addresses {
                 let call = tokio::time::timeout(RESPONSE_TIMEOUT, request(address, &config, token, node)).await;
                 match call.unwrap_or_else(|_| Err(Failed::NotYet("request timed out".into()))) {
                     Ok(enrollment) => return Ok(enrollment),
                     Err(Failed::Refused(error)) => return Err(error),
-                    Err(Failed::NotYet(why)) if why != last_error => {
-                        tracing::info!(door = address, "cannot enroll in the cluster yet: {why}");
-                        last_error = why;
-                    }
-                    Err(Failed::NotYet(_)) => {}
+                    Err(Failed::NotYet(why)) => failures.log(address, &why, false),
                 }
             }
             tokio::time::sleep(AGAIN_AFTER).await;
@@ -98,7 +95,8 @@ async fn request(
         Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => Failed::Refused(
             ConfigError::failed(format!("the join token does not match the cluster at {address}"))
                 .why("that cluster's CA is not the one named in the token")
-                .hint("check --join, or create a token on a node of that cluster: dcache cluster token create"),
+                .hint("check that --join is the peer port, which is 7402 by default")
+                .hint("or create a token on a node of that cluster: dcache cluster token create"),
         ),
         _ => Failed::NotYet(format!("TLS handshake failed: {error}")),
     })?;
