@@ -5,7 +5,7 @@ use clap::{Args, Subcommand};
 
 #[derive(Debug, Subcommand)]
 pub enum Cert {
-    /// List each node's certificate and its expiry time
+    /// List each node's peer and client-facing certificates, with their expiry times
     #[command(visible_alias = "ls")]
     List,
     /// Renew every node's certificate now; open peer connections are not interrupted

@@ -71,6 +71,16 @@ impl Data {
         self.timeout
     }
 
+    /// Sets the timeout of later calls.
+    pub fn set_timeout(&mut self, timeout: Duration) {
+        self.timeout = timeout;
+    }
+
+    /// Waits for a value that the node sends without a request, such as a message for a subscriber.
+    pub async fn receive(&mut self) -> Result<Value, Error> {
+        self.values(&[], 1).await?.pop().ok_or_else(|| self.malformed("no message".into()))
+    }
+
     /// Returns the address of the connected gateway port.
     pub fn address(&self) -> &str {
         &self.address

@@ -2,7 +2,7 @@
 
 use crate::{Control, Error};
 use dcache_protocol::control::List;
-use dcache_protocol::tls::{CertificateStatus, JoinToken, JoinTokenRequest};
+use dcache_protocol::tls::{CertificateStatus, JoinToken, JoinTokenRequest, JoinTokenStatus};
 use reqwest::Method;
 
 impl Control {
@@ -14,6 +14,11 @@ impl Control {
     /// Creates a token with which new nodes can join the cluster.
     pub async fn create_join_token(&self, request: JoinTokenRequest) -> Result<JoinToken, Error> {
         self.change(Method::POST, "/v1/join-tokens", Some(&request)).await
+    }
+
+    /// Lists the join tokens that can still admit a node.
+    pub async fn join_tokens(&self) -> Result<Vec<JoinTokenStatus>, Error> {
+        Ok(self.read::<List<JoinTokenStatus>>("/v1/join-tokens").await?.items)
     }
 
     /// Makes every node issue itself a new peer certificate.

@@ -8,7 +8,7 @@ mod maxmemory_policy;
 mod pins;
 
 pub use fit::{ClusterShape, Misfit, MisfitKind};
-pub use maxmemory_policy::EvictionScope;
+pub use maxmemory_policy::{EvictionScope, POLICIES as MAXMEMORY_POLICIES};
 pub use pins::Pins;
 
 use crate::level::{EVICTION_SCOPE, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, level_first};

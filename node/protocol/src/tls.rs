@@ -117,6 +117,26 @@ pub struct NodeCertificate {
     pub renews_unix_ms: u64,
 }
 
+/// The certificate that a node presents to clients, from `--tls-cert`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct ServerCertificate {
+    /// The serial number in hex.
+    pub serial: String,
+    /// The start of the validity period, in Unix milliseconds.
+    pub issued_unix_ms: u64,
+    /// Expiry time, in Unix milliseconds.
+    pub expires_unix_ms: u64,
+}
+
+impl From<&Certificate> for ServerCertificate {
+    fn from(certificate: &Certificate) -> ServerCertificate {
+        let ms = |seconds: i64| u64::try_from(seconds).unwrap_or_default().saturating_mul(1000);
+        let Certificate { serial, starts_at, expires_at, .. } = certificate;
+        ServerCertificate { serial: serial.clone(), issued_unix_ms: ms(*starts_at), expires_unix_ms: ms(*expires_at) }
+    }
+}
+
 /// The encryption state of all peer connections in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase", default)]
@@ -141,6 +161,20 @@ pub struct JoinToken {
     pub uses: u16,
 }
 
+/// A join token that can still admit a node, without its secret. An item of kind `JoinTokenList`.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase", default)]
+pub struct JoinTokenStatus {
+    /// The first hex digits of the secret's SHA-256 hash.
+    pub id: String,
+    /// Expiry time, in Unix milliseconds.
+    pub expires_unix_ms: u64,
+    /// The number of nodes that may join with the token.
+    pub uses: u16,
+    /// The number of nodes that have used the token.
+    pub used: u16,
+}
+
 /// A request to create a [`JoinToken`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -159,6 +193,9 @@ pub struct CertificateStatus {
     pub node: String,
     /// The certificate, or `None` if the node has none or did not respond.
     pub certificate: Option<NodeCertificate>,
+    /// The certificate that the node presents to clients. Absent from the response to a rotation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_certificate: Option<ServerCertificate>,
     /// The reason why the node did not respond or did not renew its certificate.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub error: Option<String>,

@@ -11,7 +11,7 @@ use dcache_protocol::tls::CertificateStatus;
 
 const COLUMNS: &[Column] = &[
     Column::new("NODE", "node name"),
-    Column::new("SERIAL", "serial number of the certificate, or - if the node has none"),
+    Column::new("SERIAL", "serial number of the peer certificate, or - if the node has none"),
     Column::new("ISSUED", "issue time"),
     Column::new("RENEWS", "time of the next automatic renewal"),
     Column::new("EXPIRES", "expiry time"),
@@ -20,7 +20,7 @@ const COLUMNS: &[Column] = &[
     Column::new("ERROR", "reason why the certificate could not be fetched or renewed").wide(),
 ];
 
-const FIELDS: &[&str] = &["items", "each with", "node", "certificate", "error"];
+const FIELDS: &[&str] = &["items", "each with", "node", "certificate", "serverCertificate", "error"];
 
 pub async fn run(app: &App, verb: Cert) -> Result<Exit> {
     if is_describing(app) {
@@ -40,7 +40,7 @@ pub async fn run(app: &App, verb: Cert) -> Result<Exit> {
         return Ok(Exit::Partial);
     }
     if all.iter().all(|status| status.certificate.is_none()) {
-        app.out.next("issue a certificate to each node: dcache cluster secure");
+        app.out.next("issue a peer certificate to each node: dcache cluster secure");
     }
     Ok(Exit::Ok)
 }
@@ -50,7 +50,7 @@ fn print(app: &App, all: &[CertificateStatus]) -> Result<()> {
         return app.out.list("CertificateList", all);
     }
     let mut table = Table::new(COLUMNS);
-    for CertificateStatus { node, certificate, error } in all {
+    for CertificateStatus { node, certificate, error, .. } in all {
         let of = |text: fn(&dcache_protocol::tls::NodeCertificate) -> String| {
             certificate.as_ref().map_or_else(|| "-".to_string(), text)
         };
@@ -65,5 +65,14 @@ fn print(app: &App, all: &[CertificateStatus]) -> Result<()> {
             error.as_ref().map_or_else(|| "-".into(), |why| clean(why)),
         ]);
     }
-    app.out.table(&table)
+    app.out.table(&table)?;
+    // Scripts expect one row for each node on stdout.
+    for status in all {
+        if let Some(server) = &status.server_certificate {
+            let (node, serial, expiry) =
+                (clean(&status.node), clean(&server.serial), rfc3339_seconds(server.expires_unix_ms));
+            app.out.status(&format!("{node}: client-facing certificate {serial} expires {expiry}"));
+        }
+    }
+    Ok(())
 }

@@ -6,6 +6,7 @@ use crate::events::NewEvent;
 use crate::failover::{Change, Configuration, Member};
 use dcache_protocol::control::{EventKind, Severity};
 use dcache_protocol::operation::{OperationId, OperationState, Totals};
+use dcache_protocol::text::counted;
 use dcache_protocol::{NodeId, NodeRecord, NodeState, PartitionId, Share};
 
 /// The state captured before a command is applied, used to determine its effects.
@@ -91,8 +92,8 @@ impl Before {
                 let detail = format!(
                     "{}, {}, {} per partition",
                     counted(nodes.len(), "node"),
-                    counted(spec.partitions.into(), "partition"),
-                    counted(spec.replicas.into(), "replica")
+                    counted(spec.partitions, "partition"),
+                    counted(spec.replicas, "replica")
                 );
                 vec![NewEvent { node: None, detail, ..NewEvent::of_node(EventKind::ClusterFormed, "") }]
             }
@@ -240,11 +241,6 @@ impl Before {
         }
         events
     }
-}
-
-/// Formats a count with a noun that has a regular plural.
-fn counted(count: usize, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Returns the event for an operation step, or `None` if the step is too minor to report.

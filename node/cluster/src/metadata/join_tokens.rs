@@ -35,7 +35,8 @@ pub struct JoinTokenRecord {
 }
 
 impl JoinTokenRecord {
-    fn is_over(&self, now_unix_ms: u64) -> bool {
+    /// Returns whether the token has expired or has no uses left.
+    pub fn is_over(&self, now_unix_ms: u64) -> bool {
         self.used >= self.uses || self.expires_unix_ms <= now_unix_ms
     }
 }

@@ -107,6 +107,7 @@ impl Node {
             // The caller fills in the fields that depend on I/O.
             connections_cut: 0,
             links: Default::default(),
+            server_certificate: None,
             host: Default::default(),
             disk: None,
             moves: self.move_progress(),

@@ -64,6 +64,9 @@ pub struct NodeReport {
     pub replication: ReplicationStats,
     /// The encryption state of the node's peer connections.
     pub links: LinkStats,
+    /// The certificate that the node presents to clients, if it has one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub server_certificate: Option<crate::tls::ServerCertificate>,
     /// Statistics of the node's host.
     pub host: HostStats,
     /// Persistence statistics, or `None` if the node is not configured to persist any keys.

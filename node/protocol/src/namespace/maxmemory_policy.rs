@@ -27,7 +27,8 @@ impl EvictionScope {
     }
 }
 
-const POLICIES: [(&str, EvictionScope, Eviction); 8] = [
+/// The values of Redis's `maxmemory-policy`, each with its equivalent.
+pub const POLICIES: [(&str, EvictionScope, Eviction); 8] = [
     ("volatile-lru", EvictionScope::Expiring, Eviction::Lru),
     ("volatile-lfu", EvictionScope::Expiring, Eviction::Lfu),
     ("volatile-random", EvictionScope::Expiring, Eviction::Random),

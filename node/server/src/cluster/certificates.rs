@@ -86,11 +86,11 @@ impl Cluster {
     pub async fn certificates(self: &Arc<Cluster>) -> Vec<CertificateStatus> {
         let metadata = self.metadata();
         let calls = metadata.nodes.values().map(|node| async move {
-            let (certificate, error) = match self.report_of(node).await {
-                Ok(report) => (report.links.certificate, None),
-                Err(why) => (None, Some(why)),
+            let (certificate, server_certificate, error) = match self.report_of(node).await {
+                Ok(report) => (report.links.certificate, report.server_certificate, None),
+                Err(why) => (None, None, Some(why)),
             };
-            CertificateStatus { node: node.name.clone(), certificate, error }
+            CertificateStatus { node: node.name.clone(), certificate, server_certificate, error }
         });
         sorted(join_all(calls).await)
     }
@@ -114,7 +114,7 @@ impl Cluster {
                 Response::Failed(error) => (None, Some(error.message)),
                 _ => (None, Some("unexpected response".into())),
             };
-            CertificateStatus { node: node.name.clone(), certificate, error }
+            CertificateStatus { node: node.name.clone(), certificate, server_certificate: None, error }
         });
         Ok(sorted(join_all(calls).await))
     }

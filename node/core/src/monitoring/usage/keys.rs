@@ -58,7 +58,8 @@ fn summary_of(namespace: String, keys: &[(StoredKey, f64)]) -> NamespaceSample {
         bytes_p50: quantile(sizes(), 0.5).unwrap_or_default(),
         bytes_p99: quantile(sizes(), 0.99).unwrap_or_default(),
         bytes_max: sizes().map(|(bytes, _)| bytes).max().unwrap_or_default(),
-        expiring: ttls().map(|(_, weight)| weight).sum::<f64>() / all,
+        // An empty `sum` of floats is -0.
+        expiring: ttls().fold(0.0, |sum, (_, weight)| sum + weight) / all,
         ttl_ms_p50: quantile(ttls(), 0.5),
         ttl_ms_p99: quantile(ttls(), 0.99),
         types,

@@ -33,6 +33,7 @@ impl Cluster {
     pub fn report(&self) -> NodeReport {
         let mut report = self.shared.core.report(process::resident_bytes(), self.shared.buffers.held());
         report.links = self.shared.links.stats();
+        report.server_certificate = self.shared.tls.as_ref().map(|tls| (&tls.certificate()).into());
         report.disk = self.metadata().persists().then(|| self.shared.store.stats());
         report.connections_cut = self.shared.cut.all();
         report.host = self.shared.host.stats();
