@@ -7,7 +7,7 @@ use crate::cluster::internal;
 use axum::extract::State;
 use dcache_protocol::Role;
 use dcache_protocol::control::List;
-use dcache_protocol::tls::{CertificateStatus, JoinToken, JoinTokenRequest};
+use dcache_protocol::tls::{CertificateStatus, JoinToken, JoinTokenRequest, JoinTokenStatus};
 use std::time::Duration;
 
 /// Maximum lifetime of a join token.
@@ -19,6 +19,7 @@ pub fn routes() -> Routes {
         .post(Role::Admin, "/v1/certificates/rotate", "certificate.rotate", certificate_rotate)
         // Admin only, because anyone with a join token can obtain the cluster key.
         .post(Role::Admin, "/v1/join-tokens", "token.join", token_create)
+        .get(Role::Admin, "/v1/join-tokens", token_list)
 }
 
 async fn certificate_list(State(cluster): ClusterState) -> ApiResult<List<CertificateStatus>> {
@@ -30,6 +31,17 @@ async fn certificate_rotate(State(cluster): ClusterState) -> ApiResult<List<Cert
     let rotating = tokio::spawn(async move { cluster.rotate_certificates().await });
     let items = rotating.await.map_err(|error| internal(error.to_string()))??;
     wrap("CertificateList", List { items })
+}
+
+async fn token_list(State(cluster): ClusterState) -> ApiResult<List<JoinTokenStatus>> {
+    let (metadata, now) = (cluster.metadata(), dcache_node_io::sys::process::unix_ms());
+    let items = metadata.tokens.iter().filter(|token| !token.is_over(now)).map(|token| JoinTokenStatus {
+        id: token.hash.chars().take(8).collect(),
+        expires_unix_ms: token.expires_unix_ms,
+        uses: token.uses,
+        used: token.used,
+    });
+    wrap("JoinTokenList", List { items: items.collect() })
 }
 
 async fn token_create(State(cluster): ClusterState, Json(request): Json<JoinTokenRequest>) -> ApiResult<JoinToken> {
