@@ -10,6 +10,7 @@ use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_protocol::control::{API_VERSION, Envelope};
 use dcache_protocol::operation::{OperationKind, Pace, Plan, PlannedMove, PlannedShare};
 use dcache_protocol::size::{format_duration_ms, format_size};
+use dcache_protocol::text::counted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::Path;
@@ -205,8 +206,10 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
         let replicas: u64 = held.iter().map(|share| u64::from(share.replicas_before)).sum();
         let targets: BTreeSet<&str> = plan.moves.iter().flat_map(new_holders).collect();
         let further = replicas.saturating_sub(primaries);
-        lines
-            .push(format!("  holds   {primaries} primaries and {further} replicas, moving to {} nodes", targets.len()));
+        lines.push(format!(
+            "  holds   {primaries} primaries and {further} replicas, moving to {}",
+            counted(targets.len(), "node")
+        ));
     }
     lines.extend(after(plan));
     lines.extend(remarks(plan));
@@ -232,7 +235,7 @@ fn after(plan: &Plan) -> Option<String> {
         (Some(before), Some(then)) => format!(", memory {before} % -> {then} %"),
         _ => String::new(),
     };
-    Some(format!("  after   {} nodes, {each}{memory}", holding.len()))
+    Some(format!("  after   {}, {each}{memory}", counted(holding.len(), "node")))
 }
 
 /// Writes a plan to `path` as YAML, for `rebalance apply`.
