@@ -14,6 +14,7 @@ pub mod config;
 pub mod context;
 pub mod data;
 pub mod keys;
+pub mod line;
 pub mod manual;
 pub mod metrics;
 pub mod namespace;
@@ -30,7 +31,7 @@ use self::cert::Cert;
 use self::cluster::ClusterVerb;
 use self::config::ConfigVerb;
 use self::context::ContextVerb;
-use self::data::{Del, Exists, Get, Incr, Invalidate, Mget, Scan, Set, Ttl};
+use self::data::{Del, Exec, Exists, Get, Incr, Invalidate, Mget, Scan, Set, Ttl};
 use self::keys::KeysVerb;
 use self::manual::{Completions, Help, Man};
 use self::metrics::MetricsVerb;
@@ -59,7 +60,7 @@ pub struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Print the value of a key, byte for byte
+    /// Print a string byte for byte, or a collection as a table
     Get(Get),
     /// Get the values of several keys
     Mget(Mget),
@@ -77,6 +78,8 @@ pub enum Verb {
     Incr(Incr),
     /// List keys
     Scan(Scan),
+    /// Run any Redis command, with the context's login and TLS
+    Exec(Exec),
     /// Import keys from an RDB file, a running Redis server, CSV or NDJSON
     Import(Import),
     /// Export keys as an RDB file for Redis and Valkey, or as CSV or NDJSON
@@ -105,6 +108,8 @@ pub enum Verb {
     Login(LoginArgs),
     /// Log out and revoke the saved token
     Logout,
+    /// Show the current user, role and context
+    Whoami,
     /// Manage expiring API tokens
     #[command(subcommand, disable_help_subcommand = true)]
     Token(TokenVerb),
@@ -143,6 +148,7 @@ pub enum Verb {
     #[command(subcommand, disable_help_subcommand = true, visible_alias = "ctx")]
     Context(ContextVerb),
     /// Generate shell completions
+    #[command(alias = "completion")]
     Completions(Completions),
     /// Show or generate man pages
     Man(Man),

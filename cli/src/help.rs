@@ -7,8 +7,10 @@ pub mod docs;
 mod examples;
 pub mod layout;
 pub mod redis_commands;
+pub mod roles;
 pub mod suggestions;
 pub mod topics;
+pub mod usage;
 
 use dcache_app::verbs::GROUPS;
 
@@ -88,7 +90,7 @@ pub fn top_page(tree: &Command) -> String {
     }
     page.push_str(
         "\nGlobal options: -c CONTEXT, --endpoint HOST:PORT, -o table|wide|json|yaml|ndjson|name,\n-q, -v, \
-             -y, --timeout DUR, --color WHEN; for the full list, run dcache COMMAND --help\n\nTopics (dcache \
+             -y, --timeout DUR, --color WHEN; for the full list, run dcache help options\n\nTopics (dcache \
              help TOPIC)\n",
     );
     page.push_str(&wrapped(&topics::listing(), 2));
@@ -100,6 +102,7 @@ pub fn topic(name: &str) -> Option<String> {
     Some(match name {
         "exit-codes" => exit_codes(),
         "environment" => environment(),
+        "options" => Cli::command().help_template("Global options\n\n{options}").render_long_help().to_string(),
         "formats" => FORMATS.into(),
         "patterns" => PATTERNS.into(),
         "glossary" => GLOSSARY.into(),
@@ -179,6 +182,13 @@ Output formats (-o)
   ndjson   one JSON object per line, for each list item or each refresh of --watch
   name     names only, one per line
   help     a description of the command's columns and fields
+
+-o jsonpath=TEMPLATE prints parts of the JSON object, as kubectl does. A template is text with {PATH},
+{\"literal\"} and {range PATH}...{end}. A path consists of .field, ['field'], [N], [*] and
+[?(@.field==VALUE)], or !=. For example: -o jsonpath='{.items[*].name}'
+
+Some names are kept for existing scripts. In JSON, copies and backups count replicas, and opsASecond
+means opsPerSecond. --columns accepts REPLICAS for a node's COPIES, and EXPIRES for ENDS.
 
 Data is written to stdout and everything else to stderr. Numbers in JSON are unformatted bytes,
 milliseconds or counts. With json and ndjson, an error is written to stderr as one JSON object:
@@ -276,6 +286,7 @@ mod tests {
                 let begins = line.find("dcache").unwrap();
                 let command = line[begins..].split(['|', '>', '<', '&', ')']).next().unwrap();
                 let words = command.split_whitespace().map(|word| word.trim_matches('\''));
+                let words = crate::args::line::CommandLine::new(&tree, words.map(Into::into).collect()).args;
                 tree.try_get_matches_from_mut(words).unwrap_or_else(|error| panic!("{line}: {error}"));
             }
         }
@@ -295,6 +306,7 @@ mod tests {
             for arg in command.get_arguments() {
                 let expected = match arg.get_short() {
                     Some('o') => "output",
+                    Some('f') if arg.get_id() == "follow" => "follow",
                     Some('f') => "file",
                     Some('n') => "namespace",
                     Some('c') => "context",

@@ -8,8 +8,9 @@ mod help;
 mod local;
 
 use args::Cli;
+use args::line::CommandLine;
 use clap::FromArgMatches;
-use clap::error::{ContextKind, ContextValue, ErrorKind};
+use clap::error::ErrorKind;
 use clap::parser::ValueSource;
 use dcache_app::error::CliError;
 use dcache_app::exit::Exit;
@@ -29,11 +30,18 @@ fn run() -> Exit {
         return Exit::Ok;
     }
     bug::on_demand();
-    let (cli, out) = match parse() {
+    let args = match command::redis_server::is_program() {
+        // The node reads the real arguments as directives. The environment supplies its flags.
+        true => ["dcache", "node", "start"].map(Into::into).into(),
+        false => std::env::args_os().collect(),
+    };
+    let tree = help::tree();
+    let line = CommandLine::new(&tree, args);
+    let (cli, out) = match parse(tree, &line) {
         Ok(parsed) => parsed,
         Err(exit) => return exit,
     };
-    match command::run(cli, &out) {
+    match command::run(cli, &out).map_err(|error| help::roles::name_required_role(&line, error)) {
         Ok(exit) => exit,
         Err(error) => {
             out.error(&error);
@@ -45,15 +53,11 @@ fn run() -> Exit {
 
 /// Parses the command line. For `--help`, `--version` or a usage error, prints the message and returns the exit code as
 /// `Err`.
-fn parse() -> Result<(Cli, Output), Exit> {
-    let args: Vec<std::ffi::OsString> = match command::redis_server::is_program() {
-        // The node reads the real arguments as directives. The environment supplies its flags.
-        true => ["dcache", "node", "start"].map(Into::into).into(),
-        false => std::env::args_os().collect(),
-    };
-    let (format, colour) = guess(&args, std::env::var("DCACHE_OUTPUT").ok().as_deref());
+fn parse(tree: clap::Command, line: &CommandLine) -> Result<(Cli, Output), Exit> {
+    let args = &line.args;
+    let (format, colour) = guess(args, std::env::var("DCACHE_OUTPUT").ok().as_deref());
     let early = Output::before_parsing(format, colour);
-    let parsed = help::tree().try_get_matches_from(&args).and_then(|matches| {
+    let parsed = tree.try_get_matches_from(args).and_then(|matches| {
         let mut cli = Cli::from_arg_matches(&matches)?;
         cli.global.scales_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
         Ok(cli)
@@ -65,34 +69,21 @@ fn parse() -> Result<(Cli, Output), Exit> {
         }
         Err(error) => error,
     };
-    match error.kind() {
-        ErrorKind::DisplayHelp | ErrorKind::DisplayVersion => match early.page(&error.render()) {
-            Ok(()) => Err(Exit::Ok),
-            Err(error) => {
-                early.error(&error);
-                Err(error.exit)
-            }
-        },
-        _ => {
-            let text = error.render().to_string();
-            early.error(&pointed(usage_error(text.trim_end()), &error, &args));
-            Err(Exit::Usage)
+    let printed = match error.kind() {
+        ErrorKind::DisplayHelp if suggestions::is_host_flag(line) => {
+            Err(CliError::usage("-h prints help and does not select a host").hint(suggestions::ENDPOINT))
         }
-    }
-}
-
-/// If an unknown subcommand is a familiar name from another tool, replaces clap's spelling suggestions with the dcache
-/// equivalent.
-fn pointed(cli_error: CliError, error: &clap::Error, args: &[std::ffi::OsString]) -> CliError {
-    let args: Vec<&str> = args.iter().filter_map(|arg| arg.to_str()).collect();
-    let unknown = match error.get(ContextKind::InvalidSubcommand) {
-        Some(ContextValue::String(arg)) => arg,
-        _ => return cli_error,
+        ErrorKind::DisplayHelp => early.page(&help::usage::requested(line).unwrap_or_else(|| error.render())),
+        ErrorKind::DisplayVersion => early.page(&error.render()),
+        _ => {
+            let usage = usage_error(error.render().to_string().trim_end());
+            Err(CliError {
+                hints: suggestions::for_error(line, &error).map_or(usage.hints, |hint| vec![hint]),
+                ..usage
+            })
+        }
     };
-    match suggestions::to(&args, unknown) {
-        Some(instead) => CliError { hints: vec![instead], ..cli_error },
-        None => cli_error,
-    }
+    Err(printed.inspect_err(|error| early.error(error)).map_or_else(|error| error.exit, |()| Exit::Ok))
 }
 
 /// Converts clap's error text to a [`CliError`]. The first line becomes the message, and the tips and the usage line

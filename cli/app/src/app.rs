@@ -78,5 +78,5 @@ fn trace(out: &Output, exchange: &Exchange<'_>) {
 
 /// Returns whether `-o help` was given, in which case a command describes its output instead of running.
 pub fn is_describing(app: &App) -> bool {
-    app.global.output == Format::Help
+    app.global.output.format == Format::Help
 }

@@ -173,6 +173,8 @@ fn target() -> Option<(Target, Profiles)> {
     let profiles = Profiles::load().ok()?;
     // clap does not pass the line to a completer. It is in the process arguments, after `-- dcache`.
     let words: Vec<String> = std::env::args_os().filter_map(|word| word.into_string().ok()).collect();
+    // Bash and zsh pass the words as typed, with their quotes.
+    let words: Vec<String> = words.iter().map(|word| word.replace(['"', '\''], "")).collect();
     let line = words.iter().map(String::as_str).skip_while(|word| *word != "--").skip(1);
     let global = Global::parse_from(&connection_flags(line))?;
     let target = profiles.target(&global).ok()?;

@@ -106,6 +106,9 @@ impl CliError {
             }
             "NOPERM" => CliError::new(Exit::Auth, rest)
                 .hint("check permissions: dcache user list; see recent denials: dcache user log"),
+            "WRONGTYPE" => {
+                CliError::failed(text).hint("show the key's type: dcache exec TYPE KEY; print any key: dcache get KEY")
+            }
             "NOPROTO" => CliError::new(Exit::Version, rest),
             _ if is_too_large(rest) => CliError::new(Exit::Limit, rest)
                 .hint("give each node more memory (dcache node start --memory), or split the value"),
@@ -144,6 +147,18 @@ impl From<ClientError> for CliError {
             }
             ClientError::Unreachable { tried } => {
                 let list: Vec<String> = tried.iter().map(|(endpoint, why)| format!("{endpoint}: {why}")).collect();
+                // These failures mean that something is listening.
+                let is_other_port = |why: &str| {
+                    ["invalid http", "connection reset", "connection closed"].iter().any(|text| why.contains(text))
+                };
+                if let [(endpoint, why)] = &tried[..]
+                    && is_other_port(why)
+                {
+                    return CliError::new(Exit::Unreachable, format!("{endpoint} did not respond as a control API"))
+                        .why(why)
+                        .hint("by default, the control API is on port 7401")
+                        .hint("6379 and 7400 are Redis ports, and 7402 is the peer port");
+                }
                 CliError::new(Exit::Unreachable, "no endpoint responded")
                     .why(list.join("; "))
                     .hint(

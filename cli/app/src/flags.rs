@@ -1,5 +1,6 @@
 //! The flags that every command accepts, and parsers for flag values.
 
+pub mod output;
 pub mod tls;
 pub mod value;
 
@@ -43,7 +44,8 @@ pub struct Global {
 
     /// Output format; `help` lists the command's columns and fields
     #[arg(short, long, global = true, env = "DCACHE_OUTPUT", value_name = "FORMAT", default_value = "table")]
-    pub output: Format,
+    #[arg(value_parser = output::OutputParser)]
+    pub output: output::OutputFlag,
 
     /// Omit the header row of tables
     #[arg(long, global = true)]

@@ -115,6 +115,24 @@ impl GatewayClient {
         Ok(())
     }
 
+    /// Selects the database of `--db`, if there is one. It must be able to contain keys of the selected namespace.
+    pub async fn select(&mut self, database: Option<u16>) -> Result<()> {
+        let Some(number) = database else { return Ok(()) };
+        if !self.databases().contains(&number) {
+            return Err(CliError::usage(format!("--db is {number}, but the namespace is database {}", self.database)));
+        }
+        if number != self.database {
+            self.call(&["SELECT", &number.to_string()]).await?;
+            self.database = number;
+        }
+        Ok(())
+    }
+
+    /// Returns the underlying connection, for commands that block or stream.
+    pub fn connection(&mut self) -> &mut Data {
+        &mut self.data
+    }
+
     async fn find_gateways(&self) -> Gateways {
         let own = self.data.address().to_string();
         let mut addresses = vec![own.clone()];
@@ -243,8 +261,10 @@ async fn log_in(data: &mut Data, login: Option<&(String, String)>) -> Result<()>
 }
 
 /// The commands that the CLI sends and that change nothing.
-const READS: [&[u8]; 10] =
-    [b"GET", b"EXISTS", b"PTTL", b"SCAN", b"SELECT", b"MEMORY", b"TYPE", b"STRLEN", b"DBSIZE", b"DUMP"];
+const READS: [&[u8]; 15] = [
+    b"GET", b"EXISTS", b"PTTL", b"SCAN", b"SELECT", b"MEMORY", b"TYPE", b"STRLEN", b"DBSIZE", b"DUMP", b"HSCAN",
+    b"SSCAN", b"LRANGE", b"ZRANGE", b"XRANGE",
+];
 
 /// Returns `true` if none of `requests` changes anything, so that the outcome of a failure is known.
 fn are_reads<A: AsRef<[u8]>>(requests: &[impl AsRef<[A]>]) -> bool {

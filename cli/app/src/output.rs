@@ -7,8 +7,10 @@
 //! replaced with escape codes, or removed, when the text is written. Control characters in user data are escaped before
 //! it is displayed.
 
+mod jsonpath;
 mod progress;
 
+pub use jsonpath::Template;
 pub use progress::{Board, BoardReading, LiveLine, TransferProgress, WorkProgress};
 
 use crate::error::{CliError, Result, nearest};
@@ -16,7 +18,7 @@ use crate::exit::Exit;
 use crate::flags::{Colour, Format, Global};
 use comfy_table::{CellAlignment, TableStyle};
 use dcache_protocol::control::{Envelope, List};
-use dcache_protocol::text::is_unsafe_to_display;
+use dcache_protocol::text::{escape_unsafe, is_unsafe_to_display};
 use serde::Serialize;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
@@ -34,6 +36,7 @@ pub struct Output {
     pub quiet: bool,
     /// The number of times that `--verbose` was given.
     pub verbose: u8,
+    template: Option<Template>,
     headers: bool,
     columns: Vec<String>,
     colour_data: bool,
@@ -45,7 +48,8 @@ impl Output {
     pub fn new(global: &Global) -> Output {
         let (is_terminal, stderr_is_terminal) = (io::stdout().is_terminal(), io::stderr().is_terminal());
         Output {
-            format: global.output,
+            format: global.output.format,
+            template: global.output.template.clone(),
             is_terminal,
             stderr_is_terminal,
             quiet: global.quiet,
@@ -66,6 +70,7 @@ impl Output {
             stderr_is_terminal,
             quiet: false,
             verbose: 0,
+            template: None,
             headers: true,
             columns: Vec::new(),
             colour_data: colour_for(colour, is_terminal),
@@ -166,12 +171,34 @@ impl Output {
 
     /// Writes one item of a stream to stdout as a line of JSON.
     pub fn json_line<T: Serialize>(&self, item: &T) -> Result<()> {
+        if let Some(template) = &self.template {
+            return self.templated(template, item, true);
+        }
         let mut text = serde_json::to_string(item).map_err(|error| CliError::new(Exit::Bug, error.to_string()))?;
         text.push('\n');
         self.data(text.as_bytes())
     }
 
+    /// Writes the parts of `value` that `template` selects. If `ends_line` is set, adds a missing final newline.
+    fn templated<T: Serialize>(&self, template: &Template, value: &T, ends_line: bool) -> Result<()> {
+        let value = serde_json::to_value(value).map_err(|error| CliError::new(Exit::Bug, error.to_string()))?;
+        let mut text = String::new();
+        if !template.render(&value, &mut text) {
+            self.status("the template matched nothing; to see the fields, use -o json");
+        }
+        if ends_line && !text.ends_with('\n') {
+            text.push('\n');
+        }
+        match self.is_terminal {
+            true => self.data(escape_unsafe(&text, &['\n', '\t']).as_bytes()),
+            false => self.data(text.as_bytes()),
+        }
+    }
+
     fn serialized<T: Serialize>(&self, value: &T) -> Result<()> {
+        if let Some(template) = &self.template {
+            return self.templated(template, value, self.is_terminal);
+        }
         let bug = |why: String| CliError::new(Exit::Bug, "cannot serialize the result in the selected format").why(why);
         let text = match self.format {
             Format::Yaml => serde_yaml::to_string(value).map_err(|error| bug(error.to_string()))?,
@@ -198,7 +225,9 @@ impl Output {
         let mut drawn = comfy_table::Table::new();
         drawn.load_style(TableStyle::new());
         if self.headers && self.format != Format::Name {
-            drawn.set_header(chosen.iter().map(|&index| table.columns[index].name));
+            let is_selected = |alias: &&str| self.columns.iter().any(|name| name.eq_ignore_ascii_case(alias));
+            let header = |column: &Column| column.alias.filter(is_selected).unwrap_or(column.name);
+            drawn.set_header(chosen.iter().map(|&index| header(&table.columns[index])));
         }
         for row in &table.rows {
             drawn.add_row(chosen.iter().map(|&index| row[index].as_str()));
@@ -229,14 +258,17 @@ impl Output {
             return Ok(shown.map(|(index, _)| index).collect());
         }
         let find = |name: &String| {
-            columns.iter().position(|column| column.name.eq_ignore_ascii_case(name)).ok_or_else(|| {
-                let known: Vec<&str> = columns.iter().map(|column| column.name).collect();
-                let error = CliError::usage(format!("no column named {name:?}"));
-                match nearest(name, &known).first() {
-                    Some(near) => error.hint(format!("did you mean {near}?")),
-                    None => error.hint(format!("available columns: {}", known.join(", "))),
-                }
-            })
+            let is_name = |known: &str| known.eq_ignore_ascii_case(name);
+            columns.iter().position(|column| is_name(column.name) || column.alias.is_some_and(is_name)).ok_or_else(
+                || {
+                    let known: Vec<&str> = columns.iter().map(|column| column.name).collect();
+                    let error = CliError::usage(format!("no column named {name:?}"));
+                    match nearest(name, &known).first() {
+                        Some(near) => error.hint(format!("did you mean {near}?")),
+                        None => error.hint(format!("available columns: {}", known.join(", "))),
+                    }
+                },
+            )
         };
         self.columns.iter().map(find).collect()
     }
@@ -250,7 +282,8 @@ impl Output {
         }
         for column in columns {
             let wide = if column.is_wide { " (only with -o wide)" } else { "" };
-            let _ = writeln!(text, "  {:width$}  {}{wide}", column.name, column.about);
+            let alias = column.alias.map(|alias| format!("; also named {alias}")).unwrap_or_default();
+            let _ = writeln!(text, "  {:width$}  {}{alias}{wide}", column.name, column.about);
         }
         let _ = writeln!(text, "JSON, YAML: kind {kind}, with {}", fields.join(", "));
         self.data(text.as_bytes())
@@ -260,7 +293,9 @@ impl Output {
     pub fn error(&self, error: &CliError) {
         match self.format {
             _ if error.exit == Exit::ClosedPipe => {}
-            Format::Json | Format::Ndjson => write_stderr_bytes(error_json(error).as_bytes()),
+            Format::Json | Format::Ndjson if self.template.is_none() => {
+                write_stderr_bytes(error_json(error).as_bytes())
+            }
             _ if error.is_brief && self.quiet => {}
             _ if error.is_brief => self.write_stderr(&format!("dcache: {}", clean(&error.message))),
             _ => self.write_stderr(error_text(error).trim_end()),
@@ -457,6 +492,7 @@ pub struct Column {
     pub name: &'static str,
     /// The description that `-o help` shows.
     pub about: &'static str,
+    alias: Option<&'static str>,
     is_wide: bool,
     is_number: bool,
 }
@@ -464,12 +500,17 @@ pub struct Column {
 impl Column {
     /// Creates a left-aligned column that is shown by default.
     pub const fn new(name: &'static str, about: &'static str) -> Column {
-        Column { name, about, is_wide: false, is_number: false }
+        Column { name, about, alias: None, is_wide: false, is_number: false }
     }
 
     /// Hides the column unless `-o wide` is set or `--columns` selects it.
     pub const fn wide(self) -> Column {
         Column { is_wide: true, ..self }
+    }
+
+    /// Adds a second name for `--columns`. The default header stays, because scripts may parse it.
+    pub const fn alias(self, alias: &'static str) -> Column {
+        Column { alias: Some(alias), ..self }
     }
 
     /// Aligns the column to the right.

@@ -137,6 +137,10 @@ pub struct ExportArgs {
     #[arg(long)]
     pub namespace: Option<String>,
 
+    /// Export only this database [default: all]
+    #[arg(long, alias = "database", value_name = "N", value_parser = dcache_app::flags::value::database)]
+    pub db: Option<u16>,
+
     /// Export only keys that match this pattern, such as `user:*`
     #[arg(long = "match", value_name = "PATTERN")]
     pub pattern: Option<OsString>,

@@ -14,6 +14,7 @@ use dcache_app::output::{Style, TransferProgress, paint};
 use dcache_app::signals::CliSignals;
 use dcache_app::{App, is_describing};
 use dcache_protocol::size::format_size;
+use dcache_protocol::text::counted;
 use dcache_rdb::RdbVersion;
 use dcache_rdb::export::{Export, ExportFilter};
 use rows::{RowWriter, TextFormat};
@@ -85,6 +86,7 @@ async fn write(app: &App, args: &Args) -> Result<Exit> {
 
 async fn write_to(app: &App, args: &Args, path: &Path) -> Result<Exit> {
     let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
+    gateway.select(args.db).await?;
     for _ in 0..TRIES {
         let before = gateway.primaries().await?;
         let mut file = NewFile::create(path).map_err(|error| unwritable(path, &error))?;
@@ -109,7 +111,7 @@ async fn fill<'a>(app: &App, args: &Args, gateway: &mut GatewayClient, file: &mu
     let mut rows = format.map(RowWriter::new);
     let own_pattern = args.pattern.as_ref().map(|pattern| pattern.as_bytes().to_vec());
     let mut export = Export::new(ExportFilter {
-        databases: gateway.databases(),
+        databases: args.db.map_or_else(|| gateway.databases(), |number| vec![number]),
         pattern: own_pattern.or_else(|| gateway.prefix().map(|prefix| glob_of_prefix(prefix.as_bytes()))),
         // Redis 5 and 6 do not support functions, and abort when a file contains a library.
         has_libraries: format.is_none()
@@ -153,10 +155,15 @@ fn print(app: &App, report: &ExportReport<'_>) -> Result<()> {
         return app.out.object("ExportReport", report);
     }
     for (what, keys) in &report.partly {
-        app.out.status(&format!("{} exported without {what}: {keys} keys", paint(Style::Yellow, "!")));
+        app.out.status(&format!("{} exported without {what}: {}", paint(Style::Yellow, "!"), counted(keys, "key")));
     }
     let sign = paint(Style::Green, "✔");
-    app.out.status(&format!("{sign} exported {} keys ({}) to {}", report.keys, format_size(report.bytes), report.file));
+    app.out.status(&format!(
+        "{sign} exported {} ({}) to {}",
+        counted(report.keys, "key"),
+        format_size(report.bytes),
+        report.file
+    ));
     Ok(())
 }
 

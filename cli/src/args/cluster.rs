@@ -58,6 +58,9 @@ pub enum ClusterVerb {
 pub enum ClusterToken {
     /// Create a join token and print it; it is shown only once
     Create(JoinTokenCreate),
+    /// List the join tokens that can still admit a node
+    #[command(visible_alias = "ls")]
+    List,
 }
 
 #[derive(Debug, Args)]
@@ -148,7 +151,7 @@ pub struct ClusterStatusArgs {
     pub strict: bool,
 
     /// Refresh at this interval, or every 2s if DUR is omitted
-    #[arg(short, long, value_name = "DUR", num_args = 0..=1, default_missing_value = "2s", value_parser = duration, conflicts_with = "check")]
+    #[arg(short, long, alias = "follow", value_name = "DUR", num_args = 0..=1, default_missing_value = "2s", value_parser = duration, conflicts_with = "check")]
     pub watch: Option<Duration>,
 }
 

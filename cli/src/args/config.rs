@@ -7,6 +7,7 @@ use dcache_app::candidates;
 #[derive(Debug, Subcommand)]
 pub enum ConfigVerb {
     /// Show all cluster settings, or those whose names match
+    #[command(aliases = ["list", "show"])]
     Get(ConfigGet),
     /// Change settings on all nodes, immediately and persistently
     Set(ConfigSet),

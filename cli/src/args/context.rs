@@ -10,8 +10,10 @@ pub enum ContextVerb {
     #[command(visible_alias = "ls")]
     List,
     /// Show a context
+    #[command(aliases = ["get", "describe"])]
     Show(ContextMaybeName),
     /// Add a context
+    #[command(aliases = ["create"])]
     Add(ContextAdd),
     /// Select a context
     Use(ContextName),
@@ -19,6 +21,7 @@ pub enum ContextVerb {
     Rename(ContextRename),
     /// Remove a context without affecting its cluster
     #[command(visible_alias = "rm")]
+    #[command(aliases = ["delete"])]
     Remove(ContextName),
     /// Test the connection to each endpoint of a context
     Test(ContextMaybeName),

@@ -1,9 +1,9 @@
-//! Arguments of the data commands: `get`, `mget`, `set`, `del`, `invalidate`, `exists`, `ttl`, `incr` and `scan`.
+//! Arguments of the data commands, such as `get`, `set`, `scan` and `exec`.
 
 use clap::{Args, ValueEnum, ValueHint};
 use clap_complete::engine::{ArgValueCandidates, ArgValueCompleter};
 use dcache_app::candidates;
-use dcache_app::flags::value::duration;
+use dcache_app::flags::value::{database, duration};
 use dcache_bulk::encoding::KeyEncoding;
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -15,6 +15,10 @@ pub struct KeyOptions {
     /// Require the keys to be in this namespace, and select its database if it has one
     #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(candidates::namespaces))]
     pub namespace: Option<String>,
+
+    /// Database number, 0 to 15 [default: 0]
+    #[arg(long, alias = "database", value_name = "N", value_parser = database)]
+    pub db: Option<u16>,
 
     /// Encoding of key arguments, for keys that cannot be typed in a shell
     #[arg(long, value_name = "ENCODING", default_value = "plain")]
@@ -31,7 +35,7 @@ pub struct Get {
     #[arg(long, value_name = "VALUE")]
     pub default: Option<OsString>,
 
-    /// Print a binary value even if stdout is a terminal
+    /// Print a binary value even if stdout is a terminal; print a collection as unescaped lines
     #[arg(long)]
     pub raw: bool,
 
@@ -67,6 +71,10 @@ pub struct Set {
     #[arg(required_unless_present = "file", conflicts_with = "file", allow_negative_numbers = true)]
     pub value: Option<OsString>,
 
+    /// Store the value `-` itself instead of reading stdin
+    #[arg(long, conflicts_with = "file")]
+    pub literal: bool,
+
     /// Read the value from a file
     #[arg(long, value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub file: Option<PathBuf>,
@@ -76,11 +84,11 @@ pub struct Set {
     pub ttl: Option<Duration>,
 
     /// Set the key only if it does not exist; otherwise exit with code 7
-    #[arg(long, conflicts_with = "if_present")]
+    #[arg(long, visible_alias = "nx", conflicts_with = "if_present")]
     pub if_absent: bool,
 
     /// Set the key only if it exists; otherwise exit with code 7
-    #[arg(long)]
+    #[arg(long, visible_alias = "xx")]
     pub if_present: bool,
 
     /// Print the previous value, byte for byte
@@ -164,7 +172,7 @@ pub struct Ttl {
     pub set: Option<Duration>,
 
     /// Remove the TTL, so that the key does not expire
-    #[arg(long)]
+    #[arg(long = "clear", visible_alias = "persist")]
     pub persist: bool,
 
     #[command(flatten)]
@@ -198,6 +206,10 @@ pub struct Scan {
     #[arg(short, long, value_name = "NAME", add = ArgValueCandidates::new(candidates::namespaces))]
     pub namespace: Option<String>,
 
+    /// Database number, 0 to 15 [default: 0]
+    #[arg(long, alias = "database", value_name = "N", value_parser = database)]
+    pub db: Option<u16>,
+
     /// Extra fields to show for each key
     #[arg(long, value_name = "FIELDS", value_delimiter = ',')]
     pub with: Vec<With>,
@@ -217,10 +229,33 @@ pub struct Scan {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum With {
-    /// Size of the value in bytes
+    /// Length of a string, or memory usage of a collection
     Size,
     /// Remaining TTL
     Ttl,
     /// Primary node for the key
     Node,
+}
+
+#[derive(Debug, Args)]
+pub struct Exec {
+    /// Redis command and its arguments; put `--` before arguments that look like flags
+    #[arg(value_name = "COMMAND", required = true)]
+    pub command: Vec<OsString>,
+
+    /// Database number, 0 to 15 [default: 0]
+    #[arg(long, alias = "database", value_name = "N", value_parser = database)]
+    pub db: Option<u16>,
+
+    /// Print strings unchanged, one per line; the default if stdout is not a terminal
+    #[arg(long, conflicts_with = "no_raw")]
+    pub raw: bool,
+
+    /// Print quoted strings and numbered lists; the default on a terminal
+    #[arg(long)]
+    pub no_raw: bool,
+
+    /// Read the last argument from stdin
+    #[arg(long)]
+    pub stdin: bool,
 }

@@ -1,12 +1,13 @@
 //! Arguments of `dcache namespace`, which manages the policies for groups of keys.
 
+use clap::builder::{PossibleValue, PossibleValuesParser};
 use clap::{Args, Subcommand, ValueHint};
 use clap_complete::engine::ArgValueCandidates;
 use dcache_app::candidates;
 use dcache_app::flags::value::{
     Maybe, PersistOr, maybe_duration, maybe_percent, maybe_replicas, maybe_size, persist, tag_rule, words,
 };
-use dcache_protocol::namespace::{Reads, StrongRead};
+use dcache_protocol::namespace::{MAXMEMORY_POLICIES, Reads, StrongRead};
 use dcache_protocol::{Consistency, Eviction, EvictionScope, Placement};
 use std::path::PathBuf;
 
@@ -16,12 +17,15 @@ pub enum NamespaceVerb {
     #[command(visible_alias = "ls")]
     List,
     /// Show a namespace's policy and statistics
+    #[command(aliases = ["get", "describe"])]
     Show(NamespaceName),
     /// Create a namespace, or update the properties that the flags specify
+    #[command(aliases = ["create", "add", "update"])]
     Set(Box<NamespaceSet>),
     /// Edit a namespace in your editor
     Edit(NamespaceName),
     /// Delete a namespace; its keys move to the next matching namespace, or to `default`
+    #[command(aliases = ["remove", "rm"])]
     Delete(NamespaceDelete),
 }
 
@@ -43,12 +47,13 @@ pub struct NamespaceSet {
     pub prefix: Option<String>,
 
     /// Match keys in this numbered database, 1 to 15
-    #[arg(long, value_name = "N")]
+    #[arg(long, alias = "db", value_name = "N")]
     pub database: Option<u16>,
 
-    /// Eviction policy; `auto` selects one automatically, and `none` rejects writes when memory is full
-    #[arg(long, value_name = "POLICY", value_parser = words(Eviction::ALL, Eviction::name))]
-    pub eviction: Option<Eviction>,
+    /// Eviction policy; `auto` selects one automatically, and `none` rejects writes when memory is full; Redis's
+    /// names, such as allkeys-lru, also set --evict
+    #[arg(long, value_name = "POLICY", value_parser = policies())]
+    pub eviction: Option<String>,
 
     /// Keys that may be evicted; `expiring` keeps keys without a TTL, as Redis's volatile policies do
     #[arg(long, value_name = "KEYS", value_parser = words(EvictionScope::ALL, EvictionScope::name))]
@@ -81,7 +86,7 @@ pub struct NamespaceSet {
 
     /// With --stale-while-revalidate, the time that a client has to refresh a value before another client gets the
     /// miss; `none` for 10s
-    #[arg(long, value_name = "DUR", value_parser = maybe_duration)]
+    #[arg(long, visible_alias = "refresh-timeout", value_name = "DUR", value_parser = maybe_duration)]
     pub lease: Option<Maybe>,
 
     /// With --stale-while-revalidate, start refreshing a value this long before it expires; `none` to disable
@@ -110,7 +115,7 @@ pub struct NamespaceSet {
 
     /// Number of replicas, not counting the primary: 0 to disable replication, or `none` for the cluster's replica
     /// count, which is also the maximum
-    #[arg(long, value_name = "N", value_parser = maybe_replicas)]
+    #[arg(long, alias = "copies", value_name = "N", value_parser = maybe_replicas)]
     pub replicas: Option<Maybe>,
 
     /// Number of in-sync nodes, including the primary, required to accept a write; `none` for 1
@@ -174,4 +179,9 @@ pub struct NamespaceDelete {
     /// Show what would be deleted without making changes
     #[arg(long)]
     pub dry_run: bool,
+}
+
+fn policies() -> PossibleValuesParser {
+    let redis = MAXMEMORY_POLICIES.map(|(name, ..)| PossibleValue::new(name).hide(true));
+    PossibleValuesParser::new(Eviction::ALL.map(|policy| PossibleValue::new(policy.name())).into_iter().chain(redis))
 }

@@ -19,8 +19,9 @@ pub enum NodeVerb {
     Reload(NodeReload),
     /// List the cluster's nodes
     #[command(visible_alias = "ls")]
-    List,
+    List(NodeListArgs),
     /// Show the details of a node
+    #[command(aliases = ["get", "describe"])]
     Show(NodeShow),
     /// Show the most recent log lines from all nodes
     Logs(NodeLogs),
@@ -28,6 +29,13 @@ pub enum NodeVerb {
     LogLevel(NodeLogLevel),
     /// Delete the persisted files that a node cannot read, so that their partitions stop waiting for them
     DiscardFiles(NodeDiscardFiles),
+}
+
+#[derive(Debug, Args)]
+pub struct NodeListArgs {
+    /// Refresh at this interval, or every 2s if DUR is omitted
+    #[arg(short, long, alias = "follow", value_name = "DUR", num_args = 0..=1, default_missing_value = "2s", value_parser = duration)]
+    pub watch: Option<Duration>,
 }
 
 #[derive(Debug, Args)]
@@ -61,8 +69,12 @@ pub struct NodeLogs {
     #[arg(add = ArgValueCandidates::new(candidates::nodes))]
     pub node: Option<String>,
 
+    /// Same as the NODE argument
+    #[arg(long = "node", value_name = "NODE", conflicts_with = "node", add = ArgValueCandidates::new(candidates::nodes))]
+    pub node_flag: Option<String>,
+
     /// Keep printing new lines until interrupted
-    #[arg(long)]
+    #[arg(long, short = 'f', visible_short_alias = 'w', visible_alias = "watch")]
     pub follow: bool,
 
     /// Show only lines from the last DUR
@@ -81,6 +93,7 @@ pub struct NodeLogs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LineLevel {
     Error,
+    #[value(alias = "warning")]
     Warn,
     Info,
     Debug,
@@ -106,8 +119,8 @@ pub struct NodeLogLevel {
     #[arg(value_name = "LEVEL")]
     pub filter: Option<String>,
 
-    /// Change only this node
-    #[arg(long, value_name = "NODE", requires = "filter", add = ArgValueCandidates::new(candidates::nodes))]
+    /// Show or change only this node
+    #[arg(long, value_name = "NODE", add = ArgValueCandidates::new(candidates::nodes))]
     pub node: Option<String>,
 
     /// Duration of the change, up to 24h
@@ -139,11 +152,11 @@ pub struct NodeStart {
     pub bind: Option<String>,
 
     /// Gateway address, for any Redis client [default: 127.0.0.1:6379]
-    #[arg(long, env = "DCACHE_GATEWAY", value_name = "HOST:PORT")]
+    #[arg(long, visible_alias = "port", env = "DCACHE_GATEWAY", value_name = "HOST:PORT")]
     pub gateway: Option<String>,
 
     /// Cluster address, for cluster-aware Redis clients [default: 127.0.0.1:7400]
-    #[arg(long, env = "DCACHE_LISTEN", value_name = "HOST:PORT")]
+    #[arg(long, visible_alias = "cluster", env = "DCACHE_LISTEN", value_name = "HOST:PORT")]
     pub listen: Option<String>,
 
     /// Control API address, which also serves /metrics [default: 127.0.0.1:7401]
@@ -199,7 +212,7 @@ pub struct NodeStart {
     pub join: Vec<String>,
 
     /// File containing a join token from `dcache cluster token create`, needed if the cluster encrypts peer connections
-    #[arg(long, env = "DCACHE_JOIN_TOKEN_FILE", value_name = "FILE", value_hint = ValueHint::FilePath)]
+    #[arg(long, visible_alias = "join-token-file", env = "DCACHE_JOIN_TOKEN_FILE", value_name = "FILE", value_hint = ValueHint::FilePath)]
     pub token_file: Option<PathBuf>,
 
     /// Directory for the node's identity and the cluster metadata [default: a directory named after the node]

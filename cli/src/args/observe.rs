@@ -19,7 +19,7 @@ pub struct StatsArgs {
     pub node: Option<String>,
 
     /// Refresh at this interval, or every 2s if DUR is omitted
-    #[arg(short, long, value_name = "DUR", num_args = 0..=1, default_missing_value = "2s", value_parser = duration)]
+    #[arg(short, long, alias = "follow", value_name = "DUR", num_args = 0..=1, default_missing_value = "2s", value_parser = duration)]
     pub watch: Option<Duration>,
 
     /// Print one node's metrics in the Prometheus text format
@@ -64,7 +64,7 @@ impl Section {
 #[derive(Debug, Args)]
 pub struct EventsArgs {
     /// Keep printing new events until interrupted
-    #[arg(long)]
+    #[arg(long, short = 'f', visible_short_alias = 'w', visible_alias = "watch")]
     pub follow: bool,
 
     /// Show only events from the last DUR
@@ -84,8 +84,10 @@ pub struct EventsArgs {
 pub enum EventLevel {
     Info,
     /// Conditions that need an operator's attention
+    #[value(alias = "warn")]
     Warning,
     /// Outages, such as slots that no node serves
+    #[value(alias = "error")]
     Critical,
 }
 

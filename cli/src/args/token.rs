@@ -23,6 +23,7 @@ pub enum TokenVerb {
     List,
     /// Revoke a token
     #[command(visible_alias = "rm")]
+    #[command(aliases = ["remove", "revoke"])]
     Delete(TokenId),
 }
 

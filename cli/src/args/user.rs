@@ -13,10 +13,13 @@ pub enum UserVerb {
     #[command(visible_alias = "ls")]
     List,
     /// Show a user's role and ACL rules
+    #[command(aliases = ["get", "describe"])]
     Show(UserName),
     /// Create a user or change its rules, using the syntax of Redis's ACL SETUSER
+    #[command(aliases = ["create", "add", "update"])]
     Set(UserSet),
     /// Delete a user and close its connections
+    #[command(aliases = ["remove", "rm"])]
     Delete(UserDelete),
     /// Set a user's password from a prompt or from stdin
     Passwd(UserPasswd),
@@ -58,7 +61,7 @@ pub struct UserSet {
 
     /// ACL rules, applied in order: on, off, ~PATTERN for keys, namespace=NAME,…, &PATTERN for channels, +COMMAND,
     /// -COMMAND, +@CATEGORY …
-    #[arg(value_name = "RULE", trailing_var_arg = true, allow_hyphen_values = true)]
+    #[arg(value_name = "RULE")]
     pub rules: Vec<String>,
 }
 
@@ -91,7 +94,7 @@ pub struct UserCan {
     pub name: String,
 
     /// Command to check, with its arguments
-    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true, allow_hyphen_values = true)]
+    #[arg(value_name = "COMMAND", required = true)]
     pub command: Vec<String>,
 }
 

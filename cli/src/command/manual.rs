@@ -176,10 +176,10 @@ fn tidied(page: &[u8]) -> Vec<u8> {
 fn synopsis(command: &Tree) -> Roff {
     let usage = command.clone().render_usage().to_string();
     let usage = usage.trim_start_matches("Usage: ").trim();
-    let words = usage.find(['[', '<', '-']).unwrap_or(usage.len());
+    let words = [" [", " <", " -"].iter().filter_map(|start| usage.find(start)).min().unwrap_or(usage.len());
     let mut roff = Roff::new();
     roff.control("SH", ["SYNOPSIS"]);
-    roff.text([bold(usage[..words].trim_end()), roman(" "), roman(&usage[words..])]);
+    roff.text([bold(usage[..words].trim_end()), roman(" "), roman(usage[words..].trim_start())]);
     roff
 }
 
@@ -260,7 +260,7 @@ pub fn help(app: &App, words: &[String]) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     tree.build();
-    let page = find(&tree, words)?.clone().render_long_help();
+    let page = help::usage::long(find(&tree, words)?);
     app.out.page(&page)?;
     Ok(Exit::Ok)
 }

@@ -21,10 +21,27 @@ const SHELLS: &[&dyn EnvCompleter] = &[&ColonBash, &Elvish, &Fish, &Powershell, 
 
 /// Handles a completion request from a shell. Returns `true` if there was one, in which case the process should exit.
 pub fn handle_request(tree: fn() -> Command) -> bool {
+    let tree = || if is_word_empty() { hide_flags(tree()) } else { tree() };
     let complete = CompleteEnv::with_factory(tree).var(VARIABLE).shells(Shells(SHELLS));
     let is_requested = std::env::var_os(VARIABLE).is_some_and(|value| !value.is_empty() && value != "0");
     // Ignore errors, because printing one would garble the line being typed.
     complete.try_complete(std::env::args_os(), std::env::current_dir().ok().as_deref()).unwrap_or(is_requested)
+}
+
+/// Returns whether the word being completed is empty. Fish passes no index, and ends the line at that word.
+fn is_word_empty() -> bool {
+    let mut words = std::env::args_os().skip_while(|word| word != "--").skip(1);
+    let word = match std::env::var("_CLAP_COMPLETE_INDEX").ok().and_then(|index| index.parse().ok()) {
+        Some(index) => words.nth(index),
+        None => words.last(),
+    };
+    word.is_none_or(|word| word.is_empty())
+}
+
+/// Hides all flags, so that clap offers them only if there are no other candidates.
+fn hide_flags(command: Command) -> Command {
+    let command = command.disable_help_flag(true).disable_version_flag(true);
+    command.mut_args(|arg| if arg.is_positional() { arg } else { arg.hide(true) }).mut_subcommands(hide_flags)
 }
 
 /// Returns the script that `shell` sources at startup. The script runs `program` to get completions.

@@ -50,7 +50,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         "exists",
         &[
             ("dcache exists greeting && echo there", "exit with code 0 if the key exists, or 3 if not"),
-            ("dcache exists a b c -o json", "report on each key"),
+            ("dcache exists a b c -o json", "exit with code 9 if only some of the keys exist"),
         ],
     ),
     (
@@ -58,7 +58,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("dcache ttl greeting", "print the TTL, such as 9m41s, or none"),
             ("dcache ttl greeting --set 1h", "expire the key in one hour"),
-            ("dcache ttl greeting --persist", "remove the TTL"),
+            ("dcache ttl greeting --clear", "remove the TTL"),
         ],
     ),
     (
@@ -73,8 +73,17 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         "scan",
         &[
             ("dcache scan 'user:*' --limit 10", "list some keys and a cursor to resume from"),
+            ("dcache scan -o name | sort", "print only the keys, without a header"),
             ("dcache scan --with size,ttl,node", "include each key's size, TTL and node"),
             ("dcache scan 'tmp:*' --null | xargs -0 -n 500 dcache del", "pass keys safely to another command"),
+        ],
+    ),
+    (
+        "exec",
+        &[
+            ("dcache exec HSET user:1 name Ada", "run any Redis command"),
+            ("dcache exec HGETALL user:1 -o json", "print the reply as JSON"),
+            ("dcache exec SUBSCRIBE news", "print messages until Ctrl-C"),
         ],
     ),
     (
@@ -310,6 +319,13 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("dcache cluster token create > join.token", "valid for one node and one day"),
             ("dcache cluster token create --for 1h --uses 3 > join.token", "valid for three nodes and one hour"),
+        ],
+    ),
+    (
+        "cluster token list",
+        &[
+            ("dcache cluster token list", "show expiry times and remaining uses"),
+            ("dcache cluster token list -o json", "print as JSON"),
         ],
     ),
     (
@@ -617,6 +633,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
             ("dcache -c shop logout", "log out of another context's cluster"),
         ],
     ),
+    ("whoami", &[("dcache whoami", "check the login"), ("dcache -c shop whoami -o name", "print only the user name")]),
     (
         "token create",
         &[
@@ -834,7 +851,7 @@ pub const EXAMPLES: &[(&str, &[Example])] = &[
     (
         "config rollback",
         &[
-            ("dcache config rollback", "undo the last change"),
+            ("dcache config rollback", "undo the last change, even if that was a rollback"),
             ("dcache config rollback 12 --dry-run", "preview a rollback to revision 12"),
         ],
     ),

@@ -1,12 +1,15 @@
-//! Suggests the dcache equivalent of a command name from another tool. Plain typos are left to clap.
+//! Suggests the dcache equivalent of a command or flag from another tool. Plain typos are left to clap.
 
-use crate::args::Cli;
-use clap::CommandFactory;
+use crate::args::line::CommandLine;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
+
+/// The hint for redis-cli's `-h` and `-p`.
+pub const ENDPOINT: &str = "pass the control API address, not the Redis port: --endpoint HOST:7401";
 
 /// Suggestions as (parent command, unknown words, hint). The parent is empty for top-level commands, and `WORD` in a
 /// hint is replaced with the word that was typed.
 const POINTERS: &[(&str, &[&str], &str)] = &[
-    ("", &["status", "health", "info", "cluster-info"], "dcache cluster status"),
+    ("", &["health", "info", "cluster-info"], "dcache cluster status"),
     ("", &["check", "diagnose", "healthcheck"], "check for problems: dcache cluster status --check --strict"),
     (
         "",
@@ -26,7 +29,7 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
         &["add", "join", "drain", "undrain", "remove", "forget", "failover", "maintenance", "upgrade"],
         "this is a cluster subcommand: dcache cluster WORD --help",
     ),
-    ("", &["nodes", "members", "ls", "list"], "dcache node list"),
+    ("", &["members", "ls", "list"], "dcache node list"),
     ("", &["ping"], "check which node responds: dcache version"),
     ("", &["benchmark", "loadtest"], "dcache bench"),
     (
@@ -36,8 +39,8 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
              help config",
     ),
     ("", &["slow", "latency"], "dcache slowlog; for latency by command: dcache stats latency commands"),
-    ("", &["log", "logs", "history"], "for cluster events: dcache events; each node logs to stderr"),
-    ("", &["monitor", "watch", "dashboard", "ui"], "dcache top; to stream every command: redis-cli -p 6379 monitor"),
+    ("", &["log", "history"], "dcache node logs; for cluster events: dcache events"),
+    ("", &["monitor", "watch", "dashboard", "ui"], "for live requests: dcache trace; for the dashboard: dcache top"),
     ("", &["prometheus", "grafana"], "dcache metrics scrape, dcache metrics alerts, dcache metrics grafana"),
     ("", &["otlp", "otel", "opentelemetry", "spans"], "dcache node start --otlp-endpoint URL; dcache help nodes"),
     ("", &["search", "find"], "dcache scan 'user:*'"),
@@ -66,53 +69,90 @@ const POINTERS: &[(&str, &[&str], &str)] = &[
         &["load", "migrate"],
         "dcache import dump.rdb; for a file of commands: redis-cli -p 6379 --pipe < commands.txt",
     ),
-    ("", &["users", "acl"], "dcache user list"),
+    ("", &["acl"], "dcache user list"),
     ("", &["passwd", "password"], "dcache user passwd NAME"),
     ("", &["auth", "signin"], "dcache login"),
     ("", &["audit", "auditlog"], "see audit.log in each node's data directory, and dcache help security"),
     ("token", &["make", "new", "add", "issue"], "dcache token create NAME"),
-    ("token", &["revoke", "remove", "drop"], "dcache token delete ID"),
-    ("user", &["create", "add", "new", "update", "edit", "grant"], "dcache user set NAME RULE ..."),
-    ("user", &["remove", "rm", "drop"], "dcache user delete NAME"),
+    ("token", &["drop"], "dcache token delete ID"),
+    ("user", &["new", "edit", "grant"], "dcache user set NAME RULE ..."),
+    ("user", &["drop"], "dcache user delete NAME"),
     ("user", &["password"], "dcache user passwd NAME"),
     (
         "",
         &["certs", "certificate", "tls", "ssl", "encrypt", "security"],
         "for client connections: dcache help tls; for peer connections: dcache help security",
     ),
-    ("", &["cli", "shell", "exec", "connect"], "use any Redis client, such as redis-cli -p 6379"),
+    ("", &["cli", "shell", "connect"], "dcache exec COMMAND, or any Redis client, such as redis-cli -p 6379"),
     ("", &["use", "switch", "profile"], "dcache context use NAME"),
-    ("cluster", &["nodes", "members"], "dcache node list"),
+    ("cluster", &["members"], "dcache node list"),
     ("cluster", &["show", "info", "health", "check", "doctor"], "dcache cluster status"),
     ("cluster", &["create", "form", "new", "up"], "dcache cluster init"),
     ("cluster", &["down", "shutdown"], "for a local cluster: dcache cluster stop"),
     ("cluster", &["delete"], "for a local cluster: dcache cluster destroy NAME"),
-    ("cluster", &["rebalance", "balance", "reshard"], "dcache rebalance --plan"),
+    ("cluster", &["balance", "reshard"], "dcache rebalance --plan"),
     ("cluster", &["join"], "start the node with --join HOST:PORT, then run: dcache cluster add"),
     ("node", &["stop", "shutdown", "kill", "down"], "press Ctrl-C or send SIGTERM to stop a node gracefully"),
     ("node", &["restart"], "dcache cluster restart NODE"),
     ("node", &["check", "validate", "test"], "dcache node check-config -f node.yaml"),
     (
         "node",
-        &["add", "join", "drain", "undrain", "remove", "rm", "forget", "failover", "maintenance", "upgrade"],
+        &["add", "join", "remove", "rm", "forget", "failover", "maintenance", "upgrade"],
         "this is a cluster subcommand: dcache cluster WORD NODE",
     ),
     ("node", &["status", "info", "health"], "dcache node show NODE"),
     ("node", &["run", "up"], "dcache node start"),
-    ("namespace", &["create", "add", "new", "update"], "dcache namespace set NAME"),
-    ("namespace", &["remove", "rm", "drop"], "dcache namespace delete NAME"),
+    ("namespace", &["new"], "dcache namespace set NAME"),
+    ("namespace", &["drop"], "dcache namespace delete NAME"),
     ("context", &["set", "switch", "select"], "dcache context use NAME"),
-    ("context", &["delete", "unset"], "dcache context remove NAME"),
+    ("context", &["unset"], "dcache context remove NAME"),
+    ("", &["describe", "show"], "dcache node show NODE, dcache namespace show NAME, dcache user show NAME"),
+    ("set", &["ex", "px", "--ex", "--px", "--expire"], "pass the TTL with a unit: --ttl 10s"),
+    ("set", &["nx", "xx", "get"], "pass it as a flag: --WORD"),
+    ("set", &["keepttl", "exat", "pxat"], "use the Redis syntax: dcache exec SET KEY VALUE WORD"),
+    ("import", &["--db"], "map source databases to target databases: --database FROM=TO"),
+    ("namespace set", &["--ttl"], "for writes without a TTL: --default-ttl DUR; to cap all TTLs: --max-ttl DUR"),
+    ("namespace set", &["--maxmemory", "--memory"], "--memory-max SIZE"),
+    (
+        "node start",
+        &["--detach", "-d", "--daemonize"],
+        "run a node in the background: dcache cluster init --local 1 --detach; as a service: dcache help install",
+    ),
 ];
 
-/// Returns a hint for the unrecognized subcommand `unknown` in the command line `args`, if there is one.
-pub fn to(args: &[&str], unknown: &str) -> Option<String> {
-    let at = args.iter().position(|arg| *arg == unknown)?;
-    let tree = Cli::command();
-    let noun = args[..at].iter().rev().find(|arg| tree.find_subcommand(arg).is_some()).copied().unwrap_or_default();
-    let unknown = unknown.to_lowercase();
-    let found = POINTERS.iter().find(|(behind, known, _)| *behind == noun && known.contains(&unknown.as_str()));
-    found.map(|(_, _, instead)| instead.replace("WORD", &unknown))
+/// Returns a hint to replace clap's spelling suggestions, if there is a better one.
+pub fn for_error(line: &CommandLine, error: &clap::Error) -> Option<String> {
+    match (error.kind(), error.get(ContextKind::InvalidSubcommand).or(error.get(ContextKind::InvalidArg))?) {
+        (ErrorKind::InvalidSubcommand | ErrorKind::UnknownArgument, ContextValue::String(word)) => {
+            for_word(&line.path, &word.to_lowercase())
+        }
+        (ErrorKind::MissingRequiredArgument, _) if line.path == "set" => {
+            Some("dcache set KEY VALUE; to read the value from stdin: dcache set KEY -".into())
+        }
+        _ => None,
+    }
+}
+
+/// Returns whether `-h` is used as in `redis-cli -h HOST`.
+pub fn is_host_flag(line: &CommandLine) -> bool {
+    let has_value = line.args.windows(2).any(|pair| pair[0] == "-h" && !pair[1].as_encoded_bytes().starts_with(b"-"));
+    has_value && (line.path.is_empty() || line.has("-p"))
+}
+
+fn for_word(path: &str, word: &str) -> Option<String> {
+    if let Some((.., hint)) = POINTERS.iter().find(|(parent, known, _)| *parent == path && known.contains(&word)) {
+        return Some(hint.replace("WORD", word));
+    }
+    match (path, word) {
+        ("node start" | "cluster init", _) => None,
+        (_, "-p" | "--port" | "--host") => Some(ENDPOINT.into()),
+        ("keys", _) if !word.starts_with('-') => {
+            Some("to list keys: dcache scan 'user:*'; for reports: dcache keys hot|big|groups|sample".into())
+        }
+        ("", _) => dcache_node::commands::lookup(word.as_bytes())
+            .map(|_| format!("this is a Redis command: dcache exec {word} ...")),
+        _ => None,
+    }
 }
 
 #[cfg(test)]
@@ -123,7 +163,7 @@ mod tests {
     fn suggestions_map_unknown_words_to_real_commands() {
         let tree = crate::help::tree();
         for (noun, args, instead) in POINTERS {
-            let command = if noun.is_empty() { Some(&tree) } else { tree.find_subcommand(noun) };
+            let command = noun.split_whitespace().try_fold(&tree, |command, name| command.find_subcommand(name));
             let command = command.expect("a noun");
             for arg in *args {
                 assert!(command.find_subcommand(arg).is_none(), "{noun} {arg} exists");
@@ -137,11 +177,9 @@ mod tests {
 
     #[test]
     fn suggestion_depends_on_parent_command() {
-        assert_eq!(to(&["dcache", "status"], "status").as_deref(), Some("dcache cluster status"));
-        assert_eq!(to(&["dcache", "-q", "node", "status"], "status").as_deref(), Some("dcache node show NODE"));
-        assert!(
-            to(&["dcache", "node", "drain"], "drain").is_some_and(|text| text.contains("dcache cluster drain NODE"))
-        );
-        assert_eq!(to(&["dcache", "gte"], "gte"), None);
+        assert_eq!(for_word("", "health").as_deref(), Some("dcache cluster status"));
+        assert_eq!(for_word("node", "health").as_deref(), Some("dcache node show NODE"));
+        assert!(for_word("node", "forget").is_some_and(|text| text.contains("dcache cluster forget NODE")));
+        assert_eq!(for_word("", "gte"), None);
     }
 }

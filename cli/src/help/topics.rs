@@ -9,12 +9,13 @@ macro_rules! pages {
 }
 
 /// The hand-written pages, as (topic, Markdown), in reading order.
-const PAGES: [(&str, &str); 30] = pages![
+const PAGES: [(&str, &str); 31] = pages![
     "architecture",
     "install",
     "nodes",
     "production",
     "quickstart",
+    "cli",
     "clients",
     "guarantees",
     "transactions",
@@ -46,10 +47,11 @@ const PAGES: [(&str, &str); 30] = pages![
 const TROUBLESHOOTING: &str = "troubleshooting";
 
 /// Topics that are not pages of the manual.
-const REFERENCES: [&str; 6] = ["commands", "exit-codes", "environment", "formats", "patterns", "glossary"];
+const REFERENCES: [&str; 7] = ["commands", "options", "exit-codes", "environment", "formats", "patterns", "glossary"];
 
-/// Released topic names, each with the page that it now refers to.
-pub const ALIASES: [(&str, &str); 7] = [
+/// Other names for topics, each with the page that it refers to.
+pub const ALIASES: [(&str, &str); 8] = [
+    ("acl", "users"),
     ("copies", "replication"),
     ("moving", "scaling"),
     ("disk", "persistence"),

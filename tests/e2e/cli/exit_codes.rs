@@ -177,7 +177,7 @@ fn non_utf8_arguments_do_not_panic() {
 #[test]
 fn commands_of_other_tools_suggest_the_equivalent() {
     let home = Home::new();
-    for (word, instead) in [("status", "cluster status"), ("latency", "dcache slowlog"), ("stop", "cluster stop")] {
+    for (word, instead) in [("health", "cluster status"), ("latency", "dcache slowlog"), ("stop", "cluster stop")] {
         let outcome = home.run(&[word]);
         assert!(outcome.code == 2 && outcome.stderr.contains(instead), "{outcome:?}");
     }

@@ -59,7 +59,7 @@ fn input_that_is_not_replayed_fails_the_import() {
     let node = Node::start(&home, "n1", &[]);
     let log = commands(&["SET a 1", "FLUSHALL", "SET b 2"]);
     for (input, code, message) in [
-        (log.clone(), 0, "imported 1 keys"),
+        (log.clone(), 0, "imported 1 key"),
         (log[..log.len() - 3].to_vec(), 9, "truncated"),
         ([&log[..], &commands(&["JSON.SET j $ 1"])].concat(), 9, "JSON.SET: unknown command"),
         ([BASE, &log].concat(), 9, "--format aof"),
@@ -68,7 +68,7 @@ fn input_that_is_not_replayed_fails_the_import() {
         (b"\x28\xb5\x2f\xfd".to_vec(), 2, "zstd -dc FILE | "),
         (gzip(&[&[0; 257][..], b"ustar"].concat()), 2, "tar archive"),
         (commands(&["MSETEX 2 a 1 b 2 PXAT 4102444800000", "DELEX a", "SET c 1 IFNE 2"]), 0, "imported 2 keys"),
-        (commands(&["XADD s ACKED MAXLEN = 1 LIMIT 9 1-0 f v", "XDELEX s IDS 1 1"]), 0, "imported 1 keys"),
+        (commands(&["XADD s ACKED MAXLEN = 1 LIMIT 9 1-0 f v", "XDELEX s IDS 1 1"]), 0, "imported 1 key"),
     ] {
         let outcome = run_with_input(node.dcache(&home).args(["import", "-"]), &input);
         assert!(outcome.code == code && outcome.stderr.contains(message), "{message}: {outcome:?}");
@@ -88,7 +88,7 @@ fn gzipped_input_is_imported_unless_damaged() {
         let (intact, mut corrupt) = (gzip(&data), gzip(&data));
         corrupt[intact.len() - 6] ^= 1;
         for (input, codes, message, length) in [
-            (&intact[..], [0, 0], "imported 1 keys", ":8192\r\n"),
+            (&intact[..], [0, 0], "imported 1 key", ":8192\r\n"),
             (&intact[..intact.len() - 3], [2, 9], "gzip data is truncated", ":0\r\n"),
             (&corrupt[..], [2, 9], "gzip data is corrupt", ":0\r\n"),
         ] {

@@ -65,10 +65,10 @@ fn import_accepts_handwritten_and_spreadsheet_files() {
     import("spaced.csv", b"\n;;\nkey;value;\na;1;\n", 0, &both[..1]);
     let pandas = b",key,value,ttl,note\n0,a,1.0,600.0,x\n1,b,2,,\n";
     let pandas = import("pandas.csv", pandas, 0, &[("a", "1.0"), ("b", "2")]);
-    assert!(pandas.contains("unnamed column 1: 2 keys") && pandas.contains("column \"note\": 1 keys (a)"), "{pandas}");
+    assert!(pandas.contains("unnamed column 1: 2 keys") && pandas.contains("column \"note\": 1 key (a)"), "{pandas}");
 
     let partly = import("partly.ndjson", b"{\"key\":\"a\",\"value\":1}\n{\"key\":\"c\"}\nnonsense\n", 9, &both[..1]);
-    assert!(partly.contains("missing value: 1 keys (line 2)") && partly.contains("(line 3)"), "{partly}");
+    assert!(partly.contains("missing value: 1 key (line 2)") && partly.contains("(line 3)"), "{partly}");
     let unclosed = import("unclosed.csv", b"key,value\na,1\nb,\"2\nc,3\n", 9, &both[..1]);
     assert!(unclosed.contains("line 3: a quote is never closed"), "{unclosed}");
     let escape = import("escape.ndjson", b"{\"key\":\"a\",\"value\":1}\n{\"\\u001b[2J\":1}\n", 9, &both[..1]);

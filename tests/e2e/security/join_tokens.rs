@@ -42,6 +42,8 @@ fn join_token_admits_only_its_number_of_uses() {
 
     let first = secured(&home, "n1");
     let good = token(&home, &first, "good", &["--uses", "2"]);
+    let listed = || first.ok(&home, &["cluster", "token", "list", "--columns", "used", "--no-headers"]);
+    assert_eq!(listed().text(), "0/2\n");
     let mut nodes: Vec<Node> = ["n2", "n3"]
         .map(|name| Node::start(&home, name, &["--join", &first.peers, "--token-file", &good.to_string_lossy()]))
         .into();
@@ -55,6 +57,7 @@ fn join_token_admits_only_its_number_of_uses() {
     assert_eq!(RespClient::connect(&nodes[0].gateway).request(&["SET", "a", "1"]), "+OK\r\n");
     assert_eq!(RespClient::connect(&first.gateway).request(&["GET", "a"]), "$1\r\n1\r\n");
 
+    assert_eq!(listed().text(), "");
     let outcome = refused(&home, &first.peers, &good);
     assert!(outcome.code == 6 && outcome.stderr.contains("the join token has no uses left"), "{outcome:?}");
     let guessed = std::fs::read_to_string(&good).unwrap().trim_end()[..70].to_string() + &"0".repeat(32);

@@ -91,6 +91,27 @@ fn every_route_requires_its_role_or_higher() {
 }
 
 #[test]
+fn rejection_names_the_role_of_the_whole_command() {
+    let home = Home::new();
+    let (node, file) = with_operators(&home);
+    assert_eq!(as_admin(&home, &node, &file, &["exec", "ECHO", "--stdin"], "hello").text(), "hello\n");
+    let password = home.file("none.password", "password of none");
+    for (line, role) in [
+        ("user set u on", "admin"),
+        ("cluster secure", "operate"),
+        ("cluster drain n1", "operate"),
+        ("cluster drain n1 --dry-run", "view"),
+    ] {
+        let outcome = run_with_input(
+            node.dcache(&home).env("DCACHE_USER", "none").env("DCACHE_PASSWORD_FILE", &password).args(line.split(' ')),
+            b"",
+        );
+        let expected = [format!("requires the {role} role"), format!("--role {role}")];
+        assert!(outcome.code == 6 && expected.iter().all(|text| outcome.stderr.contains(text)), "{outcome:?}");
+    }
+}
+
+#[test]
 fn only_admin_may_force_data_loss() {
     let home = Home::new();
     let (node, _) = with_operators(&home);

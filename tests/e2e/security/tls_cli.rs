@@ -32,6 +32,9 @@ fn commands_work_over_tls() {
     assert_eq!(ok(&["cluster", "status", "-o", "json"]).json()["nodes"][0]["name"], "n1");
     assert!(ok(&["stats", "--prometheus", "--node", "n1"]).text().contains("dcache_items 1"));
     ok(&["top", "--once"]);
+    assert_eq!(ok(&["exec", "GET", "greeting"]).text(), "hello\n");
+    assert!(ok(&["cert", "list", "-o", "json"]).json()["items"][0]["serverCertificate"]["expiresUnixMs"].is_u64());
+    assert!(ok(&["node", "show", "n1"]).text().contains("client TLS"));
     ok(&["namespace", "set", "users", "--prefix", "user:"]);
 
     // A context stores the CA, so later commands need no flag or variable.

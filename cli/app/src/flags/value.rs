@@ -2,7 +2,7 @@
 
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use dcache_protocol::Persist;
-use dcache_protocol::namespace::{REPLICAS_MAX, TTL_JITTER_PERCENT_MAX};
+use dcache_protocol::namespace::{DATABASES, REPLICAS_MAX, TTL_JITTER_PERCENT_MAX};
 use dcache_protocol::size::{parse_duration_ms, parse_size};
 use dcache_protocol::tag_rule::TagRule;
 use std::time::Duration;
@@ -26,6 +26,11 @@ pub fn duration(text: &str) -> Result<Duration, String> {
         0 => Err("the duration must be greater than 0".into()),
         ms => Ok(Duration::from_millis(ms)),
     }
+}
+
+/// Parses a database number.
+pub fn database(text: &str) -> Result<u16, String> {
+    text.parse().ok().filter(|number| *number < DATABASES).ok_or_else(|| format!("expected 0 to {}", DATABASES - 1))
 }
 
 /// Parses a version such as `0.2.0`, with an optional suffix. An upgrade to a mistyped version would wait forever.

@@ -5,6 +5,7 @@ use super::{ImportFilter, ImportRun, ImportSource};
 use dcache_app::App;
 use dcache_app::error::{CliError, Result};
 use dcache_app::gateway::GatewayClient;
+use dcache_protocol::text::counted;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::pin::Pin;
@@ -23,9 +24,9 @@ pub fn import_at_startup<'a>(
         let ended = run.once().await;
         run.shown.finish();
         ended?;
-        let (report, mut summary) = (&run.report, format!("{} keys", run.report.keys()));
+        let (report, mut summary) = (&run.report, counted(run.report.keys(), "key"));
         for (reason, group) in report.skipped.iter().chain(&report.partly) {
-            summary += &format!("; {} keys: {reason}", group.keys);
+            summary += &format!("; {}: {reason}", counted(group.keys, "key"));
         }
         match report.checksum {
             Some(false) => Err(CliError::failed("the checksum is wrong")),

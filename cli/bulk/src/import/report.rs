@@ -5,6 +5,7 @@
 use dcache_app::error::Result;
 use dcache_app::output::{Column, Output, Style, Table, clean, paint, show_bytes};
 use dcache_protocol::size::format_size;
+use dcache_protocol::text::counted;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -154,7 +155,7 @@ impl ImportReport {
             for (reason, KeyGroup { keys, first }) in groups {
                 let more = if *keys > first.len() as u64 { " …" } else { "" };
                 let (sign, reason) = (paint(Style::Yellow, "!"), clean(reason));
-                out.status(&format!("{sign} {what} {reason}: {keys} keys ({}{more})", first.join(", ")));
+                out.status(&format!("{sign} {what} {reason}: {} ({}{more})", counted(keys, "key"), first.join(", ")));
             }
         }
         if self.checksum == Some(false) {
@@ -165,7 +166,7 @@ impl ImportReport {
         }
         let sign = if self.is_whole() { paint(Style::Green, "✔") } else { paint(Style::Yellow, "!") };
         let (keys, size) = (self.keys(), format_size(self.bytes));
-        out.status(&format!("{sign} {done} {keys} keys from {size}"));
+        out.status(&format!("{sign} {done} {} from {size}", counted(keys, "key")));
         Ok(())
     }
 }

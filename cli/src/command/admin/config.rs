@@ -67,6 +67,9 @@ pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
             let Some(to) = args.revision.or(newest.checked_sub(1)) else {
                 return Err(CliError::usage("nothing to roll back: the settings have never been changed"));
             };
+            if args.revision.is_none() {
+                warn_if_reapplying(app, &revisions);
+            }
             let why = match rolled_back(&revisions, to) {
                 Some(values) if to <= newest => {
                     return change(app, &control, values, Some(newest), args.trial).await;
@@ -91,7 +94,44 @@ fn is_named(setting: &Setting, name: &str) -> bool {
 /// Finds a setting by name or alias. If there is none, the error suggests similar names.
 fn find<'a>(settings: &'a Settings, name: &str) -> Result<&'a Setting> {
     let found = settings.items.iter().find(|setting| is_named(setting, name));
-    found.ok_or_else(|| CliError::no_such("setting", name, settings.items.iter().map(|setting| setting.name.as_str())))
+    found.ok_or_else(|| {
+        let error = CliError::no_such("setting", name, settings.items.iter().map(|setting| setting.name.as_str()));
+        match equivalent(&name.to_ascii_lowercase()) {
+            Some(hint) => CliError { hints: vec![hint.into()], ..error },
+            None => error.hint("list all settings: dcache config get"),
+        }
+    })
+}
+
+/// Returns the replacement for a Redis setting that is not a cluster-wide setting in dcache.
+fn equivalent(name: &str) -> Option<&'static str> {
+    Some(match name {
+        "maxmemory" => {
+            "limit a namespace: dcache namespace set default --memory-max SIZE; or a node: \
+             dcache node start --memory SIZE"
+        }
+        "maxmemory-policy" => "eviction is set per namespace: dcache namespace set default --eviction POLICY",
+        "appendonly" | "appendfsync" | "save" => {
+            "keys are saved at intervals, with no append-only file: dcache namespace set default --persist 15m"
+        }
+        "requirepass" => "dcache user passwd default",
+        "loglevel" => "dcache node log-level LEVEL",
+        "port" | "bind" | "dir" => "this is set when a node starts: dcache node start --help",
+        _ => return None,
+    })
+}
+
+/// Warns if the latest revision reverted the one before it, so that rolling it back applies that change again.
+fn warn_if_reapplying(app: &App, revisions: &[SettingsRevision]) {
+    let [.., change, revert] = revisions else { return };
+    let before = change.changes.iter().map(|each| (&each.name, &each.before));
+    if before.eq(revert.changes.iter().map(|each| (&each.name, &each.after))) {
+        let (sign, change, revert) = (paint(Style::Yellow, "▲"), change.number, revert.number);
+        app.out.status(&format!(
+            "{sign} revision {revert} undid revision {change}, so this applies revision {change} again"
+        ));
+        app.out.status("  to go further back, pass a revision from dcache config history");
+    }
 }
 
 fn get(app: &App, settings: &Settings, names: &[String]) -> Result<Exit> {

@@ -17,8 +17,8 @@ const COLUMNS: &[Column] = &[
     Column::new("ID", "public identifier of the token"),
     Column::new("NAME", "name given to the token at creation"),
     Column::new("USER", "user that the token authenticates as"),
-    Column::new("ENDS", "expiry time"),
-    Column::new("MADE", "creation time").wide(),
+    Column::new("ENDS", "expiry time").alias("EXPIRES"),
+    Column::new("MADE", "creation time").alias("CREATED").wide(),
 ];
 
 pub async fn run(app: &App, verb: Verb) -> Result<Exit> {
@@ -170,4 +170,27 @@ pub async fn logout(app: &App) -> Result<Exit> {
         ));
     }
     Ok(Exit::Ok)
+}
+
+/// Shows the identity with which the cluster serves this caller.
+pub async fn whoami(app: &App) -> Result<Exit> {
+    const COLUMNS: &[Column] = &[
+        Column::new("USER", "user name, or - without a login or with a node's admin.token"),
+        Column::new("ROLE", "role in the control API"),
+        Column::new("CONTEXT", "context in use"),
+        Column::new("ENDPOINT", "control API address that responded"),
+    ];
+    if is_describing(app) {
+        app.out.describe(COLUMNS, "Caller", &["user", "role", "needsLogin"])?;
+        return Ok(Exit::Ok);
+    }
+    let control = app.control()?;
+    let caller = control.whoami().await?;
+    if app.out.is_machine() {
+        return app.out.object("Caller", &caller).map(|()| Exit::Ok);
+    }
+    let name = |name: Option<String>| clean(name.as_deref().unwrap_or("-"));
+    let mut table = Table::new(COLUMNS);
+    table.row(vec![name(caller.user), caller.role.to_string(), name(app.target()?.context), control.endpoint()]);
+    app.out.table(&table).map(|()| Exit::Ok)
 }

@@ -19,6 +19,7 @@ use dcache_app::{App, is_describing};
 use dcache_client::{Control, Login};
 use dcache_protocol::control::{UserChange, UserRefusal, UserStatus};
 use dcache_protocol::encoding::to_hex;
+use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339;
 use dcache_protocol::user::{DEFAULT_USER, User, any_command, hash_password, joined_rules};
 use std::collections::BTreeMap;
@@ -327,9 +328,9 @@ async fn export(app: &App, control: &Control, file: Option<&Path>) -> Result<Exi
             write_private(path, text.as_bytes())
                 .map_err(|error| CliError::failed(format!("cannot write {}", path.display())).why(error))?;
             app.out.status(&format!(
-                "{} {} users exported to {}",
+                "{} {} exported to {}",
                 paint(Style::Green, "✔"),
-                lines.len(),
+                counted(lines.len(), "user"),
                 path.display()
             ));
         }

@@ -42,7 +42,7 @@ const COLUMNS: &[Column] = &[
     Column::new("ZONE", "zone of the node"),
     Column::new("ADDRESS", "address for cluster-aware Redis clients"),
     Column::new("PARTITIONS", "number of partitions that the node will serve as primary").number(),
-    Column::new("COPIES", "number of replicas that the node will hold").number(),
+    Column::new("COPIES", "number of replicas that the node will hold").alias("REPLICAS").number(),
 ];
 
 async fn from_file(app: &App, args: &ClusterInit, path: &Path) -> Result<Exit> {

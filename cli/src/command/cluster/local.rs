@@ -29,6 +29,7 @@ use dcache_client::{Control, Login};
 use dcache_node::{expand_dir, holder_of};
 use dcache_protocol::control::{InitRequest, NodeIdentity, default_replicas, partitions_default};
 use dcache_protocol::namespace::is_name;
+use dcache_protocol::text::counted;
 use serde::Serialize;
 use stay::{last_lines, stay, stop};
 use std::collections::{BTreeMap, BTreeSet};
@@ -525,7 +526,11 @@ pub async fn destroy(app: &App, args: &ClusterDestroy) -> Result<Exit> {
         return Err(CliError::no_such("local cluster", name, []));
     };
     let running = cluster.nodes.iter().filter(|node| LocalCluster::is_running(node)).count();
-    let what = format!("{running} of {} nodes running, data in {}", cluster.nodes.len(), cluster.data_dir.display());
+    let what = format!(
+        "{running} of {} running, data in {}",
+        counted(cluster.nodes.len(), "node"),
+        cluster.data_dir.display()
+    );
     if args.dry_run {
         app.out.status(&format!("would stop and remove {name}: {what}"));
         app.out.status("no changes made");

@@ -2,7 +2,7 @@
 
 use super::node;
 use crate::args::node::{NodeLogLevel, NodeLogs};
-use dcache_app::error::Result;
+use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::{Column, Style, Table, clean, paint};
 use dcache_app::{App, is_describing};
@@ -27,7 +27,7 @@ const COLUMNS: &[Column] = &[
 
 const FILTER_COLUMNS: &[Column] = &[
     Column::new("NODE", "node name"),
-    Column::new("TAKES", "current log filter, in DCACHE_LOG syntax"),
+    Column::new("TAKES", "current log filter, in DCACHE_LOG syntax").alias("FILTER"),
     Column::new("UNTIL", "time until the startup filter is restored, or - if it is in effect"),
 ];
 
@@ -38,7 +38,7 @@ pub async fn lines(app: &App, args: &NodeLogs) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let control = app.control()?;
-    let name = args.node.as_deref();
+    let name = args.node.as_deref().or(args.node_flag.as_deref());
     if let Some(name) = name {
         node::find(&control.cluster().await?, name)?;
     }
@@ -103,15 +103,29 @@ pub async fn level(app: &App, args: &NodeLogLevel) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let control = app.control()?;
+    if let Some(name) = &args.node {
+        node::find(&control.cluster().await?, name)?;
+    }
     let filters = match &args.filter {
-        None => control.log_filters().await?,
-        Some(filter) => {
+        None => {
+            let mut filters = control.log_filters().await?;
             if let Some(name) = &args.node {
-                node::find(&control.cluster().await?, name)?;
+                filters.items.retain(|filter| filter.node == *name);
+                filters.missing.retain(|node| node == name);
             }
-            let filter = Some(filter.clone()).filter(|filter| filter != "default");
+            filters
+        }
+        Some(filter) => {
+            let filter = Some(if filter == "warning" { "warn".into() } else { filter.clone() })
+                .filter(|filter| filter != "default");
             let (for_ms, node) = (args.lasts.as_millis() as u64, args.node.clone());
-            control.change_log_filter(&LogFilterChange { filter, for_ms, node }).await?
+            let changed = control.change_log_filter(&LogFilterChange { filter, for_ms, node }).await;
+            changed.map_err(|error| match CliError::from(error) {
+                error if error.exit == Exit::Usage && args.node.is_none() => {
+                    error.hint("to select a node, pass --node NODE")
+                }
+                error => error,
+            })?
         }
     };
     if app.out.is_machine() {

@@ -14,6 +14,7 @@ use dcache_client::Control;
 use dcache_protocol::control::{ClusterStatus, NamespaceStatus, PolicyChoice};
 use dcache_protocol::namespace::{ClusterShape, DEFAULT, Match, Reads};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
+use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339;
 use dcache_protocol::{Consistency, NamespaceSpec, Placement};
 use placement::lost_keys;
@@ -325,7 +326,12 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
         return Err(CliError::usage(format!("the new namespace {name} needs a rule that selects its keys"))
             .hint("pass --prefix TEXT or --database N"));
     }
-    spec.eviction = args.eviction.unwrap_or(spec.eviction);
+    if let Some(name) = &args.eviction {
+        match dcache_protocol::Eviction::ALL.into_iter().find(|policy| policy.name() == name) {
+            Some(policy) => spec.eviction = policy,
+            None => spec.set_maxmemory_policy(name).map_err(CliError::usage)?,
+        }
+    }
     spec.evict = args.evict.unwrap_or(spec.evict);
     spec.consistency = args.consistency.unwrap_or(spec.consistency);
     spec.strong_read = args.strong_read.unwrap_or(spec.strong_read);
@@ -413,7 +419,7 @@ fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<Str
 async fn delete(app: &App, control: &Control, name: &str, is_dry_run: bool) -> Result<Exit> {
     let namespace = find(control, name).await?;
     let (items, size) = (namespace.stats.items, format_size(namespace.stats.memory_used_bytes));
-    let what = format!("namespace {} with {items} keys ({size})", clean(name));
+    let what = format!("namespace {} with {} ({size})", clean(name), counted(items, "key"));
     if name == DEFAULT {
         return Err(CliError::usage("namespace `default` cannot be deleted")
             .why("every key must belong to a namespace, and this one holds the keys that match no other"));

@@ -18,6 +18,7 @@ use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::time::Duration;
 
 pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     let (is_check, redis_args) = (args.check, redis_server::args()?);
@@ -134,6 +135,14 @@ pub fn check_config(app: &App, file: PathBuf) -> Result<Exit> {
 
 fn check(app: &App, options: &StartOptions) -> Result<Exit> {
     let report = dcache_node::check(options)?;
+    if app.out.is_machine() {
+        // The envelope has a `warnings` field of its own.
+        let file = report.file.map(|path| path.display().to_string());
+        let body = serde_json::json!({
+            "valid": true, "file": file, "directives": report.directives, "configWarnings": report.warnings
+        });
+        return app.out.object("ConfigCheck", &body).map(|()| Exit::Ok);
+    }
     let what = report.file.map_or_else(|| "the configuration".into(), |path| path.display().to_string());
     app.out.line(&format!("{} is valid", clean(&what)))?;
     report.directives.iter().try_for_each(|line| app.out.line(&format!("  {}", clean(line))))?;
@@ -181,7 +190,9 @@ pub const COLUMNS: &[Column] = &[
         "up, silent (marked up but not responding) or down; also joined, draining, drained or maint; * marks the metadata leader",
     ),
     Column::new("PRIM", "number of partitions that the node serves as primary").number(),
-    Column::new("COPIES", "number of replicas that the node holds; in sync/total if some are not in sync").number(),
+    Column::new("COPIES", "number of replicas that the node holds; in sync/total if some are not in sync")
+        .alias("REPLICAS")
+        .number(),
     Column::new("ITEMS", "number of keys that the node holds").number(),
     Column::new("MEM", "memory used by cached data, and the limit").number(),
     Column::new("OPS/S", "requests per second that the node currently serves, including forwarded ones").number(),
@@ -297,17 +308,20 @@ fn share(share: Share) -> &'static str {
     }
 }
 
-pub async fn list(app: &App) -> Result<Exit> {
+pub async fn list(app: &App, watch: Option<Duration>) -> Result<Exit> {
     if is_describing(app) {
         app.out.describe(COLUMNS, "NodeList", NODE_FIELDS)?;
         return Ok(Exit::Ok);
     }
-    let status = app.control()?.cluster().await?;
-    match app.out.is_machine() {
-        true => app.out.list("NodeList", &status.nodes)?,
-        false => app.out.table(&table(&status))?,
+    let control = app.control()?;
+    let print = |status: &ClusterStatus| match app.out.is_machine() {
+        true => app.out.list("NodeList", &status.nodes),
+        false => app.out.table(&table(status)),
+    };
+    match watch {
+        Some(interval) => super::status::watch(app, &control, interval, &print).await,
+        None => print(&control.cluster().await?).map(|()| Exit::Ok),
     }
-    Ok(Exit::Ok)
 }
 
 const NODE_FIELDS: &[&str] = &[
@@ -395,6 +409,12 @@ fn print(out: &Output, status: &ClusterStatus, node: &NodeStatus) -> Result<()> 
     facts.extend(moving.map(|operation| ("operation", super::status::operation_line(operation))));
     let disk = node.report.as_ref().and_then(|report| report.disk.as_ref());
     facts.extend(disk.map(|disk| ("disk", on_disk(disk))));
+    if let Some(report) = &node.report {
+        let about = |serial: &str, expiry| format!("serial {}, expires {}", clean(serial), rfc3339_seconds(expiry));
+        let (server, peer) = (report.server_certificate.as_ref(), report.links.certificate.as_ref());
+        facts.extend(server.map(|server| ("client TLS", about(&server.serial, server.expires_unix_ms))));
+        facts.extend(peer.map(|peer| ("peer TLS", about(&peer.serial, peer.expires_unix_ms))));
+    }
     let syncs = node.report.as_ref().map(|report| &report.replication).filter(|stats| stats.sync_bytes > 0);
     facts.extend(syncs.map(|stats| {
         let (compared, copied, bytes) = (stats.compared, stats.copied, format_size(stats.sync_bytes));

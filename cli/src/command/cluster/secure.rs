@@ -9,7 +9,7 @@ use crate::args::operation::WaitFlags;
 use dcache_app::confirm::Danger;
 use dcache_app::error::Result;
 use dcache_app::exit::Exit;
-use dcache_app::output::clean;
+use dcache_app::output::{Column, Table, clean};
 use dcache_app::{App, is_describing};
 use dcache_protocol::operation::{OperationKind, Pace, Plan, PlanRequest, StartRequest};
 use dcache_protocol::time::rfc3339_seconds;
@@ -65,6 +65,31 @@ pub async fn create_token(app: &App, args: &JoinTokenCreate) -> Result<Exit> {
     app.out.line(&clean(&made.token))?;
     let nodes = if made.uses == 1 { "one node".into() } else { format!("{} nodes", made.uses) };
     app.out.status(&format!("valid for {nodes} until {}", rfc3339_seconds(made.expires_unix_ms)));
-    app.out.next("save the token to FILE, then run: dcache node start --join HOST:PORT --token-file FILE");
+    app.out.next("save the token to FILE, then run: dcache node start --join HOST:PORT --join-token-file FILE");
     Ok(Exit::Ok)
+}
+
+pub async fn list_tokens(app: &App) -> Result<Exit> {
+    const COLUMNS: &[Column] = &[
+        Column::new("ID", "start of the hash of the token's secret"),
+        Column::new("USED", "nodes that have used the token, out of the number allowed").number(),
+        Column::new("EXPIRES", "expiry time"),
+    ];
+    if is_describing(app) {
+        app.out.describe(COLUMNS, "JoinTokenList", &["items", "each with id, expiresUnixMs, uses, used"])?;
+        return Ok(Exit::Ok);
+    }
+    let tokens = app.control()?.join_tokens().await?;
+    if app.out.is_machine() {
+        return app.out.list("JoinTokenList", &tokens).map(|()| Exit::Ok);
+    }
+    let mut table = Table::new(COLUMNS);
+    for token in tokens {
+        table.row(vec![
+            clean(&token.id),
+            format!("{}/{}", token.used, token.uses),
+            rfc3339_seconds(token.expires_unix_ms),
+        ]);
+    }
+    app.out.table(&table).map(|()| Exit::Ok)
 }

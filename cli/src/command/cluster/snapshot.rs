@@ -17,6 +17,7 @@ use dcache_node::snapshot::{LoadedSnapshot, Opened, list};
 use dcache_protocol::settings::{SNAPSHOT_SCHEDULE, SettingsRequest};
 use dcache_protocol::size::{format_duration_ms, format_size};
 use dcache_protocol::snapshot::{Schedule, SnapshotRequest};
+use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339_seconds;
 use serde::Serialize;
 use std::path::Path;
@@ -203,7 +204,7 @@ fn verify(app: &App, args: &SnapshotVerify) -> Result<Exit> {
             shown
         });
     }
-    let keys = if args.deep { format!("{entries} keys") } else { format!("about {} keys", of.entries) };
+    let keys = if args.deep { counted(entries, "key") } else { format!("about {}", counted(of.entries, "key")) };
     let sealed = if snapshot.is_sealed() { ", encrypted" } else { "" };
     app.out.status(&format!(
         "{} snapshot is intact: {} files, {}, {keys}{sealed}, taken at {}",

@@ -56,7 +56,11 @@ pub async fn status(app: &App, args: &ClusterStatusArgs) -> Result<Exit> {
     }
     let control = app.control()?;
     if let Some(interval) = args.watch {
-        return watch(app, &control, interval).await;
+        let print = |status: &ClusterStatus| match app.out.format {
+            Format::Json | Format::Ndjson => app.out.json_line(&Envelope::new("ClusterStatus", status)),
+            _ => print(app, status),
+        };
+        return watch(app, &control, interval, &print).await;
     }
     let status = control.cluster().await?;
     if !(args.check && app.out.quiet) {
@@ -129,7 +133,12 @@ pub fn print_failover(app: &App, result: &FailoverResult) -> Exit {
 
 /// Prints the status at each `interval` until a signal ends the process. A failed poll prints its error and the loop
 /// continues.
-async fn watch(app: &App, control: &Control, interval: Duration) -> Result<Exit> {
+pub async fn watch(
+    app: &App,
+    control: &Control,
+    interval: Duration,
+    print: &dyn Fn(&ClusterStatus) -> Result<()>,
+) -> Result<Exit> {
     loop {
         let response = control.cluster().await;
         let is_drawing = app.out.is_terminal && !app.out.is_machine();
@@ -138,11 +147,8 @@ async fn watch(app: &App, control: &Control, interval: Duration) -> Result<Exit>
             app.out.data(b"\x1b[H\x1b[2J")?;
         }
         match response {
-            Ok(status) if app.out.is_machine() && app.out.format != Format::Yaml => {
-                app.out.json_line(&Envelope::new("ClusterStatus", &status))?;
-            }
             Ok(status) => {
-                print(app, &status)?;
+                print(&status)?;
                 if !is_drawing && !app.out.is_machine() {
                     app.out.line("")?;
                 }

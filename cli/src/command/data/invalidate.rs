@@ -1,10 +1,9 @@
 //! `dcache invalidate`: invalidates keys by tag, prefix or name, without scanning for them.
 
-use super::key_value::keys_of;
+use super::key_value::{connect, keys_of};
 use crate::args::data::Invalidate;
-use dcache_app::error::Result;
+use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
-use dcache_app::gateway::GatewayClient;
 use dcache_app::output::{Style, paint};
 use dcache_app::{App, is_describing};
 use dcache_protocol::control::Invalidation;
@@ -19,10 +18,13 @@ pub async fn invalidate(app: &App, args: &Invalidate) -> Result<Exit> {
         app.out.describe(&[], "Invalidation", &["tags", "prefixes", "keys", "wasDone"])?;
         return Ok(Exit::Ok);
     }
+    if args.options.db.is_some() && !args.tags.is_empty() {
+        return Err(CliError::usage("--db cannot be combined with --tag").why("a tag applies to all databases"));
+    }
     let keys = keys_of(&args.options, &args.keys)?;
     let prefixes = keys_of(&args.options, &args.prefixes)?;
     let tags: Vec<Vec<u8>> = args.tags.iter().map(|tag| tag.as_bytes().to_vec()).collect();
-    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    let mut gateway = connect(app, &args.options).await?;
     keys.iter().chain(&prefixes).try_for_each(|key| gateway.check_inside(key))?;
     if !prefixes.is_empty() || !tags.is_empty() {
         app.confirm_if_protected("Invalidate every key that has one of these prefixes or tags?")?;

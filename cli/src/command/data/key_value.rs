@@ -3,6 +3,7 @@
 //!
 //! The connection is in `dcache_app::gateway`, and scanning is in `scan.rs`.
 
+use super::collection;
 use crate::args::data::{Del, Exists, Get, Incr, KeyOptions, Mget, Set, Ttl};
 use dcache_app::confirm::Danger;
 use dcache_app::error::{CliError, Result};
@@ -13,6 +14,7 @@ use dcache_app::{App, is_describing};
 use dcache_bulk::encoding::Encoded;
 use dcache_client::Value;
 use dcache_protocol::size::{format_duration_ms, format_size};
+use dcache_protocol::text::counted;
 use dcache_protocol::time::rfc3339;
 use serde::Serialize;
 use std::ffi::OsStr;
@@ -27,6 +29,13 @@ const VALUE_BYTES_MAX: u64 = 512 << 20;
 /// Number of matching keys at which `del --pattern` requires the user to type the pattern as confirmation.
 const SEVERE_FROM: u64 = 1000;
 
+/// Connects to a gateway, and selects the namespace and the database of `options`.
+pub(super) async fn connect(app: &App, options: &KeyOptions) -> Result<GatewayClient> {
+    let mut gateway = GatewayClient::open(app, options.namespace.as_deref()).await?;
+    gateway.select(options.db).await?;
+    Ok(gateway)
+}
+
 fn key_of(options: &KeyOptions, text: &OsStr) -> Result<Vec<u8>> {
     options.key_encoding.decode(text.as_bytes()).map_err(|why| CliError::usage("invalid key").why(why))
 }
@@ -35,11 +44,11 @@ pub(super) fn keys_of(options: &KeyOptions, texts: &[std::ffi::OsString]) -> Res
     texts.iter().map(|text| key_of(options, text)).collect()
 }
 
-fn no_such_key(key: &[u8]) -> CliError {
+pub(super) fn no_such_key(key: &[u8]) -> CliError {
     CliError::brief(Exit::NotFound, format!("no such key: {}", show_bytes(key)))
 }
 
-fn unexpected(value: &Value) -> CliError {
+pub(super) fn unexpected(value: &Value) -> CliError {
     CliError::failed("unexpected reply from the node").why(format!("{value:?}"))
 }
 
@@ -72,12 +81,20 @@ impl KeyWithValue {
 
 pub async fn get(app: &App, args: &Get) -> Result<Exit> {
     if is_describing(app) {
-        let fields = ["key", "keyEncoding (only for binary keys)", "value", "encoding", "ttlMs", "node"];
+        let fields = [
+            "key",
+            "keyEncoding (only for binary keys)",
+            "type (only for collections)",
+            "value",
+            "encoding",
+            "ttlMs",
+            "node",
+        ];
         app.out.describe(&[], "Entry", &fields)?;
         return Ok(Exit::Ok);
     }
     let key = key_of(&args.options, &args.key)?;
-    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    let mut gateway = connect(app, &args.options).await?;
     gateway.check_inside(&key)?;
     let mut request: Vec<Vec<u8>> = match args.touch {
         Some(_) => vec![b"GETEX".to_vec(), key.clone()],
@@ -86,8 +103,18 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
     if let Some(ttl) = args.touch {
         request.extend([b"PX".to_vec(), ttl.as_millis().to_string().into_bytes()]);
     }
+    let mut requests = vec![request];
+    requests.extend(app.out.is_machine().then(|| vec![b"PTTL".to_vec(), key.clone()]));
+    let mut replies = gateway.pipeline(&requests).await?.into_iter();
+    let (value, ttl) = match replies.next().unwrap_or(Value::Null) {
+        // `GET` comes before `TYPE`, so that reading a string needs no other permission.
+        Value::Error(text) if text.starts_with("WRONGTYPE") => {
+            return collection::get(app, &mut gateway, &key, args).await;
+        }
+        value => (checked(value)?, replies.next()),
+    };
     if !app.out.is_machine() {
-        return match gateway.call(&request).await? {
+        return match value {
             Value::Bulk(value) => print_value(app, &key, &value, args.raw).map(|()| Exit::Ok),
             Value::Null => match &args.default {
                 Some(default) => print_value(app, &key, default.as_bytes(), args.raw).map(|()| Exit::Ok),
@@ -96,8 +123,6 @@ pub async fn get(app: &App, args: &Get) -> Result<Exit> {
             other => Err(unexpected(&other)),
         };
     }
-    let mut replies = gateway.pipeline(&[request, vec![b"PTTL".to_vec(), key.clone()]]).await?.into_iter();
-    let (value, ttl) = (checked(replies.next().unwrap_or(Value::Null))?, replies.next());
     let entry = match (&value, &args.default) {
         (Value::Bulk(value), _) => KeyWithValue {
             ttl_ms: ttl.and_then(|ttl| ttl.as_integer()).and_then(|ms| u64::try_from(ms).ok()),
@@ -139,7 +164,7 @@ pub async fn mget(app: &App, args: &Mget) -> Result<Exit> {
             .hint("use -o json, -o ndjson, or --null for NUL-separated values"));
     }
     let keys = keys_of(&args.options, &args.keys)?;
-    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    let mut gateway = connect(app, &args.options).await?;
     keys.iter().try_for_each(|key| gateway.check_inside(key))?;
     let requests: Vec<Vec<Vec<u8>>> = keys.iter().map(|key| vec![b"GET".to_vec(), key.clone()]).collect();
     let replies = gateway.pipeline(&requests).await?;
@@ -222,11 +247,11 @@ pub async fn set(app: &App, args: &Set) -> Result<Exit> {
     let key = key_of(&args.options, &args.key)?;
     let value = match (&args.value, &args.file) {
         (_, Some(path)) => read_file(path)?,
-        (Some(value), None) if value == "-" => read_stdin(app)?,
+        (Some(value), None) if value == "-" && !args.literal => read_stdin(app)?,
         (Some(value), None) => value.as_bytes().to_vec(),
         (None, None) => return Err(CliError::usage("missing value")),
     };
-    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    let mut gateway = connect(app, &args.options).await?;
     gateway.check_inside(&key)?;
     let mut request = vec![b"SET".to_vec(), key.clone(), value];
     if let Some(ttl) = args.ttl {
@@ -291,7 +316,7 @@ fn read_file(path: &std::path::Path) -> Result<Vec<u8>> {
     read_bounded(file).map_err(failed)?.ok_or_else(|| too_large(VALUE_BYTES_MAX + 1))
 }
 
-fn read_stdin(app: &App) -> Result<Vec<u8>> {
+pub(super) fn read_stdin(app: &App) -> Result<Vec<u8>> {
     if io::stdin().is_terminal() {
         app.out.status("reading the value from the terminal; press Ctrl-D to finish");
     }
@@ -319,7 +344,7 @@ pub async fn del(app: &App, args: &Del) -> Result<Exit> {
         app.out.describe(&[], "Deleted", &["deleted", "missing", "failed"])?;
         return Ok(Exit::Ok);
     }
-    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    let mut gateway = connect(app, &args.options).await?;
     if let Some(pattern) = &args.pattern {
         return del_pattern(app, &mut gateway, pattern.as_bytes(), args).await;
     }
@@ -374,7 +399,7 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
         }
         return Ok(Exit::Ok);
     }
-    let plan = format!("would delete about {matched} keys. First: {}", first.join(" "));
+    let plan = format!("would delete about {}. First: {}", counted(matched, "key"), first.join(" "));
     if args.dry_run {
         app.out.status(&plan);
         app.out.status("nothing was deleted");
@@ -382,7 +407,11 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
     }
     app.out.status(&plan);
     let danger = if matched >= SEVERE_FROM { Danger::Severe(&shown_pattern) } else { Danger::Moderate };
-    app.confirm(&format!("Delete about {matched} keys that match {shown_pattern}?"), danger, &app.target()?)?;
+    app.confirm(
+        &format!("Delete about {} matching {shown_pattern}?", counted(matched, "key")),
+        danger,
+        &app.target()?,
+    )?;
     let begun = Instant::now();
     let mut progress = WorkProgress::start(&app.out, "deleting", matched);
     let mut found = KeyCounts::default();
@@ -400,7 +429,7 @@ async fn del_pattern(app: &App, gateway: &mut GatewayClient, pattern: &[u8], arg
     let seconds = begun.elapsed().as_secs_f64();
     let rate = dcache_protocol::size::format_count(found.there as f64 / seconds.max(0.001));
     let sign = paint(Style::Green, "✔");
-    app.out.status(&format!("{sign} deleted {} keys in {seconds:.1} s ({rate}/s)", found.there));
+    app.out.status(&format!("{sign} deleted {} in {seconds:.1} s ({rate}/s)", counted(found.there, "key")));
     if app.out.is_machine() {
         print(found.there as u64, found.failed as u64)?;
     }
@@ -427,7 +456,7 @@ pub async fn exists(app: &App, args: &Exists) -> Result<Exit> {
         error: Option<String>,
     }
     let keys = keys_of(&args.options, &args.keys)?;
-    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    let mut gateway = connect(app, &args.options).await?;
     keys.iter().try_for_each(|key| gateway.check_inside(key))?;
     let requests: Vec<Vec<Vec<u8>>> = keys.iter().map(|key| vec![b"EXISTS".to_vec(), key.clone()]).collect();
     let replies = gateway.pipeline(&requests).await?;
@@ -454,7 +483,7 @@ pub async fn ttl(app: &App, args: &Ttl) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let key = key_of(&args.options, &args.key)?;
-    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    let mut gateway = connect(app, &args.options).await?;
     gateway.check_inside(&key)?;
     if let Some(ttl) = args.set {
         let ms = ttl.as_millis().to_string().into_bytes();
@@ -502,7 +531,7 @@ pub async fn incr(app: &App, args: &Incr) -> Result<Exit> {
         return Ok(Exit::Ok);
     }
     let key = key_of(&args.options, &args.key)?;
-    let mut gateway = GatewayClient::open(app, args.options.namespace.as_deref()).await?;
+    let mut gateway = connect(app, &args.options).await?;
     gateway.check_inside(&key)?;
     let mut requests = vec![vec![b"INCRBY".to_vec(), key.clone(), args.by.to_string().into_bytes()]];
     if let Some(ttl) = args.ttl {

@@ -74,7 +74,7 @@ impl ScanWalk {
 
 const COLUMNS: &[Column] = &[
     Column::new("KEY", "key name"),
-    Column::new("SIZE", "size of the value in bytes (--with size)").number(),
+    Column::new("SIZE", "length of a string, or memory usage of a collection (--with size)").number(),
     Column::new("TTL", "remaining TTL (--with ttl)").number(),
     Column::new("NODE", "primary node for the key (--with node)"),
 ];
@@ -106,6 +106,7 @@ pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
             .hint("use the cursor from the `more:` line of the previous scan")
     })?;
     let mut gateway = GatewayClient::open(app, args.namespace.as_deref()).await?;
+    gateway.select(args.db).await?;
     let partitions = match args.with.contains(&With::Node) {
         true => Some(gateway.control()?.partitions().await?),
         false => None,
@@ -125,6 +126,9 @@ pub async fn scan(app: &App, args: &Scan) -> Result<Exit> {
         }
     }
     printer.finish(walk.cursor)?;
+    if seen > 0 && !app.out.is_terminal && app.out.format == Format::Table && !app.out.is_bare() && !args.null {
+        app.out.next("the first line is a header; for keys only, add -o name");
+    }
     if walk.cursor != 0 {
         app.out.status(&format!("more: --cursor {}", walk.cursor));
     }
@@ -141,7 +145,14 @@ async fn describe_keys(
     let request =
         |command: &str| keys.iter().map(|key| vec![command.as_bytes().to_vec(), key.clone()]).collect::<Vec<_>>();
     let sizes = match with.contains(&With::Size) {
-        true => gateway.pipeline(&request("STRLEN")).await?,
+        true => {
+            let types = gateway.pipeline(&request("TYPE")).await?;
+            let sizes = keys.iter().zip(types).map(|(key, kind)| match kind.as_bytes() {
+                Some(b"string") | None => vec![&b"STRLEN"[..], key],
+                Some(_) => vec![&b"MEMORY"[..], b"USAGE", key],
+            });
+            gateway.pipeline(&sizes.collect::<Vec<_>>()).await?
+        }
         false => Vec::new(),
     };
     let ttls = match with.contains(&With::Ttl) {

@@ -9,6 +9,7 @@ use dcache_app::exit::Exit;
 use dcache_app::output::{Column, Table, clean};
 use dcache_app::{App, is_describing};
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
+use dcache_protocol::text::counted;
 use dcache_protocol::usage::{KeySample, LargestKeys, NamespaceSample, Usage, UsageRow};
 
 const NAMESPACE: Column = Column::new("NAMESPACE", "namespace whose policy applies");
@@ -243,7 +244,7 @@ async fn sample(app: &App) -> Result<Exit> {
         ]);
     }
     app.out.table(&table)?;
-    app.out.status(&format!("estimated from {} keys", format_count(sample.sampled as f64)));
+    app.out.status(&format!("estimated from {}", counted(format_count(sample.sampled as f64), "key")));
     Ok(warn_missing_nodes(app, &sample.missing))
 }
 

@@ -5,6 +5,7 @@ use dcache_app::App;
 use dcache_app::error::Result;
 use dcache_app::gateway::{GatewayClient, glob_of_prefix};
 use dcache_protocol::namespace::{DATABASES, Match};
+use dcache_protocol::text::counted;
 use dcache_protocol::{NamespaceSpec, Placement};
 
 /// Returns a warning if the change would lose keys. Pinning or unpinning makes the existing keys unreachable.
@@ -23,7 +24,8 @@ pub async fn lost_keys(
         };
         if count > 0 {
             lost.push(format!(
-                "{count} keys {place} would be LOST, because pinning or unpinning changes where keys are stored."
+                "{} {place} would be LOST, because pinning or unpinning changes where keys are stored.",
+                counted(count, "key")
             ));
         }
     }
