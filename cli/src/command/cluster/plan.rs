@@ -10,6 +10,7 @@ use dcache_app::output::{Column, Output, Style, Table, clean, paint};
 use dcache_protocol::control::{API_VERSION, Envelope};
 use dcache_protocol::operation::{OperationKind, Pace, Plan, PlannedMove, PlannedShare};
 use dcache_protocol::size::{format_duration_ms, format_size};
+use dcache_protocol::text::counted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Read;
 use std::path::Path;
@@ -209,9 +210,11 @@ pub fn nodes_lines(plan: &Plan, pace: &Pace, begins: &str) -> Vec<String> {
         let primaries: u64 = held.iter().map(|share| u64::from(share.primaries_before)).sum();
         let replicas: u64 = held.iter().map(|share| u64::from(share.replicas_before)).sum();
         let targets: BTreeSet<&str> = plan.moves.iter().flat_map(new_holders).collect();
-        let targets = if targets.len() == 1 { "1 node".into() } else { format!("{} nodes", targets.len()) };
         let further = replicas.saturating_sub(primaries);
-        lines.push(format!("  holds   {primaries} primaries and {further} replicas, moving to {targets}"));
+        lines.push(format!(
+            "  holds   {primaries} primaries and {further} replicas, moving to {}",
+            counted(targets.len(), "node")
+        ));
     }
     lines.extend(after(plan));
     lines.extend(remarks(plan));
@@ -237,8 +240,7 @@ fn after(plan: &Plan) -> Option<String> {
         (Some(before), Some(then)) => format!(", memory {before} % -> {then} %"),
         _ => String::new(),
     };
-    let nodes = if holding.len() == 1 { "node" } else { "nodes" };
-    Some(format!("  after   {} {nodes}, {each}{memory}", holding.len()))
+    Some(format!("  after   {}, {each}{memory}", counted(holding.len(), "node")))
 }
 
 /// Writes a plan to `path` as YAML, for `rebalance apply`.
