@@ -1,110 +1,57 @@
 //! The dashboard's state, and how events change it.
 //!
 //! This module does no I/O and reads no clock: `update` is a function of the state and one event, and drawing is a
-//! function of the state. Confirmation prompts are in `app/prompt.rs`, and the event list is in `app/events.rs`.
+//! function of the state. Drawing changes only the list of areas that respond to the mouse.
 
+mod command_line;
 mod curve;
 mod events;
+mod input;
+mod polls;
 mod prompt;
 mod screen;
+mod tables;
+mod views;
 
-pub use curve::CurveView;
 pub use events::{SeenEvent, seen_of};
+pub use input::{LineInput, Purpose};
+pub use polls::{OperationPoll, PartitionPoll};
 pub use prompt::{PendingChange, Stage};
 pub use screen::Screen;
+pub use tables::Click;
 
-use crate::event::{Event, KeyUsage, LoopEffect, PollResult, Wants};
-use crate::history::{Counters, SampleRing};
-use crate::keymap::{self, Action};
+use crate::cluster::RedisCommand;
+use crate::event::{Event, LoopEffect};
+use crate::history::History;
+use crate::keymap::{self, Action, Place};
+use crate::query::ScanFilter;
 use crate::tab;
-use crate::theme::{Meaning, Theme};
+use crate::table::{Pane, Table, TableState};
+use crate::theme::Theme;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
-use dcache_protocol::control::{ClusterEvent, ClusterStatus, NodeStatus, PartitionTable};
-use dcache_protocol::operation::OperationStatus;
+use curve::CurveView;
+use dcache_protocol::control::{ClusterEvent, ClusterStatus, NamespaceStatus, NodeReport, NodeStatus};
+use dcache_protocol::usage::UsageRow;
 use dcache_protocol::{PartitionId, SLOTS, slot_of};
-use ratatui::layout::Size;
+use ratatui::layout::{Rect, Size};
+use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
+use views::{Browser, KeyView, TextView, TraceView};
 
-/// Maximum length of the text typed into the filter or go-to input, in bytes.
-const INPUT_MAX: usize = 256;
-
-/// Interval between polls for key usage.
-const USAGE_INTERVAL: Duration = Duration::from_secs(5);
-
-/// Number of seconds that one key press skips in a recording.
-const SKIPPED_SECONDS: i64 = 10;
+/// The time spans of the charts in seconds, or in polls if the refresh interval is longer.
+const SPANS: [u32; 3] = [120, 600, 60];
 
 /// Minimum age at which data is shown as stale, however short the refresh interval is.
-pub const STALE_AFTER_MIN: Duration = Duration::from_secs(5);
+const STALE_AFTER_MIN: Duration = Duration::from_secs(5);
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Sort {
-    Name,
-    Ops,
-    Hit,
-    P99,
-    Memory,
-}
-
-impl Sort {
-    pub const ALL: [Sort; 5] = [Sort::Name, Sort::Ops, Sort::Hit, Sort::P99, Sort::Memory];
-
-    pub fn title(self) -> &'static str {
-        match self {
-            Sort::Name => "name",
-            Sort::Ops => "ops/s",
-            Sort::Hit => "hit",
-            Sort::P99 => "p99",
-            Sort::Memory => "memory",
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum MapColouring {
+    #[default]
     Ops,
     Memory,
     Keys,
     Owner,
-}
-
-/// The text input that is active in the footer.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum LineInput {
-    Filter(String),
-    Go(String),
-}
-
-/// The latest partition table, with request rates computed from the last two polls.
-#[derive(Clone, Debug, Default)]
-pub struct PartitionPoll {
-    pub table: PartitionTable,
-    /// Request rate of each partition. `None` unless the same primary served it in both polls.
-    pub ops_per_second: Vec<Option<f64>>,
-    at: Duration,
-}
-
-/// The latest key usage report.
-#[derive(Clone, Debug)]
-pub struct UsagePoll {
-    pub usage: KeyUsage,
-    pub at: Duration,
-}
-
-/// The operations returned by the last successful poll.
-#[derive(Clone, Debug)]
-pub struct OperationPoll {
-    /// All known operations, newest first.
-    pub all: Vec<OperationStatus>,
-    pub at: Duration,
-}
-
-impl OperationPoll {
-    /// Returns the operation in progress. The cluster runs at most one at a time.
-    pub fn in_progress(&self) -> Option<&OperationStatus> {
-        self.all.iter().find(|operation| !operation.state.is_over())
-    }
 }
 
 /// The playback state of a recording.
@@ -114,7 +61,7 @@ pub struct Playing {
     pub is_over: bool,
 }
 
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct App {
     pub theme: Theme,
     /// Terminal size in cells.
@@ -136,22 +83,36 @@ pub struct App {
     /// Whether the cluster rejected the latest poll as unauthenticated or forbidden.
     pub needs_login: bool,
     pub failures: u32,
-    /// Age above which data is shown as stale, even if no poll has failed.
-    pub stale_after: Duration,
+    /// Interval between polls.
+    pub refresh: Duration,
     pub now: Duration,
     pub unix_ms: u64,
     pub paused: bool,
     pub help: bool,
     pub input: Option<LineInput>,
-    pub filter: String,
-    pub sort: Sort,
-    pub reverse: bool,
-    pub selected: usize,
+    /// The names of the user's contexts.
+    pub contexts: Vec<String>,
+    pub commands: Vec<RedisCommand>,
+    /// The lines entered at the `:` prompt, oldest first.
+    command_history: Vec<String>,
+    tables: BTreeMap<Pane, Table>,
+    pub states: BTreeMap<Pane, TableState>,
+    focus: Option<Pane>,
+    /// The areas of the last frame that respond to the mouse.
+    pub clicks: RefCell<Vec<(Rect, Click)>>,
+    /// The views that cover the screen. Only the last is visible.
+    pub views: Vec<Pane>,
+    browser: Browser,
+    pub key: KeyView,
+    text: TextView,
+    trace: TraceView,
+    /// Time at which a trace or the list of connections is read again.
+    query_due: Duration,
     /// Name of the node whose details are open on the Nodes screen.
     pub opened: Option<String>,
-    pub nodes: BTreeMap<String, SampleRing>,
-    pub cluster: SampleRing,
-    pub last_seen: BTreeMap<String, Duration>,
+    pub history: History,
+    /// Index into [`SPANS`].
+    zoom: usize,
     /// Events that this dashboard observed itself, newest first.
     pub events: VecDeque<SeenEvent>,
     pub view: MapColouring,
@@ -163,7 +124,10 @@ pub struct App {
     pub operations: Option<OperationPoll>,
     /// The error from the latest fetch of operations, if it failed. `operations` is then from an earlier poll.
     pub operations_error: Option<String>,
-    pub usage: Option<UsagePoll>,
+    /// Time at which key usage is polled again.
+    usage_due: Duration,
+    pub hot_keys: Vec<UsageRow>,
+    namespaces: Vec<NamespaceStatus>,
     pub curve: CurveView,
     /// The cluster change shown in the confirmation prompt.
     pub prompt: Option<PendingChange>,
@@ -173,47 +137,7 @@ pub struct App {
 
 impl App {
     pub fn new(theme: Theme, context: String, protected: bool, unix_ms: u64) -> App {
-        App {
-            theme,
-            size: Size::new(80, 24),
-            context,
-            protected,
-            read_only: protected,
-            playing: None,
-            is_recorded: None,
-            screen: Screen::Overview,
-            status: None,
-            fetched_at: Duration::ZERO,
-            error: None,
-            needs_login: false,
-            failures: 0,
-            stale_after: STALE_AFTER_MIN,
-            now: Duration::ZERO,
-            unix_ms,
-            paused: false,
-            help: false,
-            input: None,
-            filter: String::new(),
-            sort: Sort::Name,
-            reverse: false,
-            selected: 0,
-            opened: None,
-            nodes: BTreeMap::new(),
-            cluster: SampleRing::default(),
-            last_seen: BTreeMap::new(),
-            events: VecDeque::new(),
-            view: MapColouring::Ops,
-            partition: 0,
-            partitions: None,
-            partitions_error: None,
-            log: None,
-            operations: None,
-            operations_error: None,
-            usage: None,
-            curve: CurveView::default(),
-            prompt: None,
-            notice: None,
-        }
+        App { theme, size: Size::new(80, 24), context, protected, read_only: protected, unix_ms, ..App::default() }
     }
 
     /// Switches to playback mode, which is read-only.
@@ -228,89 +152,104 @@ impl App {
 
     /// Clears all data received from the cluster, but keeps the user's view settings.
     pub fn forget(&mut self) {
+        let old = std::mem::take(self);
         *self = App {
-            status: None,
-            fetched_at: Duration::ZERO,
-            error: None,
-            needs_login: false,
-            failures: 0,
-            nodes: BTreeMap::new(),
-            cluster: SampleRing::default(),
-            last_seen: BTreeMap::new(),
-            events: VecDeque::new(),
-            partitions: None,
-            partitions_error: None,
-            log: None,
-            operations: None,
-            operations_error: None,
-            usage: None,
-            curve: CurveView::default(),
-            ..self.clone()
+            size: old.size,
+            read_only: old.read_only,
+            playing: old.playing,
+            screen: old.screen,
+            refresh: old.refresh,
+            now: old.now,
+            paused: old.paused,
+            contexts: old.contexts,
+            commands: old.commands,
+            command_history: old.command_history,
+            states: old.states,
+            opened: old.opened,
+            zoom: old.zoom,
+            view: old.view,
+            partition: old.partition,
+            ..App::new(old.theme, old.context, old.protected, old.unix_ms)
         };
+    }
+
+    /// Starts over with another cluster.
+    pub fn switch(&mut self, context: String, protected: bool, read_only: bool) {
+        self.forget();
+        self.states.clear();
+        (self.context, self.protected, self.read_only) = (context, protected, protected || read_only);
+        (self.opened, self.partition, self.paused) = (None, 0, false);
     }
 
     pub fn update(&mut self, event: Event) -> LoopEffect {
         match event {
-            Event::Key(key) => self.key(key),
+            Event::Key(key) => return self.key(key),
+            Event::KeyAfterEsc(key) => {
+                self.key(KeyCode::Esc.into());
+                return self.key(key);
+            }
+            Event::Mouse(mouse) => return self.mouse(mouse),
+            Event::Paste(text) => self.insert(text.trim_end_matches(['\r', '\n'])),
             Event::Resized { width, height } => {
-                self.size = Size { width, height };
-                LoopEffect::None
+                (self.size, self.focus) = (Size { width, height }, None);
+                self.views.clone().into_iter().for_each(|pane| self.render(pane));
             }
-            Event::Tick { now, unix_ms } => {
-                self.now = now;
-                self.unix_ms = unix_ms;
-                LoopEffect::None
-            }
-            Event::Fetched(fetched) => {
-                self.fetched(*fetched);
-                LoopEffect::None
-            }
-            Event::Response(response) => self.on_response(response),
+            Event::Tick { now, unix_ms } => (self.now, self.unix_ms) = (now, unix_ms),
+            Event::Fetched(fetched) => self.fetched(*fetched),
+            Event::Queried(result) => self.queried(result),
+            Event::Response(response) => return self.on_response(response),
+        }
+        LoopEffect::None
+    }
+
+    /// Returns the part of the dashboard that receives keys.
+    pub fn place(&self) -> Place {
+        Place {
+            screen: self.views.is_empty().then_some(self.screen),
+            pane: self.focused(),
+            is_replay: self.playing.is_some(),
         }
     }
 
-    /// Returns the data that the next poll must fetch for the current screen.
-    pub fn wants(&self) -> Wants {
-        Wants {
-            partitions: self.screen == Screen::Slots,
-            log: matches!(self.screen, Screen::Overview | Screen::Replication | Screen::Events),
-            operations: self.screen == Screen::Rebalance,
-            // Poll key usage less often, because each node has to sample its entries.
-            usage: self.screen == Screen::Keys
-                && self.usage.as_ref().is_none_or(|usage| usage.at + USAGE_INTERVAL <= self.now),
-            advice: self.screen == Screen::Curve && self.curve.is_due(self.now),
-        }
+    /// Returns the time span of the charts.
+    pub fn span(&self) -> Duration {
+        self.refresh.max(Duration::from_secs(1)).saturating_mul(SPANS[self.zoom])
     }
 
-    /// Returns the nodes that match the filter, in display order.
-    pub fn listed(&self) -> Vec<&NodeStatus> {
-        let Some(status) = &self.status else { return Vec::new() };
-        let filter = self.filter.to_lowercase();
-        let fits = |node: &&NodeStatus| {
-            filter.is_empty()
-                || node.name.to_lowercase().contains(&filter)
-                || node.zone.to_lowercase().contains(&filter)
-        };
-        let mut nodes: Vec<&NodeStatus> = status.nodes.iter().filter(fits).collect();
-        let metric = |node: &NodeStatus| {
-            let sample = self.nodes.get(&node.name).and_then(SampleRing::latest);
-            match self.sort {
-                Sort::Name => None,
-                Sort::Ops => sample.map(|s| s.ops_per_second),
-                Sort::Hit => sample.and_then(|s| s.hit_ratio),
-                Sort::P99 => node.report.as_ref().and_then(p99_us),
-                Sort::Memory => node.report.as_ref().map(memory_share),
-            }
-        };
-        // Sort in descending order, with nodes that lack the metric last. Break ties by name.
-        nodes.sort_by(|a, b| {
-            let (x, y) = (metric(a).unwrap_or(f64::MIN), metric(b).unwrap_or(f64::MIN));
-            y.total_cmp(&x).then_with(|| a.name.cmp(&b.name))
-        });
-        if self.reverse {
-            nodes.reverse();
-        }
-        nodes
+    /// Returns the age of the cluster status.
+    pub fn age(&self) -> Duration {
+        self.now.saturating_sub(self.fetched_at)
+    }
+
+    /// Returns the age above which data is stale, even if no poll has failed.
+    pub fn stale_after(&self) -> Duration {
+        self.refresh.saturating_mul(3).max(STALE_AFTER_MIN)
+    }
+
+    /// Returns `true` if the displayed data is current. A paused display counts as current, because the user froze it
+    /// on purpose.
+    pub fn is_current(&self) -> bool {
+        self.paused || self.error.is_none() && (self.status.is_none() || self.age() <= self.stale_after())
+    }
+
+    /// Returns `true` if current data shows that `node` is serving.
+    pub fn serves(&self, node: &NodeStatus) -> bool {
+        self.is_current() && node.serves()
+    }
+
+    /// Returns the node's report, if it is current.
+    pub fn report<'a>(&self, node: &'a NodeStatus) -> Option<&'a NodeReport> {
+        node.report.as_ref().filter(|_| self.serves(node))
+    }
+
+    /// Returns all nodes, sorted by name.
+    pub fn nodes(&self) -> &[NodeStatus] {
+        self.status.as_ref().map_or(&[], |status| &status.nodes)
+    }
+
+    /// Returns the index of a node's colour, which is the same on every screen.
+    pub fn colour_of(&self, name: &str) -> usize {
+        self.nodes().partition_point(|node| node.name.as_str() < name)
     }
 
     /// Returns the node whose details are open, if it still exists.
@@ -321,52 +260,21 @@ impl App {
 
     fn key(&mut self, key: KeyEvent) -> LoopEffect {
         self.notice = None;
-        // Control and Alt combinations bypass text input, so that Ctrl-C always quits.
-        let is_typed = !key.modifiers.intersects(KeyModifiers::CONTROL | KeyModifiers::ALT);
+        let action = keymap::action(key, self.place());
+        // Bound control keys bypass text input, so that Ctrl-C always quits.
+        let is_typed =
+            !key.modifiers.contains(KeyModifiers::CONTROL) || !matches!(action, Some(Action::Quit | Action::Suspend));
         if is_typed && let Some(input) = self.input.take() {
-            self.typed(input, key);
-            return LoopEffect::None;
+            return self.typed(input, key);
         }
         if is_typed && let Some(prompt) = self.prompt.take() {
             return self.handle_prompt_key(prompt, key);
         }
-        let action = keymap::action(key, self.screen);
         if self.help && !matches!(action, Some(Action::Quit | Action::Suspend)) {
             self.help = false;
             return LoopEffect::None;
         }
         action.map_or(LoopEffect::None, |action| self.act(action))
-    }
-
-    fn typed(&mut self, input: LineInput, key: KeyEvent) {
-        let is_filter = matches!(input, LineInput::Filter(_));
-        let mut text = match input {
-            LineInput::Filter(text) | LineInput::Go(text) => text,
-        };
-        match key.code {
-            KeyCode::Esc => {
-                if is_filter {
-                    self.filter.clear();
-                }
-                return;
-            }
-            KeyCode::Enter => {
-                if !is_filter {
-                    self.go(&text);
-                }
-                return;
-            }
-            KeyCode::Backspace => {
-                text.pop();
-            }
-            KeyCode::Char(c) if text.len() < INPUT_MAX => text.push(c),
-            _ => {}
-        }
-        if is_filter {
-            self.filter = text.clone();
-            self.selected = 0;
-        }
-        self.input = Some(if is_filter { LineInput::Filter(text) } else { LineInput::Go(text) });
     }
 
     /// Selects a partition. `text` is a partition number if it is numeric, and a key otherwise.
@@ -393,225 +301,72 @@ impl App {
     }
 
     fn act(&mut self, action: Action) -> LoopEffect {
-        match action {
-            Action::Quit => return LoopEffect::Quit,
-            Action::Suspend => return LoopEffect::Suspend,
-            Action::Help => self.help = true,
-            Action::Earlier if self.playing.is_some() => return LoopEffect::Skip(-SKIPPED_SECONDS),
-            Action::Later if self.playing.is_some() => return LoopEffect::Skip(SKIPPED_SECONDS),
-            Action::Earlier | Action::Later => {}
-            Action::Pause => self.paused = !self.paused,
-            Action::Filter => self.input = Some(LineInput::Filter(self.filter.clone())),
-            Action::Go => self.input = Some(LineInput::Go(String::new())),
-            Action::Sort => {
-                let at = Sort::ALL.iter().position(|sort| *sort == self.sort).unwrap_or_default();
-                let name = self.selected_name();
-                self.sort = Sort::ALL[(at + 1) % Sort::ALL.len()];
-                self.select(name);
-            }
-            Action::Reverse => {
-                let name = self.selected_name();
-                self.reverse = !self.reverse;
-                self.select(name);
-            }
-            Action::Enter => {
-                let name = self.selected_name();
-                if name.is_some() {
-                    self.opened = name;
-                    self.screen = Screen::Nodes;
-                }
-            }
-            Action::Back => {
-                if self.opened.take().is_none() && !self.filter.is_empty() {
-                    self.filter.clear();
-                } else if self.screen == Screen::Slots {
-                    self.screen = Screen::Overview;
-                }
-            }
-            Action::Show(screen) => return self.show(screen),
-            Action::NextScreen => return self.show(self.screen.next()),
-            Action::Up => self.step(-1, 0),
-            Action::Down => self.step(1, 0),
-            Action::Left => self.step(0, -1),
-            Action::Right => self.step(0, 1),
-            Action::NextNamespace => self.curve.next_namespace(),
-            Action::ViewOps => self.view = MapColouring::Ops,
-            Action::ViewMemory => self.view = MapColouring::Memory,
-            Action::ViewKeys => self.view = MapColouring::Keys,
-            Action::ViewOwner => self.view = MapColouring::Owner,
-            Action::Drain | Action::Failover | Action::PauseOperation | Action::CancelOperation => {
-                return self.begin_change(action);
-            }
+        let Place { screen, pane, .. } = self.place();
+        match (action, pane) {
+            (Action::Quit, _) => return LoopEffect::Quit,
+            (Action::Suspend, _) => return LoopEffect::Suspend,
+            (Action::Help, _) => self.help = true,
+            (Action::Skip(seconds), _) => return LoopEffect::Skip(seconds),
+            (Action::Pause, _) => self.paused = !self.paused,
+            (Action::Zoom, _) => self.zoom = (self.zoom + 1) % SPANS.len(),
+            (Action::Prompt, _) => self.begin_input(Purpose::Command, String::new()),
+            (Action::Pattern, _) => self.begin_input(Purpose::Pattern, String::new()),
+            (Action::Go, _) => self.begin_input(Purpose::Go, String::new()),
+            (Action::Filter, Some(pane)) => self.begin_input(Purpose::Filter(pane), self.state(pane).filter),
+            (Action::Back, _) => self.back(),
+            (Action::Show(screen), _) => return self.show(screen),
+            (Action::ShiftScreen(by), _) => return self.show(self.screen.shifted(by)),
+            (Action::Down(rows), _) if screen == Some(Screen::Slots) => self.move_on_map(rows.signum(), 0),
+            (Action::Right(cells), _) if screen == Some(Screen::Slots) => self.move_on_map(0, cells),
+            (Action::Right(sizes) | Action::Down(sizes), _) if screen == Some(Screen::Curve) => self.curve.step(sizes),
+            (Action::NextNamespace, _) => self.curve.next_namespace(),
+            (Action::Colour(view), _) => self.view = view,
+            (Action::TurnPage(by), Some(pane)) => self.turn_page(pane, by),
+            (Action::Reload, Some(pane)) => self.reload(pane),
+            (Action::NextFormat, Some(pane)) => self.next_format(pane),
+            (Action::Trace, _) => self.open_trace(),
+            (Action::ShowClient, _) => return self.show_client(),
+            _ if action.is_change() => return self.begin_change(action),
+            _ => return self.act_on_table(action),
         }
         LoopEffect::None
     }
 
+    /// Clears the visible filters, or else closes the innermost view.
+    fn back(&mut self) {
+        let panes = self.panes().to_vec();
+        if panes.iter().any(|pane| !self.state(*pane).filter.is_empty()) {
+            panes.into_iter().for_each(|pane| self.state_mut(pane).filter.clear());
+        } else if self.views.pop().is_none() && self.opened.take().is_none() {
+            match self.screen {
+                Screen::Slots => self.screen = Screen::Overview,
+                Screen::Browser => self.browse(ScanFilter { database: self.database(), ..ScanFilter::default() }),
+                _ => {}
+            }
+        }
+    }
+
     fn show(&mut self, screen: Screen) -> LoopEffect {
-        self.screen = screen;
-        self.opened = None;
-        if matches!(screen, Screen::Slots | Screen::Rebalance | Screen::Keys | Screen::Events | Screen::Curve) {
-            LoopEffect::FetchNow
-        } else {
+        (self.screen, self.opened, self.focus, self.query_due) = (screen, None, None, Duration::ZERO);
+        self.views.clear();
+        self.reload(Pane::Browser);
+        if matches!(screen, Screen::Overview | Screen::Nodes | Screen::Browser) {
             LoopEffect::None
-        }
-    }
-
-    fn step(&mut self, rows: isize, cells: isize) {
-        if self.screen == Screen::Curve {
-            return self.curve.step(cells);
-        }
-        if self.screen == Screen::Slots {
-            let last = self.status.as_ref().map_or(1, |status| usize::from(status.partitions)).saturating_sub(1);
-            // Move by drawn cells, each of which covers several partitions on a small terminal.
-            let grid = tab::slot_grid(self, self.size);
-            let by = rows * (grid.columns * grid.group) as isize + cells * grid.group as isize;
-            if let Some(next) = self.partition.checked_add_signed(by).filter(|next| *next <= last) {
-                self.partition = next;
-            }
-            self.partition = self.partition.min(last);
-            return;
-        }
-        // Ignore movement while the cursor is hidden, so that an action cannot target a node that the user did not see
-        // selected.
-        if !matches!(self.screen, Screen::Overview | Screen::Nodes) || self.opened.is_some() {
-            return;
-        }
-        let last = self.listed().len().saturating_sub(1);
-        self.selected = self.selected.saturating_add_signed(rows).min(last);
-    }
-
-    fn fetched(&mut self, fetched: PollResult) {
-        match &fetched.cluster {
-            Ok(_) => self.failures = 0,
-            Err(_) => self.failures += 1,
-        }
-        // While paused, discard the result so that the display stays frozen. The header shows PAUSED.
-        if self.paused {
-            return;
-        }
-        let name = self.selected_name();
-        self.needs_login = fetched.needs_login;
-        match fetched.cluster {
-            Ok(status) => {
-                self.error = None;
-                self.record(&status, fetched.at);
-                self.notice_changes(&status);
-                self.fetched_at = fetched.at;
-                self.status = Some(status);
-            }
-            Err(why) => {
-                if self.error.is_none() {
-                    let what = if self.needs_login { "login required" } else { "cluster is not responding" };
-                    self.see(Meaning::Critical, format!("{what}: {why}"));
-                }
-                self.error = Some(why);
-                self.cluster.gap();
-                self.nodes.values_mut().for_each(SampleRing::gap);
-            }
-        }
-        match fetched.partitions {
-            Some(Ok(table)) => {
-                self.partitions_error = None;
-                self.partitions = Some(partitions(self.partitions.take(), table, fetched.at));
-            }
-            Some(Err(why)) => self.partitions_error = Some(why),
-            None => {}
-        }
-        self.log = fetched.log.or(self.log.take());
-        match fetched.operations {
-            Some(Ok(all)) => {
-                self.operations_error = None;
-                self.operations = Some(OperationPoll { all, at: fetched.at });
-            }
-            Some(Err(why)) => self.operations_error = Some(why),
-            None => {}
-        }
-        if let Some(advice) = fetched.advice {
-            self.curve.set_advice(advice, fetched.at);
-        }
-        if let Some(usage) = fetched.usage {
-            self.usage = Some(UsagePoll { usage, at: fetched.at });
-        }
-        self.select(name);
-    }
-
-    fn selected_name(&self) -> Option<String> {
-        self.listed().get(self.selected).map(|node| node.name.clone())
-    }
-
-    /// Moves the cursor to the node called `name`, so that the selection survives a change in order.
-    fn select(&mut self, name: Option<String>) {
-        let listed = self.listed();
-        let found = name.and_then(|name| listed.iter().position(|node| node.name == name));
-        self.selected = found.unwrap_or(self.selected).min(listed.len().saturating_sub(1));
-    }
-
-    fn record(&mut self, status: &ClusterStatus, at: Duration) {
-        let mut sum = Counters::default();
-        let (mut used, mut limit, mut worst_p99) = (0, 0, None);
-        for node in &status.nodes {
-            let history = self.nodes.entry(node.name.clone()).or_default();
-            match &node.report {
-                Some(report) => {
-                    let counters = Counters::of(report);
-                    let p99_us = p99_us(report);
-                    history.push(at, counters, p99_us, memory_share(report));
-                    self.last_seen.insert(node.name.clone(), at);
-                    // The cluster total counts each client request once, on the node that received it.
-                    sum = sum.plus(Counters { ops: report.traffic.commands, passed_on: 0, ..counters });
-                    used += report.memory_used_bytes;
-                    limit += report.memory_limit_bytes;
-                    worst_p99 = [worst_p99, p99_us].into_iter().flatten().reduce(f64::max);
-                }
-                None => history.gap(),
-            }
-        }
-        // Totals over different sets of nodes cannot be subtracted to get a rate.
-        let set_changed = self.status.as_ref().is_some_and(|before| responding(before) != responding(status));
-        if set_changed {
-            self.cluster.restart();
-        }
-        // Add exactly one sample per poll, so that all series share a time axis.
-        if responding(status).is_empty() {
-            self.cluster.gap();
         } else {
-            self.cluster.push(at, sum, worst_p99, if limit == 0 { 0.0 } else { used as f64 / limit as f64 });
+            LoopEffect::FetchNow
         }
     }
-}
 
-fn responding(status: &ClusterStatus) -> Vec<&str> {
-    status.nodes.iter().filter(|node| node.report.is_some()).map(|node| node.name.as_str()).collect()
-}
-
-/// Returns the node's p99 latency in microseconds, or `None` if it had no requests in the last 10 s.
-fn p99_us(report: &dcache_protocol::control::NodeReport) -> Option<f64> {
-    (report.latency.count > 0).then_some(report.latency.p99_us)
-}
-
-/// Returns the node's memory usage as a fraction of its limit.
-pub fn memory_share(report: &dcache_protocol::control::NodeReport) -> f64 {
-    match report.memory_limit_bytes {
-        0 => 0.0,
-        limit => report.memory_used_bytes as f64 / limit as f64,
+    fn move_on_map(&mut self, rows: isize, cells: isize) {
+        let last = self.status.as_ref().map_or(1, |status| usize::from(status.partitions)).saturating_sub(1);
+        // Move by drawn cells, each of which covers several partitions on a small terminal.
+        let grid = tab::slot_grid(self, self.size);
+        let by = rows * (grid.columns * grid.group) as isize + cells * grid.group as isize;
+        if let Some(next) = self.partition.checked_add_signed(by).filter(|next| *next <= last) {
+            self.partition = next;
+        }
+        self.partition = self.partition.min(last);
     }
-}
-
-fn partitions(before: Option<PartitionPoll>, table: PartitionTable, at: Duration) -> PartitionPoll {
-    let rate = |number: usize| {
-        let before = before.as_ref()?;
-        let seconds = at.checked_sub(before.at)?.as_secs_f64();
-        let owner = |table: &PartitionTable| {
-            let index = table.primary.get(number).copied().flatten()?;
-            table.nodes.get(usize::from(index)).cloned()
-        };
-        let same =
-            owner(&before.table) == owner(&table) && *table.served.get(number)? && *before.table.served.get(number)?;
-        let delta = table.ops.get(number)?.checked_sub(*before.table.ops.get(number)?)?;
-        (same && seconds > 0.0).then(|| delta as f64 / seconds)
-    };
-    let ops_per_second = (0..table.primary.len()).map(rate).collect();
-    PartitionPoll { ops_per_second, table, at }
 }
 
 #[cfg(test)]

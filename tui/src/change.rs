@@ -2,18 +2,55 @@
 //!
 //! `keymap.rs` binds them to keys, `app/prompt.rs` confirms them, and `fetch.rs` sends them.
 
+use crate::query::KeyRef;
 use crate::theme::Meaning;
-use dcache_protocol::control::{ClusterStatus, FailoverResult, NodeStatus};
+use crate::value::{escaped, preview};
+use dcache_client::Value;
+use dcache_protocol::control::{ClusterStatus, FailoverResult, NamespaceStatus, NodeStatus};
 use dcache_protocol::operation::{OperationId, OperationKind, OperationState, OperationStatus, Pace, Plan};
-use dcache_protocol::size::format_size;
+use dcache_protocol::size::{format_duration_ms, format_size};
+use dcache_protocol::text::quoted;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterChange {
-    Drain { node: String },
-    Failover { node: String },
-    Pause { id: OperationId },
-    Resume { id: OperationId },
-    Cancel { id: OperationId },
+    Drain {
+        node: String,
+    },
+    Failover {
+        node: String,
+    },
+    Pause {
+        id: OperationId,
+    },
+    Resume {
+        id: OperationId,
+    },
+    Cancel {
+        id: OperationId,
+    },
+    /// Sets or removes a namespace's memory limit per node.
+    Limit {
+        namespace: String,
+        bytes: Option<u64>,
+    },
+    Delete {
+        key: KeyRef,
+    },
+    /// Sets or removes a key's TTL.
+    Expire {
+        key: KeyRef,
+        ttl_ms: Option<u64>,
+    },
+    Disconnect {
+        id: String,
+        address: String,
+    },
+    /// A Redis command from the prompt.
+    Command {
+        name: String,
+        database: u16,
+        args: Vec<Vec<u8>>,
+    },
 }
 
 /// The cluster's response to a change that it accepted.
@@ -21,6 +58,8 @@ pub enum ClusterChange {
 pub enum Accepted {
     Operation(Box<OperationStatus>),
     Failover(FailoverResult),
+    Limit(Option<u64>),
+    Reply(Value),
 }
 
 /// Lines of text, each with its severity.
@@ -35,7 +74,32 @@ impl ClusterChange {
             ClusterChange::Pause { id } => format!("dcache op pause {id}"),
             ClusterChange::Resume { id } => format!("dcache op resume {id}"),
             ClusterChange::Cancel { id } => format!("dcache op cancel {id}"),
+            ClusterChange::Limit { namespace, bytes } => {
+                let exact = |bytes: u64| {
+                    if bytes.is_multiple_of(1 << 20) { format!("{}MiB", bytes >> 20) } else { bytes.to_string() }
+                };
+                format!("dcache namespace set {namespace} --memory-max {}", bytes.map_or("none".into(), exact))
+            }
+            _ => {
+                let (database, args) = self.request().unwrap_or_default();
+                let flag = if database == 0 { String::new() } else { format!("--db {database} ") };
+                format!("dcache exec {flag}{}", args.iter().map(|arg| shell_word(arg)).collect::<Vec<_>>().join(" "))
+            }
         }
+    }
+
+    /// Returns the database and the Redis command of a change that is sent to a gateway.
+    pub fn request(&self) -> Option<(u16, Vec<Vec<u8>>)> {
+        Some(match self.clone() {
+            ClusterChange::Delete { key } => (key.database, vec!["UNLINK".into(), key.name]),
+            ClusterChange::Expire { key, ttl_ms: None } => (key.database, vec!["PERSIST".into(), key.name]),
+            ClusterChange::Expire { key, ttl_ms: Some(ms) } => {
+                (key.database, vec!["PEXPIRE".into(), key.name, ms.to_string().into()])
+            }
+            ClusterChange::Disconnect { id, .. } => (0, ["CLIENT", "KILL", "ID", &id].map(Vec::from).into()),
+            ClusterChange::Command { database, args, .. } => (database, args),
+            _ => return None,
+        })
     }
 
     /// Returns a short description, such as `drain cache-b2`.
@@ -46,8 +110,45 @@ impl ClusterChange {
             ClusterChange::Pause { id } => format!("pause operation {id}"),
             ClusterChange::Resume { id } => format!("resume operation {id}"),
             ClusterChange::Cancel { id } => format!("cancel operation {id}"),
+            ClusterChange::Limit { namespace, .. } => format!("change the limit of {namespace}"),
+            ClusterChange::Delete { .. } => "delete the key".into(),
+            ClusterChange::Expire { ttl_ms: None, .. } => "remove the TTL".into(),
+            ClusterChange::Expire { ttl_ms: Some(ms), .. } => format!("expire in {}", format_duration_ms(*ms)),
+            ClusterChange::Disconnect { address, .. } => format!("disconnect {address}"),
+            ClusterChange::Command { name, .. } => format!("run {name}"),
         }
     }
+}
+
+/// Quotes an argument for a shell. Bytes that cannot be displayed become escapes that bash and zsh understand.
+fn shell_word(bytes: &[u8]) -> String {
+    let text = escaped(bytes);
+    if text.as_bytes() == bytes { quoted(&text) } else { format!("$'{}'", bytes.escape_ascii()) }
+}
+
+pub fn key_notice(key: &KeyRef) -> Notice {
+    vec![(Meaning::Plain, format!("key     {} in database {}", preview(&key.name), key.database))]
+}
+
+pub fn limit_notice(status: &ClusterStatus, namespace: &NamespaceStatus, bytes: Option<u64>) -> Notice {
+    let reports = || status.nodes.iter().filter_map(|node| node.report.as_ref());
+    let stats = reports().flat_map(|report| &report.namespaces).filter(|stats| stats.name == namespace.spec.name);
+    let used = stats.map(|stats| stats.memory_used_bytes).max().unwrap_or_default();
+    let free = reports().map(|report| report.memory_limit_bytes.saturating_sub(report.memory_used_bytes)).min();
+    let mut notice = vec![
+        (Meaning::Plain, format!("limit   {} -> {} per node", limit(namespace.spec.memory_max_bytes), limit(bytes))),
+        (Meaning::Plain, format!("in use  up to {} per node", format_size(used))),
+    ];
+    if bytes.is_some_and(|bytes| bytes < used) {
+        notice.push((Meaning::Warning, "keys above the limit are evicted, or writes are rejected".into()));
+    } else if let Some(free) = free.filter(|free| bytes.is_none_or(|bytes| bytes - used > *free)) {
+        notice.push((Meaning::Warning, format!("the fullest node has only {} free", format_size(free))));
+    }
+    notice
+}
+
+fn limit(bytes: Option<u64>) -> String {
+    bytes.map_or("none".into(), format_size)
 }
 
 /// Returns the preview of a drain plan. The most important lines come first, because a small terminal truncates the
@@ -131,6 +232,21 @@ pub fn named(operation: &OperationStatus) -> String {
 /// Returns the message that reports the result of an accepted change.
 pub fn result_notice(change: &ClusterChange, done: &Accepted) -> Notice {
     match (change, done) {
+        (_, Accepted::Limit(bytes)) => vec![(Meaning::Good, format!("the limit per node is now {}", limit(*bytes)))],
+        (_, Accepted::Reply(reply)) => {
+            let (done, not_done) = match change {
+                ClusterChange::Delete { .. } => ("the key was deleted", "the key no longer exists"),
+                ClusterChange::Expire { ttl_ms: None, .. } => ("the TTL was removed", "the key has no TTL to remove"),
+                ClusterChange::Expire { .. } => ("the TTL was set", "the key no longer exists"),
+                ClusterChange::Disconnect { .. } => ("the connection was closed", "the connection no longer exists"),
+                _ => return vec![(Meaning::Plain, "the command ran".into())],
+            };
+            vec![if *reply == Value::Integer(0) {
+                (Meaning::Warning, not_done.into())
+            } else {
+                (Meaning::Good, done.into())
+            }]
+        }
         (_, Accepted::Failover(FailoverResult { node, moved, kept, took_ms })) => {
             let mut notice = Vec::new();
             let seconds = *took_ms as f64 / 1000.0;

@@ -3,11 +3,14 @@
 //! The event loop in `lib.rs` performs the effects, and `fetch.rs` makes the API calls.
 
 use crate::change::{Accepted, ClusterChange};
-use crossterm::event::KeyEvent;
+use crate::query::QueryResult;
+use crossterm::event::{KeyEvent, MouseEvent};
 use dcache_protocol::advice::Advice;
-use dcache_protocol::control::{ClusterEvent, ClusterStatus, PartitionTable};
-use dcache_protocol::operation::{OperationId, OperationStatus, Plan};
-use dcache_protocol::usage::{LargestKeys, Usage};
+use dcache_protocol::control::{ClusterEvent, ClusterStatus, NamespaceStatus, PartitionTable};
+use dcache_protocol::history::ClusterHistory;
+use dcache_protocol::log::LogLines;
+use dcache_protocol::operation::{OperationStatus, Plan};
+use dcache_protocol::usage::{LargestKeys, SlowRequests, Usage};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use std::time::Duration;
 
@@ -15,6 +18,10 @@ use std::time::Duration;
 #[derive(Clone, Debug)]
 pub enum Event {
     Key(KeyEvent),
+    KeyAfterEsc(KeyEvent),
+    /// A click or a turn of the wheel.
+    Mouse(MouseEvent),
+    Paste(String),
     /// The terminal was resized.
     Resized {
         width: u16,
@@ -26,6 +33,8 @@ pub enum Event {
         unix_ms: u64,
     },
     Fetched(Box<PollResult>),
+    /// The result of the query that the state names.
+    Queried(Result<QueryResult, String>),
     Response(ApiResponse),
 }
 
@@ -63,6 +72,21 @@ pub struct PollResult {
     /// Miss ratio curves and advice, fetched for the Curve screen on some polls only.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub advice: Option<Result<Advice, String>>,
+    /// The metrics from before the first poll, if the cluster keeps them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history: Option<ClusterHistory>,
+    /// The namespaces, fetched for their screen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub namespaces: Option<Result<Vec<NamespaceStatus>, String>>,
+    /// Traffic by client, fetched for the Clients screen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub clients: Option<Result<Usage, String>>,
+    /// The slow and the large requests, fetched for the Slowlog screen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub slow: Option<[Result<SlowRequests, String>; 2]>,
+    /// The nodes' log lines, fetched for the Logs screen.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lines: Option<Result<LogLines, String>>,
 }
 
 /// The three key usage reports. Each can fail separately, because seeing key names requires a higher role than seeing
@@ -82,10 +106,27 @@ pub struct Wants {
     pub operations: bool,
     pub usage: bool,
     pub advice: bool,
+    pub history: bool,
+    pub namespaces: bool,
+    pub clients: bool,
+    pub slow: bool,
+    pub lines: bool,
 }
 
 impl Wants {
-    pub const ALL: Wants = Wants { partitions: true, log: true, operations: true, usage: true, advice: true };
+    /// The data of all screens.
+    pub const ALL: Wants = Wants {
+        partitions: true,
+        log: true,
+        operations: true,
+        usage: true,
+        advice: true,
+        history: false,
+        namespaces: true,
+        clients: true,
+        slow: true,
+        lines: true,
+    };
 }
 
 mod milliseconds {
@@ -112,6 +153,11 @@ impl PollResult {
             operations: None,
             usage: None,
             advice: None,
+            history: None,
+            namespaces: None,
+            clients: None,
+            slow: None,
+            lines: None,
         }
     }
 
@@ -121,7 +167,11 @@ impl PollResult {
             || (wants.log && self.log.is_none())
             || (wants.operations && self.operations.is_none())
             || (wants.usage && self.usage.is_none())
-            || (wants.advice && self.advice.is_none());
+            || (wants.advice && self.advice.is_none())
+            || (wants.namespaces && self.namespaces.is_none())
+            || (wants.clients && self.clients.is_none())
+            || (wants.slow && self.slow.is_none())
+            || (wants.lines && self.lines.is_none());
         self.cluster.is_ok() && is_missing
     }
 }
@@ -136,52 +186,19 @@ pub enum LoopEffect {
     Skip(i64),
     /// Send an API call. Its result arrives as an [`Event::Response`].
     Call(ApiCall),
+    /// Connect to the cluster of this context.
+    Switch(String),
     Suspend,
     Quit,
 }
 
-/// A control API request other than a poll. All variants except `Plan` require confirmation.
+/// A request for a change. All variants except `Plan` require confirmation.
 #[derive(Clone, Debug, PartialEq)]
 pub enum ApiCall {
     /// Requests a plan for draining the node, without changing anything.
-    Plan {
-        node: String,
-    },
+    Plan { node: String },
     /// Starts a drain with the plan that the user confirmed.
-    Drain {
-        node: String,
-        plan: Box<Plan>,
-    },
-    Failover {
-        node: String,
-    },
-    Pause {
-        id: OperationId,
-    },
-    Resume {
-        id: OperationId,
-    },
-    Cancel {
-        id: OperationId,
-    },
-}
-
-impl ApiCall {
-    pub fn into_response(self, result: Result<Accepted, Vec<String>>) -> ApiResponse {
-        let change = match self {
-            ApiCall::Plan { node } | ApiCall::Drain { node, .. } => ClusterChange::Drain { node },
-            ApiCall::Failover { node } => ClusterChange::Failover { node },
-            ApiCall::Pause { id } => ClusterChange::Pause { id },
-            ApiCall::Resume { id } => ClusterChange::Resume { id },
-            ApiCall::Cancel { id } => ClusterChange::Cancel { id },
-        };
-        ApiResponse::Changed { change, result }
-    }
-
-    pub fn failed(self, why: Vec<String>) -> ApiResponse {
-        match self {
-            ApiCall::Plan { node } => ApiResponse::Planned { node, result: Err(why) },
-            other => other.into_response(Err(why)),
-        }
-    }
+    Drain { node: String, plan: Box<Plan> },
+    /// Any other change.
+    Change(ClusterChange),
 }

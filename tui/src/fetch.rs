@@ -3,11 +3,16 @@
 //! One poll runs at a time, and its requests use the client's timeout. After a failure, the delay between polls backs
 //! off to 5 s. The event loop never blocks on a request. `dcache_client` implements the HTTP layer.
 
-use crate::change::Accepted;
+use crate::change::{Accepted, ClusterChange};
+use crate::cluster::Cluster;
 use crate::event::{ApiCall, ApiResponse, KeyUsage, PollResult, Wants};
+use crate::query;
 use dcache_client::{Control, Error};
+use dcache_protocol::NamespaceSpec;
 use dcache_protocol::control::ErrorCode;
-use dcache_protocol::operation::{OperationKind, Pace, PlanRequest, StartRequest};
+use dcache_protocol::log::{LogLevel, LogQuery};
+use dcache_protocol::operation::{OperationKind, OperationStatus, Pace, PlanRequest, StartRequest};
+use dcache_protocol::usage::{SlowLogReason, SlowRequests};
 use std::time::Duration;
 
 /// Maximum delay between failing polls, unless the refresh interval is longer.
@@ -20,33 +25,52 @@ pub(crate) const STATUS_AGE_MAX: Duration = Duration::from_millis(500);
 /// Number of rows to request for each key list, enough to fill a tall terminal.
 const KEYS_SHOWN: u16 = 60;
 
+/// Number of clients, slow requests or log lines to request.
+const ROWS_SHOWN: u16 = 200;
+
 /// Fetches the cluster status and the data in `wants`.
 pub async fn poll(control: Control, wants: Wants, opened: tokio::time::Instant) -> PollResult {
     let mut cluster = control.cluster().await;
     let responded_at = tokio::time::Instant::now();
-    let partitions = match wants.partitions && cluster.is_ok() {
-        true => Some(control.partitions().await.map_err(|error| error.to_string())),
-        false => None,
-    };
-    let log = match wants.log && cluster.is_ok() {
-        true => Some(control.events(0).await.map_err(|error| error.to_string())),
-        false => None,
-    };
-    let operations = match wants.operations && cluster.is_ok() {
-        true => Some(control.operations().await.map_err(|error| error.to_string())),
-        false => None,
-    };
-    let usage = if wants.usage && cluster.is_ok() { Some(usage(&control).await) } else { None };
-    let advice = match wants.advice && cluster.is_ok() {
-        true => Some(control.advice().await.map_err(|error| error.to_string())),
-        false => None,
+    let wants = if cluster.is_ok() { wants } else { Wants::default() };
+    let lines = LogQuery { age_ms: None, level: LogLevel::Trace, limit: ROWS_SHOWN.into() };
+    let details = PollResult {
+        partitions: fetch_if(wants.partitions, control.partitions()).await,
+        log: fetch_if(wants.log, control.events(0)).await,
+        operations: fetch_if(wants.operations, control.operations()).await,
+        usage: if wants.usage { Some(usage(&control).await) } else { None },
+        advice: fetch_if(wants.advice, control.advice()).await,
+        // Older releases lack this route. The charts then start empty.
+        history: fetch_if(wants.history, control.history()).await.and_then(Result::ok),
+        namespaces: fetch_if(wants.namespaces, control.namespaces()).await,
+        clients: fetch_if(wants.clients, control.client_traffic(ROWS_SHOWN)).await,
+        slow: if wants.slow { Some(slow(&control).await) } else { None },
+        lines: fetch_if(wants.lines, control.log_lines(None, lines)).await,
+        ..PollResult::failed(Duration::ZERO, String::new())
     };
     if responded_at.elapsed() > STATUS_AGE_MAX {
         cluster = control.cluster().await;
     }
     let needs_login = cluster.as_ref().is_err_and(is_refusal);
-    let cluster = cluster.map_err(|error| error.to_string());
-    PollResult { at: opened.elapsed(), cluster, needs_login, partitions, log, operations, usage, advice }
+    PollResult { at: opened.elapsed(), cluster: cluster.map_err(|error| error.to_string()), needs_login, ..details }
+}
+
+async fn fetch_if<T>(is_wanted: bool, request: impl Future<Output = Result<T, Error>>) -> Option<Result<T, String>> {
+    if is_wanted { Some(request.await.map_err(|error| error.to_string())) } else { None }
+}
+
+/// Fetches the slow requests, whether they ran or waited, and the large requests and replies.
+async fn slow(control: &Control) -> [Result<SlowRequests, String>; 2] {
+    use SlowLogReason::{LargeReply, LargeRequest, Slow, Waited};
+    let merged = async |first, second| {
+        let both =
+            tokio::try_join!(control.slow_requests(first, ROWS_SHOWN), control.slow_requests(second, ROWS_SHOWN));
+        let (mut all, more) = both.map_err(|error| error.to_string())?;
+        all.items.extend(more.items);
+        all.items.sort_by_key(|request| std::cmp::Reverse(request.at_unix_ms));
+        Ok(all)
+    };
+    tokio::join!(merged(Slow, Waited), merged(LargeRequest, LargeReply)).into()
 }
 
 async fn usage(control: &Control) -> KeyUsage {
@@ -65,27 +89,48 @@ fn is_refusal(error: &Error) -> bool {
 }
 
 /// Sends an API call and returns its response.
-pub async fn call(control: Control, call: ApiCall) -> ApiResponse {
-    let operation = match &call {
+pub async fn call(cluster: Cluster, call: ApiCall) -> ApiResponse {
+    match call {
         ApiCall::Plan { node } => {
             let request = PlanRequest { nodes: vec![node.clone()], ..PlanRequest::of(OperationKind::Drain) };
-            let result = control.plan(&request).await.map(Box::new).map_err(|error| error_lines(&error));
-            return ApiResponse::Planned { node: node.clone(), result };
+            let result = cluster.control.plan(&request).await.map(Box::new).map_err(|error| error_lines(&error));
+            ApiResponse::Planned { node, result }
         }
-        ApiCall::Failover { node } => {
-            let result = control.failover(node).await.map(Accepted::Failover).map_err(|error| error_lines(&error));
-            return call.into_response(result);
+        ApiCall::Drain { node, plan } => {
+            let request = StartRequest { plan: *plan, pace: Pace::default(), force: Vec::new() };
+            let result =
+                cluster.control.start_operation(&request).await.map(operation).map_err(|error| error_lines(&error));
+            ApiResponse::Changed { change: ClusterChange::Drain { node }, result }
         }
-        ApiCall::Drain { plan, .. } => {
-            let plan = plan.as_ref().clone();
-            control.start_operation(&StartRequest { plan, pace: Pace::default(), force: Vec::new() }).await
+        ApiCall::Change(change) => ApiResponse::Changed { result: apply(&cluster, &change).await, change },
+    }
+}
+
+async fn apply(cluster: &Cluster, change: &ClusterChange) -> Result<Accepted, Vec<String>> {
+    let control = &cluster.control;
+    let result = match change {
+        ClusterChange::Failover { node } => control.failover(node).await.map(Accepted::Failover),
+        ClusterChange::Pause { id } => control.pause_operation(*id).await.map(operation),
+        ClusterChange::Resume { id } => control.resume_operation(*id).await.map(operation),
+        ClusterChange::Cancel { id } => control.cancel_operation(*id).await.map(operation),
+        ClusterChange::Limit { namespace, bytes } => {
+            // Read the other settings again, so that a change since the last poll is not undone.
+            let spec = control.namespace(namespace).await.map_err(|error| error_lines(&error))?.spec;
+            let changed = control.set_namespace(&NamespaceSpec { memory_max_bytes: *bytes, ..spec }).await;
+            changed.map(|status| Accepted::Limit(status.spec.memory_max_bytes))
         }
-        ApiCall::Pause { id } => control.pause_operation(*id).await,
-        ApiCall::Resume { id } => control.resume_operation(*id).await,
-        ApiCall::Cancel { id } => control.cancel_operation(*id).await,
+        _ => {
+            let (database, args) = change.request().ok_or_else(|| vec!["this change needs a plan".to_string()])?;
+            let mut data = query::connect(cluster, database).await.map_err(|why| vec![why])?;
+            let reply = data.call(&args).await.map_err(|error| error_lines(&error))?;
+            Ok(Accepted::Reply(query::checked(reply).map_err(|why| vec![why])?))
+        }
     };
-    let result = operation.map(|status| Accepted::Operation(Box::new(status))).map_err(|error| error_lines(&error));
-    call.into_response(result)
+    result.map_err(|error| error_lines(&error))
+}
+
+fn operation(status: OperationStatus) -> Accepted {
+    Accepted::Operation(Box::new(status))
 }
 
 /// Formats an error as lines: the message, the cause and the hints, or a warning if the outcome is unknown.

@@ -1,6 +1,7 @@
 //! Key bindings. One table drives key dispatch, the footer hints and the help page.
 
-use crate::app::Screen;
+use crate::app::{MapColouring, Screen};
+use crate::table::Pane;
 use crossterm::event::{KeyCode, KeyEvent, KeyModifiers};
 
 /// An action that a key is bound to.
@@ -10,219 +11,200 @@ pub enum Action {
     Suspend,
     Help,
     Pause,
+    Prompt,
     Filter,
-    Sort,
+    /// Sorts by the next or the previous column.
+    Sort(isize),
     Reverse,
     Enter,
+    Details,
     Back,
     Show(Screen),
-    NextScreen,
-    Up,
-    Down,
-    Left,
-    Right,
+    ShiftScreen(isize),
+    /// Moves the cursor by rows.
+    Down(isize),
+    PageDown(isize),
+    /// Moves the cursor by cells, or the focus by tables.
+    Right(isize),
     Go,
-    /// Rewinds a recording.
-    Earlier,
-    Later,
+    /// Skips this many seconds in a recording.
+    Skip(i64),
+    Zoom,
     NextNamespace,
-    ViewOps,
-    ViewMemory,
-    ViewKeys,
-    ViewOwner,
+    Colour(MapColouring),
+    Pattern,
+    TurnPage(isize),
+    Reload,
+    NextFormat,
+    Trace,
+    ShowClient,
     Drain,
     Failover,
     /// Pauses a running operation, or resumes a paused one.
     PauseOperation,
     CancelOperation,
+    Delete,
+    Expire,
+    SetLimit,
 }
 
 impl Action {
-    /// Returns `true` if the action applies only during playback of a recording.
-    pub fn is_of_recording(self) -> bool {
-        matches!(self, Action::Earlier | Action::Later)
-    }
-
     /// Returns `true` if the action changes the cluster. Such actions require confirmation and are disabled in
     /// read-only mode.
     pub fn is_change(self) -> bool {
-        matches!(self, Action::Drain | Action::Failover | Action::PauseOperation | Action::CancelOperation)
+        matches!(self, Drain | Failover | PauseOperation | CancelOperation | Delete | Expire | SetLimit)
     }
 }
 
-/// A key binding and its help text.
+/// The part of the dashboard that receives keys.
+#[derive(Clone, Copy, Debug)]
+pub struct Place {
+    /// The screen, unless a view covers it.
+    pub screen: Option<Screen>,
+    pub pane: Option<Pane>,
+    pub is_replay: bool,
+}
+
+#[derive(Clone, Copy)]
+enum Scope {
+    All,
+    Replay,
+    Tables,
+    On(&'static [Screen]),
+    In(&'static [Pane]),
+}
+
+/// A group of related keys and their help text.
 pub struct Binding {
-    pub keys: &'static [KeyCode],
-    pub modifiers: KeyModifiers,
-    /// The key as shown in the footer. If empty, the binding has no footer hint.
-    pub label: &'static str,
-    pub short: &'static str,
+    scope: Scope,
+    /// The names of the keys, and their actions.
+    pub keys: &'static [(&'static str, Action)],
+    /// The footer hint, or an empty string for none.
+    pub hint: &'static str,
     pub help: &'static str,
-    /// The screens on which the binding applies. If empty, it applies on all of them.
-    pub screens: &'static [Screen],
-    pub action: Action,
 }
 
-const fn everywhere(
-    keys: &'static [KeyCode],
-    label: &'static str,
-    short: &'static str,
-    help: &'static str,
-    action: Action,
-) -> Binding {
-    Binding { keys, modifiers: KeyModifiers::NONE, label, short, help, screens: &[], action }
+const fn bind(scope: Scope, keys: &'static [(&str, Action)], hint: &'static str, help: &'static str) -> Binding {
+    Binding { scope, keys, hint, help }
 }
 
-const fn on(screens: &'static [Screen], binding: Binding) -> Binding {
-    Binding { screens, ..binding }
-}
+use Action::*;
+use Scope::*;
 
-const LISTS: &[Screen] = &[Screen::Overview, Screen::Nodes];
-const NODES: &[Screen] = &[Screen::Nodes];
-const SLOTS: &[Screen] = &[Screen::Slots];
-const CURVE: &[Screen] = &[Screen::Curve];
-const REBALANCE: &[Screen] = &[Screen::Rebalance];
+const SLOTS: Scope = On(&[Screen::Slots]);
+const KEYS: Scope = In(&[Pane::Browser, Pane::Value]);
+const PAGED: Scope = In(&[Pane::Browser, Pane::Value, Pane::Text]);
+const OPENED: Scope = In(&[Pane::Nodes, Pane::Hot, Pane::Largest, Pane::Browser, Pane::Contexts]);
+const TRACED: Scope = In(&[
+    Pane::Hot,
+    Pane::Groups,
+    Pane::Largest,
+    Pane::Browser,
+    Pane::Value,
+    Pane::Clients,
+    Pane::Connections,
+    Pane::Slow,
+    Pane::Large,
+]);
+const SPLIT: Scope = On(&[Screen::Keys, Screen::Replication, Screen::Clients, Screen::Slowlog]);
+const CHARTS: Scope = On(&[Screen::Overview, Screen::Nodes, Screen::Rebalance, Screen::Namespaces]);
+const SIDEWAYS: &[(&str, Action)] = &[("left", Right(-1)), ("right", Right(1)), ("h", Right(-1)), ("l", Right(1))];
+const VERTICAL: &[(&str, Action)] = &[("up", Down(-1)), ("down", Down(1)), ("k", Down(-1)), ("j", Down(1))];
+const ENDS: &[(&str, Action)] = &[("home", Down(isize::MIN)), ("end", Down(isize::MAX))];
 
-pub const BINDINGS: &[Binding] = &[
-    everywhere(&[KeyCode::Char('?')], "?", "help", "this help", Action::Help),
-    everywhere(
-        &[KeyCode::Char('1')],
-        "1-8",
-        "screens",
-        "Overview: the cluster at a glance",
-        Action::Show(Screen::Overview),
-    ),
-    everywhere(&[KeyCode::Char('2')], "", "", "Nodes: per-node stats", Action::Show(Screen::Nodes)),
-    everywhere(&[KeyCode::Char('3')], "", "", "Slots: partition load and owners", Action::Show(Screen::Slots)),
-    everywhere(&[KeyCode::Char('4')], "", "", "Replication: replica status and lag", Action::Show(Screen::Replication)),
-    everywhere(
-        &[KeyCode::Char('5')],
-        "",
-        "",
-        "Rebalance: current and recent operations",
-        Action::Show(Screen::Rebalance),
-    ),
-    everywhere(&[KeyCode::Char('6')], "", "", "Keys: hot keys, large keys and groups", Action::Show(Screen::Keys)),
-    everywhere(&[KeyCode::Char('7')], "", "", "Events: the cluster's event log", Action::Show(Screen::Events)),
-    everywhere(&[KeyCode::Char('8')], "", "", "Curve: miss ratio by memory size", Action::Show(Screen::Curve)),
-    everywhere(&[KeyCode::Tab], "", "", "next screen", Action::NextScreen),
-    on(LISTS, everywhere(&[KeyCode::Char('/')], "/", "filter", "filter nodes by name or zone", Action::Filter)),
-    on(LISTS, everywhere(&[KeyCode::Char('s')], "s", "sort", "sort by the next column", Action::Sort)),
-    on(LISTS, everywhere(&[KeyCode::Char('S')], "", "", "reverse the order", Action::Reverse)),
-    on(LISTS, everywhere(&[KeyCode::Enter], "enter", "open", "open the selected node", Action::Enter)),
-    on(
-        NODES,
-        everywhere(&[KeyCode::Char('D')], "D", "drain", "drain the node (shows the plan and prompts)", Action::Drain),
-    ),
-    on(
-        NODES,
-        everywhere(
-            &[KeyCode::Char('F')],
-            "F",
-            "failover",
-            "fail over the node's partitions (prompts)",
-            Action::Failover,
-        ),
-    ),
-    on(
-        REBALANCE,
-        everywhere(
-            &[KeyCode::Char('p')],
-            "p",
-            "pause op",
-            "pause or resume operation (prompts)",
-            Action::PauseOperation,
-        ),
-    ),
-    on(
-        REBALANCE,
-        everywhere(&[KeyCode::Char('c')], "c", "cancel op", "cancel operation (prompts)", Action::CancelOperation),
-    ),
-    everywhere(&[KeyCode::Esc], "", "", "close, clear the filter, or go back", Action::Back),
-    everywhere(&[KeyCode::Up], "", "", "up", Action::Up),
-    on(LISTS, everywhere(&[KeyCode::Char('k')], "", "", "up", Action::Up)),
-    everywhere(&[KeyCode::Down, KeyCode::Char('j')], "", "", "down", Action::Down),
-    on(SLOTS, everywhere(&[KeyCode::Left, KeyCode::Char('h')], "arrows", "move", "left", Action::Left)),
-    on(SLOTS, everywhere(&[KeyCode::Right], "", "", "right", Action::Right)),
-    on(SLOTS, everywhere(&[KeyCode::Char('g')], "g", "go to", "go to a partition by number or by key", Action::Go)),
-    on(SLOTS, everywhere(&[KeyCode::Char('o')], "o m k w", "view", "heat by request rate", Action::ViewOps)),
-    on(SLOTS, everywhere(&[KeyCode::Char('m')], "", "", "heat by memory", Action::ViewMemory)),
-    on(SLOTS, everywhere(&[KeyCode::Char('k')], "", "", "heat by number of keys", Action::ViewKeys)),
-    on(SLOTS, everywhere(&[KeyCode::Char('w')], "", "", "show partition owners", Action::ViewOwner)),
-    on(CURVE, everywhere(&[KeyCode::Left], "left/right", "size", "select a smaller size", Action::Left)),
-    on(CURVE, everywhere(&[KeyCode::Right], "", "", "select a larger size", Action::Right)),
-    on(CURVE, everywhere(&[KeyCode::Char('n')], "n", "namespace", "next namespace", Action::NextNamespace)),
-    everywhere(&[KeyCode::Char('[')], "[ ]", "skip 10 s", "rewind a recording by 10 s", Action::Earlier),
-    everywhere(&[KeyCode::Char(']')], "", "", "advance a recording by 10 s", Action::Later),
-    everywhere(&[KeyCode::Char(' ')], "space", "pause", "freeze the display; polling continues", Action::Pause),
-    everywhere(&[KeyCode::Char('q')], "q", "quit", "quit", Action::Quit),
-    Binding {
-        keys: &[KeyCode::Char('c')],
-        modifiers: KeyModifiers::CONTROL,
-        label: "",
-        short: "",
-        help: "quit (Ctrl-C)",
-        screens: &[],
-        action: Action::Quit,
-    },
-    Binding {
-        keys: &[KeyCode::Char('z')],
-        modifiers: KeyModifiers::CONTROL,
-        label: "",
-        short: "",
-        help: "suspend (Ctrl-Z)",
-        screens: &[],
-        action: Action::Suspend,
-    },
+/// The first binding that applies to a key wins. Hints are dropped from the end if the footer is too narrow.
+const BINDINGS: &[Binding] = &[
+    bind(All, &[("?", Help)], "? help", "show the keys that apply"),
+    bind(All, &[("q", Quit), ("ctrl-c", Quit)], "", "quit"),
+    bind(In(&[Pane::Value, Pane::Text, Pane::Trace, Pane::Contexts]), &[("esc", Back)], "esc back", ""),
+    bind(OPENED, &[("enter", Enter)], "enter open", ""),
+    bind(In(&[Pane::Groups, Pane::Namespaces]), &[("enter", Enter)], "enter keys", ""),
+    bind(In(&[Pane::Browser]), &[("/", Pattern)], "/ search", "search all keys by prefix or glob pattern"),
+    bind(KEYS, &[("D", Delete)], "D delete", "delete the key"),
+    bind(KEYS, &[("e", Expire)], "e expire", "set or remove the key's TTL"),
+    bind(In(&[Pane::Connections]), &[("D", Delete)], "D disconnect", "close the connection"),
+    bind(In(&[Pane::Namespaces]), &[("m", SetLimit)], "m memory limit", "change the namespace's memory limit"),
+    bind(TRACED, &[("t", Trace)], "t trace", "trace the requests of the key, group or client"),
+    bind(In(&[Pane::Slow, Pane::Large, Pane::Trace]), &[("c", ShowClient)], "c client", "show the request's client"),
+    bind(In(&[Pane::Value, Pane::Text]), &[("v", NextFormat)], "v format", "show a string as JSON, text or hex"),
+    bind(PAGED, &[("n", TurnPage(1)), ("p", TurnPage(-1))], "n/p page", "load the next or previous page"),
+    bind(KEYS, &[("r", Reload)], "", "reload the keys or the value"),
+    bind(On(&[Screen::Nodes]), &[("D", Drain)], "D drain", "drain the node"),
+    bind(On(&[Screen::Nodes]), &[("F", Failover)], "F failover", "fail over the node's partitions"),
+    bind(On(&[Screen::Rebalance]), &[("p", PauseOperation)], "p pause op", "pause or resume the operation"),
+    bind(On(&[Screen::Rebalance]), &[("c", CancelOperation)], "c cancel op", "cancel the operation"),
+    bind(SLOTS, &[("g", Go)], "g go to", "go to a partition by number or by key"),
+    bind(SLOTS, &[("o", Colour(MapColouring::Ops))], "o ops", "colour partitions by request rate"),
+    bind(SLOTS, &[("m", Colour(MapColouring::Memory))], "m memory", "colour partitions by memory"),
+    bind(SLOTS, &[("k", Colour(MapColouring::Keys))], "k keys", "colour partitions by number of keys"),
+    bind(SLOTS, &[("w", Colour(MapColouring::Owner))], "w owner", "colour partitions by primary"),
+    bind(On(&[Screen::Curve]), SIDEWAYS, "left/right size", ""),
+    bind(On(&[Screen::Curve]), &[("n", NextNamespace)], "n namespace", "show the next namespace's curve"),
+    bind(Replay, &[("[", Skip(-10)), ("]", Skip(10))], "[/] skip 10 s", "skip 10 s in a recording"),
+    bind(All, &[(":", Prompt)], ": command", "open a screen or context, or run a Redis command"),
+    bind(SPLIT, SIDEWAYS, "left/right table", ""),
+    bind(Tables, &[("/", Filter)], "/ filter", "filter rows by words; !word excludes"),
+    bind(Tables, &[("s", Sort(1)), (">", Sort(1)), ("<", Sort(-1))], "s sort", "sort by another column"),
+    bind(Tables, &[("S", Reverse)], "", "reverse the order"),
+    bind(Tables, &[("enter", Enter), ("i", Details)], "", "open the row, or show all its columns"),
+    bind(CHARTS, &[("z", Zoom)], "z time span", "change the time span of the charts"),
+    bind(All, &[("space", Pause)], "space pause", "freeze the display"),
+    bind(All, &[("esc", Back)], "", "clear the filter, or go back"),
+    bind(All, &[("tab", ShiftScreen(1)), ("backtab", ShiftScreen(-1))], "", "switch screens; or press a tab's key"),
+    bind(All, VERTICAL, "", "move up or down"),
+    bind(All, SIDEWAYS, "", "move sideways, or to another table"),
+    bind(Tables, &[("pageup", PageDown(-1)), ("pagedown", PageDown(1))], "", "scroll by a page"),
+    bind(Tables, ENDS, "", "go to the first or last row"),
+    bind(All, &[("ctrl-z", Suspend)], "", "suspend"),
 ];
 
-/// Returns the action that `key` is bound to on `screen`.
-pub fn action(key: KeyEvent, screen: Screen) -> Option<Action> {
-    let control = key.modifiers & KeyModifiers::CONTROL;
-    let fits = |binding: &&Binding| {
-        binding.keys.contains(&key.code)
-            && binding.modifiers == control
-            && (binding.screens.is_empty() || binding.screens.contains(&screen))
-    };
-    BINDINGS.iter().find(fits).map(|binding| binding.action)
+impl Binding {
+    pub fn names(&self) -> String {
+        self.keys.iter().map(|key| key.0).collect::<Vec<_>>().join(" ")
+    }
+
+    fn applies(&self, place: Place) -> bool {
+        match self.scope {
+            All => true,
+            Replay => place.is_replay,
+            Tables => place.pane.is_some(),
+            On(screens) => place.screen.is_some_and(|screen| screens.contains(&screen)),
+            In(panes) => place.pane.is_some_and(|pane| panes.contains(&pane)),
+        }
+    }
 }
 
-/// Returns the footer hints for `screen` as pairs of key and label.
-///
-/// `read_only` omits the keys that change the cluster, and `is_recorded` includes the playback keys.
-pub fn footer(
-    screen: Screen,
-    read_only: bool,
-    is_recorded: bool,
-) -> impl Iterator<Item = (&'static str, &'static str)> {
-    let shown = move |binding: &&Binding| {
-        !binding.label.is_empty()
-            && (binding.screens.is_empty() || binding.screens.contains(&screen))
-            && !(read_only && binding.action.is_change())
-            && (is_recorded || !binding.action.is_of_recording())
+/// Returns the action that `key` is bound to.
+pub fn action(key: KeyEvent, place: Place) -> Option<Action> {
+    let name = match key.code {
+        KeyCode::Char(' ') => "space".into(),
+        KeyCode::Char(c) if key.modifiers.contains(KeyModifiers::CONTROL) => format!("ctrl-{c}"),
+        KeyCode::Char(c) => c.to_string(),
+        other => format!("{other:?}").to_lowercase(),
     };
-    BINDINGS.iter().filter(shown).map(|binding| (binding.label, binding.short))
+    let screen = Screen::ALL.iter().find(|(key, _)| key.to_string() == name);
+    screen.map(|(_, screen)| Show(*screen)).or_else(|| named(&name, place))
+}
+
+/// Returns the bindings that apply, without those that an earlier one overrides.
+pub fn bindings(place: Place) -> impl Iterator<Item = &'static Binding> {
+    BINDINGS
+        .iter()
+        .filter(move |binding| binding.applies(place) && named(binding.keys[0].0, place) == Some(binding.keys[0].1))
 }
 
 /// Returns the keys and description of every binding, for use in help text.
 pub fn keys() -> Vec<(String, String)> {
-    let row = |binding: &Binding| {
-        let control = if binding.modifiers.contains(KeyModifiers::CONTROL) { "ctrl-" } else { "" };
-        let keys: Vec<String> = binding.keys.iter().map(|key| format!("{control}{}", name(*key))).collect();
-        let screens: Vec<&str> = binding.screens.iter().map(|screen| screen.title()).collect();
-        let on = if screens.is_empty() { String::new() } else { format!(" (on {})", screens.join(", ")) };
-        (keys.join(" "), format!("{}{on}", binding.help))
-    };
-    BINDINGS.iter().map(row).collect()
+    BINDINGS
+        .iter()
+        .filter(|binding| !binding.help.is_empty())
+        .map(|binding| (binding.names(), binding.help.into()))
+        .collect()
 }
 
-/// Returns the name of a key as shown in the help.
-pub fn name(key: KeyCode) -> String {
-    match key {
-        KeyCode::Char(' ') => "space".into(),
-        KeyCode::Char(c) => c.to_string(),
-        other => format!("{other:?}").to_lowercase(),
-    }
+fn named(name: &str, place: Place) -> Option<Action> {
+    let mut keys = BINDINGS.iter().filter(|binding| binding.applies(place)).flat_map(|binding| binding.keys);
+    keys.find(|key| key.0 == name).map(|key| key.1)
 }
 
 #[cfg(test)]
@@ -230,28 +212,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bindings_are_unique_per_screen_and_have_help() {
-        for screen in Screen::ALL {
-            let mut seen = std::collections::BTreeSet::new();
-            for binding in BINDINGS.iter().filter(|b| b.screens.is_empty() || b.screens.contains(&screen)) {
-                assert!(!binding.help.is_empty());
-                for key in binding.keys {
-                    assert!(
-                        seen.insert((name(*key), binding.modifiers.bits())),
-                        "{} is bound twice on {screen:?}",
-                        name(*key)
-                    );
-                }
-            }
+    fn screen_keys_have_no_other_binding() {
+        for (index, (key, screen)) in Screen::ALL.into_iter().enumerate() {
+            assert_eq!(screen as usize, index);
+            assert!(BINDINGS.iter().flat_map(|binding| binding.keys).all(|bound| bound.0 != key.to_string()), "{key}");
         }
     }
 
     #[test]
-    fn keys_are_found_by_screen_and_modifier() {
-        let key = |c, modifiers| KeyEvent::new(KeyCode::Char(c), modifiers);
-        assert_eq!(action(key('c', KeyModifiers::CONTROL), Screen::Nodes), Some(Action::Quit));
-        assert_eq!(action(key('c', KeyModifiers::NONE), Screen::Nodes), None);
-        assert_eq!(action(key('o', KeyModifiers::NONE), Screen::Slots), Some(Action::ViewOps));
-        assert_eq!(action(key('o', KeyModifiers::NONE), Screen::Nodes), None);
+    fn keys_are_found_by_place_and_modifier() {
+        let find = |c, modifiers, screen, pane| {
+            action(KeyEvent::new(KeyCode::Char(c), modifiers), Place { screen, pane, is_replay: false })
+        };
+        assert_eq!(find('c', KeyModifiers::CONTROL, Some(Screen::Nodes), None), Some(Quit));
+        assert_eq!(find('c', KeyModifiers::NONE, Some(Screen::Nodes), None), None);
+        assert_eq!(find('D', KeyModifiers::SHIFT, Some(Screen::Nodes), Some(Pane::Nodes)), Some(Drain));
+        assert_eq!(find('D', KeyModifiers::SHIFT, None, Some(Pane::Value)), Some(Delete));
     }
 }

@@ -1,4 +1,4 @@
-//! The live dashboard, `dcache top`, which monitors a cluster through the control API.
+//! The live dashboard, `dcache top`, which monitors and operates a cluster through the control API and a gateway.
 //!
 //! ```text
 //! keys, ticks, polls ─► Event ─► App::update ─► App ─► tab::draw ─► terminal
@@ -11,49 +11,61 @@
 
 mod app;
 mod change;
+mod cluster;
 mod event;
 mod fetch;
 mod history;
 mod keymap;
+mod query;
 mod recording;
 mod replay;
+mod rows;
 mod signals;
 mod tab;
+mod table;
+mod terminal;
 mod theme;
+mod value;
 mod widget;
 
 pub use app::Screen;
+pub use cluster::{Cluster, Connecting, Effect, OpenContext, RedisCommand};
 pub use keymap::keys;
 pub use replay::{ReplayOptions, replay};
 pub use theme::Theme;
 
 use anyhow::Context as _;
 use app::App;
-use crossterm::event::{Event as TerminalEvent, EventStream, KeyEventKind};
+use crossterm::event::EventStream;
 use dcache_client::Control;
 use dcache_protocol::control::{ClusterStatus, PartitionTable};
-use event::{ApiCall, ApiResponse, Event, LoopEffect, PollResult, Wants};
+use event::{Event, LoopEffect, PollResult, Wants};
 use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use recording::Recorder;
 use serde::Serialize;
 use signals::{SignalAction, Signals};
 use std::fs::File;
 use std::io::IsTerminal;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tokio::task::{JoinHandle, JoinSet};
+use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
 /// Options for the live dashboard.
 pub struct Options {
-    /// The control API client.
-    pub control: Control,
-    /// The context name shown in the header.
-    pub context: String,
-    /// Whether the context is protected. Its name is then shown in red, and cluster changes are disabled.
-    pub protected: bool,
+    /// The cluster to show first.
+    pub cluster: Cluster,
+    /// The names of the contexts that the user can switch to.
+    pub contexts: Vec<String>,
+    /// Opens another context.
+    pub open_context: OpenContext,
+    /// The commands of the `:` prompt.
+    pub commands: Vec<RedisCommand>,
+    /// Whether to capture the mouse.
+    pub mouse: bool,
     /// Whether cluster changes are disabled.
     pub read_only: bool,
-    /// Timeout for requests that change the cluster. Polls use the shorter timeout of `control`.
+    /// Timeout for requests that change the cluster. Polls use the shorter timeout of the control API client.
     pub change_timeout: Duration,
     /// Interval between polls, from 200 ms to 1 h.
     pub refresh: Duration,
@@ -110,7 +122,7 @@ pub struct Glance {
     pub partitions: PartitionTable,
 }
 
-/// Interval between clock ticks, each of which redraws the screen.
+/// Interval between clock ticks.
 const FRAME: Duration = Duration::from_millis(100);
 
 /// Fetches the cluster's state once, for `top --once`.
@@ -123,39 +135,44 @@ pub async fn run(options: Options) -> anyhow::Result<Left> {
     if !std::io::stdout().is_terminal() {
         anyhow::bail!("top needs a terminal; for scripts use: dcache top --once -o json");
     }
-    let mut terminal = ratatui::try_init().context("setting up the terminal")?;
+    let mut terminal = terminal::enter(options.mouse)?;
     let result = show(&options, &mut terminal).await;
-    let restored = ratatui::try_restore().context("restoring the terminal");
+    let restored = terminal::leave();
     let left = result?;
     restored.map(|()| left)
 }
 
 async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> anyhow::Result<Left> {
-    let mut app = App::new(options.theme, options.context.clone(), options.protected, unix_ms());
+    let mut cluster = options.cluster.clone();
+    let mut app = App::new(options.theme, cluster.context.clone(), cluster.protected, unix_ms());
     let mut recorder = begin_recording(options)?;
     app.is_recorded = recorder.as_ref().map(|_| true);
     app.read_only |= options.read_only;
+    (app.contexts, app.commands) = (options.contexts.clone(), options.commands.clone());
     app.screen = options.screen;
     app.size = terminal.size().context("reading the terminal size")?;
-    app.stale_after = options.refresh.saturating_mul(3).max(app::STALE_AFTER_MIN);
+    app.refresh = options.refresh;
     let opened = Instant::now();
     let mut keys = EventStream::new();
     let mut signals = Signals::listen().context("listening for signals")?;
     let mut frames = tokio::time::interval(FRAME);
     frames.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
-    let mut poll = Some(start(options, app.wants(), &recorder, opened));
+    let mut poll = Some(start(&cluster, app.wants(), &recorder, opened));
     let mut poll_at = Instant::now();
     // Set if a refresh is requested during a poll, whose result may then be out of date.
     let mut is_repeated = false;
-    let mut calls: JoinSet<ApiResponse> = JoinSet::new();
+    let mut calls = FuturesUnordered::new();
+    // The query that is running, and its future.
+    let (mut query, mut reading) = (None, FuturesUnordered::new());
+    let (mut is_drawn, mut drawn_at) = (false, Instant::now());
     loop {
         let event = tokio::select! {
             biased;
             key = keys.next() => match key {
-                Some(Ok(TerminalEvent::Key(key))) if key.kind != KeyEventKind::Release => Event::Key(key),
-                Some(Ok(TerminalEvent::Resize(width, height))) => Event::Resized { width, height },
-                // Ignore key releases, mouse events and pastes.
-                Some(Ok(_)) => continue,
+                Some(Ok(input)) => match terminal::event(input) {
+                    Some(event) => event,
+                    None => continue,
+                },
                 Some(Err(error)) => return Err(error).context("reading keys"),
                 None => return Ok(left(&app, LeftBy::Terminate, recorder)),
             },
@@ -163,27 +180,41 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
                 SignalAction::Interrupt => return Ok(left(&app, LeftBy::Interrupt, recorder)),
                 SignalAction::Terminate => return Ok(left(&app, LeftBy::Terminate, recorder)),
                 SignalAction::Suspend => {
-                    suspend(terminal)?;
+                    *terminal = terminal::suspend(options.mouse)?;
+                    is_drawn = false;
                     continue;
                 }
                 SignalAction::Resume => {
-                    take_again(terminal)?;
+                    *terminal = terminal::resume(options.mouse)?;
+                    is_drawn = false;
                     continue;
                 }
             },
             fetched = poll_result(&mut poll) => {
                 // Poll again immediately if the screen changed during the poll and needs data that was not fetched.
                 let lacks = std::mem::take(&mut is_repeated) || fetched.lacks(app.wants());
-                poll_at = if lacks { Instant::now() } else { Instant::now() + fetch::pause(options.refresh, app.failures + u32::from(fetched.cluster.is_err())).saturating_sub(Duration::from_millis(1)) };
+                let pause = fetch::pause(options.refresh, if fetched.cluster.is_ok() { 0 } else { app.failures + 1 });
+                poll_at = Instant::now() + if lacks { Duration::ZERO } else { pause - Duration::from_millis(1) };
                 if let Some(recorder) = &mut recorder {
                     recorder.note(&fetched);
                     app.is_recorded = Some(recorder.done.broke_off.is_none());
                 }
                 Event::Fetched(Box::new(fetched))
             }
-            Some(Ok(response)) = calls.join_next() => Event::Response(response),
+            Some(response) = calls.next() => {
+                // A read that began before the change may be out of date.
+                reading.clear();
+                query = None;
+                Event::Response(response)
+            }
+            Some(result) = reading.next() => {
+                query = None;
+                Event::Queried(result)
+            }
             _ = frames.tick() => Event::Tick { now: opened.elapsed(), unix_ms: unix_ms() },
         };
+        // A tick changes the screen only when a new second begins.
+        is_drawn &= matches!(event, Event::Tick { unix_ms, .. } if unix_ms / 1000 == app.unix_ms / 1000);
         match app.update(event) {
             LoopEffect::None | LoopEffect::Skip(_) => {}
             LoopEffect::FetchNow => {
@@ -191,15 +222,35 @@ async fn show(options: &Options, terminal: &mut ratatui::DefaultTerminal) -> any
                 is_repeated = poll.is_some();
             }
             LoopEffect::Call(call) => {
-                calls.spawn(carry_out(options.control.clone().with_timeout(options.change_timeout), call));
+                let control = cluster.control.clone().with_timeout(options.change_timeout);
+                calls.push(fetch::call(Cluster { control, ..cluster.clone() }, call));
             }
+            LoopEffect::Switch(_) if recorder.is_some() => app.notice = Some("a recording covers one context".into()),
+            LoopEffect::Switch(_) if !calls.is_empty() => app.notice = Some("wait for the pending change".into()),
+            LoopEffect::Switch(name) => match (options.open_context)(&name) {
+                Ok(other) => {
+                    app.switch(name, other.protected, options.read_only);
+                    poll.take().inspect(|poll| poll.abort());
+                    reading.clear();
+                    (cluster, query, poll_at) = (other, None, Instant::now());
+                }
+                Err(why) => app.notice = Some(why),
+            },
             LoopEffect::Quit => return Ok(left(&app, LeftBy::Key, recorder)),
-            LoopEffect::Suspend => suspend(terminal)?,
+            LoopEffect::Suspend => *terminal = terminal::suspend(options.mouse)?,
         }
         if poll.is_none() && Instant::now() >= poll_at {
-            poll = Some(start(options, app.wants(), &recorder, opened));
+            poll = Some(start(&cluster, app.wants(), &recorder, opened));
         }
-        terminal.draw(|frame| tab::draw(&app, frame)).context("drawing")?;
+        if query != app.query() {
+            query = app.query();
+            reading = query.iter().map(|query| query::run(cluster.clone(), query.clone())).collect();
+        }
+        // Typed text is drawn with the next tick if keys arrive faster than frames.
+        if !is_drawn && (app.input.is_none() || drawn_at.elapsed() >= FRAME / 10) {
+            terminal.draw(|frame| tab::draw(&app, frame)).context("drawing")?;
+            (is_drawn, drawn_at) = (true, Instant::now());
+        }
     }
 }
 
@@ -211,13 +262,13 @@ fn left(app: &App, by: LeftBy, recorder: Option<Recorder>) -> Left {
 fn begin_recording(options: &Options) -> anyhow::Result<Option<Recorder>> {
     let Some(file) = &options.record else { return Ok(None) };
     let file = file.try_clone().context("starting the recording")?;
-    let recorder = Recorder::begin(file, &options.context, unix_ms(), options.refresh);
+    let recorder = Recorder::begin(file, &options.cluster.context, unix_ms(), options.refresh);
     Ok(Some(recorder.context("starting the recording")?))
 }
 
-fn start(options: &Options, wants: Wants, recorder: &Option<Recorder>, opened: Instant) -> JoinHandle<PollResult> {
+fn start(cluster: &Cluster, wants: Wants, recorder: &Option<Recorder>, opened: Instant) -> JoinHandle<PollResult> {
     let wants = recorder.as_ref().map_or(wants, |recorder| recorder.wants(wants, opened.elapsed()));
-    tokio::spawn(fetch::poll(options.control.clone(), wants, opened))
+    tokio::spawn(fetch::poll(cluster.control.clone(), wants, opened))
 }
 
 /// Records polls without displaying them, until a signal arrives or a write fails.
@@ -227,9 +278,9 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
     let (opened, mut failures) = (Instant::now(), 0);
     let (mut last_error, mut needs_login) = (None, false);
     let by = loop {
-        let wants = recorder.wants(Wants::default(), opened.elapsed());
+        let wants = recorder.wants(Wants { history: recorder.done.polls == 0, ..Wants::default() }, opened.elapsed());
         let next = async {
-            let fetched = fetch::poll(options.control.clone(), wants, opened).await;
+            let fetched = fetch::poll(options.cluster.control.clone(), wants, opened).await;
             failures = if fetched.cluster.is_ok() { 0 } else { failures + 1 };
             recorder.note(&fetched);
             (last_error, needs_login) = (fetched.cluster.err(), fetched.needs_login);
@@ -251,35 +302,12 @@ pub async fn record(options: Options) -> anyhow::Result<Left> {
     Ok(Left { by, last_error, needs_login, recorded: Some(recorder.done) })
 }
 
-/// Runs an API call in its own task. Returns a failure response if that task panics or is cancelled.
-async fn carry_out(control: Control, call: ApiCall) -> ApiResponse {
-    let action = tokio::spawn(fetch::call(control, call.clone()));
-    action.await.unwrap_or_else(|error| call.failed(vec![error.to_string()]))
-}
-
 /// Waits for the running poll to finish. Never returns if no poll is running.
 async fn poll_result(poll: &mut Option<JoinHandle<PollResult>>) -> PollResult {
     let Some(handle) = poll else { return std::future::pending().await };
     let fetched = handle.await;
     *poll = None;
     fetched.unwrap_or_else(|error| PollResult::failed(Duration::ZERO, error.to_string()))
-}
-
-/// Handles Ctrl-Z: restores the terminal, stops the process, and sets the terminal up again when the process resumes.
-fn suspend(terminal: &mut ratatui::DefaultTerminal) -> anyhow::Result<()> {
-    ratatui::try_restore().context("restoring the terminal")?;
-    signals::stop_here().context("suspending the process")?;
-    take_again(terminal)
-}
-
-fn take_again(terminal: &mut ratatui::DefaultTerminal) -> anyhow::Result<()> {
-    // Disable raw mode first. The shell may have reset it while the process was stopped, and crossterm does not enable
-    // a mode that it believes is on.
-    crossterm::terminal::disable_raw_mode().context("setting up the terminal again")?;
-    // Do not call `clear`. The alternate screen starts empty, and querying the cursor position would block on the task
-    // that reads keys.
-    *terminal = ratatui::try_init().context("setting up the terminal again")?;
-    Ok(())
 }
 
 fn unix_ms() -> u64 {

@@ -62,7 +62,7 @@ impl Recorder {
     /// Returns the data that the next poll must fetch: `shown`, or everything if a full poll is due.
     pub fn wants(&self, shown: Wants, now: Duration) -> Wants {
         match self.whole_at.is_none_or(|at| now.saturating_sub(at) >= FULL_POLL_INTERVAL) {
-            true => Wants::ALL,
+            true => Wants { history: shown.history, ..Wants::ALL },
             false => shown,
         }
     }

@@ -4,9 +4,9 @@ use crate::app::App;
 use crate::event::{Event, LoopEffect};
 use crate::recording::{REPEAT_INTERVAL, Recording};
 use crate::signals::{SignalAction, Signals};
-use crate::{FRAME, LeftBy, Theme, suspend, tab, take_again};
+use crate::{FRAME, LeftBy, Theme, tab, terminal};
 use anyhow::Context as _;
-use crossterm::event::{Event as TerminalEvent, EventStream, KeyEventKind};
+use crossterm::event::EventStream;
 use futures_util::StreamExt;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -21,6 +21,8 @@ pub struct ReplayOptions {
     pub screen: crate::Screen,
     /// The colour and character set options.
     pub theme: Theme,
+    /// Whether to capture the mouse.
+    pub mouse: bool,
 }
 
 /// Amount of history that is replayed after a seek to rebuild the charts, which go back no further.
@@ -83,25 +85,26 @@ impl Player {
 
 /// Plays a recording until the user quits or a signal arrives.
 pub async fn replay(options: ReplayOptions) -> anyhow::Result<LeftBy> {
-    let recording = Recording::open(options.file)?;
-    let mut terminal = ratatui::try_init().context("setting up the terminal")?;
-    let result = show(recording, (options.theme, options.screen, options.speed), &mut terminal).await;
-    let restored = ratatui::try_restore().context("restoring the terminal");
+    let recording = Recording::open(options.file.try_clone()?)?;
+    let mut terminal = terminal::enter(options.mouse)?;
+    let result = show(recording, &options, &mut terminal).await;
+    let restored = terminal::leave();
     let left = result?;
     restored.map(|()| left)
 }
 
 async fn show(
     recording: Recording,
-    (theme, screen, speed): (Theme, crate::Screen, f64),
+    options: &ReplayOptions,
     terminal: &mut ratatui::DefaultTerminal,
 ) -> anyhow::Result<LeftBy> {
+    let ReplayOptions { theme, screen, speed, .. } = *options;
     let head = recording.head.clone();
     let mut app = App::new(theme, head.context, false, head.opened_unix_ms);
     app.play(speed);
     app.screen = screen;
     app.size = terminal.size().context("reading the terminal size")?;
-    app.stale_after = Duration::from_millis(head.refresh_ms).saturating_mul(3).max(crate::app::STALE_AFTER_MIN);
+    app.refresh = Duration::from_millis(head.refresh_ms);
     // Start at the first poll, so that the screen is not empty.
     let first = recording.poll_at(0);
     let mut player = Player { recording, speed, at: first, shown: 0 };
@@ -116,9 +119,10 @@ async fn show(
         let event = tokio::select! {
             biased;
             key = keys.next() => match key {
-                Some(Ok(TerminalEvent::Key(key))) if key.kind != KeyEventKind::Release => Event::Key(key),
-                Some(Ok(TerminalEvent::Resize(width, height))) => Event::Resized { width, height },
-                Some(Ok(_)) => continue,
+                Some(Ok(input)) => match terminal::event(input) {
+                    Some(event) => event,
+                    None => continue,
+                },
                 Some(Err(error)) => return Err(error).context("reading keys"),
                 None => return Ok(LeftBy::Terminate),
             },
@@ -126,8 +130,8 @@ async fn show(
                 match action {
                     SignalAction::Interrupt => return Ok(LeftBy::Interrupt),
                     SignalAction::Terminate => return Ok(LeftBy::Terminate),
-                    SignalAction::Suspend => suspend(terminal)?,
-                    SignalAction::Resume => take_again(terminal)?,
+                    SignalAction::Suspend => *terminal = terminal::suspend(options.mouse)?,
+                    SignalAction::Resume => *terminal = terminal::resume(options.mouse)?,
                 }
                 last = Instant::now();
                 continue;
@@ -141,12 +145,12 @@ async fn show(
         match app.update(event) {
             LoopEffect::Quit => return Ok(LeftBy::Key),
             LoopEffect::Suspend => {
-                suspend(terminal)?;
+                *terminal = terminal::suspend(options.mouse)?;
                 last = Instant::now();
             }
             LoopEffect::Skip(seconds) => player.skip(seconds, &mut app)?,
             // Playback has no cluster to poll or change.
-            LoopEffect::None | LoopEffect::FetchNow | LoopEffect::Call(_) => {}
+            LoopEffect::None | LoopEffect::FetchNow | LoopEffect::Call(_) | LoopEffect::Switch(_) => {}
         }
     }
 }
@@ -156,6 +160,7 @@ mod tests {
     use super::*;
     use crate::event::PollResult;
     use crate::recording::Recorder;
+    use crate::table::Pane;
     use std::io::Seek;
 
     #[test]
@@ -171,7 +176,7 @@ mod tests {
         let theme = Theme { colour: false, ascii: true };
         let mut app = App::new(theme, "prod".into(), false, 0);
         app.play(10.0);
-        app.filter = "n1".into();
+        app.states.entry(Pane::Nodes).or_default().filter = "n1".into();
         let mut player = Player { at: recording.poll_at(0), recording, speed: 10.0, shown: 0 };
         let shown = |app: &App| app.error.clone().unwrap_or_default();
         player.catch_up(&mut app).expect("played");
@@ -182,7 +187,7 @@ mod tests {
         player.pass(Duration::from_secs(1), &mut app).expect("played");
         assert_eq!(shown(&app), "why 21");
         player.skip(-10, &mut app).expect("played");
-        assert_eq!((shown(&app).as_str(), app.failures, app.filter.as_str()), ("why 11", 11, "n1"));
+        assert_eq!((shown(&app).as_str(), app.failures, app.state(Pane::Nodes).filter.as_str()), ("why 11", 11, "n1"));
         assert!(app.paused && !app.playing.expect("playing").is_over);
         player.skip(99, &mut app).expect("played");
         assert!(shown(&app) == "why 40" && app.playing.expect("playing").is_over);

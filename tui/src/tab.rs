@@ -10,43 +10,33 @@
 //! ```
 
 mod curve;
-mod events;
-mod keys;
+mod footer;
+mod header;
+mod key;
+mod lists;
 mod nodes;
 mod overview;
 mod prompt;
 mod rebalance;
-mod replication;
 mod slots;
-mod table;
 
-use crate::app::{App, LineInput, Playing, Screen, SeenEvent};
-use crate::keymap;
+use crate::app::{App, Screen, SeenEvent};
+use crate::rows::{clock, nodes::state};
+use crate::table::Pane;
 use crate::theme::{Meaning, Theme};
-use crate::widget::help;
 use crate::widget::slot_map::Grid;
 use crate::widget::wrap::wrap;
-use dcache_protocol::control::{Health, NodeStatus, Severity};
-use dcache_protocol::size::{format_count, format_duration_ms};
+use crate::widget::{help, table};
+use dcache_protocol::control::Health;
+use dcache_protocol::size::format_count;
 use dcache_protocol::text::is_unsafe_to_display;
-use dcache_protocol::time::rfc3339_seconds;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect, Size};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::{Clear, Paragraph};
-use std::time::Duration;
-
-/// Maximum width of the context name in cells, so that a long address list cannot push the age of the data out of the
-/// header.
-const CONTEXT_MAX: usize = 24;
-
-/// Minimum terminal width for full tab titles.
-const WIDE_TABS: u16 = 90;
-
-/// Minimum terminal width for short tab titles. Below it, only the current tab has a title.
-const SHORT_TABS: u16 = 70;
 
 pub fn draw(app: &App, frame: &mut Frame<'_>) {
+    app.clicks.borrow_mut().clear();
     draw_widgets(app, frame);
     // Key and client names come from applications, and could otherwise reverse the text that follows them.
     for cell in &mut frame.buffer_mut().content {
@@ -69,12 +59,14 @@ fn draw_widgets(app: &App, frame: &mut Frame<'_>) {
         return app.prompt.iter().for_each(|prompt| prompt::draw(app, prompt, frame, area));
     }
     let [top, tabs, body, bottom] = split(area);
-    frame.render_widget(header(app, top.width), top);
-    frame.render_widget(tab_line(app, tabs.width), tabs);
+    frame.render_widget(header::header(app, top.width), top);
+    header::draw_tabs(app, frame, tabs);
     let whole = body;
     let [notice, body] = below_notice(app, body);
     frame.render_widget(Paragraph::new(silence(app, body.width)), notice);
     match (&app.status, app.screen) {
+        _ if app.views.last() == Some(&Pane::Value) => key::draw(app, frame, body),
+        _ if !app.views.is_empty() => lists::draw_focused(app, frame, body),
         (None, _) if app.needs_login => frame.render_widget(Paragraph::new(login_banner(app, body.width)), body),
         (None, _) => {
             let text = app.error.as_ref().map_or("connecting ...".into(), |why| format!("no response: {why}"));
@@ -82,20 +74,22 @@ fn draw_widgets(app: &App, frame: &mut Frame<'_>) {
         }
         (Some(status), Screen::Overview) => overview::draw(app, status, frame, body),
         (Some(_), Screen::Nodes) => nodes::draw(app, frame, body),
-        (Some(status), Screen::Slots) => slots::draw(app, status, frame, body),
-        (Some(status), Screen::Replication) => replication::draw(app, status, frame, body),
+        (Some(_), Screen::Slots) => slots::draw(app, frame, body),
+        (Some(status), Screen::Replication) => lists::draw_replication(app, status, frame, body),
         (Some(status), Screen::Rebalance) => rebalance::draw(app, status, frame, body),
-        (Some(_), Screen::Keys) => keys::draw(app, frame, body),
-        (Some(_), Screen::Events) => events::draw(app, frame, body),
+        (Some(_), Screen::Keys) => lists::draw_keys(app, frame, body),
+        (Some(_), Screen::Namespaces) => lists::draw_namespaces(app, frame, body),
+        (Some(_), Screen::Clients) => lists::draw_clients(app, frame, body),
+        (Some(_), Screen::Slowlog) => lists::draw_slow_log(app, frame, body),
+        (Some(_), Screen::Events | Screen::Browser | Screen::Logs) => lists::draw_focused(app, frame, body),
         (Some(_), Screen::Curve) => curve::draw(app, frame, body),
     }
-    if app.status.is_some() && !is_current(app) {
+    if app.status.is_some() && !app.is_current() {
         frame.buffer_mut().set_style(body, app.theme.old());
     }
-    frame.render_widget(footer(app, usize::from(bottom.width)), bottom);
+    footer::draw(app, frame, bottom);
     if app.help {
-        let lines =
-            help::lines(app.screen, app.theme, app.playing.is_some(), usize::from(area.height).saturating_sub(2));
+        let lines = help::lines(app.place(), app.theme, usize::from(area.height).saturating_sub(2));
         let width = lines.iter().map(Line::width).max().unwrap_or(0) as u16 + 4;
         let area = centre(area, width, lines.len() as u16 + 2);
         frame.render_widget(Clear, area);
@@ -109,8 +103,13 @@ fn draw_widgets(app: &App, frame: &mut Frame<'_>) {
 
 /// Splits `area` into the header, tabs, body and footer.
 fn split(area: Rect) -> [Rect; 4] {
-    Layout::vertical([Constraint::Length(1), Constraint::Length(1), Constraint::Min(1), Constraint::Length(1)])
-        .areas(area)
+    Layout::vertical([
+        Constraint::Length(1),
+        Constraint::Length(header::tab_rows(area)),
+        Constraint::Min(1),
+        Constraint::Length(1),
+    ])
+    .areas(area)
 }
 
 /// Returns the grid that the Slots screen draws in a terminal of this size.
@@ -128,9 +127,9 @@ fn below_notice(app: &App, body: Rect) -> [Rect; 2] {
 
 /// Returns the banner that explains why the data is stale. It is empty if the data is current or none has arrived yet.
 fn silence(app: &App, width: u16) -> Vec<Line<'static>> {
-    let Some(status) = app.status.as_ref().filter(|_| !is_current(app)) else { return Vec::new() };
+    let Some(status) = app.status.as_ref().filter(|_| !app.is_current()) else { return Vec::new() };
     let why = app.error.as_ref().map(|why| format!(": {why}")).unwrap_or_default();
-    let (seconds, at) = (age(app).as_secs(), clock(status.at_unix_ms));
+    let (seconds, at) = (app.age().as_secs(), clock(status.at_unix_ms));
     let what = match app.needs_login {
         true => "login expired; log in again with dcache login".to_owned(),
         false => format!("no response for {seconds} s"),
@@ -158,22 +157,6 @@ fn login_banner(app: &App, width: u16) -> Vec<Line<'static>> {
     lines
 }
 
-/// Returns `true` if the displayed data is current. A paused display counts as current, because the user froze it on
-/// purpose.
-fn is_current(app: &App) -> bool {
-    app.paused || (app.error.is_none() && !is_stale(app))
-}
-
-/// Returns `true` if current data shows that `node` is serving.
-fn serves(app: &App, node: &NodeStatus) -> bool {
-    is_current(app) && node.serves()
-}
-
-/// Formats a count with its noun, such as `1 warning` or `2 warnings`.
-fn counted(count: usize, what: &str) -> String {
-    format!("{count} {what}{}", if count == 1 { "" } else { "s" })
-}
-
 /// Truncates `text` to `width` characters, marking the cut with an ellipsis.
 fn short(text: &str, width: usize, theme: &Theme) -> String {
     if text.chars().count() <= width {
@@ -193,7 +176,7 @@ fn health(app: &App) -> (&'static str, Meaning) {
     if app.needs_login && !app.paused {
         return ("NO LOGIN", Meaning::Critical);
     }
-    if !is_current(app) {
+    if !app.is_current() {
         return ("STALE", Meaning::Critical);
     }
     match app.status.as_ref().map(|status| status.health) {
@@ -204,121 +187,6 @@ fn health(app: &App) -> (&'static str, Meaning) {
     }
 }
 
-fn age(app: &App) -> Duration {
-    app.now.saturating_sub(app.fetched_at)
-}
-
-fn is_stale(app: &App) -> bool {
-    !app.paused && app.status.is_some() && age(app) > app.stale_after
-}
-
-fn header(app: &App, width: u16) -> Line<'static> {
-    let (word, meaning) = health(app);
-    let style = app.theme.style(meaning);
-    let context = if app.protected { Meaning::Critical } else { Meaning::Plain };
-    let mut spans = vec![
-        Span::raw(if width < 80 { " " } else { " dcache top  " }),
-        Span::styled(
-            short(&app.context, CONTEXT_MAX.min(usize::from(width) / 4), &app.theme),
-            app.theme.style(context),
-        ),
-        Span::raw("  "),
-        Span::styled(format!("{} {word}", app.theme.mark(meaning)), style),
-    ];
-    if let Some(status) = &app.status {
-        let served = match is_current(app) {
-            true => status.nodes.iter().filter(|node| node.serves()).count().to_string(),
-            false => "?".into(),
-        };
-        spans.push(Span::raw(format!("  {served}/{} nodes", status.nodes.len())));
-        if width >= 100 && is_current(app) {
-            let level = |level: Severity| status.findings.iter().filter(|finding| finding.level == level).count();
-            spans.push(Span::raw(format!(
-                "  {} critical  {}  epoch {}",
-                level(Severity::Critical),
-                counted(level(Severity::Warning), "warning"),
-                status.epoch
-            )));
-        }
-    }
-    let seconds = age(app).as_secs();
-    let freshness = match (app.paused, &app.status) {
-        _ if app.playing.is_some() => played(app),
-        (true, _) => format!("PAUSED {seconds}s"),
-        (_, Some(_)) if !is_current(app) => format!("STALE {seconds}s"),
-        (_, Some(_)) if app.is_recorded == Some(false) => format!("NOT RECORDED {seconds}s"),
-        (_, Some(_)) if app.is_recorded == Some(true) => format!("recorded {seconds}s"),
-        (_, Some(_)) => format!("live {seconds}s"),
-        (_, None) => "no data".into(),
-    };
-    let used: usize = spans.iter().map(Span::width).sum();
-    // Drop the clock if space is short, but always show the age of the data.
-    let available = usize::from(width).saturating_sub(used + 1);
-    let day = app.playing.map_or(String::new(), |_| format!("{} ", &rfc3339_seconds(app.unix_ms)[..10]));
-    let with_clock = format!("{freshness}  {day}{}Z ", clock(app.unix_ms));
-    let right = match with_clock.chars().count() <= available {
-        true => with_clock,
-        false => short(&freshness, available, &app.theme),
-    };
-    let gap = usize::from(width).saturating_sub(used + right.chars().count());
-    spans.push(Span::raw(" ".repeat(gap.max(1))));
-    let meaning = if app.paused || !is_current(app) { Meaning::Warning } else { Meaning::Plain };
-    spans.push(Span::styled(right, app.theme.style(meaning)));
-    Line::from(spans)
-}
-
-/// Returns the playback status, which replaces the age of the data in the header.
-fn played(app: &App) -> String {
-    let Some(playing) = app.playing else { return String::new() };
-    match playing {
-        _ if app.paused => "RECORDED, paused".into(),
-        Playing { is_over: true, .. } => "RECORDED, ended".into(),
-        Playing { speed, .. } if speed != 1.0 => format!("RECORDED x{speed}"),
-        Playing { .. } => "RECORDED".into(),
-    }
-}
-
-fn tab_line(app: &App, width: u16) -> Line<'static> {
-    let tab = |(index, screen): (usize, &Screen)| {
-        let title = if width < WIDE_TABS { screen.short_title() } else { screen.title() };
-        let title = match width < SHORT_TABS && *screen != app.screen {
-            true => (index + 1).to_string(),
-            false => format!("{} {title}", index + 1),
-        };
-        match *screen == app.screen {
-            true => Span::styled(format!(" [{title}]"), app.theme.style(Meaning::Selected)),
-            false => Span::raw(format!("  {title} ")),
-        }
-    };
-    Line::from(Screen::ALL.iter().enumerate().map(tab).collect::<Vec<_>>())
-}
-
-fn footer(app: &App, width: usize) -> Line<'static> {
-    match &app.input {
-        Some(LineInput::Filter(text)) => {
-            return Line::from(format!(" filter: {text}_   enter: apply, esc: clear"));
-        }
-        Some(LineInput::Go(text)) => {
-            return Line::from(format!(" go to partition or key: {text}_   enter: go, esc: cancel"));
-        }
-        None => {}
-    }
-    if let Some(prompt) = &app.prompt {
-        return Line::styled(format!(" {}", prompt::keys(prompt)), app.theme.style(Meaning::Dim));
-    }
-    if let Some(notice) = &app.notice {
-        return Line::styled(format!(" {notice}"), app.theme.style(Meaning::Warning));
-    }
-    let mut hints: Vec<String> = keymap::footer(app.screen, app.read_only, app.playing.is_some())
-        .map(|(key, word)| format!("{key} {word}"))
-        .collect();
-    // Drop the hints that do not fit, but keep the first and the last, which are help and quit.
-    while hints.len() > 2 && hints.iter().map(|hint| hint.chars().count() + 2).sum::<usize>() > width {
-        hints.remove(hints.len() - 2);
-    }
-    Line::styled(format!(" {}", hints.join("  ")), app.theme.style(Meaning::Dim))
-}
-
 /// Draws the compact view for terminals smaller than 60x15: cluster totals and as many nodes as fit.
 fn small(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let (word, meaning) = health(app);
@@ -327,21 +195,22 @@ fn small(app: &App, frame: &mut Frame<'_>, area: Rect) {
         format!("{} {word} {}{paused}", app.theme.mark(meaning), app.context),
         app.theme.style(meaning),
     )];
-    let sample = app.cluster.latest().filter(|_| is_current(app));
+    let sample = app.history.cluster.latest().filter(|_| app.is_current());
     let ops = sample.map_or("-".into(), |s| format_count(s.ops_per_second));
     let hit = sample.and_then(|s| s.hit_ratio).map_or("-".into(), |hit| format!("{:.1}%", hit * 100.0));
     let p99 = sample.and_then(|s| s.p99_us).map_or("-".into(), |us| format!("{:.2}ms", us / 1000.0));
     lines.push(Line::from(format!("ops/s {ops}  hit {hit}  p99 {p99}")));
-    if !is_current(app) {
+    if !app.is_current() {
         lines.extend(silence(app, area.width));
     } else if let Some((meaning, text)) = app.status.as_ref().and_then(overview::operation) {
         lines.push(Line::styled(text, app.theme.style(meaning)));
     }
     lines.extend(app.notice.iter().map(|notice| Line::styled(notice.clone(), app.theme.style(Meaning::Warning))));
-    for node in app.listed() {
-        let (state, meaning) = table::state(app, node);
-        let ops = match serves(app, node) {
+    for node in app.nodes() {
+        let (state, meaning) = state(app, node);
+        let ops = match app.serves(node) {
             true => app
+                .history
                 .nodes
                 .get(&node.name)
                 .and_then(|h| h.latest())
@@ -361,25 +230,25 @@ fn event_lines(app: &App, seen: &SeenEvent, width: u16) -> Vec<Line<'static>> {
     lines.map(|line| Line::styled(format!(" {line}"), app.theme.style(seen.meaning))).collect()
 }
 
-/// Formats a Unix time in milliseconds as `HH:MM:SS` in UTC.
-pub fn clock(unix_ms: u64) -> String {
-    let seconds = unix_ms / 1000 % 86_400;
-    format!("{:02}:{:02}:{:02}", seconds / 3600, seconds / 60 % 60, seconds % 60)
+/// Splits `area` into equal cells, row by row.
+fn grid(area: Rect, columns: usize, rows: usize) -> Vec<Rect> {
+    let rows = Layout::vertical(vec![Constraint::Fill(1); rows]).split(area);
+    rows.iter().flat_map(|row| Layout::horizontal(vec![Constraint::Fill(1); columns]).split(*row).to_vec()).collect()
 }
 
-fn uptime(ms: u64) -> String {
-    format_duration_ms(ms)
+/// Splits `area` into a table of `rows` rows, and the rest. The table takes all if fewer than `rest_min` lines would be
+/// left.
+fn below_table(area: Rect, rows: usize, rest_min: u16) -> [Rect; 2] {
+    let height = u16::try_from(rows.max(1) + 3).unwrap_or(u16::MAX);
+    let height = if area.height.saturating_sub(height) < rest_min { area.height } else { height };
+    Layout::vertical([Constraint::Length(height), Constraint::Min(0)]).areas(area)
 }
 
-/// Formats microseconds as milliseconds, with fewer decimals for larger values so that the width stays nearly constant.
-fn ms(us: f64) -> String {
-    match us / 1000.0 {
-        v if v >= 100.0 => format!("{v:.0}"),
-        v if v >= 10.0 => format!("{v:.1}"),
-        v => format!("{v:.2}"),
-    }
+/// Returns a grid of up to `count` areas that are large enough for a chart.
+fn chart_areas(area: Rect, count: usize) -> Vec<Rect> {
+    grid(area, 2, usize::from(area.height / 7).clamp(1, count / 2))
 }
 
 fn percent(share: Option<f64>) -> String {
-    share.map_or("-".into(), |share| format!("{:.1}", share * 100.0))
+    share.map_or("-".into(), crate::rows::percent)
 }

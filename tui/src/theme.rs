@@ -1,8 +1,8 @@
 //! The dashboard's colours and symbols.
 //!
-//! Colour has only four meanings, and each also has a symbol, so that no information depends on colour alone. The theme
-//! uses the 16-colour palette, or no colour if `NO_COLOR` is set. Symbols and borders are ASCII if the locale is not
-//! UTF-8.
+//! Each severity also has a symbol, so that it does not depend on colour alone. The colours are mid-tones of the
+//! 256-colour palette that are readable on both light and dark backgrounds, so the background need not be known. There is
+//! no colour if `NO_COLOR` is set. Symbols and borders are ASCII if the locale is not UTF-8.
 
 use ratatui::style::{Color, Modifier, Style};
 use ratatui::symbols::border;
@@ -16,10 +16,23 @@ pub enum Meaning {
     Critical,
     Selected,
     Dim,
+    /// The series of a chart with this index, or the node that it stands for.
+    Series(usize),
+    /// A level of the heat map, from 0 to 4.
+    Heat(usize),
 }
 
+const BLUE: u8 = 33;
+const GREEN: u8 = 29;
+const AMBER: u8 = 136;
+const RED: u8 = 197;
+const GREY: u8 = 244;
+
+pub const SERIES: [u8; 6] = [BLUE, 166, 135, 64, 168, 30];
+const HEAT: [u8; 5] = [GREY, BLUE, GREEN, AMBER, 202];
+
 /// The display capabilities of the terminal.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, Default)]
 pub struct Theme {
     /// Whether to use colour.
     pub colour: bool,
@@ -44,13 +57,24 @@ impl Theme {
         let plain = Style::new();
         match (meaning, self.colour) {
             (Meaning::Plain, _) => plain,
-            (Meaning::Selected, true) => plain.fg(Color::Cyan).add_modifier(Modifier::BOLD),
+            (Meaning::Selected, true) => plain.fg(Color::Indexed(BLUE)).add_modifier(Modifier::BOLD),
             (Meaning::Selected, false) => plain.add_modifier(Modifier::BOLD),
-            (Meaning::Dim, true) => plain.fg(Color::DarkGray),
-            (Meaning::Good, true) => plain.fg(Color::Green),
-            (Meaning::Warning, true) => plain.fg(Color::Yellow),
-            (Meaning::Critical, true) => plain.fg(Color::Red).add_modifier(Modifier::BOLD),
+            (Meaning::Dim, true) => plain.fg(Color::Indexed(GREY)),
+            (Meaning::Good, true) => plain.fg(Color::Indexed(GREEN)),
+            (Meaning::Warning, true) => plain.fg(Color::Indexed(AMBER)),
+            (Meaning::Critical, true) => plain.fg(Color::Indexed(RED)).add_modifier(Modifier::BOLD),
+            (Meaning::Series(index), true) => plain.fg(Color::Indexed(SERIES[index % SERIES.len()])),
+            (Meaning::Heat(level), true) => plain.fg(Color::Indexed(HEAT[level])),
             (_, false) => plain,
+        }
+    }
+
+    /// Returns the style of a selected row or tab that has this meaning.
+    pub fn highlight(&self, meaning: Meaning) -> Style {
+        let background = if meaning == Meaning::Critical { 124 } else { 24 };
+        match self.colour {
+            true => Style::new().fg(Color::Indexed(231)).bg(Color::Indexed(background)),
+            false => Style::new().add_modifier(Modifier::BOLD),
         }
     }
 
@@ -78,6 +102,7 @@ impl Theme {
             (Meaning::Good, true) => "o",
             (Meaning::Warning, true) => "!",
             (Meaning::Critical, true) => "X",
+            (_, true) => "-",
             _ => "·",
         }
     }
@@ -87,7 +112,7 @@ impl Theme {
         // Dim the border so that the data stands out.
         let block = Block::bordered()
             .border_style(self.style(Meaning::Dim))
-            .title_style(Style::new().fg(Color::Reset))
+            .title_style(Style::new().fg(Color::Reset).add_modifier(Modifier::BOLD))
             .title(format!(" {} ", title.into()));
         match self.ascii {
             true => block.border_set(ASCII_BORDER),
@@ -108,6 +133,25 @@ impl Theme {
         match self.ascii {
             true => ['.', '-', '+', '*', '#'],
             false => ['·', '░', '▒', '▓', '█'],
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn colours_are_readable_on_black_and_white() {
+        for index in SERIES.into_iter().chain(HEAT).chain([RED]) {
+            let level = |step: u8| if step == 0 { 0 } else { 55 + 40 * step };
+            let rgb = match index {
+                232.. => [8 + 10 * (index - 232); 3],
+                _ => [36, 6, 1].map(|unit| level((index - 16) / unit % 6)),
+            };
+            let [r, g, b] = rgb.map(|value| ((f64::from(value) / 255.0 + 0.055) / 1.055).powf(2.4));
+            let luminance = 0.2126 * r + 0.7152 * g + 0.0722 * b + 0.05;
+            assert!(luminance / 0.05 >= 4.5 && 1.05 / luminance >= 3.0, "contrast of colour {index}");
         }
     }
 }

@@ -1,7 +1,9 @@
-//! Reusable widgets: bars, sparklines, line plots, the heat map, the help page and text wrapping.
+//! Reusable widgets: tables, charts, bars, line plots, the heat map, the help page and text wrapping.
 
 pub mod bars;
+pub mod chart;
 pub mod help;
 pub mod plot;
 pub mod slot_map;
+pub mod table;
 pub mod wrap;

@@ -10,7 +10,9 @@ use crate::error::{CliError, Result};
 use crate::output::show_bytes;
 use dcache_client::{Control, Data, Error as ClientError, Tls, Value};
 use dcache_protocol::NamespaceSpec;
-use dcache_protocol::namespace::{DATABASES, DEFAULT, Match};
+pub use dcache_protocol::glob::glob_of_prefix;
+pub use dcache_protocol::namespace::namespace_of;
+use dcache_protocol::namespace::{DATABASES, Match};
 use std::pin::Pin;
 use std::time::{Duration, Instant};
 
@@ -78,6 +80,15 @@ impl GatewayClient {
             namespace: None,
             database: 0,
         })
+    }
+
+    /// Opens a plain, logged-in connection through `control`, which may know more nodes than the context names.
+    pub async fn connection(app: &App, control: Control) -> Result<Data> {
+        let (mut data, _) = connect(app, &control).await?;
+        if let Some(login) = app.target()?.logins.find_for_data()? {
+            log_in(&mut data, Some(&spoken(&control, login).await?)).await?;
+        }
+        Ok(data)
     }
 
     /// Returns the control API client of the same cluster.
@@ -285,30 +296,6 @@ pub fn checked(value: Value) -> Result<Value> {
         Value::Error(text) => Err(CliError::from_reply(&text)),
         value => Ok(value),
     }
-}
-
-/// Returns the namespace of `key`, using the same order as a node: the longest matching prefix, the database, then
-/// `default`.
-pub fn namespace_of<'a>(specs: &'a [NamespaceSpec], database: u16, key: &[u8]) -> &'a str {
-    let by_prefix = specs.iter().filter_map(|spec| match &spec.matches {
-        Some(Match::Prefix(prefix)) if key.starts_with(prefix.as_bytes()) => Some((prefix.len(), spec.name.as_str())),
-        _ => None,
-    });
-    let by_database = specs.iter().find(|spec| spec.matches == Some(Match::Database(database)));
-    by_prefix.max().map(|(_, name)| name).or(by_database.map(|spec| spec.name.as_str())).unwrap_or(DEFAULT)
-}
-
-/// Returns a glob pattern that matches all keys that start with `prefix`, with special characters escaped.
-pub fn glob_of_prefix(prefix: &[u8]) -> Vec<u8> {
-    let mut pattern = Vec::with_capacity(prefix.len() + 1);
-    for &byte in prefix {
-        if b"*?[]\\".contains(&byte) {
-            pattern.push(b'\\');
-        }
-        pattern.push(byte);
-    }
-    pattern.push(b'*');
-    pattern
 }
 
 #[cfg(test)]

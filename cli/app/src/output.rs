@@ -17,6 +17,7 @@ use crate::flags::{Colour, Format, Global};
 use comfy_table::{CellAlignment, TableStyle};
 use dcache_protocol::control::{Envelope, List};
 use dcache_protocol::text::is_unsafe_to_display;
+pub use dcache_protocol::text::quoted;
 use serde::Serialize;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
@@ -333,15 +334,6 @@ fn as_called(text: &str, program: &str) -> String {
         rest = behind;
     }
     changed + rest
-}
-
-/// Quotes `word` for a POSIX shell, if it needs quoting.
-pub fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c);
-    match !word.is_empty() && word.chars().all(is_plain) {
-        true => word.into(),
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
 }
 
 /// Writes `text` to stderr from the panic hook, where no [`Output`] is available.

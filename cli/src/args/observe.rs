@@ -186,9 +186,13 @@ pub struct Top {
     #[arg(long, value_name = "SCREEN", default_value = "overview")]
     pub screen: TopScreen,
 
-    /// Disable drain, failover, pause and cancel; always on in a protected context
+    /// Disable all changes; always on in a protected context
     #[arg(long)]
     pub read_only: bool,
+
+    /// Leave the mouse to the terminal, for selecting text
+    #[arg(long)]
+    pub no_mouse: bool,
 
     /// Use only ASCII symbols and borders; automatic if the locale is not UTF-8
     #[arg(long)]
@@ -224,4 +228,14 @@ pub enum TopScreen {
     Events,
     /// Estimated miss ratio at other memory sizes
     Curve,
+    /// Traffic, evictions and memory by namespace
+    Namespaces,
+    /// The key browser
+    Browser,
+    /// Traffic by client, and open connections
+    Clients,
+    /// Slow and large requests
+    Slowlog,
+    /// Log lines of all nodes
+    Logs,
 }

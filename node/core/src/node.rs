@@ -377,7 +377,7 @@ impl Node {
     /// Samples the counters for recent rates and latencies. Called once per second by a single thread.
     pub fn sample(&self) {
         let totals = self.totals();
-        self.history.lock().push(self.now(), totals, &self.stats);
+        self.history.lock().push(self.now(), totals, self.engine().used_bytes(), &self.stats);
         self.sampler.follow_load();
         self.upkeep.find_strays(self);
         self.note_peak(self.engine().used_bytes());

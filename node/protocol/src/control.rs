@@ -638,6 +638,9 @@ pub struct Location {
     pub partition: u16,
     /// Name of the partition's primary, if it has one.
     pub node: Option<String>,
+    /// Names of the nodes that hold an in-sync replica of the key. `None` if the node does not report them.
+    #[serde(default)]
+    pub replicas: Option<Vec<String>>,
     /// Name of the key's namespace.
     pub namespace: String,
 }

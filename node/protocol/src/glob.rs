@@ -19,6 +19,19 @@ pub enum Case {
 const STEPS: usize = 1 << 16;
 const STEPS_PER_BYTE: usize = 16;
 
+/// Returns a glob pattern that matches all keys that start with `prefix`, with special characters escaped.
+pub fn glob_of_prefix(prefix: &[u8]) -> Vec<u8> {
+    let mut pattern = Vec::with_capacity(prefix.len() + 1);
+    for &byte in prefix {
+        if b"*?[]\\".contains(&byte) {
+            pattern.push(b'\\');
+        }
+        pattern.push(byte);
+    }
+    pattern.push(b'*');
+    pattern
+}
+
 /// Returns `true` if all of `text` matches `pattern`. Returns `false` if the step budget runs out.
 pub fn matches(pattern: &[u8], text: &[u8], case: Case) -> bool {
     let mut budget = STEPS + STEPS_PER_BYTE * (pattern.len() + text.len());

@@ -18,6 +18,7 @@ pub mod encoding;
 pub mod error;
 pub mod failure_timeout;
 pub mod glob;
+pub mod history;
 pub mod level;
 pub mod log;
 pub mod misses;

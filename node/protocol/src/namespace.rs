@@ -565,6 +565,17 @@ pub fn is_name(text: &str) -> bool {
         && text.bytes().all(|b| b.is_ascii_alphanumeric() || matches!(b, b'-' | b'_' | b'.'))
 }
 
+/// Returns the namespace of `key`, using the same order as a node: the longest matching prefix, the database, then
+/// `default`.
+pub fn namespace_of<'a>(specs: &'a [NamespaceSpec], database: u16, key: &[u8]) -> &'a str {
+    let by_prefix = specs.iter().filter_map(|spec| match &spec.matches {
+        Some(Match::Prefix(prefix)) if key.starts_with(prefix.as_bytes()) => Some((prefix.len(), spec.name.as_str())),
+        _ => None,
+    });
+    let by_database = specs.iter().find(|spec| spec.matches == Some(Match::Database(database)));
+    by_prefix.max().map(|(_, name)| name).or(by_database.map(|spec| spec.name.as_str())).unwrap_or(DEFAULT)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

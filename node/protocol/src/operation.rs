@@ -507,6 +507,16 @@ pub struct OperationStatus {
     pub notes: Vec<Note>,
 }
 
+impl OperationStatus {
+    /// Returns the completed and total number of steps: nodes for an upgrade or restart, and moves otherwise.
+    pub fn steps(&self) -> (u64, u64) {
+        match &self.upgrade {
+            Some(upgrade) => (upgrade.done.len() as u64, self.nodes.len() as u64),
+            None => (self.moves_done, self.moves_total),
+        }
+    }
+}
+
 /// Progress of a rolling upgrade or restart, with nodes identified by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

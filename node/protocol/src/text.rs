@@ -27,6 +27,15 @@ pub fn escape_unsafe<'a>(text: &'a str, allowed: &[char]) -> Cow<'a, str> {
     escaped.into()
 }
 
+/// Quotes `word` for a POSIX shell, if it needs quoting.
+pub fn quoted(word: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=@%+,".contains(c);
+    match !word.is_empty() && word.chars().all(is_plain) {
+        true => word.into(),
+        false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

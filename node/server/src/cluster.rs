@@ -406,6 +406,7 @@ impl Cluster {
             | Call::SampledKeys
             | Call::SlowLog { .. }
             | Call::Misses
+            | Call::History
             | Call::Errors
             | Call::Trace { .. }) => self.handle_usage_call(call).await,
             Call::Log(query) => Response::Log(telemetry::recent::lines(&query)),

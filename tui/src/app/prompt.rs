@@ -3,10 +3,11 @@
 //! Every change is previewed and confirmed before it is sent. A read-only dashboard shows the equivalent CLI command
 //! instead. `tab/prompt.rs` draws the prompt.
 
-use super::{App, Screen};
+use super::{App, Purpose, Screen};
 use crate::change::{self, Accepted, ClusterChange, Notice};
 use crate::event::{ApiCall, ApiResponse, LoopEffect};
 use crate::keymap::Action;
+use crate::table::{Pane, Target};
 use crate::theme::Meaning;
 use crossterm::event::{KeyCode, KeyEvent};
 use dcache_protocol::Share;
@@ -42,16 +43,36 @@ pub enum Stage {
 
 impl App {
     pub(super) fn begin_change(&mut self, action: Action) -> LoopEffect {
-        let change = match self.wanted(action) {
-            Ok(change) => change,
-            Err(why) => return self.refuse(why),
-        };
+        match (action, self.target()) {
+            (Action::Expire, Target::Key(key)) => self.begin_input(Purpose::Ttl(key), String::new()),
+            (Action::SetLimit, Target::Namespace(namespace)) => {
+                self.begin_input(Purpose::Limit { namespace }, String::new())
+            }
+            (Action::Delete, Target::Key(key)) => return self.propose(ClusterChange::Delete { key }),
+            (Action::Delete, Target::Connection { id, address }) => {
+                return self.propose(ClusterChange::Disconnect { id, address });
+            }
+            (Action::Expire | Action::SetLimit | Action::Delete, _) => self.notice = Some("nothing is selected".into()),
+            _ => match self.wanted(action) {
+                Ok(change) => return self.propose(change),
+                Err(why) => self.notice = Some(why),
+            },
+        }
+        LoopEffect::None
+    }
+
+    /// Asks for confirmation of a change. Every change passes through here, which enforces read-only mode.
+    pub(super) fn propose(&mut self, change: ClusterChange) -> LoopEffect {
         if self.read_only {
-            let why = if self.protected { "this context is protected" } else { "--read-only" };
-            return self.refuse(format!("changes disabled ({why}); run: {}", change.command()));
+            let why = match self.playing {
+                Some(_) => "this is a recording",
+                None if self.protected => "this context is protected",
+                None => "--read-only",
+            };
+            return self.refuse(format!("changes disabled ({why}); run: {}", self.cli_command(&change)));
         }
         if self.is_too_small_to_prompt() {
-            return self.refuse(format!("terminal too small; run: {}", change.command()));
+            return self.refuse(format!("terminal too small; run: {}", self.cli_command(&change)));
         }
         let notice = self.preview(&change);
         let call = match change.clone() {
@@ -59,13 +80,18 @@ impl App {
                 self.prompt = Some(PendingChange { change, stage: Stage::Planning, notice, is_yes_selected: false });
                 return LoopEffect::Call(ApiCall::Plan { node });
             }
-            ClusterChange::Failover { node } => ApiCall::Failover { node },
-            ClusterChange::Pause { id } => ApiCall::Pause { id },
-            ClusterChange::Resume { id } => ApiCall::Resume { id },
-            ClusterChange::Cancel { id } => ApiCall::Cancel { id },
+            change => ApiCall::Change(change),
         };
         self.prompt = Some(PendingChange { change, stage: Stage::Confirming(call), notice, is_yes_selected: false });
         LoopEffect::None
+    }
+
+    /// Returns the CLI command for a change. It names the context if the user has several.
+    pub fn cli_command(&self, change: &ClusterChange) -> String {
+        match self.contexts.len() > 1 && self.contexts.contains(&self.context) {
+            true => change.command().replacen("dcache", &format!("dcache -c {}", self.context), 1),
+            false => change.command(),
+        }
     }
 
     /// Handles a key press while a prompt is open.
@@ -133,10 +159,19 @@ impl App {
             self.see(meaning, format!("requested here: {}: {text}", change.name()));
         }
         let begun = matches!((&change, &result), (ClusterChange::Drain { .. }, Ok(_)));
-        if let Ok(Accepted::Operation(status)) = result
-            && !self.paused
-        {
-            self.learn(*status);
+        if change.request().is_some() {
+            self.reload(Pane::Browser);
+            self.reload(Pane::Value);
+            self.query_due = std::time::Duration::ZERO;
+        }
+        match (&change, result) {
+            (_, Ok(Accepted::Operation(status))) if !self.paused => self.learn(*status),
+            (ClusterChange::Command { name, .. }, Ok(Accepted::Reply(reply))) => {
+                self.prompt.take_if(|prompt| prompt.change == change && prompt.stage == Stage::Running);
+                self.open_text(name.clone(), crate::value::reply(reply));
+                return LoopEffect::FetchNow;
+            }
+            _ => {}
         }
         match &mut self.prompt {
             Some(prompt) if prompt.change == change && prompt.stage == Stage::Running && !begun => {
@@ -197,7 +232,8 @@ impl App {
 
     /// Returns the node whose details are open, or else the selected node.
     fn current_node(&self) -> Result<&NodeStatus, String> {
-        let selected = || self.listed().get(self.selected).copied();
+        let selected =
+            || self.selected(Pane::Nodes).and_then(|row| self.nodes().iter().find(|node| node.name == row.id));
         self.opened_node().or_else(selected).ok_or_else(|| "no node is selected".into())
     }
 
@@ -206,6 +242,16 @@ impl App {
         let status = self.status.as_ref();
         let notice = match change {
             ClusterChange::Drain { .. } => None,
+            ClusterChange::Delete { key } | ClusterChange::Expire { key, .. } => Some(change::key_notice(key)),
+            ClusterChange::Disconnect { .. } => Some(vec![(Meaning::Plain, "the client may connect again".into())]),
+            ClusterChange::Command { database, .. } => Some(vec![(
+                Meaning::Plain,
+                format!("this may change database {database} or the cluster {}", self.context),
+            )]),
+            ClusterChange::Limit { namespace, bytes } => {
+                let namespace = self.namespaces.iter().find(|known| known.spec.name == *namespace);
+                status.zip(namespace).map(|(status, namespace)| change::limit_notice(status, namespace, *bytes))
+            }
             ClusterChange::Failover { node } => status.and_then(|status| {
                 let node = status.nodes.iter().find(|known| known.name == *node)?;
                 Some(change::failover_notice(status, node))

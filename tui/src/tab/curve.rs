@@ -8,7 +8,7 @@ use dcache_protocol::advice::{Advice, CurvePoint, NamespaceCurve};
 use dcache_protocol::size::format_size;
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
-use ratatui::text::Line;
+use ratatui::text::{Line, Span};
 use ratatui::widgets::Paragraph;
 
 /// Minimum width for showing the advice next to the table of sizes.
@@ -72,7 +72,7 @@ fn chart(app: &App, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
         (usize::from(area.width).saturating_sub(AXIS + 4), usize::from(area.height).saturating_sub(4));
     let most = curve.points.last().map_or(1.0, |point| point.times);
     let highest = curve.points.iter().map(|point| point.miss_ratio.share).fold(0.01, f64::max);
-    let rows = plot(&app.theme, |x| Some(ratio_at(&curve.points, x * most)? / highest), width, height);
+    let rows = plot(&app.theme, |x| Some(ratio_at(&curve.points, x * most)? / highest), width, height, false);
     let chosen = app.curve.chosen();
     let column = |times: f64| ((times / most * width as f64) as usize).min(width.saturating_sub(1));
     let cursor = chosen.map(|point| column(point.times));
@@ -93,9 +93,10 @@ fn chart(app: &App, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
             None => format!("{:>7}", side),
         };
         let cell = |(place, cell): (usize, char)| if cell == ' ' && Some(place) == cursor { bar } else { cell };
-        lines.push(Line::from(axis + &row.chars().enumerate().map(cell).collect::<String>()));
+        let row: String = row.chars().enumerate().map(cell).collect();
+        lines.push(Span::styled(axis, app.theme.old()) + Span::styled(row, app.theme.style(Meaning::Series(0))));
     }
-    lines.push(Line::from(format!("{corner:>7}{}", line.repeat(width))));
+    lines.push(Line::styled(format!("{corner:>7}{}", line.repeat(width)), app.theme.old()));
     let mut labels = "0".to_string();
     for point in curve.points.iter().filter(|point| point.times >= 1.0) {
         let label = format_size(point.memory_bytes);
@@ -104,7 +105,7 @@ fn chart(app: &App, curve: &NamespaceCurve, frame: &mut Frame<'_>, area: Rect) {
             labels = format!("{labels:<place$}{label}");
         }
     }
-    lines.push(Line::from(format!("{:>7}{labels}", "")));
+    lines.push(Line::styled(format!("{:>7}{labels}", ""), app.theme.old()));
     frame.render_widget(Paragraph::new(lines).block(app.theme.block(title)), area);
 }
 

@@ -1,76 +1,65 @@
-//! The Overview screen: metric tiles, the node table, findings and recent events.
+//! The Overview screen: charts of the cluster, the node table, findings and recent events.
 //!
-//! On a small terminal, the tiles shrink to two lines before the node table loses any space.
+//! On a small terminal, the charts shrink to lines of text before the node table loses any space.
 
-use super::{event_lines, is_current, ms, percent, serves, table};
+use super::{event_lines, grid, percent, table};
 use crate::app::App;
 use crate::history::Sample;
+use crate::rows::ms;
+use crate::table::Pane;
 use crate::theme::Meaning;
-use crate::widget::bars::{rows, sparkline};
+use crate::widget::bars::sparkline;
+use crate::widget::chart::{self, Metric, Series};
 use crate::widget::wrap::wrap;
 use dcache_protocol::control::{ClusterStatus, Latency, Severity};
 use dcache_protocol::size::{format_count, format_size};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
-use ratatui::text::Line;
+use ratatui::text::{Line, Span};
 use ratatui::widgets::Paragraph;
 
 pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
-    let tall = area.height >= 26 && area.width >= 100;
-    let tiles = if tall { 7 } else { 2 };
-    let least = match area.height {
-        0..14 => 0,
-        14..20 => 5,
-        20..26 => 6,
-        _ => 10,
-    };
-    // Give the rows that the table does not need to the findings and events panels.
-    let table = u16::try_from(status.nodes.len()).unwrap_or(u16::MAX).saturating_add(3).max(6);
-    let notes = area.height.saturating_sub(tiles).saturating_sub(table).max(least);
-    let [top, middle, bottom] =
-        Layout::vertical([Constraint::Length(tiles), Constraint::Min(3), Constraint::Length(notes)]).areas(area);
-    let tiles = tile_texts(app, status);
-    if tall {
-        let areas: [Rect; 4] = Layout::horizontal([Constraint::Fill(1); 4]).areas(top);
-        for (tile, area) in tiles.iter().zip(areas) {
-            draw_tile(app, tile, frame, area);
-        }
+    let notes = if area.height < 14 { 0 } else { (area.height / 4).max(6) };
+    let table = u16::try_from(status.nodes.len()).unwrap_or(u16::MAX).saturating_add(3);
+    let tiles = area.height.saturating_sub(notes).saturating_sub(table);
+    let [top, middle, bottom] = Layout::vertical([
+        Constraint::Length(if tiles < 7 { 2 } else { tiles }),
+        Constraint::Min(3),
+        Constraint::Length(notes),
+    ])
+    .areas(area);
+    let second = if top.height >= 12 { top.height / 2 } else { 1 };
+    let rows: [Rect; 2] = Layout::vertical([Constraint::Fill(1), Constraint::Length(second)]).areas(top);
+    let areas = rows.into_iter().flat_map(|row| grid(row, 2, 1));
+    for (colour, (tile, area)) in tile_texts(app, status).iter().zip(areas).enumerate() {
+        draw_tile(app, tile, colour, frame, area);
+    }
+    table::draw(app, Pane::Nodes, frame, middle);
+    let findings = findings(app, status);
+    let shares = if findings.is_empty() {
+        [0, 100]
+    } else if area.width < 100 {
+        [100, 0]
     } else {
-        let half = usize::from(area.width / 2).saturating_sub(2);
-        let pair =
-            |a: &Tile, b: &Tile| Line::from(format!(" {:<half$} {}", one_line(app, a, half), one_line(app, b, half)));
-        frame.render_widget(Paragraph::new(vec![pair(&tiles[0], &tiles[1]), pair(&tiles[2], &tiles[3])]), top);
-    }
-    table::draw(app, frame, middle);
-    if notes > 0 {
-        let wide = area.width >= 100;
-        let areas: [Rect; 2] = match wide {
-            true => Layout::horizontal([Constraint::Fill(1); 2]).areas(bottom),
-            false => Layout::vertical([Constraint::Fill(1); 2]).areas(bottom),
-        };
-        if wide || notes >= 6 {
-            draw_attention(app, status, frame, areas[0]);
-            draw_events(app, frame, areas[1]);
-        } else {
-            draw_attention(app, status, frame, bottom);
-        }
-    }
+        [50, 50]
+    };
+    let [left, right] = Layout::horizontal(shares.map(Constraint::Percentage)).areas(bottom);
+    draw_findings(app, findings, frame, left);
+    draw_events(app, frame, right);
 }
 
+/// A cluster-wide metric with its current values.
 struct Tile {
-    title: &'static str,
+    metric: Metric,
     short: String,
-    lines: [String; 2],
-    values: Vec<Option<f64>>,
-    /// The value of a full-height bar, or `None` to scale to the largest value.
-    top: Option<f64>,
+    /// Further values for a wide chart.
+    more: String,
 }
 
 fn tile_texts(app: &App, status: &ClusterStatus) -> [Tile; 4] {
-    let sample = app.cluster.latest().filter(|_| is_current(app));
-    let of = |metric: fn(&Sample) -> Option<f64>| app.cluster.last(600, metric);
+    let sample = app.history.cluster.latest().filter(|_| app.is_current());
     let rate = |metric: fn(&Sample) -> f64| sample.as_ref().map_or("-".into(), |s| format_count(metric(s)));
-    let reports = || status.nodes.iter().filter(|node| serves(app, node)).filter_map(|node| node.report.as_ref());
+    let reports = || status.nodes.iter().filter(|node| app.serves(node)).filter_map(|node| node.report.as_ref());
     // Show dashes instead of zeros if no node responds.
     let known = |text: String| if reports().next().is_some() { text } else { "-".into() };
     let (used, limit) = reports().fold((0, 0), |(u, l), r| (u + r.memory_used_bytes, l + r.memory_limit_bytes));
@@ -85,59 +74,26 @@ fn tile_texts(app: &App, status: &ClusterStatus) -> [Tile; 4] {
     let items = known(format_count(reports().map(|r| r.items).sum::<u64>() as f64));
     let ops = rate(|s| s.ops_per_second);
     let (p50, p99) = (worst(|l| l.p50_us), worst(|l| l.p99_us));
+    let (evicted, expired) = (rate(|s| s.evictions_per_second), rate(|s| s.expirations_per_second));
     [
-        Tile {
-            title: "Ops/s",
-            short: format!("ops/s {ops}"),
-            lines: [format!("{ops}/s"), format!("errors {}/s", rate(|s| s.errors_per_second))],
-            values: of(|s| Some(s.ops_per_second)),
-            top: None,
-        },
-        Tile {
-            title: "Hit ratio",
-            short: format!("hit {} %", percent(hit)),
-            lines: [format!("{} %", percent(hit)), format!("{items} keys")],
-            values: of(|s| s.hit_ratio),
-            top: Some(1.0),
-        },
-        Tile {
-            title: "Latency, worst node",
-            short: format!("p50 {p50} p99 {p99} ms"),
-            lines: [format!("p50 {p50} ms  p99 {p99} ms"), format!("p99.9 {} ms", worst(|l| l.p999_us))],
-            values: of(|s| s.p99_us),
-            top: None,
-        },
-        Tile {
-            title: "Memory",
-            short: format!("mem {share} % of {limit}"),
-            lines: [
-                format!("{used} / {limit}  {share} %"),
-                format!(
-                    "evict {}/s  expire {}/s",
-                    rate(|s| s.evictions_per_second),
-                    rate(|s| s.expirations_per_second)
-                ),
-            ],
-            values: of(|s| Some(s.memory)),
-            top: Some(1.0),
-        },
+        (chart::OPS, format!("ops/s {ops}"), format!("errors {}/s", rate(|s| s.errors_per_second))),
+        (chart::P99, format!("p50 {p50} p99 {p99} ms"), format!("p99.9 {}  (p99 of worst node)", worst(|l| l.p999_us))),
+        (chart::HITS, format!("hit {} %", percent(hit)), format!("{items} keys in {used}")),
+        (chart::MEMORY, format!("mem {share} % of {limit}"), format!("evict {evicted}/s  expire {expired}/s")),
     ]
+    .map(|(metric, short, more)| Tile { metric, short, more })
 }
 
-fn one_line(app: &App, tile: &Tile, width: usize) -> String {
-    let available = width.saturating_sub(23).min(20);
-    format!("{:<22} {}", tile.short, sparkline(&app.theme, &tile.values, available, tile.top))
-}
-
-fn draw_tile(app: &App, tile: &Tile, frame: &mut Frame<'_>, area: Rect) {
-    let block = app.theme.block(tile.title);
-    let inner = block.inner(area);
-    let width = usize::from(inner.width).saturating_sub(2);
-    let height = usize::from(inner.height).saturating_sub(2);
-    let mut lines: Vec<Line<'_>> = tile.lines.iter().map(|line| Line::from(format!(" {line}"))).collect();
-    let bars = rows(&app.theme, &tile.values, width, height, tile.top);
-    lines.extend(bars.into_iter().map(|row| Line::styled(format!(" {row}"), app.theme.style(Meaning::Good))));
-    frame.render_widget(Paragraph::new(lines).block(block), area);
+fn draw_tile(app: &App, Tile { metric, short, more }: &Tile, colour: usize, frame: &mut Frame<'_>, area: Rect) {
+    let (samples, width) = (&app.history.cluster, usize::from(area.width));
+    if area.height == 1 {
+        let width = width.saturating_sub(26);
+        let bars = sparkline(&app.theme, &samples.last(width, metric.value), width, metric.top);
+        let line = Span::raw(format!("  {short:<22} ")) + Span::styled(bars, app.theme.style(Meaning::Series(colour)));
+        return frame.render_widget(line, area);
+    }
+    let title = if short.len() + more.len() + 6 <= width { &format!("{short}  {more}") } else { short };
+    chart::draw(app, title, *metric, &[Series { label: "", colour, samples }], frame, area);
 }
 
 /// Returns a one-line summary of the operation in progress. If there is none, returns the number of moving partitions,
@@ -158,16 +114,15 @@ pub fn operation(status: &ClusterStatus) -> Option<(Meaning, String)> {
     Some((meaning, format!("{} {}{of} {}: {done}/{total} moves{moving}{held}", brief.kind, brief.id, brief.state)))
 }
 
-fn draw_attention(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
-    let block = app.theme.block("Needs attention");
-    if !is_current(app) {
-        let text = match app.needs_login {
-            true => [" press q, then run: dcache login", ""],
+fn findings(app: &App, status: &ClusterStatus) -> Vec<(Meaning, String)> {
+    if !app.is_current() {
+        let hints: &[&str] = match app.needs_login {
+            true => &["press q, then run: dcache login"],
             false => {
-                [" check that nodes are up, and read their logs", " try another node: dcache top --endpoint HOST:PORT"]
+                &["check that nodes are up, and read their logs", "try another node: dcache top --endpoint HOST:PORT"]
             }
         };
-        return frame.render_widget(Paragraph::new(text.map(Line::from).to_vec()).block(block), area);
+        return hints.iter().map(|hint| (Meaning::Plain, hint.to_string())).collect();
     }
     let mut summary: Vec<(Meaning, String)> = operation(status).into_iter().collect();
     for finding in &status.findings {
@@ -180,12 +135,11 @@ fn draw_attention(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area
         summary.push((meaning, format!("{}{hint}", finding.message)));
     }
     summary.extend(status.open_nodes().map(|open| (Meaning::Warning, open)));
-    let (served, all) = (status.partitions_served, status.partitions);
-    let leader = status.leader.as_deref().unwrap_or("unknown");
-    let quorum = if status.quorum { "quorum" } else { "NO QUORUM" };
-    summary.push((Meaning::Plain, format!("{served}/{all} partitions served, leader {leader}, {quorum}")));
-    let (name, took) = (&status.reported_by, status.collected_in_ms);
-    summary.push((Meaning::Plain, format!("reported by {name} in {took} ms")));
+    summary
+}
+
+fn draw_findings(app: &App, summary: Vec<(Meaning, String)>, frame: &mut Frame<'_>, area: Rect) {
+    let block = app.theme.block(format!("Needs attention ({}, dcache doctor)", summary.len()));
     let available = usize::from(area.width).saturating_sub(4);
     let lines = |(meaning, text): (Meaning, String)| {
         let lines = wrap(&format!("{} {text}", app.theme.mark(meaning)), available, 2).into_iter();

@@ -3,7 +3,7 @@
 //!
 //! Preview lines that do not fit are replaced by a count. The choices are always shown.
 
-use super::{age, centre, is_stale};
+use super::{centre, short};
 use crate::app::{App, PendingChange, Stage};
 use crate::theme::Meaning;
 use crate::widget::wrap::wrap;
@@ -18,7 +18,7 @@ pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect
     let width = WIDTH_MAX.min(area.width.saturating_sub(2)).max(1);
     // Allow for the border and one cell of padding on each side.
     let available = usize::from(width.saturating_sub(4)).max(1);
-    let below = below(prompt, available);
+    let below = below(app, prompt, available);
     let mut lines: Vec<(Meaning, String)> = Vec::new();
     for (meaning, text) in &above(app, prompt) {
         let mark = match meaning {
@@ -45,7 +45,10 @@ pub fn draw(app: &App, prompt: &PendingChange, frame: &mut Frame<'_>, area: Rect
         Stage::Done | Stage::Failed => capitalised(&name),
     };
     frame.render_widget(Clear, place);
-    frame.render_widget(Paragraph::new(lines).block(app.theme.block(title)), place);
+    frame.render_widget(
+        Paragraph::new(lines).block(app.theme.block(title).border_style(app.theme.style(Meaning::Warning))),
+        place,
+    );
 }
 
 fn above(app: &App, prompt: &PendingChange) -> Vec<(Meaning, String)> {
@@ -55,8 +58,8 @@ fn above(app: &App, prompt: &PendingChange) -> Vec<(Meaning, String)> {
         Stage::Running => lines.push((Meaning::Plain, "waiting for the response ...".into())),
         // A drain plan has just been fetched, so it is current even if the screen behind it is stale.
         Stage::Confirming(crate::event::ApiCall::Drain { .. }) | Stage::Done | Stage::Failed => {}
-        Stage::Confirming(_) if app.error.is_some() || app.paused || is_stale(app) => {
-            let text = format!("this data is {} s old", age(app).as_secs());
+        Stage::Confirming(_) if app.paused || !app.is_current() => {
+            let text = format!("this data is {} s old", app.age().as_secs());
             lines.push((Meaning::Warning, text));
         }
         Stage::Confirming(_) => {}
@@ -64,10 +67,10 @@ fn above(app: &App, prompt: &PendingChange) -> Vec<(Meaning, String)> {
     lines
 }
 
-fn below(prompt: &PendingChange, available: usize) -> Vec<(Meaning, String)> {
+fn below(app: &App, prompt: &PendingChange, available: usize) -> Vec<(Meaning, String)> {
     let mut lines = vec![(Meaning::Plain, String::new())];
     if !matches!(prompt.stage, Stage::Done) {
-        let same = format!("same as: {}", prompt.change.command());
+        let same = short(&format!("same as: {}", app.cli_command(&prompt.change)), available * 3, &app.theme);
         lines.extend(wrap(&same, available, 2).into_iter().map(|line| (Meaning::Plain, line)));
     }
     lines.push((Meaning::Selected, choices(prompt)));

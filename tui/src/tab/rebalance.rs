@@ -3,10 +3,12 @@
 //! It shows the operation's progress, rate, active moves and notes. Stale data is labelled, and no rate or ETA is shown
 //! for it.
 
-use super::{clock, is_stale, short};
+use super::{clock, nodes, short, table};
 use crate::app::{App, OperationPoll};
+use crate::table::Pane;
 use crate::theme::Meaning;
 use crate::widget::bars::gauge;
+use crate::widget::chart;
 use dcache_protocol::control::ClusterStatus;
 use dcache_protocol::operation::{MoveStatus, OperationState, OperationStatus};
 use dcache_protocol::size::{format_duration_ms, format_size};
@@ -32,7 +34,7 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
     let old = staleness(app, operations);
     let view = RebalanceView { app, width: area.width, old };
     match operations.in_progress() {
-        Some(operation) => view.draw_in_progress(operations, operation, frame, area),
+        Some(operation) => view.draw_in_progress(operation, frame, area),
         None => view.draw_idle(operations, status, frame, area),
     }
 }
@@ -45,7 +47,7 @@ fn staleness(app: &App, operations: &OperationPoll) -> Option<(String, String)> 
         _ if app.paused => None,
         (Some(why), _) | (None, Some(why)) => Some((word, format!(": {why}"))),
         // Operations are polled only on this screen, so they are stale after time spent on another one.
-        (None, None) if is_stale(app) || age > app.stale_after => Some((word, String::new())),
+        (None, None) if !app.is_current() || age > app.stale_after() => Some((word, String::new())),
         (None, None) => None,
     }
 }
@@ -57,13 +59,7 @@ struct RebalanceView<'a> {
 }
 
 impl RebalanceView<'_> {
-    fn draw_in_progress(
-        &self,
-        operations: &OperationPoll,
-        operation: &OperationStatus,
-        frame: &mut Frame<'_>,
-        area: Rect,
-    ) {
+    fn draw_in_progress(&self, operation: &OperationStatus, frame: &mut Frame<'_>, area: Rect) {
         let lines = self.progress(operation, area.height >= 20);
         let top = u16::try_from(lines.len() + 2).unwrap_or(u16::MAX).min(area.height);
         let left = area.height - top;
@@ -87,14 +83,14 @@ impl RebalanceView<'_> {
             .saturating_sub(in_progress);
         let title = format!("Moving now ({in_progress})  waiting {waiting}");
         self.boxed(&title, "", self.moving(operation, middle), frame, middle);
-        let over: Vec<&OperationStatus> = operations.all.iter().filter(|each| each.state.is_over()).collect();
+        let bottom = self.draw_balance(10, frame, bottom);
         let [notes, last] = match (area.width >= WIDE, bottom.height) {
             (true, _) => Layout::horizontal([Constraint::Fill(1); 2]).areas(bottom),
             (false, 0..9) => [bottom, Rect::ZERO],
             (false, _) => Layout::vertical([Constraint::Fill(1); 2]).areas(bottom),
         };
         self.boxed("Notes, newest first", "", notes_of(operation), frame, notes);
-        self.boxed("Past operations", "", self.last(&over, last.width), frame, last);
+        table::draw(self.app, Pane::Operations, frame, last);
     }
 
     fn draw_idle(&self, operations: &OperationPoll, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
@@ -109,8 +105,18 @@ impl RebalanceView<'_> {
         let top = u16::try_from(lines.len() + 2).unwrap_or(u16::MAX);
         let [top, bottom] = Layout::vertical([Constraint::Length(top), Constraint::Min(0)]).areas(area);
         self.boxed("No active operation", self.why_old(), lines, frame, top);
-        let over: Vec<&OperationStatus> = operations.all.iter().collect();
-        self.boxed("Past operations", "", self.last(&over, bottom.width), frame, bottom);
+        let bottom = self.draw_balance(operations.all.len().min(10) as u16 + 3, frame, bottom);
+        table::draw(self.app, Pane::Operations, frame, bottom);
+    }
+
+    /// Draws the nodes' shares below the first `kept` lines of `area`, if they fit. Returns the rest of `area`.
+    fn draw_balance(&self, kept: u16, frame: &mut Frame<'_>, area: Rect) -> Rect {
+        if area.height < kept + 6 {
+            return area;
+        }
+        let [rest, below] = Layout::vertical([Constraint::Length(kept), Constraint::Min(0)]).areas(area);
+        nodes::draw_with_charts(self.app, Pane::Owners, &[chart::MEMORY, chart::OPS], frame, below);
+        rest
     }
 
     fn why_old(&self) -> &str {
@@ -229,39 +235,6 @@ impl RebalanceView<'_> {
         let mut lines: StyledLines = moving.iter().take(shown).map(row).collect();
         if shown < moving.len() {
             lines.push((Meaning::Dim, format!("and {} more", moving.len() - shown)));
-        }
-        lines
-    }
-
-    fn last(&self, over: &[&OperationStatus], width: u16) -> StyledLines {
-        if over.is_empty() {
-            return vec![(Meaning::Plain, "no recent operations".into())];
-        }
-        let inner = usize::from(width.saturating_sub(4));
-        let mut lines = Vec::new();
-        for each in over {
-            let (meaning, style) = match each.state {
-                OperationState::Done => (Meaning::Good, Meaning::Plain),
-                OperationState::Failed => (Meaning::Critical, Meaning::Critical),
-                _ => (Meaning::Warning, Meaning::Warning),
-            };
-            let state = format!("{} {}", self.app.theme.mark(meaning), each.state);
-            let of = if each.nodes.is_empty() { "-".into() } else { each.nodes.join(",") };
-            let ended = each.ended_unix_ms.unwrap_or(self.app.unix_ms);
-            let took = format_duration_ms(ended.saturating_sub(each.started_unix_ms) / 1000 * 1000);
-            let ago = format_duration_ms(self.app.unix_ms.saturating_sub(ended) / 1000 * 1000);
-            let moves = format!("{}/{}", each.moves_done, each.moves_total);
-            let bytes = format_size(each.bytes_done);
-            let fixed = format!("{:>5} {:<9} {state:<11}", each.id.to_string(), each.kind.to_string());
-            let stats = match inner {
-                90.. => format!("{moves:>9} {bytes:>9} in {took:<7} {ago:>6} ago"),
-                72.. => format!("{moves:>9} in {took:<7} {ago:>6} ago"),
-                _ => format!("{moves:>9} {ago:>6} ago"),
-            };
-            let available = inner.saturating_sub(fixed.chars().count() + stats.chars().count() + 2);
-            let of = short(&of, available, &self.app.theme);
-            lines.push((style, format!("{fixed} {of:<available$} {stats}")));
-            lines.extend(each.why.iter().map(|why| (style, format!("      {why}"))));
         }
         lines
     }

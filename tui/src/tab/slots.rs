@@ -1,19 +1,17 @@
 //! The Slots screen: a heat map of all partitions, details of the selected one, and partition counts per node.
 
-use crate::app::{App, MapColouring, PartitionPoll};
+use crate::app::{App, Click, MapColouring, PartitionPoll};
+use crate::table::Pane;
 use crate::theme::Meaning;
-use crate::widget::bars::gauge;
 use crate::widget::slot_map::{self, Grid};
-use dcache_protocol::control::ClusterStatus;
 use dcache_protocol::size::{format_count, format_size};
 use dcache_protocol::{PartitionId, SLOTS};
 use ratatui::Frame;
 use ratatui::layout::{Constraint, Layout, Rect};
 use ratatui::text::{Line, Span};
 use ratatui::widgets::Paragraph;
-use std::collections::HashMap;
 
-pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect) {
+pub fn draw(app: &App, frame: &mut Frame<'_>, area: Rect) {
     let Some(partitions) = &app.partitions else {
         let text = match &app.partitions_error {
             _ if app.paused => "no partitions yet: paused, space resumes".into(),
@@ -31,16 +29,16 @@ pub fn draw(app: &App, status: &ClusterStatus, frame: &mut Frame<'_>, area: Rect
         frame.render_widget(Paragraph::new(lines).block(app.theme.block(title)), details);
     }
     if !bottom.is_empty() {
-        draw_owners(app, status, partitions, frame, bottom);
+        super::table::draw(app, Pane::Owners, frame, bottom);
     }
 }
 
 /// Splits `area` into the map, details and owners panels. The last two are empty if they do not fit.
 fn split(app: &App, area: Rect) -> [Rect; 3] {
     let nodes = app.status.as_ref().map_or(0, |status| status.nodes.len()).min(usize::from(u16::MAX) / 2) as u16;
-    let owners = if area.height >= 30 { (nodes + 2).min(area.height / 3) } else { 0 };
+    let owners = if area.height >= 30 { (nodes + 3).min(area.height / 3) } else { 0 };
     let [top, bottom] = Layout::vertical([Constraint::Min(5), Constraint::Length(owners)]).areas(area);
-    let side = if area.width >= 100 { 38 } else { 0 };
+    let side = if (111..137).contains(&area.width) || area.width >= 175 { 38 } else { 0 };
     let [map, details] = Layout::horizontal([Constraint::Min(20), Constraint::Length(side)]).areas(top);
     [map, details, bottom]
 }
@@ -54,7 +52,7 @@ pub fn grid(app: &App, body: Rect) -> Grid {
 
 fn grid_in(app: &App, map: Rect, count: usize, with_details: bool) -> Grid {
     let inner = app.theme.block("").inner(map);
-    let below = if with_details { 3 } else { 2 };
+    let below = if with_details { 2 } else { 1 };
     Grid::fit(count, usize::from(inner.width).saturating_sub(7), usize::from(inner.height).saturating_sub(below))
 }
 
@@ -80,6 +78,10 @@ fn draw_map(app: &App, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: 
     let block = app.theme.block(format!("{what} of {count} partitions, {per_cell}{moving}{old}"));
     let hottest = (0..count).filter_map(|p| slot_map::value(partitions, app.view, p)).fold(0.0, f64::max);
     let selected = app.partition / grid.group;
+    // Enlarge the cells to fill the panel.
+    let wide = (usize::from(area.width).saturating_sub(9) / grid.columns).max(1);
+    let tall = (usize::from(area.height).saturating_sub(4) / grid.rows.max(1)).max(1);
+    let heat = app.theme.heat();
     let mut lines = Vec::new();
     for row in 0..grid.rows {
         let mut spans =
@@ -90,17 +92,23 @@ fn draw_map(app: &App, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: 
                 slot_map::NOT_SERVED => Meaning::Critical,
                 slot_map::MOVING => Meaning::Warning,
                 _ if cell == selected => Meaning::Selected,
-                _ => Meaning::Plain,
+                _ if app.view == MapColouring::Owner => {
+                    Meaning::Series(app.colour_of(owner(partitions, cell * grid.group)))
+                }
+                _ => Meaning::Heat(heat.iter().position(|symbol| *symbol == picture).unwrap_or_default()),
             };
             let mut style = app.theme.style(meaning);
             if cell == selected {
                 style = style.add_modifier(ratatui::style::Modifier::REVERSED);
             }
-            spans.push(Span::styled(picture.to_string(), style));
+            spans.push(Span::styled(picture.to_string().repeat(wide), style));
+            let [x, y, width, height] = [7 + cell % grid.columns * wide, 1 + row * tall, wide, tall].map(|n| n as u16);
+            app.on_click(Rect::new(area.x + x, area.y + y, width, height), Click::Partition(cell * grid.group));
         }
-        lines.push(Line::from(spans));
+        lines.push(Line::from(spans.clone()));
+        spans[0] = Span::raw("      ");
+        lines.extend(vec![Line::from(spans); tall - 1]);
     }
-    let heat = app.theme.heat();
     lines.push(match app.view {
         MapColouring::Owner => {
             let names = partitions.table.nodes.iter().enumerate();
@@ -108,14 +116,17 @@ fn draw_map(app: &App, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: 
                 names.take(8).map(|(i, name)| format!("{} {name}", slot_map::owner_letter(i as u16))).collect();
             Line::from(format!(" {}  > moving  X not served", letters.join("  ")))
         }
-        _ if area.width < 79 => Line::from(format!(
-            " {}{}{}{}{} idle to hottest  > moving  X not served",
-            heat[0], heat[1], heat[2], heat[3], heat[4]
-        )),
-        _ => Line::from(format!(
-            " {} idle  {} low  {} mid  {} high  {} hottest  > moving  X not served  log",
-            heat[0], heat[1], heat[2], heat[3], heat[4]
-        )),
+        _ => {
+            let levels = heat
+                .iter()
+                .enumerate()
+                .map(|(level, symbol)| Span::styled(symbol.to_string(), app.theme.style(Meaning::Heat(level))));
+            [" ".into()]
+                .into_iter()
+                .chain(levels)
+                .chain([" idle to hottest (log)  > moving  X not served".into()])
+                .collect()
+        }
     });
     if with_details {
         lines.push(Line::from(format!(" [{:04}] {}", app.partition, short_details(partitions, app.partition))));
@@ -184,33 +195,4 @@ fn details_of(partitions: &PartitionPoll, partition: usize) -> Vec<String> {
     lines.push(format!(" keys    {}", keys(partitions, partition)));
     lines.push(format!(" memory  {}", memory(partitions, partition)));
     lines
-}
-
-fn draw_owners(app: &App, status: &ClusterStatus, partitions: &PartitionPoll, frame: &mut Frame<'_>, area: Rect) {
-    let total: f64 = partitions.ops_per_second.iter().flatten().sum();
-    // Request rate per primary. A node has no entry if the rates of all its partitions are unknown.
-    let mut by_owner: HashMap<&str, f64> = HashMap::new();
-    for (partition, ops) in partitions.ops_per_second.iter().enumerate() {
-        if let Some(ops) = ops {
-            *by_owner.entry(owner(partitions, partition)).or_default() += ops;
-        }
-    }
-    let most = status.nodes.iter().map(|node| node.partitions).max().unwrap_or(1).max(1);
-    let line = |node: &dcache_protocol::control::NodeStatus| {
-        let ops = by_owner.get(node.name.as_str()).copied();
-        let (state, meaning) = super::table::state(app, node);
-        let share = match ops {
-            _ if !super::serves(app, node) => state.to_string(),
-            None => "-".into(),
-            Some(ops) if total > 0.0 => format!("ops share {:.1} %", ops / total * 100.0),
-            Some(_) => "no requests now".into(),
-        };
-        let bar = gauge(&app.theme, f64::from(node.partitions) / f64::from(most), 22);
-        let text = format!(" {:<12} {:>5} partitions {bar}  {share}", node.name, node.partitions);
-        Line::styled(text, app.theme.style(if super::serves(app, node) { Meaning::Plain } else { meaning }))
-    };
-    let lines: Vec<Line<'_>> = status.nodes.iter().map(line).collect();
-    let held: Vec<u16> = status.nodes.iter().map(|node| node.partitions).filter(|held| *held > 0).collect();
-    let spread = format!("{}-{}", held.iter().min().unwrap_or(&0), held.iter().max().unwrap_or(&0));
-    frame.render_widget(Paragraph::new(lines).block(app.theme.block(format!("Ownership  spread {spread}"))), area);
 }

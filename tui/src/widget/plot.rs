@@ -6,8 +6,14 @@ use crate::theme::Theme;
 const DOTS: [[u8; 4]; 2] = [[0x01, 0x02, 0x04, 0x40], [0x08, 0x10, 0x20, 0x80]];
 
 /// Plots `curve` and returns the rows, top row first. `curve` maps x to y, both from 0 to 1, with the origin at the
-/// bottom left.
-pub fn plot(theme: &Theme, curve: impl Fn(f64) -> Option<f64>, width: usize, height: usize) -> Vec<String> {
+/// bottom left. `fills` also draws the area below the curve.
+pub fn plot(
+    theme: &Theme,
+    curve: impl Fn(f64) -> Option<f64>,
+    width: usize,
+    height: usize,
+    fills: bool,
+) -> Vec<String> {
     let (columns, rows) = if theme.ascii { (width, height) } else { (width * 2, height * 4) };
     let row_of = |column: usize| {
         let value = curve((column as f64 + 0.5) / columns as f64)?;
@@ -22,6 +28,7 @@ pub fn plot(theme: &Theme, curve: impl Fn(f64) -> Option<f64>, width: usize, hei
         };
         // Fill the rows between adjacent points, so that a steep line has no gaps.
         let from = match before {
+            _ if fills => rows - 1,
             Some(before) if before < row => before + 1,
             Some(before) if before > row => before - 1,
             _ => row,
@@ -50,10 +57,10 @@ mod tests {
     fn line_is_continuous_and_ends_with_curve() {
         let theme = |ascii| Theme { colour: false, ascii };
         let falling = |x: f64| (x < 0.75).then_some(1.0 - x * 4.0 / 3.0);
-        assert_eq!(plot(&theme(true), falling, 4, 3), ["*   ", " *  ", "  * "]);
-        assert_eq!(plot(&theme(false), |_| Some(0.0), 2, 1), ["⣀⣀"]);
-        let steep = plot(&theme(true), |x| Some(if x < 0.5 { 1.0 } else { 0.0 }), 2, 4);
+        assert_eq!(plot(&theme(true), falling, 4, 3, false), ["*   ", " *  ", "  * "]);
+        assert_eq!(plot(&theme(false), |_| Some(0.0), 2, 1, false), ["⣀⣀"]);
+        let steep = plot(&theme(true), |x| Some(if x < 0.5 { 1.0 } else { 0.0 }), 2, 4, false);
         assert_eq!(steep, ["* ", " *", " *", " *"]);
-        assert!(plot(&theme(false), falling, 0, 0).is_empty());
+        assert!(plot(&theme(false), falling, 0, 0, false).is_empty());
     }
 }

@@ -1,8 +1,11 @@
 //! `dcache top`: opens the live dashboard, replays a recording, or prints the cluster's state once.
 
+mod access;
+
 use super::bundle::new_file;
 use crate::args::observe::{Top, TopScreen};
 use crate::command::cluster::status;
+use dcache_app::auth::profile::Profiles;
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::{App, is_describing};
@@ -13,9 +16,6 @@ use std::io::{self, IsTerminal};
 use std::ops::RangeInclusive;
 use std::path::Path;
 use std::time::Duration;
-
-/// Maximum duration of one poll. A longer wait would leave misleading, stale data on the screen.
-const POLL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 const SPEEDS: RangeInclusive<f64> = 0.1..=1000.0;
 
@@ -35,7 +35,6 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
     if let Some(path) = &args.replay {
         return replay(args, path, theme).await;
     }
-    let target = app.target()?;
     if args.once {
         let snapshot = dcache_tui::once(&app.control()?).await?;
         match app.out.is_machine() {
@@ -48,15 +47,15 @@ pub async fn top(app: &App, args: &Top) -> Result<Exit> {
     if !has_terminal && args.record.is_none() {
         return Err(no_terminal());
     }
+    let cluster = access::cluster(app)?;
     let options = Options {
-        // Do not trace requests for `--verbose`, because the output would corrupt the screen.
-        control: target
-            .control(&target.endpoints, app.global.timeout.min(POLL_TIMEOUT_MAX))?
-            .scale_timeout(app.global.scales_timeout),
-        protected: target.protected,
+        contexts: Profiles::load()?.contexts.into_keys().collect(),
+        open_context: access::opener(app, cluster.clone()),
+        cluster,
+        commands: access::commands(),
+        mouse: !args.no_mouse,
         read_only: args.read_only,
         change_timeout: app.global.timeout,
-        context: target.context.unwrap_or_else(|| target.endpoints.join(",")),
         refresh: args.refresh,
         screen: screen(args.screen),
         theme,
@@ -97,7 +96,7 @@ async fn replay(args: &Top, path: &Path, theme: Theme) -> Result<Exit> {
         return Err(no_terminal());
     }
     dcache_app::signals::leave_to_command();
-    let options = ReplayOptions { file, speed: args.speed, screen: screen(args.screen), theme };
+    let options = ReplayOptions { file, speed: args.speed, screen: screen(args.screen), theme, mouse: !args.no_mouse };
     match dcache_tui::replay(options).await.map_err(|error| CliError::failed(cannot()).why(error))? {
         LeftBy::Interrupt => Ok(Exit::Interrupted),
         LeftBy::Terminate => Ok(Exit::Terminated),
@@ -120,6 +119,11 @@ fn screen(screen: TopScreen) -> Screen {
         TopScreen::Keys => Screen::Keys,
         TopScreen::Events => Screen::Events,
         TopScreen::Curve => Screen::Curve,
+        TopScreen::Namespaces => Screen::Namespaces,
+        TopScreen::Browser => Screen::Browser,
+        TopScreen::Clients => Screen::Clients,
+        TopScreen::Slowlog => Screen::Slowlog,
+        TopScreen::Logs => Screen::Logs,
     }
 }
 

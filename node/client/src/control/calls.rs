@@ -13,6 +13,7 @@ use dcache_protocol::control::{
     Reloads,
 };
 use dcache_protocol::encoding::to_base64_url;
+use dcache_protocol::history::ClusterHistory;
 use dcache_protocol::log::{LogFilterChange, LogFilters, LogLines, LogQuery};
 use dcache_protocol::misses::Misses;
 use dcache_protocol::namespace::is_name;
@@ -132,6 +133,11 @@ impl Control {
     /// Runs the `doctor` checks, which are more thorough than the status.
     pub async fn checkup(&self) -> Result<Checkup, Error> {
         self.read("/v1/doctor").await
+    }
+
+    /// Returns the recent metrics of every node.
+    pub async fn history(&self) -> Result<ClusterHistory, Error> {
+        self.read("/v1/history").await
     }
 
     /// Returns the causes of read misses, by namespace.

@@ -10,6 +10,7 @@ use super::stats::CommandTotals;
 use crate::monitoring::stats::{Latencies, Stats};
 use dcache_protocol::control::Traffic;
 use dcache_protocol::control::Window;
+use dcache_protocol::history::HistorySample;
 use std::collections::BTreeMap;
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -54,6 +55,8 @@ pub struct CounterTotals {
 struct TotalsAt {
     at: Duration,
     totals: CounterTotals,
+    p99_us: Option<f64>,
+    memory_used_bytes: u64,
 }
 
 /// Ring buffers of recent samples, timestamped with the node's monotonic clock.
@@ -69,7 +72,7 @@ pub struct History {
 impl History {
     /// Creates a history whose first sample, at `started`, has all totals at zero.
     pub fn new(started: Duration, commands: usize) -> History {
-        let first = TotalsAt { at: started, totals: CounterTotals::default() };
+        let first = TotalsAt { at: started, totals: CounterTotals::default(), p99_us: None, memory_used_bytes: 0 };
         History {
             seconds: VecDeque::from([first]),
             minutes: VecDeque::from([first]),
@@ -79,17 +82,19 @@ impl History {
     }
 
     /// Records a sample. Called once per second.
-    pub fn push(&mut self, now: Duration, totals: CounterTotals, stats: &Stats) {
-        let sample = TotalsAt { at: now, totals };
+    pub fn push(&mut self, now: Duration, totals: CounterTotals, memory_used_bytes: u64, stats: &Stats) {
+        for (command, ring) in self.latencies.iter_mut().enumerate() {
+            ring.push(stats.latencies(command));
+        }
+        let latency = self.latencies_of_all().report();
+        let sample =
+            TotalsAt { at: now, totals, p99_us: (latency.count > 0).then_some(latency.p99_us), memory_used_bytes };
         // Allow half a second of slack. Otherwise a caller that is always 1 ms early would be sampled every 61 seconds.
         let minute_ago = (now + Duration::from_millis(500)).saturating_sub(MINUTE);
         if self.minutes.back().is_none_or(|last| last.at <= minute_ago) {
             push_bounded(&mut self.minutes, sample, MINUTES + 1);
         }
         push_bounded(&mut self.seconds, sample, SECONDS + 1);
-        for (command, ring) in self.latencies.iter_mut().enumerate() {
-            ring.push(stats.latencies(command));
-        }
         if self.partitions.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= PARTITION_SAMPLE_INTERVAL) {
             if self.partitions.len() > PARTITION_SAMPLES {
                 self.partitions.pop_front();
@@ -127,6 +132,17 @@ impl History {
             span("24h", &self.minutes, 24 * 60 * 60),
         ];
         now.into_iter().chain(longer.into_iter().flatten()).collect()
+    }
+
+    /// Returns the samples of the last [`SECONDS`] seconds, oldest first.
+    pub fn samples(&self, now: Duration) -> Vec<HistorySample> {
+        let sample = |(before, sample): (&TotalsAt, &TotalsAt)| HistorySample {
+            age_ms: now.saturating_sub(sample.at).as_millis() as u64,
+            rates: window("1s", before, sample),
+            p99_us: sample.p99_us,
+            memory_used_bytes: sample.memory_used_bytes,
+        };
+        self.seconds.iter().zip(self.seconds.iter().skip(1)).map(sample).collect()
     }
 
     /// Returns the latencies of one command over the last [`LATENCY_SECONDS`] samples.
@@ -233,7 +249,7 @@ mod tests {
         for second in 1..=70 {
             // 10 commands per second for a minute, then 100 per second.
             let commands = if second <= 60 { second * 10 } else { 600 + (second - 60) * 100 };
-            history.push(at(second), totals(commands), &stats);
+            history.push(at(second), totals(commands), 0, &stats);
         }
         let windows = history.windows();
         let names: Vec<&str> = windows.iter().map(|w| w.name.as_str()).collect();
@@ -247,7 +263,7 @@ mod tests {
         let stats = Stats::new(1, 1);
         let served = |totals: CounterTotals| {
             let mut history = History::new(at(0), 1);
-            history.push(at(1), totals, &stats);
+            history.push(at(1), totals, 0, &stats);
             history.windows()[0].served_per_second
         };
         assert_eq!(served(CounterTotals { commands: 90, forwarded: 60, ..CounterTotals::default() }), Some(30.0));
@@ -260,7 +276,7 @@ mod tests {
         let stats = Stats::new(1, 1);
         let mut history = History::new(at(0), 1);
         for second in [1, 2, 9, 10] {
-            history.push(at(second), totals(second * 10), &stats);
+            history.push(at(second), totals(second * 10), 0, &stats);
         }
         let now = &history.windows()[0];
         assert_eq!((now.seconds, now.ops_per_second), (8.0, 10.0));
@@ -271,7 +287,7 @@ mod tests {
         let stats = Stats::new(1, 1);
         let mut history = History::new(at(0), 1);
         for second in 1..=(24 * 3600 + 200) {
-            history.push(at(second), totals(second), &stats);
+            history.push(at(second), totals(second), 0, &stats);
         }
         let names: Vec<String> = history.windows().iter().map(|w| w.name.clone()).collect();
         assert_eq!(names, ["now", "1m", "1h", "24h"]);
@@ -284,14 +300,14 @@ mod tests {
         let stats = Stats::new(1, 2);
         let mut history = History::new(at(0), 2);
         stats.worker(0).record(0, Duration::from_micros(100), CommandOutcome::Replied, 1);
-        history.push(at(1), CounterTotals::default(), &stats);
+        history.push(at(1), CounterTotals::default(), 0, &stats);
         stats.worker(0).record(0, Duration::from_micros(1), CommandOutcome::Replied, 1);
         for second in 2..=10 {
-            history.push(at(second), CounterTotals::default(), &stats);
+            history.push(at(second), CounterTotals::default(), 0, &stats);
         }
         assert_eq!(history.latencies(0).count(), 2);
         assert_eq!(history.latencies_of_all().count(), 2);
-        history.push(at(11), CounterTotals::default(), &stats);
+        history.push(at(11), CounterTotals::default(), 0, &stats);
         assert_eq!(history.latencies(0).count(), 1);
         assert!(history.latencies(0).report().max_us < 2.0);
         assert_eq!(history.latencies(1).count(), 0);

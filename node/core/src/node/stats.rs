@@ -11,6 +11,7 @@ use crate::monitoring::stats::Latencies;
 use crate::{clients, command};
 use dcache_protocol::Slot;
 use dcache_protocol::control::{CommandSummary, NamespaceStats, NodeReport, Traffic};
+use dcache_protocol::history::HistorySample;
 use dcache_protocol::sort::ColdSort;
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -64,6 +65,11 @@ impl Node {
     pub fn set_process_memory(&self, resident_bytes: u64, buffer_bytes: u64) {
         self.resident_bytes.store(resident_bytes, Relaxed);
         self.buffer_bytes.store(buffer_bytes, Relaxed);
+    }
+
+    /// Returns this node's metrics for each of the recent seconds.
+    pub fn history_samples(&self) -> Vec<HistorySample> {
+        self.history.lock().samples(self.now())
     }
 
     /// Returns this node's stats for the control API.

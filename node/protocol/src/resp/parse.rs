@@ -547,6 +547,13 @@ pub fn parse_integer(bytes: &[u8]) -> Option<i64> {
     if is_negative { 0i64.checked_sub_unsigned(magnitude) } else { i64::try_from(magnitude).ok() }
 }
 
+/// Splits a command line into arguments, with the quoting rules of `redis-cli`.
+pub fn split_command_line(line: &[u8]) -> Result<Vec<Vec<u8>>, ProtocolError> {
+    let (mut unquoted, mut ranges) = (Vec::new(), Vec::new());
+    split_inline(line, &mut unquoted, &mut ranges)?;
+    Ok(ranges.into_iter().map(|range| unquoted[range.start as usize..range.end as usize].to_vec()).collect())
+}
+
 /// Splits an inline command into arguments, like Redis's `sdssplitargs`.
 ///
 /// Whitespace separates arguments. Double quotes support the escapes `\xHH \n \r \t \b \a \" \\`, and single quotes

@@ -19,6 +19,7 @@ use dcache_node_io::state::Shared;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::clock::ClockReading;
 use dcache_protocol::control::{ApiError, ErrorCode, FailoverResult, NodeReport};
+use dcache_protocol::history::HistorySample;
 use dcache_protocol::log::{LogFilter, LogFilterChange, LogLine, LogQuery};
 use dcache_protocol::misses::NodeMisses;
 use dcache_protocol::peer::{Hello, LinkKind};
@@ -119,6 +120,8 @@ pub enum Call {
     },
     /// Requests the causes of the receiver's cache misses.
     Misses,
+    /// Requests the receiver's recent metrics.
+    History,
     /// Requests the error replies that the receiver has sent to clients.
     Errors,
     /// Requests the client requests that the receiver has captured for trace `id`.
@@ -190,6 +193,7 @@ pub enum Response {
     SampledKeys(SampledKeys),
     SlowLog(SlowRequests),
     Misses(NodeMisses),
+    History(Vec<HistorySample>),
     Errors(ClientErrors),
     Traced(TracedRequests),
     Log(Vec<LogLine>),

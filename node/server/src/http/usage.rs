@@ -12,6 +12,7 @@ use dcache_core::monitoring::usage::Question;
 use dcache_protocol::Role;
 use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
+use dcache_protocol::history::ClusterHistory;
 use dcache_protocol::misses::Misses;
 use dcache_protocol::trace::{TraceFilter, TracedRequests, WORD_BYTES_MAX};
 use dcache_protocol::usage::{KeySample, LIMIT_MAX, LargestKeys, SlowLogReason, SlowRequests, Usage, UsageBy};
@@ -36,6 +37,7 @@ pub fn routes() -> Routes {
         .get(Role::View, "/v1/keys/sample", sample)
         .get(Role::View, "/v1/clients/traffic", clients)
         .get(Role::View, "/v1/misses", misses)
+        .get(Role::View, "/v1/history", history)
         .get(Role::View, "/v1/errors", errors)
         .get(Role::View, "/v1/advice", advice)
 }
@@ -97,6 +99,11 @@ async fn clients(
 
 async fn misses(State(cluster): ClusterState) -> ApiResult<Misses> {
     wrap("Misses", cluster.misses().await)
+}
+
+/// Returns each node's metrics for every second of the last two minutes.
+async fn history(State(cluster): ClusterState) -> ApiResult<ClusterHistory> {
+    wrap("History", cluster.history().await)
 }
 
 async fn errors(app: ClusterState, Query(query): Query<UsageQuery>) -> ApiResult<ClientErrors> {

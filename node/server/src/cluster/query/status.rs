@@ -250,11 +250,20 @@ impl Cluster {
     pub fn locate(&self, number: u16, key: &[u8]) -> Location {
         let (metadata, view) = (self.metadata(), self.shared.core.view());
         let slot = view.slot_in(view.database(number), key);
+        let namespace = view.namespace(view.namespace_of(number, key)).name.clone();
+        let is_replicated =
+            !metadata.namespaces.values().any(|spec| spec.name == namespace && spec.replicas == Some(0));
+        let partition = metadata.of_slot(slot);
+        let replicas =
+            partition.in_sync.iter().filter(|member| is_replicated && Some(member.node) != partition.holder());
         Location {
             slot: slot.number(),
             partition: PartitionId::of(slot, metadata.partitions).0,
             node: metadata.holder_of(slot).map(|node| node.name.clone()),
-            namespace: view.namespace(view.namespace_of(number, key)).name.clone(),
+            replicas: Some(
+                replicas.filter_map(|member| Some(metadata.nodes.get(&member.node)?.name.clone())).collect(),
+            ),
+            namespace,
         }
     }
 }

@@ -9,6 +9,7 @@ use dcache_core::monitoring::usage::{self, Question, errors, groups, keys, misse
 use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::control::{ApiError, ErrorCode};
+use dcache_protocol::history::ClusterHistory;
 use dcache_protocol::level::USAGE;
 use dcache_protocol::misses::{Misses, NodeMisses};
 use dcache_protocol::sort::ColdSort;
@@ -41,6 +42,7 @@ impl Cluster {
             Call::LargestKeys { count } => Response::LargestKeys(core.largest_keys(count.min(ROWS_MAX))),
             Call::SlowLog { which, count } => Response::SlowLog(core.slow_requests(which, count.min(ROWS_MAX))),
             Call::Misses => Response::Misses(core.misses()),
+            Call::History => Response::History(core.history_samples()),
             Call::Errors => Response::Errors(core.client_errors()),
             Call::Trace { id, filter } => Response::Traced(core.traced(id, filter)),
             _ => Response::SampledKeys(core.sampled_keys()),
@@ -167,6 +169,16 @@ impl Cluster {
     pub async fn misses(self: &Arc<Cluster>) -> Misses {
         let (nodes, missing) = self.counted_misses().await;
         misses::merge(unnamed(nodes), missing)
+    }
+
+    /// Returns the recent metrics of every node (`GET /v1/history`).
+    pub async fn history(self: &Arc<Cluster>) -> ClusterHistory {
+        let extract = |response| match response {
+            Response::History(samples) => Some(samples),
+            _ => None,
+        };
+        let (nodes, missing) = self.query_all(Call::History, extract).await;
+        ClusterHistory { nodes: nodes.into_iter().collect(), missing }
     }
 
     /// Returns the error replies that clients have received (`GET /v1/errors`).

@@ -1,0 +1,103 @@
+//! Gives the dashboard access to the user's clusters, and classifies Redis commands for its prompt.
+
+use dcache_app::App;
+use dcache_app::error::{CliError, Result};
+use dcache_app::gateway::GatewayClient;
+use dcache_node::commands::{COMMANDS, Categories, Command, Flags, manual};
+use dcache_tui::{Cluster, Connecting, Effect, OpenContext, RedisCommand};
+use std::rc::Rc;
+use std::time::Duration;
+
+/// Maximum duration of one poll. A longer wait would leave misleading, stale data on the screen.
+const POLL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
+
+/// The commands and containers that change nothing, apart from those that Redis flags as read-only.
+const READS: &str = "ping echo time info role lastsave command pubsub config|get client|list client|info slowlog|get \
+    slowlog|len commandlog|get commandlog|len latency|latest latency|history latency|histogram memory|stats memory|doctor \
+    acl|whoami acl|users acl|list acl|getuser acl|cat acl|dryrun function|list function|stats script|exists cluster|keyslot";
+
+/// The commands that only make sense on a connection that stays open, apart from subscriptions and transactions.
+const NEEDS_CONNECTION: &str = "auth hello reset monitor readonly readwrite asking wait waitaof client|reply \
+    client|setname client|setinfo client|tracking client|caching client|no-evict client|no-touch";
+
+/// Returns the cluster that `app` selects.
+pub fn cluster(app: &App) -> Result<Cluster> {
+    let target = app.target()?;
+    let mut app = app.clone();
+    // Later connections must reach the same cluster, even if another terminal selects a different context.
+    match &target.context {
+        Some(name) => app.global.context = Some(name.clone()),
+        None => app.global.endpoints.clone_from(&target.endpoints),
+    }
+    // Tracing requests for `--verbose` would corrupt the screen.
+    app.out.verbose = 0;
+    let control = app.control_of(&target, &target.endpoints, app.global.timeout.min(POLL_TIMEOUT_MAX))?;
+    let known = control.clone().with_timeout(app.global.timeout);
+    let connect = move || -> Connecting {
+        let (app, control) = (app.clone(), known.clone());
+        Box::pin(async move { GatewayClient::connection(&app, control).await.map_err(describe) })
+    };
+    let context = target.context.unwrap_or_else(|| target.endpoints.join(","));
+    Ok(Cluster { context, protected: target.protected, control, connect: Rc::new(connect) })
+}
+
+/// Returns a function that opens a context. Credentials from flags apply only to the `first` one.
+pub fn opener(app: &App, first: Cluster) -> OpenContext {
+    let app = app.clone();
+    Box::new(move |name| {
+        if name == first.context {
+            return Ok(first.clone());
+        }
+        let mut app = app.clone();
+        let global = &mut app.global;
+        (global.endpoints, global.trust, global.user, global.password_file, global.token_file) = Default::default();
+        global.context = Some(name.into());
+        cluster(&app).map_err(describe)
+    })
+}
+
+pub fn commands() -> Vec<RedisCommand> {
+    let describe = |command: &Command| RedisCommand {
+        name: command.name.replace('|', " "),
+        syntax: manual::syntax(command),
+        effect: effect(command),
+    };
+    COMMANDS.iter().map(describe).collect()
+}
+
+fn effect(command: &Command) -> Effect {
+    let is_among = |names: &str| names.split(' ').any(|name| name == command.name || Some(name) == command.container());
+    // XREAD and XREADGROUP block only on request.
+    let blocks = command.flags.has(Flags::BLOCKING) && !command.categories().has(Categories::STREAM);
+    let is_stateful = command.name.ends_with("subscribe") || command.categories().has(Categories::TRANSACTION);
+    if blocks || is_stateful || is_among(NEEDS_CONNECTION) {
+        Effect::NeedsConnection
+    } else if command.flags.has(Flags::READONLY) || command.name.ends_with("|help") || is_among(READS) {
+        Effect::Reads
+    } else {
+        Effect::Changes
+    }
+}
+
+fn describe(error: CliError) -> String {
+    [error.message].into_iter().chain(error.why).chain(error.hints).collect::<Vec<_>>().join("; ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_reads_run_without_confirmation() {
+        let of = |name: &str| COMMANDS.iter().find(|command| command.name == name).map(effect);
+        let changes =
+            "set getex flushall eval fcall publish config config|set client|kill acl|log script|flush xreadgroup";
+        for (names, expected) in
+            [(changes, Effect::Changes), (READS, Effect::Reads), (NEEDS_CONNECTION, Effect::NeedsConnection)]
+        {
+            let wrong: Vec<&str> = names.split(' ').filter(|name| of(name) != Some(expected)).collect();
+            assert!(wrong.is_empty(), "not {expected:?}: {wrong:?}");
+        }
+        assert!(COMMANDS.iter().all(|command| !command.is_write() || effect(command) != Effect::Reads));
+    }
+}
