@@ -52,7 +52,7 @@ fn with_examples(mut command: Command, path: &str) -> Command {
     if path == "top" {
         text.push_str("\nKeys:\n");
         for (keys, about) in dcache_tui::keys() {
-            let _ = writeln!(text, "  {keys:8}  {about}");
+            let _ = writeln!(text, "  {keys:15}  {about}");
         }
     }
     command.after_help(text.trim_end().to_string())

@@ -96,6 +96,7 @@ def access():
     finish(start("secure"))
     call("post", "/v1/certificates/rotate")
     call("post", "/v1/join-tokens", {"lastsMs": 60000, "uses": 1})
+    call("get", "/v1/join-tokens")
     call("post", "/v1/reload")
 
 

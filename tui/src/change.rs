@@ -82,7 +82,10 @@ impl ClusterChange {
             }
             _ => {
                 let (database, args) = self.request().unwrap_or_default();
-                let flag = if database == 0 { String::new() } else { format!("--db {database} ") };
+                let mut flag = if database == 0 { String::new() } else { format!("--db {database} ") };
+                if args.iter().any(|arg| arg.starts_with(b"-")) {
+                    flag.push_str("-- ");
+                }
                 format!("dcache exec {flag}{}", args.iter().map(|arg| shell_word(arg)).collect::<Vec<_>>().join(" "))
             }
         }

@@ -83,7 +83,7 @@ impl GatewayClient {
     }
 
     /// Opens a plain, logged-in connection through `control`, which may know more nodes than the context names.
-    pub async fn connection(app: &App, control: Control) -> Result<Data> {
+    pub async fn bare_connection(app: &App, control: Control) -> Result<Data> {
         let (mut data, _) = connect(app, &control).await?;
         if let Some(login) = app.target()?.logins.find_for_data()? {
             log_in(&mut data, Some(&spoken(&control, login).await?)).await?;

@@ -94,7 +94,7 @@ pub struct UserCan {
     pub name: String,
 
     /// Command to check, with its arguments
-    #[arg(value_name = "COMMAND", required = true)]
+    #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true, allow_hyphen_values = true)]
     pub command: Vec<String>,
 }
 

@@ -24,7 +24,7 @@ fn required_role(line: &CommandLine) -> Role {
     let words: Vec<&str> = line.path.split(' ').collect();
     match words[..] {
         // The node evaluates the dry runs of these commands.
-        ["config", "set" | "unset" | "edit" | "rollback"] => Role::Operate,
+        ["apply"] | ["config", "set" | "unset" | "edit" | "rollback"] => Role::Operate,
         ["cluster", "init" | "recover"] => Role::Admin,
         _ if line.has("--dry-run") || line.has("--plan") => Role::View,
         [.., "status" | "list" | "show" | "watch" | "plan"] => Role::View,

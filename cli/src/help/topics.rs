@@ -40,6 +40,7 @@ const PAGES: &[(&str, &str)] = &pages![
     "security",
     "tls",
     "audit",
+    "dashboard",
     "monitoring",
     "observability",
     "benchmarking",

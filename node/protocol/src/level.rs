@@ -120,6 +120,9 @@ pub const LAYOUT_CHANGES: u16 = 8;
 /// The first level that supports `dcache apply`.
 pub const APPLY: u16 = 8;
 
+/// The first level at which a node reports its recent metrics.
+pub const HISTORY: u16 = 8;
+
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;
 

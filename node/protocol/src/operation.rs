@@ -76,6 +76,11 @@ impl OperationKind {
     pub fn changes_layout(self) -> bool {
         matches!(self, OperationKind::Replicas | OperationKind::Zone)
     }
+
+    /// Returns the kind that statuses report. Released clients reject a whole response that contains an unknown kind.
+    pub fn reported(self) -> OperationKind {
+        if self.changes_layout() { OperationKind::Rebalance } else { self }
+    }
 }
 
 impl fmt::Display for OperationKind {
@@ -523,6 +528,9 @@ pub struct OperationStatus {
     /// The directory of a snapshot on each node.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<String>,
+    /// Either `replicas` or `zone`, if the operation is a rebalance that changes the replica count or a zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub purpose: Option<OperationKind>,
     /// The new replica count or zone, if the operation changes one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub to: Option<String>,
@@ -538,6 +546,11 @@ pub struct OperationStatus {
 }
 
 impl OperationStatus {
+    /// Returns the kind of the operation's plan.
+    pub fn planned_kind(&self) -> OperationKind {
+        self.purpose.unwrap_or(self.kind)
+    }
+
     /// Returns the completed and total number of steps: nodes for an upgrade or restart, and moves otherwise.
     pub fn steps(&self) -> (u64, u64) {
         match &self.upgrade {
@@ -660,6 +673,7 @@ mod tests {
             p99_rise_us: -3,
             upgrade: None,
             snapshot: None,
+            purpose: None,
             to: None,
             moving: Vec::new(),
             moves: Vec::new(),

@@ -1,5 +1,7 @@
 //! `dcache top` on a real terminal: restoring the terminal on exit, job control, and recording and replay.
 
+mod incidents;
+
 use dcache_harness::{Home, Local, Process, run, send, wait_until};
 use std::io::Write;
 use std::path::PathBuf;
@@ -29,6 +31,20 @@ impl Screen {
         String::from_utf8_lossy(&std::fs::read(&self.shown).unwrap_or_default()).into_owned()
     }
 
+    /// Returns the text that the terminal shows now.
+    fn frame(&self) -> String {
+        let mut terminal = vt100::Parser::new(40, 120, 0);
+        terminal.process(&std::fs::read(&self.shown).unwrap_or_default());
+        terminal.screen().rows(0, 120).collect::<Vec<_>>().join("\n")
+    }
+
+    /// Types `keys`, and waits until the screen shows each of `texts`.
+    fn press(&self, keys: &str, texts: &[&str]) -> String {
+        self.shell.0.stdin.as_ref().unwrap().write_all(keys.as_bytes()).unwrap();
+        let shows_all = |frame: &String| texts.iter().all(|text| frame.contains(text));
+        wait_until(&format!("{keys:?} shows {texts:?}"), || Some(self.frame()).filter(shows_all))
+    }
+
     /// Runs `stty` with `args` on the dashboard's terminal and returns its output.
     fn stty(&self, args: &[&str]) -> String {
         let terminal = std::fs::read_link(format!("/proc/{}/fd/0", self.top())).unwrap();
@@ -48,6 +64,14 @@ impl Screen {
             args.split(|byte| *byte == 0).nth(1) == Some(b"top")
         };
         wait_until("the dashboard runs", || children(self.shell.id()).into_iter().flat_map(children).find(is_top))
+    }
+}
+
+impl Drop for Screen {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.frame());
+        }
     }
 }
 

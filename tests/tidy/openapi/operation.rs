@@ -15,7 +15,10 @@ pub const TAGS: [(&str, &str); 7] = [
     ("Configuration", "namespaces settings apply"),
     ("Keys", "locate keys invalidate"),
     ("Access", "whoami users user-log user-export tokens join-tokens certificates"),
-    ("Monitoring", "healthz readyz metrics report doctor clients misses errors advice slowlog trace log log-filter"),
+    (
+        "Monitoring",
+        "healthz readyz metrics report doctor clients misses history errors advice slowlog trace log log-filter",
+    ),
 ];
 
 /// A route and the source of its handler.

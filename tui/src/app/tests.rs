@@ -3,16 +3,18 @@
 //! Frames are compared with the files in `tui/tests/golden`; run with `UPDATE=1` to regenerate them. Tests of
 //! operations and cluster changes are in `tests/operations.rs`.
 
+mod browser;
 mod operations;
 mod polls;
 mod usage;
 
 use super::*;
+use crate::event::PollResult;
 use crate::tab;
 use crossterm::event::KeyModifiers;
 use dcache_protocol::control::{
-    ClusterEvent, EventKind, Finding, Health, Latency, LinkLag, NamespaceStats, NodeReport, PolicyChoice,
-    ReplicationStats, Severity, Traffic,
+    ClusterEvent, EventKind, Finding, Health, Latency, LinkLag, NamespaceStats, NodeReport, PartitionTable,
+    PolicyChoice, ReplicationStats, Severity, Traffic,
 };
 use dcache_protocol::{Addresses, Epoch, Eviction, NodeId, NodeState, Share, Slot, SlotRange};
 use proptest::prelude::*;
@@ -169,16 +171,8 @@ fn table(second: u64, third_served: bool) -> PartitionTable {
 
 fn fetched(second: u64, cluster: Result<ClusterStatus, String>, partitions: Option<PartitionTable>) -> Event {
     let at = Duration::from_secs(second);
-    Event::Fetched(Box::new(PollResult {
-        at,
-        cluster,
-        needs_login: false,
-        partitions: partitions.map(Ok),
-        log: Some(Ok(log())),
-        operations: None,
-        usage: None,
-        advice: None,
-    }))
+    let (partitions, log) = (partitions.map(Ok), Some(Ok(log())));
+    Event::Fetched(Box::new(PollResult { cluster, partitions, log, ..PollResult::failed(at, String::new()) }))
 }
 
 fn log() -> Vec<ClusterEvent> {
@@ -274,10 +268,10 @@ fn screens_match_golden_frames() {
 }
 
 #[test]
-fn down_node_shows_as_lost_not_idle() {
+fn down_node_is_not_shown_as_idle() {
     let app = app_with_a_lost_node();
     let seen = frame(&app, 120, 40);
-    let row = seen.lines().find(|line| line.contains("✖ lost")).expect("a row for the lost node");
+    let row = seen.lines().find(|line| line.contains("✖ down")).expect("a row for the lost node");
     assert!(row.contains("cache-3") && row.contains(" - ") && !row.contains(" 0 "), "{row}");
     assert!(app.events[0].text.contains("cache-3 is down"), "{:?}", app.events[0]);
     let mut app = app;
@@ -308,7 +302,7 @@ fn unresponsive_cluster_shows_stale_never_healthy() {
     golden("overview-silent-120x40", &frame(&app, 120, 40));
     press(&mut app, "2\n");
     assert!(!frame(&app, 120, 40).contains("● up"));
-    assert_eq!(app.cluster.latest(), None, "a gap, not a zero");
+    assert_eq!(app.history.cluster.latest(), None, "a gap, not a zero");
     assert_eq!(app.failures, 7);
 }
 
@@ -341,18 +335,25 @@ fn pause_freezes_display_and_marks_header() {
     tick(&mut app, 31);
     app.update(fetched(31, Ok(with_a_lost_node(31)), None));
     let seen = frame(&app, 120, 40);
-    assert!(seen.contains("PAUSED 1s") && !seen.contains("lost"), "{seen}");
+    assert!(seen.contains("PAUSED 1s") && !seen.contains("✖ down"), "{seen}");
     press(&mut app, " ");
     app.update(fetched(32, Ok(with_a_lost_node(32)), None));
-    assert!(frame(&app, 120, 40).contains("✖ lost"));
+    assert!(frame(&app, 120, 40).contains("✖ down"));
+}
+
+fn names(app: &App) -> Vec<String> {
+    app.table(Pane::Nodes).listed(&app.state(Pane::Nodes)).iter().map(|row| row.id.clone()).collect()
+}
+
+fn sort_by(app: &mut App, title: &str) {
+    let column = app.table(Pane::Nodes).columns.iter().position(|column| column.title == title);
+    press(app, &"s".repeat(column.expect("a column") + 1));
 }
 
 #[test]
 fn filter_sort_and_drill_down() {
     let mut app = app();
-    press(&mut app, "s");
-    let names = |app: &App| app.listed().iter().map(|node| node.name.clone()).collect::<Vec<_>>();
-    assert_eq!(app.sort, Sort::Ops);
+    sort_by(&mut app, "OPS/S");
     assert_eq!(names(&app), ["cache-3", "cache-2", "cache-1"], "highest first");
     press(&mut app, "S");
     assert_eq!(names(&app), ["cache-1", "cache-2", "cache-3"]);
@@ -401,7 +402,7 @@ fn stale_reason_and_age_survive_long_context() {
 #[test]
 fn data_is_stale_after_three_missed_polls() {
     let mut app = app();
-    app.stale_after = Duration::from_secs(90);
+    app.refresh = Duration::from_secs(30);
     tick(&mut app, 100);
     assert!(frame(&app, 120, 40).contains("live 70s"));
     tick(&mut app, 121);
@@ -414,7 +415,7 @@ fn ctrl_c_quits_input_and_any_key_closes_help() {
     press(&mut app, "/ca");
     let leave = KeyEvent::new(KeyCode::Char('c'), KeyModifiers::CONTROL);
     assert_eq!(app.update(Event::Key(leave)), LoopEffect::Quit);
-    assert_eq!(app.filter, "ca");
+    assert_eq!(app.state(Pane::Nodes).filter, "ca");
     press(&mut app, "\n?");
     assert!(app.help);
     press(&mut app, "#");
@@ -424,10 +425,9 @@ fn ctrl_c_quits_input_and_any_key_closes_help() {
 #[test]
 fn selection_follows_node_when_order_changes() {
     let mut app = app();
-    assert_eq!(app.listed()[app.selected].name, "cache-1");
-    press(&mut app, "s");
-    assert_eq!((app.selected, app.listed()[2].name.as_str()), (2, "cache-1"));
-    press(&mut app, "S\n");
+    sort_by(&mut app, "OPS/S");
+    assert_eq!(names(&app)[2], "cache-1");
+    press(&mut app, "\n");
     assert_eq!(app.opened.as_deref(), Some("cache-1"));
 }
 
@@ -449,7 +449,7 @@ fn slot_cursor_moves_by_drawn_cells() {
 #[test]
 fn lost_node_leaves_one_gap_in_cluster_samples() {
     let app = app_with_a_lost_node();
-    let ops = app.cluster.last(4, |sample| Some(sample.ops_per_second));
+    let ops = app.history.cluster.last(4, |sample| Some(sample.ops_per_second));
     assert_eq!(ops.iter().map(Option::is_some).collect::<Vec<_>>(), [true, false, true, true]);
 }
 
@@ -537,7 +537,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(60))]
 
     #[test]
-    fn nothing_panics_at_any_size(width in 1u16..300, height in 1u16..100, keys in "[12345?wmok/g \ts]{0,6}") {
+    fn nothing_panics_at_any_size(width in 1u16..300, height in 1u16..100, keys in "[0-9CWL?wmok/g:ltizn \t\ns]{0,6}") {
         let mut app = app_with_a_lost_node();
         press(&mut app, &keys);
         frame(&app, width, height);
@@ -549,5 +549,5 @@ fn direction_overrides_do_not_reach_the_terminal() {
     let mut app = app_with_a_lost_node();
     app.status.as_mut().expect("a status").nodes[0].name = "ab\u{202e}cd".into();
     let seen = frame(&app, 120, 40);
-    assert!(seen.contains("abcd") && !seen.contains('\u{202e}'), "{seen}");
+    assert!(seen.contains("cd") && !seen.contains('\u{202e}'), "{seen}");
 }

@@ -2,7 +2,8 @@
 
 use super::{alarming, duration, meter, percent, size};
 use crate::app::App;
-use crate::table::{Table, Target};
+use crate::table::{Cell, Table, Target};
+use crate::theme::Meaning;
 use dcache_protocol::control::{NamespaceStats, NamespaceStatus, NodeReport};
 use dcache_protocol::namespace::Match;
 use dcache_protocol::size::format_count;
@@ -15,8 +16,15 @@ pub fn of_cluster(app: &App, namespaces: &[NamespaceStatus]) -> Table {
         Some(Match::Database(number)) => format!("db {number}"),
         None => "the rest".into(),
     };
+    let state = |ns: &NamespaceStatus| match sample(ns) {
+        Some(sample) if sample.errors_per_second > 0.0 => Cell::text("full").styled(Meaning::Critical),
+        Some(sample) if sample.evictions_per_second > 0.0 => Cell::text("evicting").styled(Meaning::Warning),
+        Some(_) => Cell::text("ok").styled(Meaning::Good),
+        None => Cell::text("-"),
+    };
     Table::of("Namespaces (dcache namespace list)", namespaces)
         .text("NAME", 0, |ns| ns.spec.name.clone())
+        .text_cells("STATE", 1, &state)
         .text("MATCH", 7, matches)
         .number("OPS/S", 4, format_count, |ns| Some(sample(ns)?.ops_per_second))
         .number("HIT%", 3, percent, |ns| sample(ns)?.hit_ratio)

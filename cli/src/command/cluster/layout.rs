@@ -53,7 +53,9 @@ async fn change(
     let running = operation::in_progress(&control).await?;
     match &running {
         _ if flags.dry_run => {}
-        Some(running) if (running.kind, &running.nodes, &running.to) == (wanted.kind, &wanted.nodes, &wanted.to) => {
+        Some(running)
+            if (running.planned_kind(), &running.nodes, &running.to) == (wanted.kind, &wanted.nodes, &wanted.to) =>
+        {
             return operation::join(app, running.clone(), &flags.wait).await;
         }
         // A cancelled operation can leave moves to make although the value is unchanged.

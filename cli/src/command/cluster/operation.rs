@@ -19,7 +19,7 @@ use dcache_protocol::operation::{MoveState, MoveStatus, OperationKind, Operation
 use dcache_protocol::size::format_size;
 use dcache_protocol::time::rfc3339_seconds;
 pub use describe::{how_far, named, took, upgrade_step};
-use describe::{moves_nothing, next, outcome, steps};
+use describe::{moves_nothing, next, outcome};
 pub use stages::OperationStages;
 pub use start::{Confirmation, begun, start};
 use std::time::Duration;
@@ -149,14 +149,14 @@ pub async fn list(app: &App, is_wanted: fn(&OperationStatus) -> bool) -> Result<
     let mut table = Table::new(COLUMNS);
     for status in &all {
         let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
-        let (done, all) = steps(status);
+        let (done, all) = status.steps();
         let bytes = match moves_nothing(status) {
             true => "-".into(),
             false => format!("{} / {}", format_size(status.bytes_done), format_size(status.bytes_total)),
         };
         table.row(vec![
             status.id.to_string(),
-            status.kind.to_string(),
+            status.planned_kind().to_string(),
             if nodes.is_empty() { "-".into() } else { nodes.join(",") },
             state(status),
             format!("{done}/{all}"),

@@ -26,7 +26,7 @@ const REPORTS: [&str; 7] =
 /// Commands and subcommands that change nothing, although they lack the `readonly` flag.
 const INSPECTING: &str = "ping echo time info role lastsave command get list len help stats doctor whoami users \
                           getuser cat nodes slots shards keyslot channels numsub numpat exists latest history \
-                          docs count";
+                          histogram dryrun docs count";
 
 /// A reply in machine-readable output.
 #[derive(Serialize)]
@@ -99,7 +99,8 @@ fn alternative(name: &str) -> Option<&'static str> {
     }
 }
 
-fn changes_nothing(command: &Command) -> bool {
+/// Returns whether a command can run without confirmation.
+pub fn changes_nothing(command: &Command) -> bool {
     let last_word = command.name.rsplit('|').next();
     command.is_read() || STREAMING.contains(&command.name) || INSPECTING.split(' ').any(|word| Some(word) == last_word)
 }

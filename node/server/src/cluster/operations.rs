@@ -365,7 +365,8 @@ impl Cluster {
         let stages = secure::stages(metadata, operation);
         OperationStatus {
             id: operation.id,
-            kind: operation.kind,
+            kind: operation.kind.reported(),
+            purpose: operation.kind.changes_layout().then_some(operation.kind),
             nodes: operation.nodes.iter().map(name).collect(),
             state: operation.state,
             plan: operation.plan.clone(),

@@ -45,6 +45,7 @@ fn running() -> OperationStatus {
         p99_rise_us: 310,
         upgrade: None,
         snapshot: None,
+        purpose: None,
         to: None,
         moving: vec![
             moving(300, &["cache-2", "cache-1"], &["cache-3", "cache-1"], 82),
@@ -107,14 +108,11 @@ fn operations(second: u64, operations: Result<Vec<OperationStatus>, String>) -> 
     let at = Duration::from_secs(second);
     let (log, partitions) = (Some(Ok(log())), Some(Ok(table)));
     Event::Fetched(Box::new(PollResult {
-        at,
         cluster: Ok(status),
-        needs_login: false,
         partitions,
         log,
         operations: Some(operations),
-        usage: None,
-        advice: None,
+        ..PollResult::failed(at, String::new())
     }))
 }
 
@@ -281,7 +279,7 @@ fn pause_resume_and_cancel_require_confirmation() {
     let mut app = app_with(running());
     assert_eq!(press(&mut app, "p"), LoopEffect::None, "confirmation is required first");
     golden("ask-pause-80x24", &frame(&app, 80, 24));
-    assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Pause { id: ID }));
+    assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Change(ClusterChange::Pause { id: ID })));
     assert!(frame(&app, 80, 24).contains("waiting for the response"));
     assert_eq!(press(&mut app, "y"), LoopEffect::None, "the request is sent only once");
     let paused = OperationStatus { state: OperationState::Paused, ..running() };
@@ -293,12 +291,12 @@ fn pause_resume_and_cancel_require_confirmation() {
 
     press(&mut app, "p");
     assert!(frame(&app, 80, 24).contains("same as: dcache op resume 0b57"));
-    assert_eq!(press(&mut app, "\t\n"), LoopEffect::Call(ApiCall::Resume { id: ID }));
+    assert_eq!(press(&mut app, "\t\n"), LoopEffect::Call(ApiCall::Change(ClusterChange::Resume { id: ID })));
     press(&mut app, "\x1b");
     press(&mut app, "c");
     let seen = frame(&app, 80, 24);
     assert!(seen.contains("rolled back") && seen.contains("cache-2 can hold data again"), "{seen}");
-    assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Cancel { id: ID }));
+    assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Change(ClusterChange::Cancel { id: ID })));
     // The response to the dismissed prompt must not replace the current prompt.
     changed(&mut app, ClusterChange::Resume { id: ID }, done(running()));
     assert!(frame(&app, 80, 24).contains("waiting for the response"));
@@ -418,7 +416,10 @@ fn failover_targets_open_node_and_shows_result() {
     press(&mut app, "\n");
     assert_eq!(press(&mut app, "F"), LoopEffect::None);
     golden("ask-failover-120x40", &frame(&app, 120, 40));
-    assert_eq!(press(&mut app, "y"), LoopEffect::Call(ApiCall::Failover { node: "cache-2".into() }));
+    assert_eq!(
+        press(&mut app, "y"),
+        LoopEffect::Call(ApiCall::Change(ClusterChange::Failover { node: "cache-2".into() }))
+    );
     press(&mut app, "\x1b");
     assert!(frame(&app, 80, 24).contains("failover of cache-2: the result will appear here"));
     let result = FailoverResult { node: "cache-2".into(), moved: 340, kept: 1, took_ms: 212 };

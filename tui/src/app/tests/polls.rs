@@ -27,7 +27,7 @@ async fn status_is_refetched_after_slow_request() {
             let _ = stream.write_all(format!("HTTP/1.1 200 OK\r\nconnection: close\r\n\r\n{body}").as_bytes());
         }
     });
-    let wants = Wants { partitions: false, log: false, operations: false, usage: false, advice: true };
+    let wants = Wants { advice: true, ..Wants::default() };
     let fetched = poll(control.expect("a valid endpoint"), wants, tokio::time::Instant::now()).await;
     assert_eq!(fetched.cluster.map(|cluster| cluster.at_unix_ms), Ok(status(2).at_unix_ms));
 }

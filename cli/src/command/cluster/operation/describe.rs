@@ -11,7 +11,7 @@ pub fn named(status: &OperationStatus) -> String {
     let nodes: Vec<String> = status.nodes.iter().map(|name| clean(name)).collect();
     let of = if nodes.is_empty() { String::new() } else { format!(" of {}", nodes.join(", ")) };
     let to = status.to.as_ref().map(|to| format!(" to {}", clean(to))).unwrap_or_default();
-    format!("{} {}{of}{to}", status.kind, status.id)
+    format!("{} {}{of}{to}", status.planned_kind(), status.id)
 }
 
 /// Describes an operation's progress, such as `338 of 512 moves done` or `2 of 3 nodes run 0.2.0`.
@@ -37,14 +37,6 @@ pub fn how_far(status: &OperationStatus) -> String {
 /// proceeds in stages.
 pub(super) fn moves_nothing(status: &OperationStatus) -> bool {
     matches!(status.kind, OperationKind::Upgrade | OperationKind::Secure | OperationKind::Restart)
-}
-
-/// Returns the completed and total number of steps: nodes for an upgrade or restart, and moves otherwise.
-pub(super) fn steps(status: &OperationStatus) -> (u64, u64) {
-    match &status.upgrade {
-        Some(upgrade) => (upgrade.done.len() as u64, status.nodes.len() as u64),
-        None => (status.moves_done, status.moves_total),
-    }
 }
 
 /// Formats the operation's duration, or its elapsed time if it has not finished.
@@ -83,7 +75,7 @@ pub fn upgrade_step(status: &OperationStatus, upgrade: &UpgradeStatus) -> Option
 }
 
 pub(super) fn percent(status: &OperationStatus) -> u64 {
-    let (done, all) = steps(status);
+    let (done, all) = status.steps();
     match (status.bytes_total, all) {
         (0, 0) => 100,
         (0, all) => done * 100 / all,
@@ -94,7 +86,7 @@ pub(super) fn percent(status: &OperationStatus) -> u64 {
 pub(super) fn started(status: &OperationStatus) -> String {
     let parts = if status.kind == OperationKind::Snapshot { "partitions" } else { "moves" };
     let amount = format!("{} {parts}, {}", status.moves_total, format_size(status.bytes_total));
-    match (status.state, steps(status).0) {
+    match (status.state, status.steps().0) {
         (_, done) if moves_nothing(status) => {
             let verb = if done == 0 { "started" } else { "is in progress" };
             format!("{} {verb}: {}", named(status), how_far(status))
@@ -149,7 +141,7 @@ pub(super) fn outcome(status: &OperationStatus) -> String {
     let (nodes, is, took) = (nodes.join(", "), if nodes.len() == 1 { "is" } else { "are" }, took(status));
     let to = clean(status.to.as_deref().unwrap_or_default());
     let moved = format!("{} moved, {} failed", status.moves_done, status.moves_failed);
-    match status.kind {
+    match status.planned_kind() {
         OperationKind::Snapshot => {
             let dir = status.snapshot.as_deref().map(clean).unwrap_or_default();
             format!("all {} partitions written to {dir} in {took}", status.moves_total)
@@ -169,7 +161,7 @@ pub(super) fn outcome(status: &OperationStatus) -> String {
 
 pub(super) fn next(status: &OperationStatus) -> Option<String> {
     let node = clean(status.nodes.first().map_or("", String::as_str));
-    match status.kind {
+    match status.planned_kind() {
         OperationKind::Drain => {
             Some(format!("dcache cluster remove {node}     or undo: dcache cluster undrain {node}"))
         }

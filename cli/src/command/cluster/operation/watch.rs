@@ -6,7 +6,7 @@
 //! On a terminal, progress is shown as bars. Otherwise there is one line at the start, one for every ten seconds or ten
 //! percent of progress, and one with the result. `--progress json` writes a JSON line for each change instead.
 
-use super::describe::{ended, guard, how_far, moves_nothing, moving, named, percent, started, steps, upgrade_step};
+use super::describe::{ended, guard, how_far, moves_nothing, moving, named, percent, started, upgrade_step};
 use crate::args::operation::{ProgressForm, WatchFlags};
 use dcache_app::App;
 use dcache_app::error::{CliError, Result};
@@ -151,7 +151,7 @@ fn seen(status: &OperationStatus) -> LastShown {
         Some(upgrade) => upgrade_step(status, upgrade),
         None => status.held.clone(),
     };
-    (status.state, steps(status).0 + status.moves_failed, status.bytes_done, waits_for)
+    (status.state, status.steps().0 + status.moves_failed, status.bytes_done, waits_for)
 }
 
 impl ProgressReporter {
@@ -260,7 +260,7 @@ impl ProgressReporter {
     }
 
     fn progress(&self, status: &OperationStatus) -> String {
-        let (done, all) = steps(status);
+        let (done, all) = status.steps();
         let made = format!("{done}/{all}");
         let bytes = match status.bytes_total {
             0 => String::new(),
@@ -295,7 +295,7 @@ impl ProgressReporter {
         let more = status.moving.len().saturating_sub(MOVING_SHOWN);
         let more = if more > 0 { format!("   and {more} more") } else { String::new() };
         let remark = self.remark(status, "");
-        let (done, all) = steps(status);
+        let (done, all) = status.steps();
         if let Some(upgrade) = &status.upgrade {
             return BoardReading {
                 moves_done: done,

@@ -1,5 +1,6 @@
 //! Gives the dashboard access to the user's clusters, and classifies Redis commands for its prompt.
 
+use crate::command::data::exec::changes_nothing;
 use dcache_app::App;
 use dcache_app::error::{CliError, Result};
 use dcache_app::gateway::GatewayClient;
@@ -10,11 +11,6 @@ use std::time::Duration;
 
 /// Maximum duration of one poll. A longer wait would leave misleading, stale data on the screen.
 const POLL_TIMEOUT_MAX: Duration = Duration::from_secs(3);
-
-/// The commands and containers that change nothing, apart from those that Redis flags as read-only.
-const READS: &str = "ping echo time info role lastsave command pubsub config|get client|list client|info slowlog|get \
-    slowlog|len commandlog|get commandlog|len latency|latest latency|history latency|histogram memory|stats memory|doctor \
-    acl|whoami acl|users acl|list acl|getuser acl|cat acl|dryrun function|list function|stats script|exists cluster|keyslot";
 
 /// The commands that only make sense on a connection that stays open, apart from subscriptions and transactions.
 const NEEDS_CONNECTION: &str = "auth hello reset monitor readonly readwrite asking wait waitaof client|reply \
@@ -35,7 +31,7 @@ pub fn cluster(app: &App) -> Result<Cluster> {
     let known = control.clone().with_timeout(app.global.timeout);
     let connect = move || -> Connecting {
         let (app, control) = (app.clone(), known.clone());
-        Box::pin(async move { GatewayClient::connection(&app, control).await.map_err(describe) })
+        Box::pin(async move { GatewayClient::bare_connection(&app, control).await.map_err(describe) })
     };
     let context = target.context.unwrap_or_else(|| target.endpoints.join(","));
     Ok(Cluster { context, protected: target.protected, control, connect: Rc::new(connect) })
@@ -66,13 +62,12 @@ pub fn commands() -> Vec<RedisCommand> {
 }
 
 fn effect(command: &Command) -> Effect {
-    let is_among = |names: &str| names.split(' ').any(|name| name == command.name || Some(name) == command.container());
     // XREAD and XREADGROUP block only on request.
     let blocks = command.flags.has(Flags::BLOCKING) && !command.categories().has(Categories::STREAM);
     let is_stateful = command.name.ends_with("subscribe") || command.categories().has(Categories::TRANSACTION);
-    if blocks || is_stateful || is_among(NEEDS_CONNECTION) {
+    if blocks || is_stateful || NEEDS_CONNECTION.split(' ').any(|name| name == command.name) {
         Effect::NeedsConnection
-    } else if command.flags.has(Flags::READONLY) || command.name.ends_with("|help") || is_among(READS) {
+    } else if changes_nothing(command) {
         Effect::Reads
     } else {
         Effect::Changes
@@ -92,9 +87,11 @@ mod tests {
         let of = |name: &str| COMMANDS.iter().find(|command| command.name == name).map(effect);
         let changes =
             "set getex flushall eval fcall publish config config|set client|kill acl|log script|flush xreadgroup";
-        for (names, expected) in
-            [(changes, Effect::Changes), (READS, Effect::Reads), (NEEDS_CONNECTION, Effect::NeedsConnection)]
-        {
+        for (names, expected) in [
+            (changes, Effect::Changes),
+            ("get ping config|get xread", Effect::Reads),
+            (NEEDS_CONNECTION, Effect::NeedsConnection),
+        ] {
             let wrong: Vec<&str> = names.split(' ').filter(|name| of(name) != Some(expected)).collect();
             assert!(wrong.is_empty(), "not {expected:?}: {wrong:?}");
         }

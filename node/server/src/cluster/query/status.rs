@@ -320,7 +320,7 @@ fn brief(metadata: &Metadata, operation: &Operation) -> OperationBrief {
     let stages = secure::stages(metadata, operation);
     OperationBrief {
         id: operation.id,
-        kind: operation.kind,
+        kind: operation.kind.reported(),
         nodes: operation.nodes.iter().map(name).collect(),
         state: operation.state,
         moves_done: stages.map_or(operation.count(MoveState::Done) as u64, |(done, _)| done),

@@ -10,7 +10,7 @@ use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::history::ClusterHistory;
-use dcache_protocol::level::USAGE;
+use dcache_protocol::level::{HISTORY, USAGE};
 use dcache_protocol::misses::{Misses, NodeMisses};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
@@ -102,7 +102,8 @@ impl Cluster {
         if node.id == self.shared.id {
             return Some(self.handle_call(call.clone()).await);
         }
-        if node.level < USAGE {
+        // A node closes the control link when it receives a call that it does not know.
+        if node.level < if matches!(call, Call::History) { HISTORY } else { USAGE } {
             return None;
         }
         let deadline =
