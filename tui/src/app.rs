@@ -111,6 +111,8 @@ pub struct App {
     /// Name of the node whose details are open on the Nodes screen.
     pub opened: Option<String>,
     pub history: History,
+    /// Time of the newest sample in `history`.
+    sampled_at: Duration,
     /// Index into [`SPANS`].
     zoom: usize,
     /// Events that this dashboard observed itself, newest first.

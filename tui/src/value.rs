@@ -203,8 +203,8 @@ mod tests {
             "{\n  \"z\": 1.10,\n  \"a\": [],\n  \"s\": \"x, \\\"{ \",\n  \"n\": [\n    18446744073709551617\n  ]\n}";
         assert_eq!(lines(json, 0, Format::detect(json), JsonState::default(), 80).join("\n"), expected);
         let mut state = JsonState::default();
-        state.indent(&json[..25]);
-        assert_eq!(lines(&json[25..], 25, Format::Json, state, 80)[..2], ["  \"{ \",", "  \"n\": ["]);
+        state.indent(&json[..26]);
+        assert_eq!(lines(&json[26..], 26, Format::Json, state, 80)[..2], ["  \"{ \",", "  \"n\": ["]);
     }
 
     #[test]

@@ -33,7 +33,7 @@ impl Screen {
 
     /// Returns the text that the terminal shows now.
     fn frame(&self) -> String {
-        let mut terminal = vt100::Parser::new(40, 120, 0);
+        let mut terminal = vt100::Parser::new(40.try_into().unwrap(), 120.try_into().unwrap(), 0);
         terminal.process(&std::fs::read(&self.shown).unwrap_or_default());
         terminal.screen().rows(0, 120).collect::<Vec<_>>().join("\n")
     }

@@ -68,7 +68,11 @@ impl App {
             Ok(mut status) => {
                 self.error = None;
                 status.nodes.sort_by(|a, b| a.name.cmp(&b.name));
-                self.history.record(&status, fetched.history.as_ref(), fetched.at);
+                // Switching screens polls early, and a rate over a few milliseconds would show as a spike.
+                if self.status.is_none() || fetched.at.saturating_sub(self.sampled_at) >= self.refresh / 2 {
+                    self.history.record(&status, fetched.history.as_ref(), fetched.at);
+                    self.sampled_at = fetched.at;
+                }
                 self.notice_changes(&status);
                 self.fetched_at = fetched.at;
                 self.status = Some(status);

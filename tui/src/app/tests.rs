@@ -439,11 +439,11 @@ fn slot_cursor_moves_by_drawn_cells() {
     assert_eq!(app.partition, 64);
     app.update(Event::Resized { width: 60, height: 15 });
     press(&mut app, "j");
-    assert_eq!(app.partition, 64 + 32 * 8, "a row of 32 cells of 8 partitions");
+    assert_eq!(app.partition, 64 + 32 * 4, "a row of 32 cells of 4 partitions");
     app.update(Event::Key(KeyEvent::new(KeyCode::Right, KeyModifiers::NONE)));
-    assert_eq!(app.partition, 64 + 32 * 8 + 8);
-    press(&mut app, "jjjjjj");
-    assert_eq!(app.partition, 64 + 3 * 256 + 8, "the cursor stops at the last row");
+    assert_eq!(app.partition, 64 + 32 * 4 + 4);
+    press(&mut app, "jjjjjjjjjj");
+    assert_eq!(app.partition, 64 + 7 * 128 + 4, "the cursor stops at the last row");
 }
 
 #[test]
@@ -471,6 +471,15 @@ fn failover_event_is_merged_with_cluster_log() {
 }
 
 #[test]
+fn early_poll_adds_no_spike() {
+    let mut app = app();
+    app.refresh = Duration::from_secs(5);
+    let before = app.history.cluster.latest();
+    app.update(fetched(31, Ok(status(35)), None));
+    assert_eq!(app.history.cluster.latest(), before);
+}
+
+#[test]
 fn idle_cluster_shows_no_latency() {
     let mut idle = status(31);
     for report in idle.nodes.iter_mut().filter_map(|node| node.report.as_mut()) {
@@ -490,7 +499,7 @@ fn missing_metrics_show_dashes_or_blanks() {
     tick(&mut app, 31);
     app.update(fetched(31, Ok(gone), None));
     let seen = frame(&app, 120, 40);
-    assert!(seen.contains("✖ silent") && seen.contains("p50 - ms  p99 - ms") && seen.contains("- / -  - %"), "{seen}");
+    assert!(seen.contains("✖ silent") && seen.contains("p50 - p99 - ms") && seen.contains("mem - % of -"), "{seen}");
     assert!(!seen.contains("0 keys"), "{seen}");
 
     let mut fresh = App::new(THEME, "prod".into(), false, OPENED);

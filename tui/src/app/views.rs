@@ -289,7 +289,7 @@ impl App {
                     (", scanning ...".into(), "none so far")
                 };
                 let title = format!("Keys {} in {namespace}db {}{progress}", preview(filter.glob()), filter.database);
-                rows::keys::listed(title, keys, placeholder)
+                rows::keys::listed(&self.theme, title, keys, placeholder)
             }
             (Pane::Value, Some(page)) => match &page.content {
                 Content::Missing => Table::empty("Value", "the key does not exist"),

@@ -58,9 +58,9 @@ pub fn timed(title: &str, requests: &[SlowRequest], placeholder: &str) -> Table 
     let table = Table::of(title, requests)
         .number("TIME", 2, time, |request| Some(request.at_unix_ms as f64))
         .number("TOOKms", 0, ms, |request| Some(request.value as f64))
-        .number("QUEUE", 5, ms, |request| stage(request.stages?.queue_us))
+        .number("QUEUE", 6, ms, |request| stage(request.stages?.queue_us))
         .number("RUN", 3, ms, |request| stage(request.stages?.run_us))
-        .number("REMOTE", 6, ms, |request| stage(request.stages?.node_us))
+        .number("REMOTE", 5, ms, |request| stage(request.stages?.node_us))
         .number("REPLICAS", 7, ms, |request| stage(request.stages?.replication_us));
     with_origin(table).or_else(placeholder)
 }

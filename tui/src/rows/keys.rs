@@ -46,12 +46,14 @@ pub fn largest(largest: &LargestKeys) -> Table {
         .without(&largest.missing)
 }
 
-pub fn listed(title: String, keys: &[ListedKey], placeholder: &str) -> Table {
+pub fn listed(theme: &Theme, title: String, keys: &[ListedKey], placeholder: &str) -> Table {
+    let largest = keys.iter().filter_map(|key| key.bytes).max().unwrap_or(1) as f64;
     Table::of(title, keys)
         .text("KEY", 0, |key| preview(&key.key.name))
         .text_cells("TYPE", 1, &|key| kind(key.kind.as_deref().unwrap_or("-")))
         .number("SIZE", 2, size, |key| Some(key.bytes? as f64))
         .number_cells("TTL", 3, &ttl)
+        .number_cells("OF LARGEST", 4, &|key| super::meter(theme, key.bytes.map(|bytes| bytes as f64 / largest), 40))
         .targets(|key| (preview(&key.key.name), Target::Key(key.key.clone())))
         .or_else(placeholder)
 }

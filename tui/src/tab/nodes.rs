@@ -76,8 +76,8 @@ fn identity(app: &App, node: &NodeStatus) -> Vec<Line<'static>> {
             app.theme.style(meaning),
         ),
         Line::from(format!(
-            "   {} partitions  gateway {}  cluster {}  control {}",
-            node.partitions, node.addresses.gateway, node.addresses.cluster, node.addresses.control
+            "   gateway {}  cluster {}  control {}",
+            node.addresses.gateway, node.addresses.cluster, node.addresses.control
         )),
     ];
     let words = describe_state(node);

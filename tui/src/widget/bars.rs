@@ -8,8 +8,9 @@ use crate::theme::Theme;
 pub fn sparkline(theme: &Theme, values: &[Option<f64>], width: usize, top: Option<f64>) -> String {
     let values = &values[values.len().saturating_sub(width)..];
     let top = top.unwrap_or_else(|| values.iter().flatten().copied().fold(0.0, f64::max));
-    // Draw at least the lowest bar, so that zero is distinguishable from a gap.
-    let bar = |value: f64| theme.bars()[((value / top * 8.0).round() as usize).clamp(1, 8) - 1];
+    // Draw at least the lowest bar, so that zero is distinguishable from a gap. Omit the highest, which would
+    // merge with the row above.
+    let bar = |value: f64| theme.bars()[((value / top * 7.0).round() as usize).clamp(1, 7) - 1];
     format!("{:>width$}", values.iter().map(|value| value.map_or(' ', bar)).collect::<String>())
 }
 
@@ -29,8 +30,8 @@ mod tests {
     #[test]
     fn sparkline_shows_newest_values_and_blank_gaps() {
         let values = [Some(9.0), Some(1.0), None, Some(4.0), Some(8.0)];
-        assert_eq!(sparkline(&THEME, &values, 4, None), "▁ ▄█");
-        assert_eq!(sparkline(&THEME, &values[3..], 4, None), "  ▄█");
+        assert_eq!(sparkline(&THEME, &values, 4, None), "▁ ▄▇");
+        assert_eq!(sparkline(&THEME, &values[3..], 4, None), "  ▄▇");
         assert_eq!(sparkline(&THEME, &[Some(0.0)], 1, None), "▁");
     }
 

@@ -2,10 +2,11 @@
 
 use super::Screen;
 use crate::cli::exec::words;
-use dcache_harness::{Home, Local, RespClient, wait_until};
+use dcache_harness::resp::RespClient;
+use dcache_harness::{Home, Local, wait_until};
 
 fn client(local: &Local<'_>, name: &str) -> RespClient {
-    let mut client = RespClient::connect(&local.nodes[0].gateway);
+    let mut client = RespClient::connect(&format!("127.0.0.1:{}", local.nodes[0].gateway));
     client.request(&["CLIENT", "SETNAME", name]);
     client
 }
@@ -77,7 +78,7 @@ fn browser_pages_every_type_and_escapes_controls() {
         client.request(&words(line));
     }
     let screen = open(&home, "");
-    screen.press("0", &[r"a\x1b[2J", "zset"]);
+    screen.press("0", &[r"a\u{1b}[2J", "zset"]);
     screen.press("\r", &["Value (", "before"]);
     assert!(!screen.text().contains("\x1b]0;title"));
     for key in ["list", "zset", "stream"] {
@@ -94,7 +95,7 @@ fn browser_pages_every_type_and_escapes_controls() {
 fn prompt_respects_protection_and_masked_names() {
     let home = Home::new();
     let local = Local::start(&home, "open", 1);
-    home.ok(&["context", "add", "prod", &local.nodes[0].control, "--protected"]);
+    home.ok(&["context", "add", "prod", &format!("127.0.0.1:{}", local.nodes[0].control), "--protected"]);
     let screen = open(&home, "-c open");
     screen.press(":append k 'two words'\ry", &["9", "APPEND ("]);
     screen.press(":ctx pr\t\r:del k\r", &["this context is protected", "dcache -c prod exec del k"]);
