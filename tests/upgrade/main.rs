@@ -278,7 +278,7 @@ fn rolling_upgrade_under_load_loses_nothing() {
     let after = Transfers::new("after:", &nodes);
     after.run(|| after.wait_for(30));
     after.must_be_atomic(&nodes[0].gateway);
-    nodes[0].ok(&home, &["cluster", "zone", &nodes[0].name, "z", "--yes"]);
+    nodes[0].ok(&home, &["cluster", "zone", &nodes[0].name, "z", "--yes", "--guard-p99", "off"]);
     let by_old_cli = run(old_dcache(&home).args(["op", "list", "--endpoint", &nodes[0].control]));
     assert!(by_old_cli.code == 0 && by_old_cli.text().contains("rebalance"), "{by_old_cli:?}");
     old_builds_are_refused(&home, &mut nodes);

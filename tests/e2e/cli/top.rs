@@ -67,6 +67,7 @@ impl Screen {
     }
 }
 
+#[allow(clippy::print_stderr)]
 impl Drop for Screen {
     fn drop(&mut self) {
         if std::thread::panicking() {
