@@ -182,6 +182,18 @@ impl Engine {
     /// none only if it has examined 16 × `count` expired entries or reached the end. `visit` runs under a lock and must
     /// not call the engine.
     pub fn scan(&self, cursor: u64, count: usize, now_ms: u64, visit: &mut dyn FnMut(Visit<'_>)) -> u64 {
+        self.scan_slots(&|_| true, cursor, count, now_ms, visit)
+    }
+
+    /// Like [`Engine::scan`], but skips the slots that are not `wanted`. Their entries do not count.
+    pub fn scan_slots(
+        &self,
+        wanted: &dyn Fn(u16) -> bool,
+        cursor: u64,
+        count: usize,
+        now_ms: u64,
+        visit: &mut dyn FnMut(Visit<'_>),
+    ) -> u64 {
         let mut visits = count.max(1);
         let mut budget = visits.saturating_mul(VISITS_PER_ENTRY);
         let mut tag = cursor as u16;
@@ -189,7 +201,7 @@ impl Engine {
         let first = cursor >> (TAG_BITS + ORDER_BITS);
         for slot in first..u64::from(self.slots) {
             let slot = slot as u16;
-            if self.hints[usize::from(slot)].load(Relaxed) != 0 {
+            if self.hints[usize::from(slot)].load(Relaxed) != 0 && wanted(slot) {
                 loop {
                     let stripe = self.stripes[self.stripe_of(slot)].lock();
                     // Entries that share a table tag are visited in the same step, because the cursor cannot

@@ -257,11 +257,11 @@ pub fn parse_cursor(text: &[u8]) -> Option<u64> {
 /// see. Returns the next cursor, or 0 at the end.
 fn walk(context: &Context<'_>, mut cursor: u64, count: usize, visit: &mut dyn FnMut(&[u8], ValueRef<'_>)) -> u64 {
     let mut left = count;
-    let shown = context.shown();
+    let (shown, is_served) = (context.shown(), |slot| context.is_mine(slot));
     while left > 0 {
         let step = left.min(VISITS_PER_LOCK);
-        cursor = context.keyspace.engine.scan(cursor, step, context.now_ms, &mut |entry| {
-            if entry.database == context.database && context.is_mine(entry.slot) && shown.has(entry.key) {
+        cursor = context.keyspace.engine.scan_slots(&is_served, cursor, step, context.now_ms, &mut |entry| {
+            if entry.database == context.database && shown.has(entry.key) {
                 visit(entry.key, entry.value);
             }
         });

@@ -56,9 +56,9 @@ impl Dump {
     pub fn step(&mut self, node: &Node, view: &View, restricted: Option<&Permissions>, out: &mut Vec<u8>) -> bool {
         let now_ms = node.unix_ms();
         let mut found = Vec::new();
-        self.cursor = node.engine().scan(self.cursor, STEP, now_ms, &mut |entry| {
-            let is_served = entry.database == 0 && Slot::new(entry.slot).is_some_and(|slot| view.is_mine(slot));
-            if let Some(value) = entry.value.as_string().filter(|_| is_served) {
+        let is_served = |slot| Slot::new(slot).is_some_and(|slot| view.is_mine(slot));
+        self.cursor = node.engine().scan_slots(&is_served, self.cursor, STEP, now_ms, &mut |entry| {
+            if let Some(value) = entry.value.as_string().filter(|_| entry.database == 0) {
                 let (key, value_bytes) = (entry.key.to_vec(), value.len());
                 found.push(DumpedEntry { key, slot: entry.slot, value_bytes, expires_at_ms: entry.expires_at_ms });
             }

@@ -103,3 +103,19 @@ fn prompt_respects_protection_and_masked_names() {
     home.ok(&words("-c open config set key-names=groups"));
     screen.press("0", &["masks key names"]);
 }
+
+/// The browser pauses between steps, so empty ones would delay its first page.
+#[test]
+fn scan_spends_no_steps_on_replicas() {
+    let home = Home::new();
+    let local = Local::start(&home, "scanned", 3);
+    let mut client = client(&local, "web");
+    (0..1000).for_each(|key| drop(client.request(&["SET", &key.to_string(), "v"])));
+    client.request(&words("WAIT 1 0"));
+    let mut cursor = "0".to_string();
+    let steps = (1..).find(|_| {
+        cursor = client.request(&["SCAN", &cursor, "COUNT", "50"]).lines().nth(2).unwrap().into();
+        cursor == "0"
+    });
+    assert!(steps <= Some(1000 / 50 + 3), "{steps:?}");
+}
