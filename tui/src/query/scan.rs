@@ -11,10 +11,10 @@ use tokio::time::Instant;
 pub const KEYS_PER_PAGE: usize = 100;
 
 /// Number of keys that one step visits.
-const STEP_KEYS: &[u8] = b"100";
+const STEP_KEYS: &[u8] = b"250";
 
 /// Minimum pause between steps.
-const STEP_PAUSE: Duration = Duration::from_millis(1);
+const STEP_PAUSE: Duration = Duration::from_millis(10);
 
 /// Time after which a search returns the keys that it has found so far.
 const PARTIAL_AFTER: Duration = Duration::from_millis(100);
