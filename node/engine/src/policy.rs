@@ -29,6 +29,7 @@ mod wheel;
 
 pub use auto::Choice;
 pub use curve::{CURVE_MISSES_MIN, CurveSample, CurveStats, KeyAccess, MissesAtSize, SampledWrite};
+pub(crate) use sample::EvenSequence;
 pub(crate) use shared::NamespacePolicy;
 
 use crate::pages::Arena;
@@ -178,6 +179,14 @@ pub trait Replacement: std::fmt::Debug + Send {
 
     /// Records an access and returns the entry's new `uses`.
     fn hit(&mut self, meta: &Meta, now: u32) -> u8;
+
+    /// Returns the number of random entries to pass to [`Replacement::sample`] before the next reclaim.
+    fn samples_wanted(&mut self) -> usize {
+        0
+    }
+
+    /// Records a random evictable entry, which stands for `weight` entries.
+    fn sample(&mut self, _meta: &Meta, _weight: u32, _now: u32) {}
 
     /// Returns the queue whose oldest segment is reclaimed next.
     fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8;

@@ -24,6 +24,7 @@ mod leases;
 mod miss_causes;
 mod protected;
 mod reclaim;
+mod sample;
 mod segments;
 mod slots;
 
@@ -40,7 +41,8 @@ use crate::item::{self, Draft, Layout, NEVER, SegmentRecord, tick_of};
 use crate::journal::{Cause, EntryChange, JournalRoles, SlotRole};
 use crate::pages::{self, Need, PAGE, PageRun, pages_for};
 use crate::policy::{
-    CurveSample, KeyAccess, Meta, NamespacePolicy, Policy, QUEUES, QueueStats, Replacement, SampledWrite, Verdict,
+    CurveSample, EvenSequence, KeyAccess, Meta, NamespacePolicy, Policy, QUEUES, QueueStats, Replacement, SampledWrite,
+    Verdict,
 };
 use crate::staged::Staged;
 use crate::stats::NamespaceCounters;
@@ -149,6 +151,8 @@ struct Space {
     kept_max: u64,
     /// Number of replica entries skipped since the last eviction.
     passed: u64,
+    /// The source of the positions that are sampled for the policy.
+    sampled: EvenSequence,
     stats: NamespaceCounters,
     /// Sampled causes of misses. `curve` samples the misses at other memory sizes.
     miss_tracker: MissTracker,
@@ -394,6 +398,7 @@ impl Stripe {
                 live_bytes: 0,
                 kept: 0,
                 passed: 0,
+                sampled: EvenSequence::default(),
                 kept_max: KEPT_MAX,
                 stats: NamespaceCounters::default(),
                 miss_tracker,

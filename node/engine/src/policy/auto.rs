@@ -118,6 +118,14 @@ impl Replacement for Follower {
         self.real.hit(meta, now)
     }
 
+    fn samples_wanted(&mut self) -> usize {
+        self.real.samples_wanted()
+    }
+
+    fn sample(&mut self, meta: &Meta, weight: u32, now: u32) {
+        self.real.sample(meta, weight, now);
+    }
+
     fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8 {
         let (items, bytes) = sum(queues);
         self.shared.sample().report(&mut self.part, items, bytes);

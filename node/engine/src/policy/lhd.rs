@@ -5,16 +5,17 @@
 //! of lifetime occur. The differences are:
 //!
 //! - Victims are not sampled. An entry waits in a [wheel](super::wheel) until its score is due to fall below a
-//!   threshold. Feedback adjusts the threshold so that the wheel runs neither late nor early.
+//!   threshold. The threshold is a low percentile of the scores in a sample of the stored entries.
 //! - Time is measured in ticks, not requests, on a logarithmic scale that needs no tuning to the cache size.
 //! - The density at an age is computed up to the best later time to evict (a Gittins index), not over the whole
 //!   lifetime.
 //! - A small ghost table restores the class of an evicted key that returns.
 //!
-//! `class` classifies entries, `learner` estimates the densities, and this file applies them.
+//! `class` classifies entries, `learner` estimates the densities, `residents` holds the sample, and this file applies them.
 
 mod class;
 mod learner;
+mod residents;
 
 pub use class::step;
 pub use learner::{Densities, Learner};
@@ -24,12 +25,13 @@ use super::sample::StripeReport;
 use super::shared::NamespacePolicy;
 use super::{Meta, QUEUES, QueueStats, Replacement, Verdict, sum, wheel};
 use crate::pages::Arena;
-use class::{AGES, Class, age_bucket, bucket_start};
+use class::{AGES, Class, age_bucket, age_position, bucket_start};
+use residents::Residents;
 use std::sync::Arc;
 
 /// Maximum wait in the wheel, as a fraction of the cache's turnover time. Bounds how soon an entry is re-evaluated
 /// after the threshold rises. A shorter horizon causes more copying.
-const HORIZON: f32 = 0.3;
+const HORIZON: f32 = 0.5;
 
 /// Fraction of the horizon by which an entry may be evaluated early. Scores are not more precise than that.
 const EARLY: f32 = 0.0625;
@@ -37,24 +39,21 @@ const EARLY: f32 = 0.0625;
 /// Minimum horizon in ticks. The wheel cannot resolve a shorter one.
 const HORIZON_MIN: f32 = 8.0;
 
-/// Feedback gain: the fraction of a segment's lateness that is applied to the threshold on each reclaim.
-const GAIN: f32 = 0.02;
+/// Share of the stored bytes whose score is below the threshold. A smaller share is more precise, and copies more.
+const EVICTABLE: f32 = 0.06;
 
-/// Additional initial gain, while the threshold may be far off. It has halved after `RECLAIMS_FIRST` reclaims.
-const GAIN_FIRST: f32 = 0.2;
-const RECLAIMS_FIRST: f32 = 8.0;
+/// Number of evicted keys that the ghost table remembers per stored entry.
+const GHOSTS_PER_ENTRY: u64 = 4;
 
-/// Minimum fraction of the walked bytes to evict. Below it, the threshold rises by [`PUSH`] per reclaim. In the long
-/// run, at most four bytes are copied for each one evicted.
-const EVICTED_MIN: f32 = 0.2;
-const PUSH: f32 = 0.03;
+/// The assumed age of an evicted key that returns, as a fraction of the turnover time.
+const GHOST_AGE: f32 = 0.7;
 
 /// The ghost table holds at most one 2-byte fingerprint per this many bytes of the namespace, so it takes 1/128 of the
 /// memory.
 const GHOST_SHARE: u64 = 256;
 
 /// The LHD state of one store: four queues, by the time until an entry's score falls below the threshold.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Lhd {
     densities: Option<Arc<Densities>>,
     ghost: Ghost,
@@ -64,60 +63,34 @@ pub struct Lhd {
     horizon: f32,
     /// Ticks that it takes to insert as many bytes as the store holds.
     turnover: f32,
-    /// Number of reclaims so far.
-    reclaims: u32,
+    residents: Residents,
     /// Bytes inserted, and the tick at which counting started.
     inserted: (u64, u32),
-    /// Bytes recently copied by reclamation. `evicted` is the equivalent for evictions.
-    copied: u64,
-    evicted: u64,
-}
-
-impl Default for Lhd {
-    fn default() -> Self {
-        Lhd {
-            densities: None,
-            ghost: Ghost::new(),
-            threshold: 0.0,
-            horizon: 0.0,
-            turnover: 0.0,
-            reclaims: 0,
-            inserted: (0, 0),
-            copied: 0,
-            evicted: 0,
-        }
-    }
 }
 
 impl Lhd {
     /// Replaces the hit densities in use.
     pub fn learn(&mut self, densities: Option<Arc<Densities>>) {
         self.densities = densities;
+        self.residents.rescore();
     }
 
     /// Returns a copy that can take over a store filled by another policy. The learned threshold and times remain valid
     /// there.
     pub fn resumed(&self, now: u32) -> Lhd {
-        Lhd { inserted: (0, now), copied: 0, evicted: 0, ..self.clone() }
+        Lhd { inserted: (0, now), residents: Residents::default(), ..self.clone() }
     }
 
     /// Returns the memory used in bytes, excluding the shared densities.
     #[cfg(test)]
     pub fn memory_bytes(&self) -> usize {
-        size_of::<Lhd>() + self.ghost.memory_bytes()
+        size_of::<Lhd>() + self.ghost.memory_bytes() + self.residents.memory_bytes()
     }
 
-    /// Initializes the threshold and horizon on the first reclaim, from the age of the oldest segment.
+    /// Initializes the horizon on the first reclaim, from the age of the oldest segment.
     fn begin(&mut self, queues: &[QueueStats; QUEUES], now: u32) {
-        let (items, bytes) = sum(queues);
-        let mean_bytes = bytes as f32 / items.max(1) as f32;
         self.turnover = wheel::oldest_age(queues, now) as f32;
         self.horizon = self.turnover.max(HORIZON_MIN);
-        let density = match &self.densities {
-            Some(densities) => densities[0][age_bucket(self.horizon as u32)],
-            None => 1.0 / self.horizon,
-        };
-        self.threshold = density / mean_bytes;
         self.inserted = (0, now);
     }
 
@@ -152,9 +125,17 @@ impl Lhd {
         (start + (end - start) * (0.5 + part) - age as f32).max(0.0)
     }
 
-    fn queue_for(&self, meta: &Meta, now: u32) -> Option<u8> {
-        wheel::queue_for(self.left(meta, now) / self.horizon, EARLY)
+    fn queue_for(&self, meta: &Meta, now: u32) -> u8 {
+        wheel::queue_for(self.left(meta, now) / self.horizon, EARLY).unwrap_or(wheel::SHORTEST)
     }
+}
+
+/// Returns an entry's expected hits per tick and byte.
+fn score(densities: Option<&Densities>, class: Class, age: u32, bytes: u32) -> f32 {
+    let Some(densities) = densities else { return 1.0 / (wheel::ticks(age) * bytes as f32) };
+    // Interpolating breaks ties within an age bucket, which can hold a third of the entries.
+    let (row, (bucket, part)) = (&densities[class.index()], age_position(age));
+    (row[bucket] + (row[(bucket + 1).min(AGES - 1)] - row[bucket]) * part / 2.0) / bytes as f32
 }
 
 impl Replacement for Lhd {
@@ -167,49 +148,42 @@ impl Replacement for Lhd {
         if self.horizon == 0.0 {
             return (0, 0);
         }
-        let uses = self.ghost.take(meta.hash).map_or(0, |uses| step(uses, self.turnover as u32));
-        let queue = self.queue_for(&Meta { uses, ..*meta }, now);
-        (queue.unwrap_or(wheel::SHORTEST), uses)
+        let uses = self.ghost.take(meta.hash).map_or(0, |uses| step(uses, (self.turnover * GHOST_AGE) as u32));
+        (self.queue_for(&Meta { uses, ..*meta }, now), uses)
     }
 
     fn hit(&mut self, meta: &Meta, now: u32) -> u8 {
         step(meta.uses, meta.age(now))
     }
 
+    fn samples_wanted(&mut self) -> usize {
+        self.residents.wanted()
+    }
+
+    fn sample(&mut self, meta: &Meta, weight: u32, now: u32) {
+        self.residents.add(meta, weight, now);
+    }
+
     fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8 {
         let (items, bytes) = sum(queues);
-        self.ghost.fit(items.min(bytes / GHOST_SHARE));
+        self.ghost.fit((items * GHOSTS_PER_ENTRY).min(bytes / GHOST_SHARE));
         if self.horizon == 0.0 {
             self.begin(queues, now);
         } else {
             self.follow_turnover(bytes, now);
         }
-        let (queue, late) = wheel::most_overdue(queues, self.horizon, now);
-        self.reclaims = self.reclaims.saturating_add(1);
-        let gain = GAIN + GAIN_FIRST / (1.0 + self.reclaims as f32 / RECLAIMS_FIRST);
-        self.threshold /= 1.0 + gain * (late.clamp(0.5, 1.5) - 1.0);
-        let walked = self.copied + self.evicted;
-        if walked as f32 * EVICTED_MIN > self.evicted as f32 && self.copied * 64 > bytes {
-            self.threshold *= 1.0 + PUSH;
-        }
-        if walked > bytes / 4 {
-            (self.copied, self.evicted) = (self.copied / 2, self.evicted / 2);
-        }
-        queue
+        self.threshold = self.residents.percentile(EVICTABLE, self.densities.as_deref()).unwrap_or(self.threshold);
+        wheel::most_overdue(queues, self.horizon, now).0
     }
 
     fn verdict(&mut self, meta: &Meta, now: u32) -> Verdict {
-        match self.queue_for(meta, now) {
-            Some(queue) => {
-                self.copied += u64::from(meta.bytes);
-                Verdict::Keep { queue, uses: meta.uses }
-            }
-            None => {
-                self.evicted += u64::from(meta.bytes);
-                self.ghost.put(meta.hash, meta.uses);
-                Verdict::Evict
-            }
+        self.residents.count_walked();
+        let class = Class::of(meta.uses);
+        if score(self.densities.as_deref(), class, meta.age(now), meta.bytes) > self.threshold {
+            return Verdict::Keep { queue: self.queue_for(meta, now), uses: meta.uses };
         }
+        self.ghost.put(meta.hash, meta.uses);
+        Verdict::Evict
     }
 }
 
@@ -254,6 +228,14 @@ impl Replacement for LhdPolicy {
             self.shared.learn(meta.hash, now);
         }
         self.lhd.hit(meta, now)
+    }
+
+    fn samples_wanted(&mut self) -> usize {
+        self.lhd.samples_wanted()
+    }
+
+    fn sample(&mut self, meta: &Meta, weight: u32, now: u32) {
+        self.lhd.sample(meta, weight, now);
     }
 
     fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8 {

@@ -6,7 +6,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Meta, QUEUES, QueueStats, Replacement, Verdict};
+use super::{EvenSequence, Meta, QUEUES, QueueStats, Replacement, Verdict};
 
 const NIL: u32 = u32::MAX;
 
@@ -78,6 +78,7 @@ pub struct Mini {
     kept: u32,
     /// Index of the entry last checked for expiry.
     swept: usize,
+    sampled: EvenSequence,
     pub work: ReclaimWork,
 }
 
@@ -97,6 +98,7 @@ impl Mini {
             walked: NIL,
             kept: 0,
             swept: 0,
+            sampled: EvenSequence::default(),
             work: ReclaimWork::default(),
         }
     }
@@ -369,6 +371,9 @@ impl Mini {
             stats.segments = queue.len() as u32;
             stats.begun = queue.front().map_or(now, |segment| segment.begun);
         }
+        let positions = (0..4 * self.entries.len()).map(|_| self.sampled.below(self.entries.len()));
+        let live = positions.map(|index| &self.entries[index]).filter(|entry| entry.bytes > 0);
+        live.take(policy.samples_wanted()).for_each(|entry| policy.sample(&meta(entry), 1, now));
         let wanted = usize::from(policy.reclaim_from(&self.stats, now)) % QUEUES;
         let filled = std::iter::once(wanted).chain(0..QUEUES).find(|queue| !self.queues[*queue].is_empty());
         filled.and_then(|queue| self.queues[queue].pop_front()).map_or(NIL, |segment| segment.first)

@@ -102,6 +102,18 @@ impl SampledPart {
     }
 }
 
+/// Positions that cover a range more evenly than random ones: the multiples of the golden ratio, modulo 1.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct EvenSequence(u32);
+
+impl EvenSequence {
+    /// Returns the next position below `bound`.
+    pub fn below(&mut self, bound: usize) -> usize {
+        self.0 = self.0.wrapping_add(0x9e37_79b9);
+        ((u64::from(self.0) * bound as u64) >> 32) as usize
+    }
+}
+
 /// One stripe's last report.
 #[derive(Debug, Default)]
 pub struct StripeReport {

@@ -133,8 +133,8 @@ impl NamespacePolicy {
     }
 
     fn teach(&self, state: &mut LearnedState, hash: u64, now: u32) {
-        if state.learner.observe(mixed(hash), now) {
-            let densities = Arc::new(state.learner.lesson(now));
+        state.learner.observe(mixed(hash), now);
+        if let Some(densities) = state.learner.update(now, self.sample.whole().is_some()) {
             if let Some((shadows, _)) = &mut state.shadows {
                 shadows.learn(&densities);
             }
@@ -146,7 +146,7 @@ impl NamespacePolicy {
         let halvings = adapted(self.sample.halvings(), items, HELD_MAX);
         if halvings != self.sample.halvings() {
             self.sample.set_halvings(halvings);
-            state.learner.retain(halvings);
+            state.learner.retain(halvings, now);
         }
     }
 

@@ -125,6 +125,7 @@ impl Stripe {
         });
         let (shared, budget) = (Arc::clone(&self.shared[namespace.index()]), Arc::clone(&self.budget));
         shared.note_time(now_ms);
+        self.sample_for_policy(namespace, item::tick_of(now_ms));
         let (now, space) = (item::tick_of(now_ms), self.space(namespace));
         if space.policy != Policy::None {
             shared.follow_curve(&mut space.curve, space.policy, crate::policy::sum(&stats), now, budget.shared_arena());

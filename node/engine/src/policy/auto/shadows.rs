@@ -121,6 +121,14 @@ impl Replacement for CandidatePolicy {
         }
     }
 
+    fn samples_wanted(&mut self) -> usize {
+        self.policy().samples_wanted()
+    }
+
+    fn sample(&mut self, meta: &Meta, weight: u32, now: u32) {
+        self.policy().sample(meta, weight, now);
+    }
+
     fn reclaim_from(&mut self, queues: &[QueueStats; QUEUES], now: u32) -> u8 {
         self.policy().reclaim_from(queues, now)
     }

@@ -20,6 +20,14 @@ pub fn age_bucket(age: u32) -> usize {
     ((octave * 2 + half) as usize).min(AGES - 1)
 }
 
+/// Returns the bucket for an age in ticks, and the position within it, from 0 to 1.
+#[inline]
+pub fn age_position(age: u32) -> (usize, f32) {
+    let bucket = age_bucket(age);
+    let (start, end) = (bucket_start(bucket), bucket_start(bucket + 1));
+    (bucket, ((age as f32 + 1.5 - start) / (end - start)).min(1.0))
+}
+
 /// Returns the smallest age in a bucket, plus one.
 pub fn bucket_start(bucket: usize) -> f32 {
     (1u64 << (bucket / 2)) as f32 * if bucket % 2 == 1 { 1.5 } else { 1.0 }
@@ -28,6 +36,10 @@ pub fn bucket_start(bucket: usize) -> f32 {
 /// Returns the new `uses` after an access at `age`.
 pub fn step(uses: u8, age: u32) -> u8 {
     let interval = (age.saturating_add(1).ilog2() / 2).min(15) as u8;
+    // A burst of accesses counts as one, because it says nothing about the time until the next burst.
+    if interval + 1 < uses >> 4 {
+        return uses;
+    }
     ((uses & 15) + 1).min(15) | interval << 4
 }
 
@@ -73,5 +85,6 @@ mod tests {
     fn every_uses_value_has_a_class() {
         assert!((0..=u8::MAX).all(|uses| Class::of(uses).index() < CLASSES));
         assert_eq!((step(0, 0), step(1, 63), step(15, u32::MAX)), (1, 0x32, 0xff));
+        assert_eq!((step(0x32, 15), step(0x32, 3)), (0x23, 0x32), "a much shorter interval is part of a burst");
     }
 }

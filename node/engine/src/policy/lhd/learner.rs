@@ -1,16 +1,19 @@
 //! Learns LHD's hit densities from the intervals between requests for sampled keys.
 //!
 //! A *track* stores a sampled key's last request time and access history. A request that finds its key's track counts
-//! as a *hit* for that class and age. A track that is replaced by a newer one counts as an *end*, and so,
-//! provisionally, does a track that has not been requested again yet. Tracks reach back about four times as far as the
-//! cache, so the value of entries evicted long ago is known too. The hits and ends per age give the hit rates, and
-//! those give the [`Densities`].
+//! as a *hit* for that class and age. The hit rate at an age is the hits divided by the time that tracks have spent at
+//! that age. That time follows from the ages at which intervals *end*: by a hit, by the replacement of the track, or,
+//! provisionally, now. Tracks reach back about four times as far as the cache, so the value of entries evicted long ago
+//! is known too.
+//!
+//! Hits and time decay together, so the estimate for a class stays the same while that class has no entries.
 //!
 //! Learning depends only on the requests, not on the cache's contents. All stripes of a namespace and `auto`'s shadows
 //! therefore share one learner, which takes about 280 KiB.
 
-use super::class::{AGES, CLASSES, Class, age_bucket, bucket_start, step};
+use super::class::{AGES, CLASSES, Class, age_bucket, age_position, bucket_start, step};
 use crate::policy::sample::{HELD_MAX, is_sampled};
+use std::sync::Arc;
 
 /// Number of tracks, organized in sets of `WAYS`.
 const TRACKS: usize = 4 * HELD_MAX as usize;
@@ -18,14 +21,22 @@ const WAYS: usize = 8;
 
 /// Number of hits and ends between recomputations of the densities: `LESSON` at first, `LATER_LESSON` once there is
 /// enough data.
-const LESSON: u32 = TRACKS as u32 / 32;
-const LATER_LESSON: u32 = TRACKS as u32 / 8;
+const LESSON: u32 = TRACKS as u32 / 128;
+const LATER_LESSON: u32 = TRACKS as u32 / 16;
 
 /// Number of hits and ends after which all counts are halved.
-const MEMORY: u32 = TRACKS as u32;
+const MEMORY: u32 = 2 * TRACKS as u32;
 
 /// Weight of each class's prior, in observations. The prior is the age distribution of all classes combined.
-const PRIOR: f32 = 60.0;
+const PRIOR: f32 = 30.0;
+
+/// The work of one step of an update, which a request waits for.
+const TRACKS_PER_STEP: usize = 2048;
+const CLASSES_PER_STEP: usize = 8;
+
+/// The factor by which a density is discounted per age bucket. If the workload changes, older entries lose their value
+/// first.
+const AGE_DISCOUNT: f32 = 0.966;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Track {
@@ -34,6 +45,17 @@ struct Track {
     used: u32,
     uses: u8,
     is_set: bool,
+}
+
+impl Track {
+    /// Counts the end of the current interval. It is split between the two nearest bucket boundaries.
+    #[inline]
+    fn end(&self, ends: &mut AgeCounts, now: u32) {
+        let (bucket, part) = age_position(now.wrapping_sub(self.used));
+        let row = &mut ends[Class::of(self.uses).index()];
+        row[bucket] += 1.0 - part;
+        row[(bucket + 1).min(AGES - 1)] += part;
+    }
 }
 
 type AgeCounts = [[f32; AGES]; CLASSES];
@@ -52,11 +74,26 @@ pub struct Learner {
     undecayed: u32,
     knows_much: bool,
     tracked: u64,
+    update: Option<Box<Update>>,
+}
+
+/// A computation of the densities that is in progress.
+#[derive(Debug)]
+struct Update {
+    /// The factor by which all counts decay.
+    decay: f32,
+    /// Number of tracks counted, and of classes computed.
+    tracks: usize,
+    classes: usize,
+    /// The densities of the computed classes, and the ends of the others.
+    rows: AgeCounts,
+    /// The hits and ends of all classes, scaled to the weight of a prior.
+    prior: [[f32; AGES]; 2],
 }
 
 impl Learner {
-    /// Memory used in bytes, including two versions of the densities.
-    pub const MEMORY_BYTES: usize = TRACKS * size_of::<Track>() + 4 * size_of::<AgeCounts>();
+    /// Memory used in bytes, including three versions of the densities.
+    pub const MEMORY_BYTES: usize = TRACKS * size_of::<Track>() + 5 * size_of::<AgeCounts>();
 
     pub fn new() -> Learner {
         let counts = || Box::new([[0.0; AGES]; CLASSES]);
@@ -68,6 +105,7 @@ impl Learner {
             undecayed: 0,
             knows_much: false,
             tracked: 0,
+            update: None,
         }
     }
 
@@ -76,8 +114,8 @@ impl Learner {
         self.tracked
     }
 
-    /// Records a request for a sampled key. Returns `true` if the densities are due to be recomputed.
-    pub fn observe(&mut self, mixed: u32, now: u32) -> bool {
+    /// Records a request for a sampled key.
+    pub fn observe(&mut self, mixed: u32, now: u32) {
         // The low bits select the sample, so mix in other bits to select the set.
         let set = (mixed.rotate_left(12).wrapping_mul(0x9e37_79b1) >> 16) as usize % (TRACKS / WAYS) * WAYS;
         let set = &mut self.tracks[set..set + WAYS];
@@ -85,62 +123,90 @@ impl Learner {
         if let Some(track) = set.iter_mut().find(|track| track.is_set && track.tag == mixed) {
             let age = age(track);
             self.hits[Class::of(track.uses).index()][age_bucket(age)] += 1.0;
+            track.end(&mut self.ends, now);
             (track.used, track.uses) = (now, step(track.uses, age));
         } else {
             let new = Track { tag: mixed, used: now, uses: 0, is_set: true };
             if let Some(place) = set.iter_mut().find(|track| !track.is_set) {
                 *place = new;
                 self.tracked += 1;
-                return false;
+                return;
             }
-            let Some(oldest) = set.iter_mut().max_by_key(|track| age(track)) else { return false };
-            self.ends[Class::of(oldest.uses).index()][age_bucket(age(oldest))] += 1.0;
+            let Some(oldest) = set.iter_mut().max_by_key(|track| age(track)) else { return };
+            oldest.end(&mut self.ends, now);
             *oldest = new;
         }
         self.unlearnt += 1;
-        self.unlearnt >= if self.knows_much { LATER_LESSON } else { LESSON }
     }
 
     /// Drops the tracks of keys that are not in the reduced sample.
-    pub fn retain(&mut self, halvings: u32) {
+    pub fn retain(&mut self, halvings: u32, now: u32) {
         for track in self.tracks.iter_mut().filter(|track| track.is_set && !is_sampled(track.tag, halvings)) {
+            track.end(&mut self.ends, now);
             track.is_set = false;
             self.tracked -= 1;
         }
     }
 
-    /// Computes the densities from all observations so far.
-    pub fn lesson(&mut self, now: u32) -> Densities {
-        self.undecayed += std::mem::take(&mut self.unlearnt);
-        let mut waiting = (*self.ends).to_vec();
-        for track in self.tracks.iter().filter(|track| track.is_set) {
-            waiting[Class::of(track.uses).index()][age_bucket(now.wrapping_sub(track.used))] += 1.0;
-        }
-        let mut all = ([0.0; AGES], [0.0; AGES]);
-        for (hits, ends) in self.hits.iter().zip(&waiting) {
-            (0..AGES).for_each(|age| (all.0[age], all.1[age]) = (all.0[age] + hits[age], all.1[age] + ends[age]));
-        }
-        let seen: f32 = all.0.iter().chain(&all.1).sum();
-        let prior = PRIOR / seen.max(1.0);
-        let mut densities = [[0.0; AGES]; CLASSES];
-        let of_unseen = by_age(&all.0, &all.1);
-        for ((row, hits), ends) in densities.iter_mut().zip(self.hits.iter()).zip(&waiting) {
-            if hits.iter().chain(ends).all(|count| *count == 0.0) {
-                *row = of_unseen;
-                continue;
+    /// Runs one step of recomputing the densities, if that is due. Returns them after the last step. Updates
+    /// are rare until the namespace `evicts`.
+    pub fn update(&mut self, now: u32, evicts: bool) -> Option<Arc<Densities>> {
+        let interval = if self.knows_much { LATER_LESSON } else { LESSON } * if evicts { 1 } else { 8 };
+        if self.update.is_none() && self.unlearnt >= interval {
+            self.undecayed += std::mem::take(&mut self.unlearnt);
+            let decays = self.undecayed > MEMORY;
+            if decays {
+                (self.undecayed, self.knows_much) = (0, true);
             }
-            let with_prior = |own: &[f32; AGES], all: &[f32; AGES]| -> [f32; AGES] {
-                std::array::from_fn(|age| own[age] + prior * all[age])
-            };
-            *row = by_age(&with_prior(hits, &all.0), &with_prior(ends, &all.1));
+            self.update = Some(Update::new(if decays { 0.5 } else { 1.0 }));
         }
-        if self.undecayed > MEMORY {
-            (self.undecayed, self.knows_much) = (0, true);
-            for count in self.hits.iter_mut().chain(self.ends.iter_mut()).flatten() {
-                *count *= 0.5;
+        let densities = self.update.as_mut()?.step(&self.tracks, &mut self.hits, &mut self.ends, now)?;
+        self.update = None;
+        Some(densities)
+    }
+}
+
+impl Update {
+    #[cold]
+    fn new(decay: f32) -> Box<Update> {
+        Box::new(Update { decay, tracks: 0, classes: 0, rows: [[0.0; AGES]; CLASSES], prior: [[0.0; AGES]; 2] })
+    }
+
+    #[cold]
+    fn step(
+        &mut self,
+        tracks: &[Track; TRACKS],
+        hits: &mut AgeCounts,
+        ends: &mut AgeCounts,
+        now: u32,
+    ) -> Option<Arc<Densities>> {
+        if self.tracks < TRACKS {
+            for track in tracks[self.tracks..][..TRACKS_PER_STEP].iter().filter(|track| track.is_set) {
+                track.end(&mut self.rows, now);
             }
+            self.tracks += TRACKS_PER_STEP;
+            return None;
         }
-        densities
+        if self.classes == 0 {
+            // Arithmetic on subnormal numbers is slow.
+            let decayed = |count: f32| if count.abs() < 1e-6 { 0.0 } else { count * self.decay };
+            hits.as_flattened_mut().iter_mut().for_each(|count| *count = decayed(*count));
+            for (ended, open) in ends.as_flattened_mut().iter_mut().zip(self.rows.as_flattened_mut()) {
+                // Open intervals will be counted in full again, so their decay is kept as negative ends.
+                let total = decayed(*ended + *open);
+                (*ended, *open) = (total - *open, total);
+            }
+            let sum = |rows: &AgeCounts| std::array::from_fn(|age| rows.iter().map(|row| row[age]).sum());
+            self.prior = [sum(hits), sum(&self.rows)];
+            let weight = PRIOR / self.prior.as_flattened().iter().sum::<f32>().max(1.0);
+            self.prior.as_flattened_mut().iter_mut().for_each(|count| *count *= weight);
+        }
+        for (row, hits) in self.rows.iter_mut().zip(hits.iter()).skip(self.classes).take(CLASSES_PER_STEP) {
+            let plus = |own: &[f32; AGES], prior: &[f32; AGES]| std::array::from_fn(|age| own[age] + prior[age]);
+            *row = by_age(&plus(hits, &self.prior[0]), &plus(row, &self.prior[1]));
+        }
+        self.classes += CLASSES_PER_STEP;
+        (self.classes >= CLASSES).then(|| Arc::new(self.rows))
     }
 }
 
@@ -153,17 +219,19 @@ fn by_age(hits: &[f32; AGES], ends: &[f32; AGES]) -> [f32; AGES] {
     let (mut chance, mut stay) = ([0.0; AGES], [0.0; AGES]);
     let mut older = 0.0;
     for age in (0..AGES).rev() {
-        let here = hits[age] + ends[age];
         let width = bucket_start(age + 1) - bucket_start(age);
-        let at_risk = (older + 0.5 * here) * width;
-        older += here;
-        let rate = if at_risk > 0.0 { hits[age] / at_risk } else { 0.0 };
-        chance[age] = 1.0 - (-rate * width).exp();
+        // The lower bound covers rounding errors in the sum.
+        let rate = hits[age] / (f32::max(older, 0.1) * width);
+        older += ends[age];
+        chance[age] = if rate > 0.0 { -(-rate * width).exp_m1() } else { 0.0 };
         stay[age] = if rate > 0.0 { chance[age] / rate } else { width };
     }
+    let last_hit = chance.iter().rposition(|chance| *chance > 0.0).unwrap_or(0);
+    let mut discount = 1.0;
     std::array::from_fn(|from| {
+        discount *= AGE_DISCOUNT;
         let (mut hits, mut time, mut alive, mut best) = (0.0f32, 0.0f32, 1.0f32, 0.0f32);
-        for age in from..AGES {
+        for age in from..last_hit + 1 {
             hits += alive * chance[age];
             time += alive * stay[age];
             best = best.max(hits / time);
@@ -173,7 +241,7 @@ fn by_age(hits: &[f32; AGES], ends: &[f32; AGES]) -> [f32; AGES] {
             }
         }
         // If no hits are expected, break the tie in favour of the younger entry.
-        best + 1e-12 / bucket_start(from)
+        best * discount + 1e-12 / bucket_start(from)
     })
 }
 
@@ -199,7 +267,7 @@ mod tests {
                 now,
             );
         }
-        let densities = learner.lesson(60_000);
+        let densities = (0..100).find_map(|_| learner.update(60_000, true)).expect("an update is due");
         let often = step(step(step(0, 20), 20), 20);
         let seldom = step(step(step(0, 2000), 2000), 2000);
         let at = |uses: u8, age: u32| densities[Class::of(uses).index()][age_bucket(age)];
@@ -211,9 +279,9 @@ mod tests {
     #[test]
     fn shrinking_the_sample_drops_other_keys() {
         let mut learner = Learner::new();
-        (0..1000).for_each(|key| _ = learner.observe(key, key));
+        (0..1000).for_each(|key| learner.observe(key, key));
         let before = learner.tracked();
-        learner.retain(1);
+        learner.retain(1, 1000);
         assert_eq!((before, learner.tracked()), (1000, 500));
     }
 }
