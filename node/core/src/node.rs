@@ -341,10 +341,12 @@ impl Node {
     /// Runs one step of background work, bounded to about a millisecond: expiring entries in this worker's stripes,
     /// dropping lost slots, and reclassifying entries after namespace changes. Each worker calls this every 10 ms, and
     /// less often while the node is idle.
-    pub fn maintain(&self, worker: usize, workers: usize) {
+    ///
+    /// Returns `true` if it ran out of time, and should be called again soon.
+    pub fn maintain(&self, worker: usize, workers: usize) -> bool {
         self.engine().watch_removals(self.keyspace.events.has_subscribers());
         let has_more = self.upkeep.step(self, worker, workers);
-        if has_more || self.is_waited_for() {
+        if self.is_waited_for() {
             self.mark_active();
         }
         self.scripts.wake_forgotten();
@@ -364,6 +366,7 @@ impl Node {
         if self.keyspace.events.has_subscribers() {
             self.publish_key_events();
         }
+        has_more
     }
 
     /// Returns `true` if something depends on timely background work, so the node must not become idle.

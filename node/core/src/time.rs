@@ -240,7 +240,7 @@ mod tests {
     /// Sets the wall clock and runs maintenance so that each node notices.
     fn set(cluster: &Cluster, ahead_ms: i64) {
         set_clock_ahead(ahead_ms);
-        cluster.nodes.iter().for_each(|node| node.maintain(0, 1));
+        cluster.nodes.iter().for_each(|node| _ = node.maintain(0, 1));
     }
 
     fn number(client: &mut Caller<'_>, line: &str) -> i64 {

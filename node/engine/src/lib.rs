@@ -525,7 +525,11 @@ impl Engine {
     }
 
     /// Returns the number of entries in one slot, across all databases.
+    #[inline]
     pub fn count_in_slot_of_all(&self, slot: u16) -> u64 {
+        if self.hints[usize::from(slot)].load(std::sync::atomic::Ordering::Relaxed) == 0 {
+            return 0;
+        }
         self.stripes[self.stripe_of(slot)].lock().slot_items_of_all(slot)
     }
 

@@ -211,6 +211,8 @@ pub struct Stripe {
     /// Number of entries per slot and database, for databases other than 0.
     others: BTreeMap<(u16, u16), u32>,
     sweep: Sweep,
+    /// A lower bound on the segments' `sweep_at_ms`, so that they are not visited while nothing is due.
+    next_sweep_ms: u64,
     invalid: invalid::Pass,
     /// Refresh leases on this stripe's keys.
     pub leases: FillLeases,
@@ -274,6 +276,7 @@ impl Stripe {
             databases: Vec::new(),
             others: BTreeMap::new(),
             sweep: Sweep::default(),
+            next_sweep_ms: 0,
             invalid: invalid::Pass::default(),
             leases: FillLeases::new(bytes),
             fills: FillLog::new(bytes),

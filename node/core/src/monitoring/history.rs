@@ -102,6 +102,7 @@ impl History {
             let mut ops = stats.partition_ops(usize::MAX);
             let used = ops.iter().rposition(|ops| *ops > 0).map_or(0, |last| last + 1);
             ops.truncate(used);
+            ops.shrink_to_fit();
             self.partitions.push_back((now, ops));
         }
     }

@@ -64,7 +64,8 @@ pub enum CommandOutcome {
 /// The counters of all workers. Commands are identified by index; the caller keeps the table of names.
 #[derive(Debug)]
 pub struct Stats {
-    workers: Box<[WorkerStats]>,
+    /// Allocated on first use, so that sums skip the script threads that have never run.
+    workers: Box<[OnceLock<WorkerStats>]>,
     commands: usize,
     /// Keys lost since the node started.
     pub lost_keys: Arc<LostKeyCounters>,
@@ -173,19 +174,23 @@ pub struct WorkerTotals {
 impl Stats {
     /// Creates zeroed counters for `workers` workers and `commands` distinct commands.
     pub fn new(workers: usize, commands: usize) -> Stats {
-        let workers = (0..workers.max(1)).map(|_| WorkerStats::new(commands)).collect();
+        let workers = (0..workers.max(1)).map(|_| OnceLock::new()).collect();
         Stats { workers, commands, lost_keys: Arc::default(), jobs: Jobs::default() }
     }
 
     /// Returns one worker's counters. An out-of-range `worker` maps to the last worker.
     pub fn worker(&self, worker: usize) -> &WorkerStats {
-        &self.workers[worker.min(self.workers.len() - 1)]
+        self.workers[worker.min(self.workers.len() - 1)].get_or_init(|| WorkerStats::new(self.commands))
+    }
+
+    fn active(&self) -> impl Iterator<Item = &WorkerStats> {
+        self.workers.iter().filter_map(OnceLock::get)
     }
 
     /// Sums the counters of all workers and commands.
     pub fn totals(&self) -> WorkerTotals {
         let mut totals = WorkerTotals::default();
-        for worker in &self.workers {
+        for worker in self.active() {
             let refused = worker.refused.read();
             totals.commands += refused;
             totals.errors += refused;
@@ -208,7 +213,7 @@ impl Stats {
 
     /// Returns the totals for one command.
     pub fn command(&self, command: usize) -> CommandTotals {
-        self.workers.iter().fold(CommandTotals::default(), |sum, worker| {
+        self.active().fold(CommandTotals::default(), |sum, worker| {
             let one = &worker.commands[command];
             CommandTotals {
                 calls: sum.calls + one.calls.read(),
@@ -226,7 +231,7 @@ impl Stats {
 
     /// Returns one command's latencies since the node started, or `None` if the command has never run.
     pub fn latencies(&self, command: usize) -> Option<Latencies> {
-        let mut histograms = self.workers.iter().filter_map(|w| w.commands[command].histogram.get()).peekable();
+        let mut histograms = self.active().filter_map(|w| w.commands[command].histogram.get()).peekable();
         histograms.peek()?;
         let mut sum = Latencies::default();
         for histogram in histograms {
@@ -239,7 +244,7 @@ impl Stats {
 
     /// Returns the total time that all requests spent in each stage.
     pub fn stages(&self) -> Stages {
-        let waited = |stage: usize| self.workers.iter().map(|worker| worker.waited[stage].read()).sum();
+        let waited = |stage: usize| self.active().map(|worker| worker.waited[stage].read()).sum();
         let [queue, node, replication] = [0, 1, 2].map(waited).map(Duration::from_nanos);
         let all = Duration::from_nanos(self.commands().iter().map(|totals| totals.nanoseconds).sum());
         Stages { queue, run: all.saturating_sub(queue + node + replication), node, replication }
@@ -248,7 +253,7 @@ impl Stats {
     /// Returns the number of error replies by error code.
     pub fn errors(&self) -> BTreeMap<Box<str>, u64> {
         let mut sum: BTreeMap<Box<str>, u64> = BTreeMap::new();
-        for worker in &self.workers {
+        for worker in self.active() {
             for (code, count) in worker.errors.lock().iter() {
                 *sum.entry(code.clone()).or_default() += count;
             }
@@ -258,14 +263,17 @@ impl Stats {
 
     /// Returns the request counts of the first `partitions` partitions.
     pub fn partition_ops(&self, partitions: usize) -> Vec<u64> {
-        let count = |p: usize| self.workers.iter().map(|w| w.partition_ops[p].read()).sum();
-        (0..partitions.min(PARTITIONS_MAX)).map(count).collect()
+        let mut sums = vec![0; partitions.min(PARTITIONS_MAX)];
+        for worker in self.active() {
+            sums.iter_mut().zip(&worker.partition_ops).for_each(|(sum, count)| *sum += count.read());
+        }
+        sums
     }
 
     /// Resets the per-partition counts. Called when the number of partitions changes, which maps partition ids to
     /// different slots.
     pub(crate) fn reset_partition_ops(&self) {
-        self.workers.iter().flat_map(|w| &w.partition_ops).for_each(Counter::reset);
+        self.active().flat_map(|w| &w.partition_ops).for_each(Counter::reset);
     }
 }
 

@@ -198,7 +198,7 @@ fn expired_entries_are_removed_in_background() {
     pass(Duration::from_millis(101));
     assert_eq!(client.run("GET k1"), "$-1\r\n", "each batch reads the clock again");
     for worker in 0..3 {
-        (0..50).for_each(|_| node.maintain(worker, 3));
+        (0..50).for_each(|_| _ = node.maintain(worker, 3));
     }
     assert_eq!(node.items(), 1);
     assert_eq!(node.traffic().expirations, 500);

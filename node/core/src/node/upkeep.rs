@@ -5,8 +5,8 @@
 //!
 //! A session may keep using the previous view until its batch ends. It can therefore write to a lost slot that has
 //! already been dropped, or write with an old namespace id to a slot that has already been reclassified. For this
-//! reason, reclassification starts [`GRACE`] after the view changes, and a scan of all slots once per second finds
-//! stray entries in lost slots.
+//! reason, reclassification starts [`GRACE`] after the view changes, and a scan of the other nodes' slots once per
+//! second finds stray entries.
 //!
 //! Reclassification processes at least one whole slot per step. A slot holds 1/16384 of the keys, unless a hash tag
 //! concentrates more keys in it. Dropping can pause and resume within a slot.
@@ -17,6 +17,7 @@ use dcache_engine::Engine;
 use dcache_protocol::namespace::{DATABASES, PINNED};
 use dcache_protocol::{SLOTS, Slot};
 use parking_lot::Mutex;
+use std::cell::{Cell, OnceCell};
 use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
@@ -26,7 +27,7 @@ use std::time::Duration;
 const GRACE: Duration = Duration::from_millis(200);
 
 /// Time budget for a step. The step stops at the first opportunity after exceeding it.
-const STEP_MAX: Duration = Duration::from_millis(1);
+const STEP_MAX: Duration = Duration::from_micros(120);
 
 /// Approximate number of entries that expiry examines per visit to a stripe.
 const EXPIRE_BATCH: usize = 256;
@@ -95,11 +96,17 @@ impl Upkeep {
         }
     }
 
-    /// Runs one step of background work. Returns `true` if this worker knows of remaining work.
+    /// Runs one step of background work. Returns `true` if it ran out of time.
     pub fn step(&self, node: &Node, worker: usize, workers: usize) -> bool {
         let begun = node.now();
-        let is_over = || node.now().saturating_sub(begun) >= STEP_MAX;
-        let mut is_done = !node.tick_replicas(worker, workers);
+        let (deadline, has_timed_out) = (OnceCell::new(), Cell::new(false));
+        // The budget starts with the first unfinished job, so that routine checks cannot use it up.
+        let is_over = || {
+            let now = node.now();
+            has_timed_out.set(now >= *deadline.get_or_init(|| now + STEP_MAX));
+            has_timed_out.get()
+        };
+        let mut is_done = !node.tick_replicas(worker, workers, &is_over);
         if node.expires.load(Relaxed) {
             is_done &= self.expire(node, worker, workers.max(1), &is_over);
         }
@@ -115,7 +122,10 @@ impl Upkeep {
                 }
             }
         }
-        !is_done || !self.is_idle()
+        if !is_done || !self.is_idle() {
+            node.mark_active();
+        }
+        has_timed_out.get()
     }
 
     /// Expires entries round-robin across the worker's stripes, so that a stripe with many expired entries does not
@@ -123,13 +133,20 @@ impl Upkeep {
     fn expire(&self, node: &Node, worker: usize, workers: usize, is_over: &dyn Fn() -> bool) -> bool {
         // Time is frozen for a running script, so nothing that it can see may expire while it runs.
         let now_ms = node.unix_ms().saturating_sub(node.scripts.longest_run_ms(node.now()));
+        let stripes = (worker..node.engine().stripes()).step_by(workers);
+        // A step may end after one stripe, so each starts at a different one.
+        let first = node.now().subsec_micros() as usize % stripes.len().max(1);
         for _ in 0..EXPIRE_ROUNDS {
             let mut is_done = true;
-            for stripe in (worker..node.engine().stripes()).step_by(workers) {
-                is_done &= node.engine().expire_step(stripe, now_ms, EXPIRE_BATCH).1;
+            for stripe in stripes.clone().skip(first).chain(stripes.clone().take(first)) {
+                let (removed, is_swept) = node.engine().expire_step(stripe, now_ms, EXPIRE_BATCH);
+                is_done &= is_swept;
+                if (removed > 0 || !is_swept) && is_over() {
+                    return false;
+                }
             }
-            if is_done || is_over() {
-                return is_done;
+            if is_done {
+                return true;
             }
         }
         false
@@ -241,12 +258,9 @@ impl Upkeep {
         if let Some(database) = outlived {
             self.outlived.lock().get_or_insert(Outlived { database, slot: 0, from: 0 });
         }
-        let strays = node
-            .engine()
-            .slot_stats()
-            .into_iter()
-            .filter(|(slot, items, _)| *items > 0 && Slot::new(*slot).is_some_and(|slot| !view.holds(slot)));
-        self.lost.lock().extend(strays.map(|(slot, ..)| (slot, 0)));
+        let foreign = view.slots_where(&view, |slot| !view.holds(slot)).map(Slot::number);
+        let strays: Vec<u16> = foreign.filter(|slot| node.engine().count_in_slot_of_all(*slot) > 0).collect();
+        self.lost.lock().extend(strays.into_iter().map(|slot| (slot, 0)));
     }
 
     /// Returns `true` if nothing is left to drop or reclassify.

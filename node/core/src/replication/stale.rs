@@ -15,9 +15,6 @@ use dcache_protocol::control::LossCause;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
 use std::time::Duration;
 
-/// Maximum time that a worker spends dropping stale entries in one tick.
-const TICK_MAX: Duration = Duration::from_millis(1);
-
 /// A partition with at most this many entries is cleared in a single step.
 const FEW: u64 = 1024;
 
@@ -99,13 +96,16 @@ impl Node {
     }
 
     /// Advances the sweeps of a worker's partitions for one tick. Returns `true` if any partition had stale entries.
-    pub(super) fn drop_some_stale<'p>(&self, partitions: impl Iterator<Item = &'p Partition>) -> bool {
-        let begun = self.now();
+    pub(super) fn drop_some_stale<'p>(
+        &self,
+        partitions: impl Iterator<Item = &'p Partition>,
+        is_over: &dyn Fn() -> bool,
+    ) -> bool {
         let mut had_some = false;
         for partition in partitions.filter(|partition| partition.has_stale.load(Relaxed)) {
             had_some = true;
             while partition.has_stale.load(Acquire) {
-                if self.now().saturating_sub(begun) >= TICK_MAX {
+                if is_over() {
                     return true;
                 }
                 // Skip the partition if its lock is taken, because the holder may be about to load data that must be

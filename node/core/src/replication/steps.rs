@@ -425,7 +425,7 @@ impl Node {
     }
 
     /// Ticks the state machines of this worker's partitions. Returns `true` if any work is pending.
-    pub(crate) fn tick_replicas(&self, worker: usize, workers: usize) -> bool {
+    pub(crate) fn tick_replicas(&self, worker: usize, workers: usize, is_over: &dyn Fn() -> bool) -> bool {
         let Some(partitions) = self.replication.partitions.get() else { return false };
         let (mut is_busy, now) = (false, self.now());
         let own = partitions.list.iter().enumerate().skip(worker).step_by(workers.max(1));
@@ -435,7 +435,7 @@ impl Node {
                 self.step(PartitionId(number as u16), partition, |replica, now, out| replica.tick(now, out));
             }
         }
-        is_busy |= self.drop_some_stale(partitions.list.iter().skip(worker).step_by(workers.max(1)));
+        is_busy |= self.drop_some_stale(partitions.list.iter().skip(worker).step_by(workers.max(1)), is_over);
         self.read_chunks();
         self.read_unreplicated_chunks();
         if worker == 0 {

@@ -251,7 +251,7 @@ impl Cluster {
 
     /// Runs maintenance, then delivers interest messages between the nodes until none remain.
     pub fn exchange_interests(&self) {
-        self.nodes.iter().for_each(|node| node.maintain(0, 1));
+        self.nodes.iter().for_each(|node| _ = node.maintain(0, 1));
         loop {
             let parts: Vec<_> = self
                 .nodes

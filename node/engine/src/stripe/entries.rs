@@ -85,6 +85,7 @@ impl Stripe {
         slot: u16,
     ) {
         let sweep_at_ms = self.sweep_due(self.segment(number).namespace, expires_at_ms);
+        self.next_sweep_ms = self.next_sweep_ms.min(sweep_at_ms);
         let segment = self.segment_mut(number);
         segment.len += bytes;
         segment.live += bytes;
@@ -401,6 +402,7 @@ impl Stripe {
         self.release(found.word, found.layout);
         let had_expiry = found.layout.has_expiry();
         let sweep_at_ms = self.sweep_due(namespace, draft.expires_at_ms);
+        self.next_sweep_ms = self.next_sweep_ms.min(sweep_at_ms);
         let segment = self.segment_mut(number);
         segment.len = segment.len.max((offset + old + capacity) as u32);
         let bytes = &mut segment.run.bytes_mut()[offset..offset + old + capacity];
@@ -500,7 +502,7 @@ impl Stripe {
     /// Schedules a sweep of all segments with expiring entries, after the reporting of removals was turned on.
     pub fn restart_sweep(&mut self) {
         for segment in self.segments.iter_mut().flatten().filter(|segment| segment.expires_at_ms != NEVER) {
-            segment.sweep_at_ms = 0;
+            (segment.sweep_at_ms, self.next_sweep_ms) = (0, 0);
         }
     }
 
@@ -521,6 +523,7 @@ impl Stripe {
         }
         let (number, offset) = (found.word.segment(), found.word.offset() as usize);
         let sweep_at_ms = self.sweep_due(self.segment(number).namespace, expires_at_ms);
+        self.next_sweep_ms = self.next_sweep_ms.min(sweep_at_ms);
         let segment = self.segment_mut(number);
         segment.expires_at_ms = segment.expires_at_ms.min(expires_at_ms);
         segment.sweep_at_ms = segment.sweep_at_ms.min(sweep_at_ms);

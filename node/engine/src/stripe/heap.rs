@@ -217,6 +217,7 @@ impl Stripe {
         self.note_tags(word);
         let segment = self.segment_mut(word.segment());
         segment.sweep_at_ms = segment.sweep_at_ms.min(soonest);
+        self.next_sweep_ms = self.next_sweep_ms.min(soonest);
     }
 
     /// Queues the hash at this offset for cleanup if it has expired fields. Returns when it must be checked again.

@@ -412,13 +412,22 @@ impl Stripe {
         }
     }
 
+    fn segment_to_sweep(&mut self, now_ms: u64) -> Option<usize> {
+        if now_ms < self.next_sweep_ms {
+            return None;
+        }
+        let times = self.segments.iter().map(|segment| segment.as_ref().map_or(NEVER, |segment| segment.sweep_at_ms));
+        let due = times.clone().position(|at| at <= now_ms);
+        self.next_sweep_ms = if due.is_some() { 0 } else { times.min().unwrap_or(NEVER) };
+        due
+    }
+
     /// Removes expired entries, visiting at most `max`. Returns the number removed, and whether all due work is done.
     pub fn sweep(&mut self, now_ms: u64, max: usize) -> (usize, bool) {
         let (mut visited, mut dropped) = (0, 0);
         while visited < max {
             if self.sweep.segment == NIL {
-                let due = |segment: &Option<Segment>| segment.as_ref().is_some_and(|s| s.sweep_at_ms <= now_ms);
-                let Some(number) = self.segments.iter().position(due) else { return (dropped, true) };
+                let Some(number) = self.segment_to_sweep(now_ms) else { return (dropped, true) };
                 self.sweep = Sweep { segment: number as u32, at: 0, soonest: NEVER, began_at_ms: now_ms };
             }
             let Sweep { segment: number, at, soonest, began_at_ms } = self.sweep;

@@ -30,6 +30,9 @@ use tokio::time::Instant;
 /// Interval between a worker's background maintenance runs, which remove expired keys and dropped slots.
 const MAINTAIN_INTERVAL: Duration = Duration::from_millis(10);
 
+/// Replaces `MAINTAIN_INTERVAL` while maintenance runs out of time. The runtime rounds it up to the next millisecond.
+const BACKLOG_INTERVAL: Duration = Duration::from_micros(200);
+
 /// Approximate interval at which a worker reports progress to the watchdog while the node is idle. It must be short
 /// enough to keep the lease (`state/watchdog.rs`).
 const IDLE_PROGRESS_INTERVAL: Duration = Duration::from_millis(150);
@@ -302,10 +305,11 @@ fn run(
         tokio::task::spawn_local(flush_when_due(worker.clone()));
         tokio::task::spawn_local(drive_rounds(worker.clone()));
         let mut stop = worker.shared.stop.clone();
-        let (mut iterated_at, mut iterations) = (Instant::now(), 0);
+        let (mut iterated_at, mut iterations, mut has_backlog) = (Instant::now(), 0, false);
         loop {
             let next = match worker.shared.core.is_idle() {
                 true => timers::after(iterated_at, IDLE_PROGRESS_INTERVAL),
+                false if has_backlog => iterated_at + BACKLOG_INTERVAL,
                 false => iterated_at + MAINTAIN_INTERVAL,
             };
             tokio::select! {
@@ -321,7 +325,7 @@ fn run(
                         continue;
                     }
                     iterations = 0;
-                    worker.shared.core.maintain(index, count);
+                    has_backlog = worker.shared.core.maintain(index, count);
                     worker.shared.replication_links.flush(&worker.shared.core);
                     worker.pulse.beat_when_due();
                     iterated_at = Instant::now();

@@ -190,7 +190,7 @@ impl Process {
             loop {
                 sleep(MS * 10).await;
                 world.net.awake(process.index).await;
-                process.with(|core| core.maintain(0, 1));
+                process.with(|core| _ = core.maintain(0, 1));
                 if world.setting.transfers.is_some() {
                     process.scripts_due.notify();
                 }

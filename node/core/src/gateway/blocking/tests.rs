@@ -31,7 +31,7 @@ fn hand_over(cluster: &Cluster, from: usize, to: usize) {
 fn has_no_waiters(cluster: &Cluster) -> bool {
     cluster.exchange_interests();
     fixture::pass(Duration::from_secs(2));
-    cluster.nodes.iter().for_each(|node| node.maintain(0, 1));
+    cluster.nodes.iter().for_each(|node| _ = node.maintain(0, 1));
     cluster.nodes.iter().all(|node| !node.blocking.has_waiters())
 }
 

@@ -130,7 +130,7 @@ fn pinning_or_unpinning_discards_existing_keys() {
     let upkeep = || {
         for node in &cluster.nodes {
             node.sample();
-            (0..100).for_each(|_| node.maintain(0, 1));
+            (0..100).for_each(|_| _ = node.maintain(0, 1));
         }
     };
     let mut client = gateway(&cluster);
@@ -225,7 +225,7 @@ fn pinned_keys_expire_and_misplaced_keys_are_dropped() {
     let mut client = cluster.client(0, ListenerKind::Gateway);
     let settle = || {
         fixture::pass(std::time::Duration::from_secs(5));
-        (0..2000).for_each(|_| cluster.nodes.iter().for_each(|node| node.maintain(0, 1)));
+        (0..2000).for_each(|_| cluster.nodes.iter().for_each(|node| _ = node.maintain(0, 1)));
         cluster.nodes.iter().map(|node| node.items()).sum::<u64>()
     };
     client.run("MSET q:old 1 other 1");

@@ -153,7 +153,7 @@ fn keys_do_not_expire_during_script() {
     NODE.set(Some(Arc::clone(&cluster.nodes[0])));
     let log = |_, _: &[u8]| {
         pass(Duration::from_secs(3));
-        NODE.with_borrow(|node| node.iter().for_each(|node| node.maintain(0, 1)));
+        NODE.with_borrow(|node| node.iter().for_each(|node| _ = node.maintain(0, 1)));
     };
     cluster.nodes[0].submit(0, &job, Arc::new(|| {}));
     let mut machine = Machine::new(&cluster.nodes[0], 0, Outside { pause: |_| (), log });
