@@ -6,8 +6,8 @@
 //!
 //! Scripts can run for a long time, so they run on dedicated script threads ([`Machine::run_next`]), each with its own
 //! Lua state. While a script holds a slot, nothing else runs on that slot (see `attempt.rs`); other slots are unaffected.
-//! As a fast path, the worker that received a script runs it directly ([`Machine::run_here`]) if its slots are free, it
-//! has repeatedly finished quickly, and its source bounds its running time ([`loop_free`]).
+//! As a fast path, the worker that received a script runs it directly ([`Machine::run_here`]) if its slots are free and
+//! it has repeatedly finished quickly. If it then takes too long or has to wait, it is undone and restarts on a thread.
 //!
 //! Scripts act through ordinary commands, so replication, events and memory limits apply as usual. Once a script
 //! exceeds the *busy limit*, requests that wait for its slots get `-BUSY`. `SCRIPT KILL` aborts a script that has not
@@ -33,6 +33,7 @@ pub(crate) mod queue;
 pub(crate) mod remote;
 mod repeats;
 pub(crate) mod run;
+mod stack;
 mod unlocked;
 
 pub use change::Proposal;

@@ -13,7 +13,6 @@ use crate::node::Node;
 use dcache_cluster::replication::{Body, Replica};
 use dcache_protocol::control::LossCause;
 use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
-use std::time::Duration;
 
 /// A partition with at most this many entries is cleared in a single step.
 const FEW: u64 = 1024;
@@ -159,6 +158,7 @@ mod tests {
     use dcache_engine::{NamespaceId, ValueRef};
     use dcache_protocol::{PartitionId, Slot, slot_of};
     use std::sync::Arc;
+    use std::time::Duration;
 
     /// Returns node 1, which is assigned a replica of node 0's partition 0.
     fn copying() -> Arc<Node> {
@@ -218,14 +218,14 @@ mod tests {
             let before = held(&node);
             pass(Duration::ZERO);
             // The clock is frozen, so one tick does all the work. The engine determines the size of each step.
-            node.tick_replicas(0, 1);
+            node.tick_replicas(0, 1, &|| false);
             assert!(held(&node) < before);
             steps += 1;
             assert!(steps <= 5_000 / 256 + 2);
         }
         assert!(deliver(&node, chunk()).is_some_and(|sent| matches!(sent.body, Body::Ack { seq: 7, .. })));
         assert_eq!(held(&node), 1);
-        node.tick_replicas(0, 1);
+        node.tick_replicas(0, 1, &|| false);
         assert_eq!(held(&node), 1, "synced entries are kept");
     }
 
@@ -250,7 +250,7 @@ mod tests {
         deliver(&node, chunk(attempt.wrapping_sub(1), 0, None));
         deliver(&node, chunk(attempt, 0, None));
         pass(Duration::ZERO);
-        node.tick_replicas(0, 1);
+        node.tick_replicas(0, 1, &|| false);
         assert_eq!(held(&node), FEW + 1, "synced entries are kept");
         assert!(deliver(&node, chunk(attempt, 1, Some(7))).is_some_and(|sent| matches!(sent.body, Body::Ack { .. })));
         assert_eq!(held(&node), FEW + 1);

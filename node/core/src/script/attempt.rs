@@ -68,9 +68,10 @@ impl Attempt {
     /// Starts the first attempt by asking for the job's declared local slots.
     pub(super) fn first(cx: &Context<'_>, job: &Job, on_conflict: OnConflict) -> (Box<Attempt>, Grant) {
         let held: Vec<u16> = job.slots.iter().copied().filter(|slot| is_mine(cx, *slot)).collect();
-        // Such a job meets no conflict after its first write, so it needs no undo data.
-        let is_contained =
-            job.script.as_ref().is_some_and(|script| script.is_straight || job.request().database & PINNED != 0);
+        // Such a job meets no conflict after its first write, so it needs no undo data. A worker, which never queues, must
+        // also be able to stop a loop.
+        let is_pinned = job.request().database & PINNED != 0 && on_conflict == OnConflict::Queue;
+        let is_contained = job.script.as_ref().is_some_and(|script| script.is_straight || is_pinned);
         let needs_undo = !is_contained || held.len() < job.slots.len() || job.spread.strong.is_some();
         let history = History { strong: job.spread.strong, ..History::default() };
         let mut attempt =

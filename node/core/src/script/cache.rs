@@ -4,7 +4,7 @@
 //! the cache is full.
 
 use super::declared::names_its_keys;
-use super::loop_free::{is_straight, leaves_libraries};
+use super::loop_free::is_straight;
 use data_encoding::HEXLOWER;
 use sha1::{Digest, Sha1};
 use std::collections::BTreeMap;
@@ -36,15 +36,13 @@ pub(crate) struct Script {
     is_kept: AtomicBool,
     /// Whether static analysis shows that the script neither repeats a statement nor waits for a slot.
     pub is_straight: bool,
-    /// Whether the script is known not to modify the shared Lua libraries.
-    pub leaves_libraries: bool,
     /// Number of short runs, reduced by [`LONG_COUNTS`] for each long run.
     short_runs: AtomicU32,
 }
 
 /// Maximum duration of a script run that counts as short. A script needs enough short runs before it may run on a
 /// worker.
-const SHORT: Duration = Duration::from_millis(1);
+pub(super) const SHORT: Duration = Duration::from_millis(1);
 
 /// Number of short runs required before a script may run on a worker.
 const SHORT_RUNS: u32 = 16;
@@ -182,7 +180,6 @@ impl Script {
             text: text.into(),
             is_kept: AtomicBool::new(false),
             is_straight: is_straight(text) && names_its_keys(text),
-            leaves_libraries: leaves_libraries(text),
             short_runs: AtomicU32::new(0),
         })
     }
@@ -198,7 +195,7 @@ impl Script {
     /// Returns whether the script may run on a worker, because it is expected to take no longer than an ordinary
     /// command.
     pub fn is_short(&self) -> bool {
-        self.is_straight && self.short_runs.load(Relaxed) >= SHORT_RUNS
+        self.short_runs.load(Relaxed) >= SHORT_RUNS
     }
 
     /// Records the duration of one run.

@@ -1,7 +1,6 @@
-//! Conversion between RESP replies and Lua values, following Redis's rules.
+//! Conversion of Lua values to RESP replies, following Redis's rules.
 
 use super::library::reply_error;
-use dcache_protocol::resp::parse::parse_integer;
 use dcache_protocol::resp::reply::{Reply, Version};
 use mlua::{Lua, Result, Table, Value};
 
@@ -15,108 +14,10 @@ const REPLY_BYTES_MAX: usize = 512 << 20;
 const ITEMS_KEPT: usize = 32;
 
 /// Creates the table `{err = text}`.
-pub(super) fn error_table(lua: &Lua, text: &[u8], is_counted: bool) -> Result<Value> {
+pub(super) fn error_table(lua: &Lua, text: &[u8]) -> Result<Value> {
     let table = lua.create_table()?;
     table.raw_set("err", lua.create_string(text)?)?;
-    if is_counted {
-        table.raw_set("ignore_error_stats_update", true)?;
-    }
     Ok(Value::Table(table))
-}
-
-/// Converts a command's complete reply to a Lua value. The state's memory limit is lifted during the conversion
-/// ([`super::machine::Unbounded`]), so this function checks memory use itself.
-pub(super) fn to_lua(lua: &Lua, reply: &[u8], version: Version) -> Result<Value> {
-    if reply.len() > super::machine::STATE_BYTES_MAX {
-        return Err(reply_error(super::machine::NO_MEMORY));
-    }
-    let mut rest = reply;
-    value_of(lua, &mut rest, version)
-}
-
-/// Number of elements converted between checks of the memory limit.
-const CHECK_INTERVAL: usize = 1024;
-
-fn check(lua: &Lua, index: usize) -> Result<()> {
-    match index.is_multiple_of(CHECK_INTERVAL) && super::machine::is_full(lua) {
-        true => Err(reply_error(super::machine::NO_MEMORY)),
-        false => Ok(()),
-    }
-}
-
-fn line<'r>(rest: &mut &'r [u8]) -> Option<(u8, &'r [u8])> {
-    let end = rest.iter().position(|&byte| byte == b'\r')?;
-    let (kind, text) = rest[..end].split_first()?;
-    *rest = rest.get(end + 2..)?;
-    Some((*kind, text))
-}
-
-fn malformed() -> mlua::Error {
-    reply_error("ERR incomplete reply from a command")
-}
-
-fn value_of(lua: &Lua, rest: &mut &[u8], version: Version) -> Result<Value> {
-    let (kind, text) = line(rest).ok_or_else(malformed)?;
-    let string = |bytes: &[u8]| lua.create_string(bytes);
-    let null = || if version == Version::Resp3 { Value::Nil } else { Value::Boolean(false) };
-    let field = |name: &str, value: Value| -> Result<Value> {
-        let table = lua.create_table_with_capacity(0, 1)?;
-        table.raw_set(name, value)?;
-        Ok(Value::Table(table))
-    };
-    let number = || parse_integer(text).ok_or_else(malformed);
-    match kind {
-        b':' => Ok(Value::Number(number()? as f64)),
-        b'+' => field("ok", Value::String(string(text)?)),
-        b'-' => error_table(lua, text, true),
-        b'$' | b'=' => {
-            let Ok(length) = usize::try_from(number()?) else { return Ok(null()) };
-            let bytes = rest.get(..length).ok_or_else(malformed)?;
-            *rest = rest.get(length + 2..).ok_or_else(malformed)?;
-            if kind == b'$' {
-                return Ok(Value::String(string(bytes)?));
-            }
-            let (format, text) = bytes.split_at_checked(4).ok_or_else(malformed)?;
-            let table = lua.create_table()?;
-            table.raw_set("string", string(text)?)?;
-            table.raw_set("format", string(&format[..3])?)?;
-            field("verbatim_string", Value::Table(table))
-        }
-        b'*' | b'>' | b'~' => {
-            let Ok(length) = usize::try_from(number()?) else { return Ok(null()) };
-            let table = lua.create_table_with_capacity(length.min(1 << 16), 0)?;
-            for index in 1..=length {
-                let value = value_of(lua, rest, version)?;
-                check(lua, index)?;
-                match kind {
-                    b'~' => table.raw_set(value, true)?,
-                    _ => table.raw_set(index, value)?,
-                }
-            }
-            if kind == b'~' { field("set", Value::Table(table)) } else { Ok(Value::Table(table)) }
-        }
-        b'%' => {
-            let pairs = usize::try_from(number()?).map_err(|_| malformed())?;
-            let table = lua.create_table()?;
-            for index in 1..=pairs {
-                let key = value_of(lua, rest, version)?;
-                let value = value_of(lua, rest, version)?;
-                check(lua, index)?;
-                if !key.is_nil() {
-                    table.raw_set(key, value)?;
-                }
-            }
-            field("map", Value::Table(table))
-        }
-        b'_' => Ok(Value::Nil),
-        b'#' => Ok(Value::Boolean(text == b"t")),
-        b',' => {
-            let text = std::str::from_utf8(text).map_err(|_| malformed())?;
-            field("double", Value::Number(text.parse().map_err(|_| malformed())?))
-        }
-        b'(' => field("big_number", Value::String(string(text)?)),
-        _ => Err(malformed()),
-    }
 }
 
 /// Appends a script's result as a reply. `own` is the RESP version that the script selected, which determines how

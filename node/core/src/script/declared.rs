@@ -1,5 +1,4 @@
-//! Static check that a script never has to wait for a key halfway through. Only such scripts may run on a worker, which
-//! cannot block.
+//! Static check that a script never has to wait for a key halfway through. Such a script needs no undo data.
 //!
 //! An undeclared key may be held by another script or owned by another node. Before the first write that is harmless,
 //! because the script can restart on a script thread. The check therefore covers the calls after the first write. Each

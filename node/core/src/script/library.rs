@@ -4,10 +4,9 @@
 //! with an `err` field, or a string with a source position.
 
 use super::cache::sum_of;
-use super::convert;
-use super::machine::ScriptHost;
-use dcache_protocol::resp::reply::push_integer;
-use dcache_protocol::resp::reply::{Version, write_double};
+use super::machine::{NO_ARGUMENT, ScriptHost};
+use super::{convert, stack};
+use dcache_protocol::resp::reply::Version;
 use mlua::{Error, Lua, MultiValue, Result, Table, Value};
 use std::rc::Rc;
 
@@ -20,15 +19,15 @@ pub(super) const MADE_BYTES_MAX: usize = 64 << 20;
 /// An error raised by a library function.
 #[derive(Clone, Debug)]
 pub(super) enum Raised {
-    /// The table `{err = text}`. `is_counted` is set for a command's error, which the error statistics already include.
-    Reply { text: Vec<u8>, is_counted: bool },
+    /// The table `{err = text}`.
+    Reply(Vec<u8>),
     /// A plain string.
     Text(Vec<u8>),
 }
 
 impl std::fmt::Display for Raised {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let (Raised::Reply { text, .. } | Raised::Text(text)) = self;
+        let (Raised::Reply(text) | Raised::Text(text)) = self;
         f.write_str(&String::from_utf8_lossy(text))
     }
 }
@@ -37,7 +36,7 @@ impl std::error::Error for Raised {}
 
 /// Returns an error that Lua sees as the table `{err = text}`.
 pub(super) fn reply_error(text: &str) -> Error {
-    Error::external(Raised::Reply { text: text.into(), is_counted: false })
+    Error::external(Raised::Reply(text.into()))
 }
 
 /// Returns a string error prefixed with the caller's source position, like `luaL_error`.
@@ -62,14 +61,7 @@ pub(super) fn argument_error(lua: &Lua, index: usize, function: &str, text: &str
 /// Converts a library error into the value that Lua code sees.
 pub(super) fn revealed(lua: &Lua, error: &Error) -> Result<Value> {
     match raised_of(error) {
-        Some(Raised::Reply { text, is_counted }) => {
-            let table = lua.create_table()?;
-            table.raw_set("err", lua.create_string(text)?)?;
-            if *is_counted {
-                table.raw_set("ignore_error_stats_update", true)?;
-            }
-            Ok(Value::Table(table))
-        }
+        Some(Raised::Reply(text)) => convert::error_table(lua, text),
         Some(Raised::Text(text)) => Ok(Value::String(lua.create_string(text)?)),
         None => {
             let text = match error {
@@ -87,80 +79,6 @@ fn raised_of(error: &Error) -> Option<&Raised> {
         Error::CallbackError { cause, .. } | Error::WithContext { cause, .. } => raised_of(cause),
         _ => None,
     }
-}
-
-/// Encodes the arguments of a call as a RESP request. Returns `false` if one is neither a string nor a number.
-fn encode(args: &MultiValue, out: &mut Vec<u8>) -> bool {
-    out.push(b'*');
-    push_integer(args.len() as i64, out);
-    out.extend_from_slice(b"\r\n");
-    let mut text = Vec::new();
-    let mut bulk = |bytes: &[u8]| {
-        out.push(b'$');
-        push_integer(bytes.len() as i64, out);
-        out.extend_from_slice(b"\r\n");
-        out.extend_from_slice(bytes);
-        out.extend_from_slice(b"\r\n");
-    };
-    for arg in args {
-        match arg {
-            Value::String(bytes) => bulk(&bytes.as_bytes()),
-            Value::Integer(number) => {
-                text.clear();
-                push_integer(*number, &mut text);
-                bulk(&text);
-            }
-            Value::Number(number) => {
-                text.clear();
-                write_double(*number, &mut text);
-                bulk(&text);
-            }
-            _ => return false,
-        }
-    }
-    true
-}
-
-const NOT_TEXT: &str = "ERR Lua redis lib command arguments must be strings or integers";
-const NO_ARGUMENT: &str = "ERR Please specify at least one argument for this redis lib call";
-
-/// Implements `redis.call` and, if `is_protected` is set, `redis.pcall`, which returns command errors instead of
-/// raising them.
-fn call(lua: &Lua, host: &ScriptHost, args: &MultiValue, is_protected: bool) -> Result<Value> {
-    let fails = |text: &str| match is_protected {
-        false => Err(reply_error(text)),
-        true => convert::error_table(lua, text.as_bytes(), false),
-    };
-    if args.is_empty() {
-        return fails(NO_ARGUMENT);
-    }
-    let mut request = host.take_buffer();
-    if !encode(args, &mut request) {
-        return fails(NOT_TEXT);
-    }
-    let mut reply = host.take_buffer();
-    let called = host.call(lua, &request, &mut reply);
-    host.give_buffer(request);
-    let value = match called {
-        Err(error) => return Err(error),
-        Ok(Some(text)) => fails(&text),
-        Ok(None) if reply.first() == Some(&b'-') => {
-            let text = reply[1..].strip_suffix(b"\r\n").unwrap_or(&reply[1..]);
-            match is_protected {
-                false => Err(Error::external(Raised::Reply { text: text.to_vec(), is_counted: true })),
-                true => convert::error_table(lua, text, true),
-            }
-        }
-        Ok(None) => {
-            let _unbounded = super::machine::Unbounded::new(lua);
-            convert::to_lua(lua, &reply, host.version())
-        }
-    };
-    if super::machine::is_full(lua) {
-        return Err(reply_error(super::machine::NO_MEMORY));
-    }
-    host.give_buffer(reply);
-    value
 }
 
 fn number_of(value: Option<&Value>) -> Option<f64> {
@@ -190,7 +108,7 @@ fn single(lua: &Lua, args: &MultiValue, field: &str) -> Result<Value> {
             let bytes = if field == "err" { coded(bytes) } else { bytes };
             table.raw_set(field, lua.create_string(bytes)?)?;
         }
-        _ => return convert::error_table(lua, b"ERR wrong number or type of arguments", false),
+        _ => return convert::error_table(lua, b"ERR wrong number or type of arguments"),
     }
     Ok(Value::Table(table))
 }
@@ -225,8 +143,8 @@ pub(super) fn redis(lua: &Lua, host: &Rc<ScriptHost>) -> Result<Table> {
         }
         redis.raw_set(name, lua.create_function(move |lua, args: MultiValue| run(lua, &host, &args))?)
     };
-    set("call", |lua, host, args| call(lua, host, args, false))?;
-    set("pcall", |lua, host, args| call(lua, host, args, true))?;
+    redis.raw_set("call", stack::call_function(lua, false)?)?;
+    redis.raw_set("pcall", stack::call_function(lua, true)?)?;
     set("error_reply", |lua, _, args| single(lua, args, "err"))?;
     set("status_reply", |lua, _, args| single(lua, args, "ok"))?;
     set("sha1hex", |lua, _, args| match (args.len(), args.front()) {
@@ -276,11 +194,10 @@ pub(super) fn redis(lua: &Lua, host: &Rc<ScriptHost>) -> Result<Table> {
         if args.is_empty() {
             return Err(reply_error(NO_ARGUMENT));
         }
-        let mut request = Vec::new();
-        if !encode(args, &mut request) {
+        let Some(words) = args.iter().map(text_of).collect::<Option<Vec<_>>>() else {
             return Err(reply_error("ERR redis.acl_check_cmd() require all arguments to be strings or numbers"));
-        }
-        let may_call = host.may_call(&request);
+        };
+        let may_call = host.may_call(&words);
         may_call.map(Value::Boolean).ok_or_else(|| reply_error("ERR Invalid command passed to redis.acl_check_cmd()"))
     })?;
     set("breakpoint", |_, _, _| Ok(Value::Boolean(false)))?;

@@ -1,4 +1,4 @@
-//! Static check that a script's source bounds its running time, so that it may run on a worker.
+//! Static check that a script's source bounds its running time, so that it needs no undo data on a worker.
 //!
 //! The check looks only at tokens. In a script without loops, function definitions or expensive library calls, each
 //! statement runs at most once, so the script takes about as long as the commands that it calls. Names built at run
@@ -33,12 +33,6 @@ const LONG: [&str; 21] = [
 /// Returns whether the Lua source contains nothing that can run for long.
 pub(super) fn is_straight(text: &[u8]) -> bool {
     has_none_of(text, &LONG)
-}
-
-/// Returns whether the Lua source is unable to modify the libraries that all scripts share. Only the `table` library
-/// has functions that can, and a loop-free script can reach it only by name.
-pub(super) fn leaves_libraries(text: &[u8]) -> bool {
-    is_straight(text) && has_none_of(text, &["table"])
 }
 
 /// Returns whether none of `words` occurs in the source, either as a name or as a complete string literal.
@@ -131,16 +125,6 @@ fn long_bracket(text: &[u8]) -> Option<(&[u8], &[u8])> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn possible_library_changes_are_detected() {
-        assert!(leaves_libraries(b"return redis.call('GET', KEYS[1]) -- of the table"));
-        for text in
-            ["table.insert(redis, 1)", "local t = _G['ta' .. 'ble']", "loadstring('ta' .. 'ble.insert(redis, 1)')()"]
-        {
-            assert!(!leaves_libraries(text.as_bytes()), "{text}");
-        }
-    }
 
     #[test]
     fn long_running_constructs_are_detected_anywhere() {

@@ -3,17 +3,20 @@
 //! [`ScriptHost`] gives library functions access to the node and the running script. A command called by a script runs
 //! as it would on a worker, with the thread's own view and the usual guards.
 //!
-//! A hook checks every few thousand instructions whether the script must be aborted. From then on it fires on every
+//! An instruction hook checks periodically whether the script must be aborted. From then on it fires on every
 //! line, so that `pcall` cannot keep the script alive. A Lua library function counts as one instruction however long it
 //! runs, so the expensive ones are replaced by versions that also check ([`strings`] and the prelude). The state's
 //! memory is limited, and a state that retains too much after a script is discarded.
 
 mod call;
 mod caller;
+mod request;
+
+pub(super) use request::{Argument, NO_ARGUMENT};
 
 use super::THREADS_MAX;
 use super::attempt::Attempt;
-use super::cache::Sum;
+use super::cache::{SHORT, Sum};
 use super::execute::Execution;
 use super::functions::{self, LoadedLibrary, Loading};
 use super::job::{AbortReason, Job};
@@ -22,10 +25,11 @@ use super::lualib::{bits, json, msgpack, strings, structs};
 use crate::clients::Wake;
 use crate::handlers::ClientState;
 use crate::node::Node;
-use dcache_protocol::resp::parse::{Limits, Parser};
+use crate::round::retry::Setback;
 use dcache_protocol::resp::reply::{Reply, Version};
 use mlua::state::{GcIncParams, GcMode};
 use mlua::{Error, Function, HookTriggers, Lua, LuaOptions, MultiValue, Result, StdLib, Table, Value, VmState};
+use request::ScriptRequest;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -42,6 +46,14 @@ const STATE_BYTES_KEPT: usize = 64 << 20;
 /// Number of Lua instructions between checks for an aborted script.
 const HOOK_INTERVAL: u32 = 10_000;
 
+/// The same on a worker, where other clients wait and a single instruction can be slow.
+const WORKER_HOOK_INTERVAL: u32 = 100;
+
+/// Number of checks after which a script leaves its worker, whatever the clock says.
+const WORKER_CHECKS_MAX: u32 = 200;
+
+const RESTART: &str = "ERR the script must be restarted";
+
 /// Maximum number of compiled scripts cached in one state.
 const COMPILED_MAX: usize = 1000;
 
@@ -50,7 +62,7 @@ const BUFFER_BYTES_KEPT: usize = 64 << 10;
 
 /// GC pause for short scripts: the heap may grow to this percentage of its live size between collections. It is high
 /// because short scripts leave little garbage. Longer scripts use Lua's default, `GC_PAUSE`.
-const GC_PAUSE_SHORT: i32 = 1000;
+const GC_PAUSE_SHORT: i32 = 500;
 const GC_PAUSE: i32 = 200;
 
 /// Lua's default.
@@ -100,13 +112,16 @@ pub(super) struct ScriptHost {
     /// Whether the script was stopped so that it can run again, here or elsewhere.
     is_abandoned: Cell<bool>,
     is_ending: Cell<bool>,
-    /// Whether a long script on this worker has switched the collector to `GC_PAUSE`.
+    /// Whether the collector's settings may have changed, by `collectgarbage` or for a long script on a worker.
     is_gc_changed: Cell<bool>,
     /// The job's start time in Unix milliseconds. All of its commands see this time.
     pub now_ms: Cell<u64>,
     version: Cell<Version>,
-    parser: RefCell<Parser>,
-    buffers: RefCell<Vec<Vec<u8>>>,
+    /// Number of times that the running script has been checked on a worker.
+    checks: Cell<u32>,
+    /// The script's latest command, and its reply.
+    request: RefCell<ScriptRequest>,
+    pub reply: RefCell<Vec<u8>>,
     /// The attempt of the current job.
     pub attempt: RefCell<Option<Box<Attempt>>>,
     /// Ends this thread's pause.
@@ -114,16 +129,8 @@ pub(super) struct ScriptHost {
 }
 
 impl ScriptHost {
-    pub fn take_buffer(&self) -> Vec<u8> {
-        self.buffers.borrow_mut().pop().unwrap_or_default()
-    }
-
-    pub fn give_buffer(&self, mut buffer: Vec<u8>) {
-        let mut buffers = self.buffers.borrow_mut();
-        if buffer.capacity() <= BUFFER_BYTES_KEPT && buffers.len() < 4 {
-            buffer.clear();
-            buffers.push(buffer);
-        }
+    pub fn is_abandoned(&self) -> bool {
+        self.is_abandoned.get()
     }
 
     /// Schedules a batched wake-up of the job's client.
@@ -164,12 +171,8 @@ impl ScriptHost {
         run(&mut Execution { host: self, view: &view, job, attempt, state })
     }
 
-    /// Aborts the script in a way that `pcall` cannot catch.
-    fn end(&self, lua: &Lua) -> Error {
-        self.is_abandoned.set(true);
-        self.is_ending.set(true);
-        tighten(lua);
-        reply_error("ERR the script must be restarted")
+    fn hook_triggers(&self) -> HookTriggers {
+        HookTriggers::new().every_nth_instruction(if self.is_worker() { WORKER_HOOK_INTERVAL } else { HOOK_INTERVAL })
     }
 
     fn gc_pause(&self) -> i32 {
@@ -182,38 +185,48 @@ impl ScriptHost {
 
     /// Fails if the script must be aborted. Long-running library functions call this periodically.
     pub fn check(&self, lua: &Lua) -> Result<()> {
-        self.hook(lua).map(drop)
+        self.reason_to_abort(lua).map_or(Ok(()), |why| Err(self.abort(lua, why)))
     }
 
-    /// The instruction hook, called every few thousand instructions. An error aborts the script.
-    fn hook(&self, lua: &Lua) -> Result<VmState> {
-        if self.is_worker()
-            && let Some(running) = self.running.borrow().as_ref()
-        {
-            if !running.job.has_written() {
-                return Err(self.end(lua));
-            }
-            // Check the time limit here, because this worker may be the one that would run the sweep.
-            if self.node.now().saturating_sub(running.job.began()) >= self.node.scripts.time_limit() {
-                running.job.end_by(AbortReason::TimeLimit);
-            }
-        }
-        // This script is slower than most, so do not delay the batched wake-ups any longer.
-        self.wake_completed();
-        if self.is_worker() && !self.is_gc_changed.replace(true) {
-            collect_at(lua, GC_PAUSE);
+    /// Returns the error that aborts the script, and makes sure that `pcall` cannot keep it alive.
+    fn abort(&self, lua: &Lua, why: &str) -> Error {
+        self.is_ending.set(true);
+        install(lua, HookTriggers::new().every_line().every_nth_instruction(1));
+        reply_error(why)
+    }
+
+    fn reason_to_abort(&self, lua: &Lua) -> Option<&'static str> {
+        let running = self.running.borrow();
+        match running.as_ref() {
+            Some(running) if self.is_worker() => self.limit_time_on_worker(lua, &running.job),
+            // This script is slower than most, so do not delay the batched wake-ups any longer.
+            _ => self.wake_completed(),
         }
         let is_late = self.loading.borrow().as_ref().is_some_and(|loading| self.node.now() > loading.until);
-        let why = match self.running.borrow().as_ref() {
-            Some(running) if running.job.end() != AbortReason::Not => stopped(&running.job),
-            _ if is_late => "ERR FUNCTION LOAD timeout",
-            _ if self.is_ending.get() => "ERR the script must be restarted",
-            _ => return Ok(VmState::Continue),
-        };
-        if !self.is_ending.replace(true) {
-            tighten(lua);
+        match running.as_ref() {
+            Some(running) if running.job.end() != AbortReason::Not => Some(stopped(&running.job)),
+            _ if is_late => Some("ERR FUNCTION LOAD timeout"),
+            _ => (self.is_ending.get() || self.is_abandoned.get()).then_some(RESTART),
         }
-        Err(reply_error(why))
+    }
+
+    /// Abandons a script that is too slow for a worker, unless it cannot be undone.
+    fn limit_time_on_worker(&self, lua: &Lua, job: &Job) {
+        let took = self.node.now().saturating_sub(job.began());
+        if self.checks.replace(self.checks.get().saturating_add(1)) < WORKER_CHECKS_MAX && took <= SHORT {
+            return;
+        }
+        if let Some(attempt) = self.attempt.borrow_mut().as_mut().filter(|attempt| attempt.can_undo(job)) {
+            attempt.round.setback.get_or_insert(Setback::Conflict);
+            return self.is_abandoned.set(true);
+        }
+        // Check the time limit here, because this worker may be the one that would run the sweep.
+        if took >= self.node.scripts.time_limit() {
+            job.end_by(AbortReason::TimeLimit);
+        }
+        if !self.is_gc_changed.replace(true) {
+            collect_at(lua, GC_PAUSE);
+        }
     }
 }
 
@@ -222,20 +235,17 @@ pub(super) fn stopped(job: &Job) -> &'static str {
         AbortReason::Killed if job.function().is_some() => "ERR Script killed by user with FUNCTION KILL.",
         AbortReason::Killed => "ERR Script killed by user with SCRIPT KILL.",
         AbortReason::TimeLimit => "ERR Script stopped: it ran longer than script-time-max",
-        AbortReason::Not => "ERR the script must be restarted",
+        AbortReason::Not => RESTART,
     }
 }
 
 fn install(lua: &Lua, triggers: HookTriggers) {
-    let hooked = lua.set_global_hook(triggers, |lua, debug| match lua.app_data_ref::<Rc<ScriptHost>>() {
+    let hooked = lua.set_global_hook(triggers, |lua, debug| {
+        let Some(host) = lua.app_data_ref::<Rc<ScriptHost>>() else { return Ok(VmState::Continue) };
+        let error = host.reason_to_abort(lua).map(|why| host.abort(lua, why));
         // Never interrupt the prelude (dcache's own Lua wrapper code): it is short, and it must report how the script
         // ended.
-        _ if debug.source().source.as_deref() == Some("=dcache") => Ok(VmState::Continue),
-        Some(host) => {
-            let host = Rc::clone(&host);
-            host.hook(lua)
-        }
-        None => Ok(VmState::Continue),
+        error.filter(|_| debug.source().source.as_deref() != Some("=dcache")).map_or(Ok(VmState::Continue), Err)
     });
     debug_assert!(hooked.is_ok());
 }
@@ -245,10 +255,6 @@ fn collect_at(lua: &Lua, pause: i32) {
     let usual = GcIncParams::default().pause(pause).step_multiplier(GC_STEP_MULTIPLIER);
     lua.gc_set_mode(GcMode::Incremental(usual));
     lua.gc_restart();
-}
-
-fn tighten(lua: &Lua) {
-    install(lua, HookTriggers::new().every_line().every_nth_instruction(1));
 }
 
 /// Checks that `text` compiles as a script. The error is the message for the client.
@@ -292,8 +298,8 @@ pub struct Machine {
 
 /// The Lua code to run.
 pub(super) enum ScriptTarget {
-    /// A compiled script, and whether it is known not to modify the shared libraries.
-    Script(Sum, bool),
+    /// A compiled script.
+    Script(Sum),
     /// A library function.
     Function(Function),
 }
@@ -323,8 +329,9 @@ impl Machine {
             is_gc_changed: Cell::new(false),
             now_ms: Cell::new(0),
             version: Cell::new(Version::Resp2),
-            parser: RefCell::new(Parser::new(Limits::default())),
-            buffers: RefCell::default(),
+            checks: Cell::new(0),
+            request: RefCell::default(),
+            reply: RefCell::default(),
             attempt: RefCell::default(),
             wake: Arc::new(move || current.unpark()),
         };
@@ -377,6 +384,7 @@ impl Machine {
         *host.running.borrow_mut() = Some(running);
         host.version.set(Version::Resp2);
         host.is_ending.set(false);
+        host.checks.set(0);
         let ended = self.run_in_state(target, name, keys, arguments, version);
         *host.running.borrow_mut() = None;
         self.tidy();
@@ -394,10 +402,10 @@ impl Machine {
         let own = Rc::clone(&self.host);
         let mut out = Vec::new();
         let result = self.state().and_then(|state| {
-            let (run, function, leaves_libraries) = match target {
-                ScriptTarget::Function(function) => (&state.run_function, function, false),
-                ScriptTarget::Script(sum, leaves_libraries) => match state.compiled.get(sum) {
-                    Some((function, _)) => (&state.run, function, *leaves_libraries),
+            let (run, function) = match target {
+                ScriptTarget::Function(function) => (&state.run_function, function),
+                ScriptTarget::Script(sum) => match state.compiled.get(sum) {
+                    Some((function, _)) => (&state.run, function),
                     None => return Ok(()),
                 },
             };
@@ -405,17 +413,7 @@ impl Machine {
             if bytes > STATE_BYTES_MAX {
                 return Err(reply_error(NO_MEMORY));
             }
-            let unbounded = Unbounded::new(&state.lua);
-            let list = |args: &[&[u8]]| -> Result<Table> {
-                let table = state.lua.create_table_with_capacity(args.len(), 0)?;
-                for (arg, index) in args.iter().zip(1..) {
-                    table.raw_set(index, state.lua.create_string(arg)?)?;
-                }
-                Ok(table)
-            };
-            let (keys, arguments) = (list(keys)?, list(arguments)?);
-            drop(unbounded);
-            let (is_ok, value): (bool, Value) = run.call((function.clone(), keys, arguments, leaves_libraries))?;
+            let (is_ok, value) = super::stack::run(&state.lua, run, function, [keys, arguments])?;
             if is_ok {
                 super::convert::to_reply(&value, own.version.get(), &mut Reply::new(&mut out, version))?;
                 return Ok(());
@@ -439,17 +437,21 @@ impl Machine {
         if self.host.is_ending.replace(false)
             && let Some(state) = &self.state
         {
-            install(&state.lua, HookTriggers::new().every_nth_instruction(HOOK_INTERVAL));
+            install(&state.lua, self.host.hook_triggers());
         }
     }
 
     /// Prepares the state for the next script.
     pub(super) fn tidy(&mut self) {
         self.calm();
+        self.host.request.borrow_mut().clear();
+        if self.host.reply.borrow().capacity() > BUFFER_BYTES_KEPT {
+            self.host.reply.take();
+        }
         let Some(state) = &self.state else { return };
         json::reset(&state.lua);
         // Restarting the collector triggers a collection, so skip it if no script can have changed the GC settings.
-        if self.host.is_gc_changed.replace(false) || !self.host.is_worker() {
+        if self.host.is_gc_changed.replace(false) {
             collect_at(&state.lua, self.host.gc_pause());
         }
         let mut used = state.lua.used_memory();
@@ -502,12 +504,14 @@ impl Interpreter {
             table.raw_set("currentline", line)?;
             Ok(Some(table))
         })?;
+        let owner = Rc::clone(host);
+        let note_gc_change = lua.create_function(move |_, ()| Ok(owner.is_gc_changed.replace(true)))?;
         let prelude = lua.load(include_str!("prelude.lua")).set_name("=dcache");
         let (environment, run, library_environment, load, run_function) =
-            prelude.call((ours, revealed, is_compiled, place, loading))?;
+            prelude.call((ours, revealed, is_compiled, place, loading, note_gc_change))?;
         lua.set_memory_limit(STATE_BYTES_MAX)?;
         collect_at(&lua, host.gc_pause());
-        install(&lua, HookTriggers::new().every_nth_instruction(HOOK_INTERVAL));
+        install(&lua, host.hook_triggers());
         Ok(Interpreter {
             lua,
             environment,
@@ -522,35 +526,10 @@ impl Interpreter {
     }
 }
 
-/// Guard that lifts the state's memory limit until it is dropped.
-///
-/// The caller knows the size of the values that it creates and checks it itself. Under a limit, mlua creates each value
-/// in its own protected call, which costs more than the value does.
-pub(super) struct Unbounded<'a>(&'a Lua);
-
-impl Unbounded<'_> {
-    pub fn new(lua: &Lua) -> Unbounded<'_> {
-        // This fails only for states that use an external allocator.
-        let _ = lua.set_memory_limit(0);
-        Unbounded(lua)
-    }
-}
-
-impl Drop for Unbounded<'_> {
-    fn drop(&mut self) {
-        let _ = self.0.set_memory_limit(STATE_BYTES_MAX);
-    }
-}
-
 /// Approximate memory overhead of a Lua string, in bytes.
 const VALUE_BYTES: usize = 64;
 
 pub(super) const NO_MEMORY: &str = "ERR not enough memory for the script";
-
-/// Returns whether the state exceeds its memory limit.
-pub(super) fn is_full(lua: &Lua) -> bool {
-    lua.used_memory() > STATE_BYTES_MAX
-}
 
 /// Writes the error that a script raised, in Redis's format.
 fn write_failure(value: &Value, name: &str, reply: &mut Reply<'_>) -> Result<()> {

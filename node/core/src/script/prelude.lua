@@ -1,9 +1,9 @@
--- What a script finds around it, as Redis has it: nothing of the outside, and nothing that it can change for the next script.
--- Run once for each Lua state, given: the libraries made outside, what turns their errors into values, what tells whether a text is
--- compiled code, what tells of a place in the stack, what `redis` is while a library of functions loads.
+-- Builds the sandbox in which scripts run, once per Lua state. As in Redis, a script cannot reach the outside or change anything
+-- for the next script. A read-only table is an empty proxy in front of the real one.
 --
--- A table that scripts may read only is an empty one in front of the real one.
-local libraries, revealed, is_compiled, getinfo, loading_redis = ...
+-- The arguments are the Rust libraries, functions that unwrap their errors, detect bytecode and inspect the stack, the `redis` table
+-- for loading a function library, and a function that reports a use of the garbage collector.
+local libraries, revealed, is_compiled, getinfo, loading_redis, note_gc_change = ...
 
 local type, rawget, next, select, tostring = type, rawget, next, select, tostring
 local error = error
@@ -144,7 +144,13 @@ function globals.load(give, name)
   return placed(run, why, kept)
 end
 
-for _, name in ipairs { 'assert', 'collectgarbage', 'error', 'gcinfo', 'getmetatable', 'ipairs', 'rawequal', 'select', 'tonumber',
+local collectgarbage = collectgarbage
+function globals.collectgarbage(...)
+  note_gc_change()
+  return collectgarbage(...)
+end
+
+for _, name in ipairs { 'assert', 'error', 'gcinfo', 'getmetatable', 'ipairs', 'rawequal', 'select', 'tonumber',
   'tostring', 'type', '_VERSION' } do
   globals[name] = _G[name]
 end
@@ -179,7 +185,10 @@ function tables.sort(list, before, ...)
   if before == nil and type(list) == 'table' and #list > SORTED_AT_ONCE_MAX then before = is_less end
   return real_sort(list, before, ...)
 end
+-- This is the only function that can add to a proxy.
+local is_proxy_changed = false
 function tables.insert(list, ...)
+  if behind[list] then is_proxy_changed = true end
   local count, at = select('#', ...), ...
   -- Elements are moved from there on, whether there are any or not.
   if count == 2 and type(at) == 'number' and at < -MOVED_MAX then
@@ -220,8 +229,10 @@ local function handle(value)
   return value
 end
 
--- What a script put into the tables it may only read, by ways that nothing watches.
+-- Removes what a script has inserted into the proxies.
 local function tidy()
+  if not is_proxy_changed then return end
+  is_proxy_changed = false
   for i = 1, #fronts do
     local front = fronts[i]
     local key = real_next(front)
@@ -232,12 +243,12 @@ local function tidy()
   end
 end
 
-local function run(script, keys, arguments, leaves_libraries)
+local function run(script, keys, arguments)
   globals.KEYS = keys
   globals.ARGV = arguments
   local ok, value = real_xpcall(script, handle)
   globals.KEYS, globals.ARGV = nil, nil
-  if not leaves_libraries then tidy() end
+  tidy()
   return ok, value
 end
 

@@ -139,7 +139,11 @@ impl Machine {
             now: if self.host.is_worker() { now } else { node.now() },
             wake: None,
         };
-        let result = match outcome.unwrap_or(ScriptOutcome::Refused(WireError::Syntax)) {
+        let outcome = outcome.unwrap_or(ScriptOutcome::Refused(WireError::Syntax));
+        if attempt.remote_calls > 0 || self.host.is_worker() && matches!(outcome, ScriptOutcome::Refused(_)) {
+            job.script.iter().for_each(|script| script.note_run(Duration::MAX));
+        }
+        let result = match outcome {
             ScriptOutcome::Replied(bytes) => {
                 // The gateway repeats the request if another node has the script.
                 if bytes.starts_with(b"-NOSCRIPT") && !view.owns_everything() {
@@ -153,7 +157,6 @@ impl Machine {
             }
             // The script is too slow for a worker, or would have to wait there.
             ScriptOutcome::Refused(_) if self.host.is_worker() && !job.has_written() => {
-                job.script.iter().for_each(|script| script.note_run(Duration::MAX));
                 attempt.discard(&cx);
                 return false;
             }
@@ -335,7 +338,7 @@ impl Machine {
         }
         let name = match &target {
             ScriptTarget::Function(_) => name.as_deref(),
-            ScriptTarget::Script(sum, _) => std::str::from_utf8(sum).ok(),
+            ScriptTarget::Script(sum) => std::str::from_utf8(sum).ok(),
         };
         let name = name.unwrap_or_default();
         let (state, is_one_slot, first_slot) =
@@ -356,7 +359,7 @@ impl Machine {
         if !script.is_kept() {
             node.scripts.cache.lock().add_evaluated(&script);
         }
-        let target = ScriptTarget::Script(script.sum, script.leaves_libraries);
+        let target = ScriptTarget::Script(script.sum);
         Ok(Ready { target, rules, name: None, keys })
     }
 }

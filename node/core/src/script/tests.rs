@@ -112,18 +112,11 @@ fn library_output_size_is_bounded() {
         let reply = eval(&mut client, &format!("{nested}{call}"), &[]);
         assert!(reply.starts_with("-ERR user_script:1: ") && reply.contains(why), "{call}: {reply}");
     }
-    let lua = mlua::Lua::new();
-    let reply = vec![0; super::machine::STATE_BYTES_MAX + 1];
-    let made = super::convert::to_lua(&lua, &reply, dcache_protocol::resp::reply::Version::Resp2);
-    assert!(made.is_err_and(|error| error.to_string().contains("not enough memory")));
-    let many = [&b"*5000000\r\n"[..], &b":1\r\n".repeat(5000)].concat();
-    let ballast = lua.create_string(vec![0; super::machine::STATE_BYTES_MAX]).expect("this state has no memory limit");
-    let made = super::convert::to_lua(&lua, &many, dcache_protocol::resp::reply::Version::Resp2);
-    assert!(
-        made.is_err_and(|error| error.to_string().contains("not enough memory")),
-        "conversion stops before the end of the reply"
-    );
-    drop(ballast);
+    client.run("SETRANGE big 1000000 x");
+    let hoard =
+        "local t = {} for i = 1, 400 do redis.call('setrange', 'big', 0, i) t[i] = redis.call('get', 'big') end";
+    assert!(eval(&mut client, hoard, &[]).contains("not enough memory"));
+    assert_eq!(eval(&mut client, "return #redis.call('get', 'big')", &[]), ":1000001\r\n");
 }
 
 #[test]

@@ -486,6 +486,11 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
+    /// Creates arguments from their `ranges` within `bytes`.
+    pub fn new(bytes: &'a [u8], ranges: &'a [Range<u32>]) -> Args<'a> {
+        Args { bytes, ranges }
+    }
+
     /// Returns the number of arguments.
     pub fn len(&self) -> usize {
         self.ranges.len()

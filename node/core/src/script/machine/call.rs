@@ -1,6 +1,6 @@
 //! `redis.call`: checks that a script may run a command, runs it, and counts it.
 
-use super::{RunningScript, ScriptHost, ScriptRules};
+use super::{Argument, RESTART, RunningScript, ScriptHost, ScriptRules};
 use crate::clients::subscribed::SubscriptionKind;
 use crate::command::{self, Command, Flags, Gateway, InternalFlags};
 use crate::monitoring::stages::Stages;
@@ -8,48 +8,50 @@ use crate::monitoring::stats::CommandOutcome;
 use crate::route::Route;
 use crate::script::execute::Execution;
 use dcache_protocol::error::WireError;
-use dcache_protocol::resp::parse::{Args, Limits, Parser, Progress};
+use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
-use mlua::Lua;
 use std::time::Duration;
 
 const UNKNOWN: &str = "ERR Unknown Redis command called from script";
 
 impl ScriptHost {
-    /// Runs one command for the script. Returns `Ok(Some(message))` if the command was refused, and `Err` if the script
-    /// must be aborted.
-    pub fn call(&self, lua: &Lua, request: &[u8], reply: &mut Vec<u8>) -> mlua::Result<Option<String>> {
-        let mut parser = self.parser.borrow_mut();
-        if !matches!(parser.parse(request), Ok(Progress::Request { .. })) {
-            *parser = Parser::new(Limits::default());
-            return Ok(Some("ERR the request exceeds the protocol limits".into()));
-        }
-        let args = parser.args(request);
-        let Some(command) = command::find(args) else { return Ok(Some(misfit(args).into())) };
+    /// Runs one command for the script, and stores its reply in `self.reply`. If the command was refused, stores the
+    /// reason instead and returns `false`.
+    #[inline]
+    pub fn call<'a>(&self, arguments: impl Iterator<Item = Option<Argument<'a>>>) -> bool {
+        let (mut request, mut reply) = (self.request.borrow_mut(), self.reply.borrow_mut());
+        reply.clear();
+        let result = request.set(arguments).map_err(String::from).and_then(|args| self.check_and_run(args, &mut reply));
+        result.map_err(|why| *reply = why.into()).is_ok()
+    }
+
+    fn check_and_run(&self, args: Args<'_>, reply: &mut Vec<u8>) -> Result<(), String> {
+        let command = command::find(args).ok_or_else(|| misfit(args))?;
         let mut running = self.running.borrow_mut();
-        let Some(running) = running.as_mut() else {
-            return Ok(Some("ERR redis.call/pcall can only be called inside a script invocation".into()));
-        };
+        let running = running.as_mut().ok_or("ERR redis.call/pcall can only be called inside a script invocation")?;
         if self.is_abandoned.get() {
-            return Err(self.end(lua));
+            return Err(RESTART.into());
         }
         if let Some(why) = refusal(command, running.rules).or_else(|| self.denial(command, args, running)) {
-            return Ok(Some(why));
+            return Err(why);
         }
         if running.is_one_slot
             && let Some(why) = self.slot_refusal(command, args, running)
         {
-            return Ok(Some(why.into()));
+            return Err(why.into());
         }
         let RunningScript { job, state, rules, .. } = running;
         state.version = self.version.get();
         match self.execution(job, state, |execution| self.run(execution, *rules, command, args, reply)) {
-            Ok(refusal) => Ok(refusal),
-            Err(WireError::NotServing | WireError::NoLease) => Err(self.end(lua)),
+            Ok(refusal) => refusal.map_or(Ok(()), Err),
+            Err(WireError::NotServing | WireError::NoLease) => {
+                self.is_abandoned.set(true);
+                Err(RESTART.into())
+            }
             Err(error) => {
                 reply.clear();
                 Reply::new(reply, Version::Resp2).error(&error);
-                Ok(None)
+                Ok(())
             }
         }
     }

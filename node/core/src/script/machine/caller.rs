@@ -1,11 +1,11 @@
 //! ACL checks for scripts. A script has the permissions of the user who runs it.
 
-use super::{RunningScript, ScriptHost};
+use super::{Argument, RunningScript, ScriptHost};
 use crate::access::acl_log::DenialContext;
 use crate::access::permissions::Scope;
 use crate::access::{denied_text, sort_text};
 use crate::command::{self, Command};
-use dcache_protocol::resp::parse::{Args, Progress};
+use dcache_protocol::resp::parse::Args;
 
 impl ScriptHost {
     /// Returns the error message if the script's user may not run this command.
@@ -22,11 +22,10 @@ impl ScriptHost {
         Some(format!("ERR ACL failure in script: {}", denied_text(denied, permissions, command)))
     }
 
-    /// Returns whether the script's user may run `request`, or `None` if it is not a valid command.
-    pub fn may_call(&self, request: &[u8]) -> Option<bool> {
-        let mut parser = self.parser.borrow_mut();
-        let Ok(Progress::Request { .. }) = parser.parse(request) else { return None };
-        let args = parser.args(request);
+    /// Returns whether the script's user may run `words`, or `None` if it is not a valid command.
+    pub fn may_call(&self, words: &[Vec<u8>]) -> Option<bool> {
+        let mut request = self.request.borrow_mut();
+        let args = request.set(words.iter().map(|word| Some(Argument::Bytes(word)))).ok()?;
         let command = command::find(args)?;
         let running = self.running.borrow();
         let Some(running) = running.as_ref() else { return Some(true) };

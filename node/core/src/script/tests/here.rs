@@ -35,6 +35,7 @@ fn run_here(cluster: &Cluster, job: &Arc<Job>) -> Option<String> {
 /// Runs a job as a script thread would. Each line that the script logs advances the clock by 5 seconds.
 fn run_on_a_thread(cluster: &Cluster, job: &Arc<Job>) -> String {
     cluster.nodes[0].submit(0, job, Arc::new(|| {}));
+    cluster.nodes[0].poll_rounds(0);
     let outside = Outside { pause: |_| (), log: |_, _| pass(Duration::from_secs(5)) };
     let mut machine = Machine::new(&cluster.nodes[0], 0, outside);
     while machine.run_next() {}
@@ -51,7 +52,7 @@ fn make_known(cluster: &Cluster, script: &str, key: &str) {
 }
 
 #[test]
-fn worker_runs_only_short_loop_free_scripts() {
+fn worker_runs_only_scripts_measured_as_short() {
     let cluster = Cluster::new(1);
     let script = "return redis.call('incr', KEYS[1])";
     let job = job_of(&cluster, &["EVAL", script, "1", "k"]);
@@ -65,9 +66,21 @@ fn worker_runs_only_short_loop_free_scripts() {
     let looping = "for i = 1, 1 do redis.call('incr', KEYS[1]) end return redis.call('get', KEYS[1])";
     make_known(&cluster, looping, "k");
     let job = job_of(&cluster, &["EVAL", looping, "1", "k"]);
-    assert_eq!(run_here(&cluster, &job), None, "a script with a loop could run forever");
-    let mut client = cluster.client(0, ListenerKind::Gateway);
-    assert_eq!(client.call(&["GET", "k"]), "$2\r\n34\r\n", "the declined job had no effect");
+    assert_eq!(run_here(&cluster, &job).as_deref(), Some("$2\r\n35\r\n"));
+}
+
+#[test]
+fn long_loop_is_undone_and_restarts_on_a_thread() {
+    let spin = "for i = 1, 1e5 do end";
+    let caught = format!("repeat until pcall(function() {spin} end)");
+    for slow in [spin, &caught, &format!("repeat until pcall(coroutine.wrap(function() {caught} end))")] {
+        let cluster = Cluster::new(1);
+        let script = format!("local n = redis.call('incr', KEYS[1]) if ARGV[1] then {slow} end return n");
+        make_known(&cluster, &script, "k");
+        let job = job_of(&cluster, &["EVAL", &script, "1", "k", "slow"]);
+        assert_eq!(run_here(&cluster, &job), None);
+        assert_eq!(run_on_a_thread(&cluster, &job), ":17\r\n", "{slow}");
+    }
 }
 
 #[test]
@@ -114,7 +127,12 @@ fn worker_never_waits_for_undeclared_key() {
     let script = "redis.call('incr', KEYS[1]) if ARGV[1] then return redis.call('incr', ARGV[1]) end return 1";
     make_known(&cluster, script, "k");
     let job = |other| job_of(&cluster, &["EVAL", script, "1", "k", other]);
-    assert_eq!(run_here(&cluster, &job("free")), None, "the script uses an undeclared key after a write");
+    assert_eq!(run_here(&cluster, &job("free")).as_deref(), Some(":1\r\n"));
+    let (taken, blocked) = (hold(node, "taken"), job("taken"));
+    assert_eq!(run_here(&cluster, &blocked), None);
+    drop(taken);
+    assert_eq!(run_on_a_thread(&cluster, &blocked), ":1\r\n");
+    assert_eq!(cluster.client(0, ListenerKind::Gateway).request("GET k"), "$2|18|", "the first attempt was undone");
     let taken = hold(node, "taken");
     let reading = "if ARGV[1] then redis.call('get', ARGV[1]) end return redis.call('incr', KEYS[1])";
     make_known(&cluster, reading, "l");

@@ -26,7 +26,7 @@ fn serving(mut metadata: Metadata) -> (Arc<Node>, Metadata) {
     let node = fixture::node(0, &metadata);
     node.publish(Arc::new(metadata.clone()), None);
     fixture::lease(&node);
-    node.tick_replicas(0, 1);
+    node.tick_replicas(0, 1, &|| false);
     (node, metadata)
 }
 
