@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Server CPU of a request in several settings side by side, and what a crowd of new TLS clients costs the others.
 
-    costs.py [--rounds N] [--parts plain,rules,tags,tls,crowd,growth,observing,cores,tail] [--before DCACHE] [--valkey VALKEY_SERVER]
+    costs.py [--rounds N] [--parts plain,scripts,rules,tags,tls,crowd,growth,observing,cores,tail] [--before DCACHE] [--valkey VALKEY_SERVER]
              PATH_TO_DCACHE
 
 One server thread on one core, redis-benchmark on another; 50 connections, pipeline 16, 100,000 keys of 100 B unless a line says otherwise.
@@ -22,6 +22,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from typing import Any
 
+from scripts import BUCKET
 from tags import Client, Server, start
 
 DOORS = "--gateway 127.0.0.1:{port} --control 127.0.0.1:{control} --listen 127.0.0.1:0 --peers 127.0.0.1:0"
@@ -180,6 +181,17 @@ class Bench(ExitStack):
 
     def operate(self, node: Server, words: str) -> None:
         subprocess.run([self.args.dcache, *words.split(), "--endpoint", f"127.0.0.1:{node.port + 1}"], check=True, capture_output=True)
+
+    def scripts(self) -> None:
+        servers = {"Valkey": self.valkey(), "dcache": self.node()}
+        if self.args.before:
+            servers["before"] = self.node(program=self.args.before)
+        for title, script in (("token bucket", BUCKET), ("the same with a loop", f"for i = 1, 2 do end {BUCKET}")):
+            cases = []
+            for name, server in servers.items():
+                digest = subprocess.check_output(["redis-cli", "-p", str(server.port), "SCRIPT", "LOAD", script], text=True)
+                cases.append(Case(name, server, f"-r 10000 EVALSHA {digest} 1 bucket:__rand_int__ 1000 10 100"))
+            self.compare(title, cases, 24_000)
 
     def growth(self) -> None:
         small, large = self.node(), self.node()
