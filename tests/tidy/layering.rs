@@ -52,7 +52,7 @@ fn server_modules_import_downwards() {
 
 #[test]
 fn data_plane_modules_import_downwards() {
-    assert_eq!(upward_imports("node/io/src", "data state persist net telemetry sys error"), BTreeSet::new());
+    assert_eq!(upward_imports("node/io/src", "data state persist net event_loop telemetry sys error"), BTreeSet::new());
 }
 
 #[test]

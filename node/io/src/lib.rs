@@ -9,6 +9,7 @@
 //! state       state shared by all threads
 //! persist     partition files, the invalidation log, snapshots
 //! net         plain and TLS streams, certificates
+//! event_loop  a worker's tasks, sockets and timers
 //! telemetry   the log and the audit log
 //! sys         the operating system: clocks, threads, timers, sockets
 //! error       startup errors
@@ -16,6 +17,7 @@
 
 pub mod data;
 pub mod error;
+mod event_loop;
 pub mod net;
 pub mod persist;
 pub mod state;

@@ -135,7 +135,7 @@ impl Sentinel {
                 Stream::new(Incoming { stream: stream.into_std()?, session: Some(Box::new(session.into())) })?
             }
             Some((_, TlsMode::Required)) => return stream.write_all(format!("-ERR {TLS_ONLY}\r\n").as_bytes()).await,
-            _ => Stream::Plain(stream),
+            _ => Stream::new(Incoming::plain(stream.into_std()?))?,
         };
         match protected_mode::refusal(shared, ListenerKind::Gateway)
             .filter(|_| protected_mode::is_remote(remote, local))

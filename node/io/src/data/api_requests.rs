@@ -4,6 +4,7 @@
 //! data links.
 
 use crate::data::worker::Worker;
+use crate::event_loop::{self, sleep, timeout};
 use crate::state::api_queue::ApiRequest;
 use dcache_core::clients::Wake;
 use dcache_core::replication::commit_wait::{CommitWait, HeldReplies};
@@ -13,7 +14,6 @@ use futures_util::future::join_all;
 use std::rc::Rc;
 use std::sync::Arc;
 use tokio::sync::Notify;
-use tokio::time::{sleep, timeout};
 
 /// Maximum number of API requests that run concurrently.
 const RUNNING_MAX: usize = 64;
@@ -25,7 +25,7 @@ pub async fn run(worker: Rc<Worker>) {
     while let Some(ApiRequest { request, reply }) = receiver.recv().await {
         let Ok(place) = places.clone().acquire_owned().await else { return };
         let worker = worker.clone();
-        tokio::task::spawn_local(async move {
+        event_loop::spawn(async move {
             // The caller may have stopped waiting for the reply.
             let _ = reply.send(execute(&worker, &request).await);
             drop(place);

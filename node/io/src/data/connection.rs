@@ -32,6 +32,7 @@ use crate::data::prefetch_batch;
 use crate::data::rdb_sync;
 use crate::data::reply_queue::{Outbox, SLICES_MAX};
 use crate::data::worker::Worker;
+use crate::event_loop;
 use crate::net::stream::Stream;
 use crate::state::{BufferAccount, LARGE_BYTES, Shared};
 use crate::sys::waker::TaskNotify;
@@ -120,7 +121,7 @@ pub async fn serve(stream: Stream, listener_kind: Option<ListenerKind>, worker: 
         paused_until: None,
         waits: false,
         gathers_until: None,
-        wake: worker.gathered(wake),
+        wake,
         worker,
         notify,
     };
@@ -267,7 +268,7 @@ impl Connection {
                 let event = poll_fn(|context| self.poll_event(next_wait, may_read, context));
                 match deadline {
                     None => event.await?,
-                    Some(deadline) => match tokio::time::timeout_at(deadline.into(), event).await {
+                    Some(deadline) => match event_loop::timeout_at(deadline, event).await {
                         Ok(event) => event?,
                         Err(_) if unread == Some(deadline) => {
                             self.cut(&self.shared.cut.stalled, "it did not read its replies in time");
@@ -442,7 +443,7 @@ impl Connection {
         let worker = self.worker.clone();
         let member = {
             let input = &worker.scratch.borrow().input[..length];
-            let is_short = length <= prefetch_batch::REQUEST_BYTES_MAX;
+            let is_short = length <= prefetch_batch::REQUEST_BYTES_MAX && !event_loop::is_alone();
             let key = is_short.then(|| self.session.read_early(&self.shared.core, input)).flatten();
             match key.and_then(|key| worker.round.join(input, key)) {
                 Some(member) => member,
@@ -528,8 +529,8 @@ impl Connection {
                 Step::Pause => {
                     self.paused_until = Some(Instant::now() + PAUSE);
                     let notify = self.notify.clone();
-                    tokio::task::spawn_local(async move {
-                        tokio::time::sleep(PAUSE).await;
+                    event_loop::spawn(async move {
+                        event_loop::sleep(PAUSE).await;
                         notify.notify();
                     });
                     return (consumed, NextWait::Unblock);

@@ -5,11 +5,12 @@
 //! that no longer exists therefore never reaches another node at the same address, even one from another cluster. On a
 //! TLS link, the certificate also identifies the peer before any data is sent.
 
+use crate::net::socket::Socket;
 use crate::net::stream::Stream;
 use crate::net::tls::encrypted::Encrypted;
 use crate::net::tls::links::{OpenLink, peer_of};
 use crate::state::Shared;
-use crate::sys::sockets;
+use crate::sys::{sockets, threads};
 use dcache_protocol::FailureTimeout;
 use dcache_protocol::NodeId;
 use dcache_protocol::level::ADDRESSED;
@@ -22,6 +23,7 @@ use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio_rustls::TlsConnector;
 
 /// DNS lookup timeout. It allows for a resolver that waits 5 s before trying its next server (resolv.conf(5)).
@@ -89,7 +91,7 @@ pub async fn reach(shared: &Shared, to: Option<NodeId>, address: &str) -> io::Re
     let link = shared.links.open_link();
     let timeout = shared.failure_timeout();
     let stream = connect(address, timeout).await?;
-    let Some(config) = &link.config else { return Ok((Stream::Plain(stream), link)) };
+    let Some(config) = &link.config else { return Ok((Stream::Plain(Socket::Tokio(stream)), link)) };
     // No server name is sent or verified, because the certificate identifies the peer by node ID.
     let nameless = stream.peer_addr()?.ip().into();
     let shaken = TlsConnector::from(Arc::clone(config)).connect(nameless, stream);
@@ -98,11 +100,36 @@ pub async fn reach(shared: &Shared, to: Option<NodeId>, address: &str) -> io::Re
     if there.is_none_or(|there| to.is_some_and(|to| to != there)) {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "the peer's certificate belongs to a different node"));
     }
-    Ok((Stream::Tls(Box::new(Encrypted::new(stream, session.into()))), link))
+    Ok((Stream::Tls(Box::new(Encrypted::new(Socket::Tokio(stream), session.into()))), link))
+}
+
+/// A thread that opens the workers' links, so that lookups and handshakes do not delay requests.
+#[derive(Clone)]
+pub(super) struct Dialer {
+    runtime: tokio::runtime::Handle,
+    shared: Arc<Shared>,
+}
+
+impl Dialer {
+    pub fn start(shared: Arc<Shared>) -> io::Result<Dialer> {
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+        let dialer = Dialer { runtime: runtime.handle().clone(), shared };
+        threads::spawn("dialer", move || runtime.block_on(std::future::pending()))?;
+        Ok(dialer)
+    }
+
+    /// Opens a link for the running task. Dropping the future cancels the attempt.
+    pub async fn open(&self, to: NodeId, address: &str, kind: LinkKind) -> io::Result<(Stream, OpenLink)> {
+        let (shared, address, mut attempt) = (self.shared.clone(), address.to_owned(), JoinSet::new());
+        attempt.spawn_on(async move { open_link(&shared, to, &address, kind).await }, &self.runtime);
+        let (mut stream, link) = attempt.join_next().await.expect("one task")??;
+        stream.move_to_worker()?;
+        Ok((stream, link))
+    }
 }
 
 /// Opens a link for client data to node `to`. Fails if a different node accepts the connection.
-pub async fn open_link(shared: &Shared, to: NodeId, address: &str, kind: LinkKind) -> io::Result<(Stream, OpenLink)> {
+async fn open_link(shared: &Shared, to: NodeId, address: &str, kind: LinkKind) -> io::Result<(Stream, OpenLink)> {
     let cluster = {
         let view = shared.core.view();
         // Nodes below protocol level `ADDRESSED` do not understand the addressee field.

@@ -18,8 +18,8 @@ mod serve;
 pub use frames::Frames;
 pub use serve::serve;
 
-use crate::data::dial;
 use crate::data::worker::Worker;
+use crate::event_loop;
 use crate::net::stream::Stream;
 use crate::state::BufferAccount;
 use crate::sys::waker::TaskNotify;
@@ -164,8 +164,8 @@ impl Links {
         }));
         if let Some(timeout) = fanout.early_timeout() {
             let open = Rc::downgrade(&open);
-            tokio::task::spawn_local(async move {
-                tokio::time::sleep(timeout).await;
+            event_loop::spawn(async move {
+                event_loop::sleep(timeout).await;
                 if let Some(open) = open.upgrade() {
                     (0..count).for_each(|index| open.borrow_mut().set_reply(index, Err(ForwardError::TimedOut)));
                 }
@@ -176,8 +176,8 @@ impl Links {
             open.borrow_mut().sent(fanout);
         } else {
             let (open, wake, worker) = (open.clone(), wake.clone(), worker.clone());
-            tokio::task::spawn_local(async move {
-                tokio::time::sleep(fanout.delay).await;
+            event_loop::spawn(async move {
+                event_loop::sleep(fanout.delay).await;
                 worker.links.send_sub_requests(&fanout, &open, &wake, &worker);
                 open.borrow_mut().sent(fanout);
             });
@@ -239,7 +239,7 @@ impl Links {
         }
         let link = Rc::new(Link { forward_timeout: worker.shared.failure_timeout().forward(), ..Link::default() });
         links.insert(to, link.clone());
-        tokio::task::spawn_local(run(link.clone(), to, worker.clone()));
+        event_loop::spawn(run(link.clone(), to, worker.clone()));
         link
     }
 }
@@ -407,16 +407,15 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
     let process = || worker.shared.core.view().process_of(to);
     let known = process();
     let mut input = Frames::default();
-    let mut timer = tokio::time::interval(DEADLINE_STEP);
-    timer.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut timer = event_loop::Interval::new(DEADLINE_STEP);
     let mut account = BufferAccount::new(worker.shared.clone());
-    let mut opening = std::pin::pin!(dial::open_link(&worker.shared, to, address, LinkKind::Data));
+    let mut opening = std::pin::pin!(worker.dialer.open(to, address, LinkKind::Data));
     let (mut stream, opened) = loop {
         tokio::select! {
             stream = &mut opening => break stream?,
             // Requests also time out while the connection is being opened.
             // The link then fails, so that a request that was reported as unsent is never sent.
-            _ = timer.tick() => if !link.expire(Instant::now()) {
+            () = timer.tick() => if !link.expire(Instant::now()) {
                 return Err(io::Error::from(io::ErrorKind::TimedOut));
             },
         }
@@ -490,10 +489,10 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
 }
 
 /// Waits for the next deadline check. An idle link uses the worker's slower pulse to avoid extra wake-ups.
-async fn next_check(link: &Link, timer: &mut tokio::time::Interval, worker: &Worker) {
+async fn next_check(link: &Link, timer: &mut event_loop::Interval, worker: &Worker) {
     match link.is_idle() && link.unsent.borrow().is_empty() {
         true => worker.pulse.next().await,
-        false => _ = timer.tick().await,
+        false => timer.tick().await,
     }
 }
 

@@ -4,6 +4,7 @@
 //! links, with at most one request in flight per node.
 
 use crate::data::worker::Worker;
+use crate::event_loop;
 use dcache_core::SubRequest;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -19,7 +20,7 @@ pub async fn run(worker: Rc<Worker>) {
     }
     loop {
         for sub_request in core.interest_requests() {
-            tokio::task::spawn_local(send(sub_request, worker.clone(), due.clone()));
+            event_loop::spawn(send(sub_request, worker.clone(), due.clone()));
         }
         tokio::select! {
             () = due.notified() => {}

@@ -10,6 +10,7 @@
 
 use crate::data::api_requests::execute;
 use crate::data::worker::Worker;
+use crate::event_loop::{self, timeout};
 use crate::net::stream::Stream;
 use crate::sys::process::random_u64;
 use dcache_core::View;
@@ -25,7 +26,6 @@ use std::rc::Rc;
 use std::time::Duration;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::Semaphore;
-use tokio::time::timeout;
 
 /// Maximum number of concurrent `SYNC` transfers per process.
 const FILES_MAX: usize = 2;
@@ -85,7 +85,7 @@ async fn request_all(worker: &Rc<Worker>, batch: &RequestBatch) -> Vec<Value> {
     let mut replies = Vec::with_capacity(batch.requests.len());
     for requests in batch.requests.chunks(REQUESTS_PER_ITERATION) {
         replies.extend(join_all(requests.iter().map(|request| request_one(worker, batch.database, request))).await);
-        tokio::task::yield_now().await;
+        event_loop::yield_now().await;
     }
     replies
 }

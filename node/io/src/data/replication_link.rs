@@ -7,9 +7,9 @@
 //! opens the connection, writes the remainder, and detects when the stream breaks. Messages for a disconnected node are
 //! dropped, because the state machines in `dcache-core` retransmit anything that is not acknowledged.
 
-use crate::data::dial;
 use crate::data::forward::Frames;
 use crate::data::worker::Worker;
+use crate::event_loop;
 use crate::net::stream::Stream;
 use crate::state::replica_links::ReplicationLink;
 use crate::sys::sockets;
@@ -18,7 +18,7 @@ use dcache_protocol::peer::{LinkKind, ReplicationHello};
 use dcache_protocol::{Incarnation, NodeId};
 use std::collections::BTreeMap;
 use std::io;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, Interest};
 
@@ -35,9 +35,14 @@ pub async fn tend(worker: Rc<Worker>, workers: usize) {
             false => Vec::new(),
         };
         drop(view);
-        carried.retain(|_, task: &mut tokio::task::JoinHandle<()>| !task.is_finished());
+        carried.retain(|_, task: &mut Weak<NodeId>| task.strong_count() > 0);
         for node in others.into_iter().filter(|node| worker_of(*node, workers) == worker.index) {
-            carried.entry(node).or_insert_with(|| tokio::task::spawn_local(carry(node, worker.clone())));
+            carried.entry(node).or_insert_with(|| {
+                let (node, worker) = (Rc::new(node), worker.clone());
+                let task = Rc::downgrade(&node);
+                event_loop::spawn(async move { carry(*node, worker).await });
+                task
+            });
         }
         worker.pulse.next().await;
     }
@@ -64,7 +69,7 @@ async fn carry(node: NodeId, worker: Rc<Worker>) {
             Err(error) => tracing::debug!(peer = %node, "replication link: {error}"),
         }
         link.disconnect();
-        tokio::time::sleep(RETRY_INTERVAL).await;
+        event_loop::sleep(RETRY_INTERVAL).await;
     }
 }
 
@@ -82,7 +87,7 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
     let me = shared.core.config().member();
     let process = || shared.core.view().process_of(node);
     let known = process();
-    let (mut stream, opened) = dial::open_link(shared, node, &address, LinkKind::Replication).await?;
+    let (mut stream, opened) = worker.dialer.open(node, &address, LinkKind::Replication).await?;
     stream.write_all(&ReplicationHello { node: me.node, incarnation: me.incarnation }.encode()).await?;
     let number = link.connect(stream);
     let mut nothing = [0; 16];
@@ -114,7 +119,7 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
                     Err(error) => return Err(error),
                 }
                 // Awaiting a socket that is already ready does not yield.
-                tokio::task::yield_now().await;
+                event_loop::yield_now().await;
             }
             () = link.is_full.notified() => is_full = true,
         }
@@ -126,7 +131,7 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
 /// Serves an incoming replication link until it closes.
 pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
     if let Err(error) = receive(&mut stream, &worker).await {
-        let peer = stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
+        let [peer, _] = stream.addresses();
         tracing::debug!(peer, "replication link from a peer: {error}");
     }
 }
@@ -136,7 +141,7 @@ async fn receive(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
     sockets::tune_link(stream.stream(), timeout)?;
     let peer = stream.node();
     let mut hello = [0; ReplicationHello::BYTES];
-    tokio::time::timeout(timeout.replication_hello(), stream.read_exact(&mut hello)).await??;
+    event_loop::timeout(timeout.replication_hello(), stream.read_exact(&mut hello)).await??;
     let ReplicationHello { node, incarnation } = ReplicationHello::decode(hello);
     let from = Member { node: NodeId(node.0), incarnation: Incarnation(incarnation.0) };
     let shared = &worker.shared;
@@ -155,6 +160,6 @@ async fn receive(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<()> {
         worker.flush_replication();
         // Yield to clients. Awaiting a socket that is already ready does not yield, and a full sync keeps it ready for
         // seconds.
-        tokio::task::yield_now().await;
+        event_loop::yield_now().await;
     }
 }

@@ -1,18 +1,20 @@
 //! Worker threads, and the pool that distributes connections among them.
 //!
-//! Each worker is one thread with a single-threaded tokio runtime. A connection never moves to another worker.
+//! Each worker is one thread with an event loop. A connection never moves to another worker.
 
+use crate::data::dial::Dialer;
 use crate::data::forward::{self, Links};
 use crate::data::prefetch_batch::Round;
 use crate::data::reply_queue::Spares;
 use crate::data::{api_requests, connection, pubsub_link, replication_link, script_threads};
+use crate::event_loop;
 use crate::net::stream::{Incoming, Stream};
 use crate::state::OpenLink;
 use crate::state::protected_mode;
 use crate::state::watchdog::Thread;
 use crate::state::{Shared, StopPhase};
-use crate::sys::waker::{BatchWaker, TaskNotify};
-use crate::sys::{process, threads, timers};
+use crate::sys::waker::TaskNotify;
+use crate::sys::{process, threads};
 use dcache_core::ListenerKind;
 use dcache_core::clients::Wake;
 use dcache_core::script::{Job, Machine};
@@ -23,19 +25,18 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::JoinHandle;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::sync::{Notify, mpsc};
-use tokio::time::Instant;
 
 /// Interval between a worker's background maintenance runs, which remove expired keys and dropped slots.
 const MAINTAIN_INTERVAL: Duration = Duration::from_millis(10);
 
-/// Replaces `MAINTAIN_INTERVAL` while maintenance runs out of time. The runtime rounds it up to the next millisecond.
+/// Replaces `MAINTAIN_INTERVAL` while maintenance runs out of time. The event loop rounds it up to the next millisecond.
 const BACKLOG_INTERVAL: Duration = Duration::from_micros(200);
 
 /// Approximate interval at which a worker reports progress to the watchdog while the node is idle. It must be short
 /// enough to keep the lease (`state/watchdog.rs`).
-const IDLE_PROGRESS_INTERVAL: Duration = Duration::from_millis(150);
+const IDLE_PROGRESS_INTERVAL: Duration = Duration::from_millis(190);
 
 /// Number of progress reports per maintenance run while the node is idle.
 const IDLE_ITERATIONS_PER_UPKEEP: u32 = 5;
@@ -70,8 +71,7 @@ pub struct Worker {
     /// Signalled when there are writes to send to replicas.
     changed: Notify,
     is_flush_scheduled: Cell<bool>,
-    /// Batches the wake-ups that other threads send to this worker's tasks.
-    pub batch_waker: Arc<BatchWaker>,
+    pub(super) dialer: Dialer,
     /// A shared timer for tasks that poll periodically, so that together they wake the thread only once per tick.
     pub pulse: Pulse,
     stopping: Cell<bool>,
@@ -107,12 +107,6 @@ pub struct Scratch {
 }
 
 impl Worker {
-    /// Wraps `wake` so that calls from any thread are batched with this worker's other wake-ups.
-    pub fn gathered(&self, wake: Wake) -> Wake {
-        let batch_waker = self.batch_waker.clone();
-        Arc::new(move || batch_waker.wake(&wake))
-    }
-
     /// Runs a script inline if it is short and no other job is ahead of it. Returns `true` if it ran and its reply is
     /// ready.
     pub fn run_short(&self, job: &Arc<Job>) -> bool {
@@ -246,6 +240,7 @@ impl WorkerPool {
 pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Result<(WorkerPool, Vec<JoinHandle<()>>)> {
     let mut pool = Vec::new();
     let mut running = Vec::new();
+    let dialer = Dialer::start(shared.clone())?;
     let activity: Vec<Arc<Notify>> = (0..count).map(|_| Arc::default()).collect();
     let all = activity.clone();
     shared.core.on_activity(Arc::new(move || all.iter().for_each(|worker| worker.notify_one())));
@@ -253,9 +248,9 @@ pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Resu
         let (arrivals, incoming) = mpsc::unbounded_channel();
         let connections = Arc::new(AtomicUsize::new(0));
         pool.push(WorkerHandle { arrivals, connections: connections.clone() });
-        let shared = shared.clone();
+        let (shared, dialer) = (shared.clone(), dialer.clone());
         let builder = std::thread::Builder::new().stack_size(script_threads::STACK_BYTES);
-        let body = move || run(index, count, shared, incoming, (connections, activity));
+        let body = move || run(index, count, shared, dialer, incoming, (connections, activity));
         running.push(threads::spawn_by(builder, &format!("worker-{index}"), body)?);
     }
     Ok((WorkerPool { workers: Arc::new(pool), clients_max, arriving: Arc::default() }, running))
@@ -265,18 +260,10 @@ fn run(
     index: usize,
     count: usize,
     shared: Arc<Shared>,
+    dialer: Dialer,
     mut incoming: mpsc::UnboundedReceiver<Arrival>,
     (connections, activity): (Arc<AtomicUsize>, Arc<Notify>),
 ) {
-    timers::begin(Instant::now());
-    // A local runtime runs `!Send` tasks directly, without the extra queue and wake-ups of a `LocalSet`.
-    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build_local(Default::default()) {
-        Ok(runtime) => runtime,
-        Err(error) => {
-            tracing::error!("cannot create the runtime for worker {index}: {error}");
-            return;
-        }
-    };
     let machine = Machine::of_worker(&shared.core, index, script_threads::OUTSIDE);
     let worker = Rc::new(Worker {
         index,
@@ -288,27 +275,25 @@ fn run(
         machine: RefCell::new(machine),
         changed: Notify::new(),
         is_flush_scheduled: Cell::new(false),
-        batch_waker: Arc::default(),
+        dialer,
         pulse: Pulse::default(),
         stopping: Cell::new(false),
         connections: RefCell::default(),
         next_connection: Cell::new(0),
     });
-    runtime.block_on(async {
-        tokio::task::spawn_local(replication_link::tend(worker.clone(), count));
+    let served = event_loop::block_on(async move {
+        event_loop::spawn(replication_link::tend(worker.clone(), count));
         if index == 0 {
-            tokio::task::spawn_local(pubsub_link::run(worker.clone()));
-            tokio::task::spawn_local(api_requests::run(worker.clone()));
+            event_loop::spawn(pubsub_link::run(worker.clone()));
+            event_loop::spawn(api_requests::run(worker.clone()));
         }
-        let batch_waker = worker.batch_waker.clone();
-        tokio::task::spawn_local(async move { batch_waker.run().await });
-        tokio::task::spawn_local(flush_when_due(worker.clone()));
-        tokio::task::spawn_local(drive_rounds(worker.clone()));
+        event_loop::spawn(flush_when_due(worker.clone()));
+        event_loop::spawn(drive_rounds(worker.clone()));
         let mut stop = worker.shared.stop.clone();
         let (mut iterated_at, mut iterations, mut has_backlog) = (Instant::now(), 0, false);
         loop {
             let next = match worker.shared.core.is_idle() {
-                true => timers::after(iterated_at, IDLE_PROGRESS_INTERVAL),
+                true => iterated_at + IDLE_PROGRESS_INTERVAL,
                 false if has_backlog => iterated_at + BACKLOG_INTERVAL,
                 false => iterated_at + MAINTAIN_INTERVAL,
             };
@@ -317,7 +302,7 @@ fn run(
                     Some(arrival) => welcome(arrival, &worker, &connections),
                     None => break,
                 },
-                () = tokio::time::sleep_until(next) => {
+                () = event_loop::sleep_until(next) => {
                     worker.shared.watchdog.record_progress(Thread::Worker(index), process::monotonic());
                     iterated_at = Instant::now();
                     iterations += 1;
@@ -339,13 +324,14 @@ fn run(
         let ended = async {
             while !worker.connections.borrow().is_empty() || worker.shared.core.has_rounds(index) {
                 worker.shared.core.maintain_rounds(index);
-                tokio::time::sleep(Duration::from_millis(5)).await;
+                event_loop::sleep(Duration::from_millis(5)).await;
             }
         };
-        if tokio::time::timeout(STOP_TIMEOUT, ended).await.is_err() {
+        if event_loop::timeout(STOP_TIMEOUT, ended).await.is_err() {
             tracing::warn!(worker = index, "closing connections that did not finish before the shutdown timeout");
         }
     });
+    served.expect("the worker's event loop failed");
 }
 
 /// Sends new log entries to the replicas, at the pace that the node allows.
@@ -356,7 +342,7 @@ async fn flush_when_due(worker: Rc<Worker>) {
         let delay = core.replication().until_flush();
         if !delay.is_zero() {
             // The wait ends early if a client starts to wait for the replicas.
-            let _ = tokio::time::timeout(delay, worker.changed.notified()).await;
+            let _ = event_loop::timeout(delay, worker.changed.notified()).await;
         }
         worker.is_flush_scheduled.set(false);
         worker.shared.replication_links.flush(core);
@@ -371,7 +357,7 @@ async fn drive_rounds(worker: Rc<Worker>) {
     loop {
         core.poll_rounds(worker.index).into_iter().for_each(|call| worker.links.call(call, &worker));
         worker.flush_replication();
-        tokio::task::coop::consume_budget().await;
+        event_loop::consume_budget().await;
         due.notified().await;
     }
 }
@@ -391,14 +377,14 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
         let listener_kind = if let Arrival::Client(_, kind) = arrival { Some(kind) } else { None };
         match arrival {
             Arrival::Client(incoming, _) | Arrival::Own(incoming) => {
-                connection::serve(Stream::new(incoming)?, listener_kind, worker).await
+                connection::serve(Stream::on_worker(incoming)?, listener_kind, worker).await
             }
-            Arrival::Peer(incoming, _open) => forward::serve(Stream::new(incoming)?, worker).await,
-            Arrival::Replication(incoming) => replication_link::serve(Stream::new(incoming)?, worker).await,
+            Arrival::Peer(incoming, _open) => forward::serve(Stream::on_worker(incoming)?, worker).await,
+            Arrival::Replication(incoming) => replication_link::serve(Stream::on_worker(incoming)?, worker).await,
         }
         io::Result::Ok(())
     };
-    tokio::task::spawn_local(async move {
+    event_loop::spawn(async move {
         if let Err(error) = served.await {
             tracing::warn!("cannot serve a new connection: {error}");
         }

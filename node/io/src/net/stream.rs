@@ -3,13 +3,16 @@
 //! The overhead for an unencrypted connection is one branch per call. A Unix socket is held in a `TcpStream` too,
 //! because it needs the same system calls. Only its addresses and TCP options differ.
 
+use crate::event_loop::LoopSocket;
+use crate::net::socket::Socket;
 use crate::net::tls::common_name;
 use crate::net::tls::encrypted::Encrypted;
 use crate::net::tls::links::peer_of;
 use dcache_protocol::NodeId;
 use rustls::Connection;
 use std::future::poll_fn;
-use std::io::{self, IoSlice};
+use std::io::{self, IoSlice, Write};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use tokio::io::{AsyncRead, AsyncWrite, Interest, ReadBuf, Ready};
@@ -18,7 +21,7 @@ use tokio::net::TcpStream;
 /// A connection that is either unencrypted or protected by TLS.
 pub enum Stream {
     /// An unencrypted connection.
-    Plain(TcpStream),
+    Plain(Socket),
     /// A TLS connection.
     Tls(Box<Encrypted>),
 }
@@ -52,17 +55,35 @@ impl Incoming {
 }
 
 impl Stream {
-    /// Registers the connection with the current thread's runtime.
+    /// Registers the connection with the current tokio runtime.
     pub fn new(incoming: Incoming) -> io::Result<Stream> {
-        let stream = TcpStream::from_std(incoming.stream)?;
-        Ok(match incoming.session {
-            None => Stream::Plain(stream),
-            Some(session) => Stream::Tls(Box::new(Encrypted::new(stream, *session))),
-        })
+        Ok(Stream::of(Socket::Tokio(TcpStream::from_std(incoming.stream)?), incoming.session))
+    }
+
+    /// Registers the connection for the running task of a worker.
+    pub(crate) fn on_worker(incoming: Incoming) -> io::Result<Stream> {
+        Ok(Stream::of(Socket::Worker(LoopSocket::new(incoming.stream)?), incoming.session))
+    }
+
+    /// Moves the connection from its tokio runtime to the running task of a worker.
+    pub(crate) fn move_to_worker(&mut self) -> io::Result<()> {
+        let socket = Socket::Worker(LoopSocket::new(self.stream().as_fd().try_clone_to_owned()?.into())?);
+        match self {
+            Stream::Plain(old) => *old = socket,
+            Stream::Tls(encrypted) => encrypted.stream = socket,
+        }
+        Ok(())
+    }
+
+    fn of(socket: Socket, session: Option<Box<Connection>>) -> Stream {
+        match session {
+            None => Stream::Plain(socket),
+            Some(session) => Stream::Tls(Box::new(Encrypted::new(socket, *session))),
+        }
     }
 
     /// Returns the underlying socket.
-    pub fn stream(&self) -> &TcpStream {
+    pub fn stream(&self) -> &Socket {
         match self {
             Stream::Plain(stream) => stream,
             Stream::Tls(encrypted) => encrypted.stream(),
@@ -123,7 +144,7 @@ impl Stream {
     /// Reads without blocking. Returns 0 at end of stream.
     pub fn try_read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         match self {
-            Stream::Plain(stream) => try_read(stream, bytes),
+            Stream::Plain(stream) => stream.try_read(bytes),
             Stream::Tls(encrypted) => encrypted.try_read(bytes),
         }
     }
@@ -131,7 +152,7 @@ impl Stream {
     /// Writes without blocking. After `WouldBlock`, the next write must start with the same bytes.
     pub fn try_write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Stream::Plain(stream) => stream.try_write(bytes),
+            Stream::Plain(stream) => stream.write(bytes),
             Stream::Tls(encrypted) => encrypted.try_write(&[IoSlice::new(bytes)]),
         }
     }
@@ -139,7 +160,7 @@ impl Stream {
     /// Writes several buffers without blocking. The retry rule of [`Stream::try_write`] applies.
     pub fn try_write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         match self {
-            Stream::Plain(stream) => stream.try_write_vectored(slices),
+            Stream::Plain(stream) => stream.write_vectored(slices),
             Stream::Tls(encrypted) => encrypted.try_write(slices),
         }
     }
@@ -163,19 +184,6 @@ impl Stream {
     }
 }
 
-/// Reads without blocking, and clears the socket's readiness after a short read.
-///
-/// A read that does not fill its buffer has drained the socket, so clearing readiness saves a system call that would
-/// find nothing. Later data raises a new event, and end of stream is still reported.
-pub fn try_read(stream: &TcpStream, bytes: &mut [u8]) -> io::Result<usize> {
-    let mut length = 0;
-    let read = stream.try_io(Interest::READABLE, || {
-        length = stream.try_read(bytes)?;
-        if (1..bytes.len()).contains(&length) { Err(io::ErrorKind::WouldBlock.into()) } else { Ok(length) }
-    });
-    if length > 0 { Ok(length) } else { read }
-}
-
 impl AsyncRead for Stream {
     fn poll_read(
         mut self: Pin<&mut Self>,
@@ -183,7 +191,7 @@ impl AsyncRead for Stream {
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         match &mut *self {
-            Stream::Plain(stream) => Pin::new(stream).poll_read(context, buffer),
+            Stream::Plain(stream) => stream.poll_read(context, buffer),
             Stream::Tls(encrypted) => Pin::new(&mut **encrypted).poll_read(context, buffer),
         }
     }
@@ -205,37 +213,11 @@ impl AsyncWrite for Stream {
         Poll::Ready(Ok(()))
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+    fn poll_shutdown(mut self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
-            Stream::Plain(stream) => Pin::new(stream).poll_shutdown(context),
+            Stream::Plain(stream) => Poll::Ready(socket2::SockRef::from(&*stream).shutdown(std::net::Shutdown::Write)),
             // `close_notify` is sent when the stream is dropped.
             Stream::Tls(_) => Poll::Ready(Ok(())),
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use std::io::Write;
-
-    #[tokio::test]
-    async fn short_read_clears_readiness_without_losing_events() -> io::Result<()> {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await?;
-        let mut other = std::net::TcpStream::connect(listener.local_addr()?)?;
-        let mut stream = Stream::Plain(listener.accept().await?.0);
-        let is_ready =
-            |stream: &Stream| stream.poll_read_ready(&mut Context::from_waker(std::task::Waker::noop())).is_ready();
-        other.write_all(b"abcdef")?;
-        stream.ready(Interest::READABLE).await?;
-        assert_eq!((stream.try_read(&mut [0; 4])?, is_ready(&stream)), (4, true));
-        assert_eq!((stream.try_read(&mut [0; 4])?, is_ready(&stream)), (2, false));
-        other.write_all(b"g")?;
-        drop(other);
-        for length in [1, 0] {
-            tokio::time::timeout(std::time::Duration::from_secs(30), stream.ready(Interest::READABLE)).await??;
-            assert_eq!(stream.try_read(&mut [0; 4])?, length);
-        }
-        Ok(())
     }
 }

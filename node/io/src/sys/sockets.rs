@@ -6,7 +6,6 @@ use dcache_protocol::FailureTimeout;
 use std::io;
 use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener};
 use std::time::{Duration, Instant};
-use tokio::net::TcpStream;
 
 /// Idle time before the first keepalive probe. A client that has vanished is dropped after [`KEEPALIVE_PROBES`]
 /// unanswered probes.
@@ -111,9 +110,9 @@ pub fn tune_client(stream: &impl std::os::fd::AsFd, idle: Duration) -> io::Resul
 
 /// Enables `TCP_NODELAY` on a peer connection, and sets its keepalive and retransmission timeouts from the failure
 /// timeout.
-pub fn tune_link(stream: &TcpStream, timeout: FailureTimeout) -> io::Result<()> {
-    stream.set_nodelay(true)?;
+pub fn tune_link(stream: &impl std::os::fd::AsFd, timeout: FailureTimeout) -> io::Result<()> {
     let socket = socket2::SockRef::from(stream);
+    socket.set_tcp_nodelay(true)?;
     os::set_unacknowledged_timeout(&socket, timeout.tcp_user_timeout())?;
     let keepalive =
         socket2::TcpKeepalive::new().with_time(timeout.tcp_user_timeout()).with_interval(Duration::from_secs(1));

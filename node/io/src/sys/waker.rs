@@ -3,11 +3,9 @@
 //! A task checks for a notification each time it runs, which costs one atomic load; only the notifier takes a lock. The
 //! task registers its waker once, so waiting on its socket needs no registration here.
 
-use dcache_core::clients::Wake;
 use parking_lot::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Waker};
-use tokio::sync::Notify;
 
 /// A notification flag for one task. Notifications that arrive before the task checks are coalesced.
 #[derive(Default)]
@@ -34,39 +32,6 @@ impl TaskNotify {
     /// Clears the flag and returns whether it was set.
     pub fn take(&self) -> bool {
         self.is_notified.load(Ordering::Relaxed) && self.is_notified.swap(false, Ordering::Acquire)
-    }
-}
-
-/// A queue of wake-ups for the tasks of one worker.
-///
-/// Waking a thread costs a system call. With this queue, many simultaneous wake-ups cost only one, for example when a
-/// replica acknowledges the writes of many clients.
-#[derive(Default)]
-pub struct BatchWaker {
-    pending: Mutex<Vec<Wake>>,
-    notify: Notify,
-}
-
-impl BatchWaker {
-    /// Schedules `wake` to be called on the worker's thread.
-    pub fn wake(&self, wake: &Wake) {
-        let is_first = {
-            let mut pending = self.pending.lock();
-            pending.push(wake.clone());
-            pending.len() == 1
-        };
-        if is_first {
-            self.notify.notify_one();
-        }
-    }
-
-    /// Calls the queued wake-ups as they arrive. Must run on the worker's thread, and never returns.
-    pub async fn run(&self) {
-        loop {
-            self.notify.notified().await;
-            let pending = std::mem::take(&mut *self.pending.lock());
-            pending.iter().for_each(|wake| wake());
-        }
     }
 }
 

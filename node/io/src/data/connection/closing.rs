@@ -2,6 +2,7 @@
 
 use super::overflow::Overflow;
 use super::{BUFFER_POLL_INTERVAL, Connection, ConnectionEvent, NextWait, WRITE_STALL_OVER_BOUND};
+use crate::event_loop::timeout;
 use crate::sys::os;
 use socket2::SockRef;
 use std::future::poll_fn;
@@ -9,7 +10,6 @@ use std::io;
 use std::net::Shutdown;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
-use tokio::time::timeout;
 
 /// Time allowed for a client to read its remaining replies during shutdown.
 const FINISH_TIMEOUT: Duration = Duration::from_secs(3);

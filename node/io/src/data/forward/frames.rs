@@ -1,5 +1,6 @@
 //! Reassembles length-prefixed frames from the byte stream of a peer connection.
 
+use crate::event_loop;
 use crate::net::stream::Stream;
 use dcache_protocol::peer::FRAME_BYTES_MAX;
 use std::io;
@@ -57,7 +58,7 @@ impl Frames {
     /// monopolise the worker.
     pub async fn yield_now(&mut self) {
         if std::mem::take(&mut self.is_flooded) {
-            tokio::task::yield_now().await;
+            event_loop::yield_now().await;
         }
     }
 

@@ -7,6 +7,7 @@
 use super::OPEN_MAX;
 use super::frames::{Frames, consume, malformed};
 use crate::data::worker::Worker;
+use crate::event_loop;
 use crate::net::stream::Stream;
 use crate::state::BufferAccount;
 use dcache_core::clients::Wake;
@@ -33,7 +34,7 @@ const PREFETCHED_MAX: usize = 32;
 
 /// Serves an incoming data link until it closes.
 pub async fn serve(mut stream: Stream, worker: Rc<Worker>) {
-    let peer = stream.stream().peer_addr().map(|a| a.to_string()).unwrap_or_default();
+    let [peer, _] = stream.addresses();
     if let Err(error) = serve_requests(&mut stream, &worker).await {
         tracing::debug!(peer, "data link from a peer: {error}");
     }
@@ -46,7 +47,7 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
     let settled = Arc::new(Notify::new());
     let wake: Wake = {
         let settled = settled.clone();
-        worker.gathered(Arc::new(move || settled.notify_one()))
+        Arc::new(move || settled.notify_one())
     };
     let (replies, held, jobs, lines, refused) = Default::default();
     let mut responder = Responder { worker, wake, replies, held, jobs, lines, refused };
@@ -72,7 +73,7 @@ async fn serve_requests(stream: &mut Stream, worker: &Rc<Worker>) -> io::Result<
             Some(first) => tokio::select! {
                 ready = stream.ready(interest), if has_replies || !is_full => ready?,
                 () = settled.notified() => continue,
-                () = tokio::time::sleep_until((first.since + worker.shared.failure_timeout().write_confirmation()).into()) => continue,
+                () = event_loop::sleep_until(first.since + worker.shared.failure_timeout().write_confirmation()) => continue,
             },
         };
         if ready.is_readable() && !is_full {

@@ -4,13 +4,13 @@
 //! socket has accepted all of the resulting ciphertext. Data buffered in rustls therefore still counts as unwritten for
 //! the caller, and the limits for slow clients work as they do without TLS.
 
+use crate::net::socket::Socket;
 use rustls::Connection;
 use std::cell::RefCell;
 use std::io::{self, BufRead, IoSlice, Write};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, ReadBuf};
-use tokio::net::TcpStream;
 
 /// Maximum number of bytes per socket read, about two maximum-size TLS records.
 const READ_BYTES: usize = 32 << 10;
@@ -23,7 +23,7 @@ thread_local! {
 
 /// A TCP socket and its established TLS session.
 pub struct Encrypted {
-    stream: TcpStream,
+    pub(in crate::net) stream: Socket,
     session: Connection,
     /// Ciphertext that was read from the socket but not yet passed to rustls, because the caller's buffer was full.
     ahead: Vec<u8>,
@@ -40,14 +40,14 @@ pub struct Encrypted {
 
 impl Encrypted {
     /// Wraps a socket and a session whose handshake is complete.
-    pub fn new(stream: TcpStream, session: Connection) -> Encrypted {
+    pub fn new(stream: Socket, session: Connection) -> Encrypted {
         // The session may already hold data that arrived with the end of the handshake.
         let may_have_more = true;
         Encrypted { stream, session, ahead: Vec::new(), may_have_more, is_over: false, taken: 0, has_moved: false }
     }
 
     /// Returns the underlying socket.
-    pub fn stream(&self) -> &TcpStream {
+    pub fn stream(&self) -> &Socket {
         &self.stream
     }
 
@@ -83,15 +83,13 @@ impl Encrypted {
     /// Reads plaintext without blocking. Returns 0 at end of stream, or `WouldBlock` if no data is available.
     pub fn try_read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let mut buffer = ReadBuf::new(bytes);
-        let read = self.read(&mut buffer, |stream, sealed| {
-            match crate::net::stream::try_read(stream, sealed.initialize_unfilled()) {
-                Ok(length) => {
-                    sealed.advance(length);
-                    Poll::Ready(Ok(()))
-                }
-                Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
-                Err(error) => Poll::Ready(Err(error)),
+        let read = self.read(&mut buffer, |stream, sealed| match stream.try_read(sealed.initialize_unfilled()) {
+            Ok(length) => {
+                sealed.advance(length);
+                Poll::Ready(Ok(()))
             }
+            Err(error) if error.kind() == io::ErrorKind::WouldBlock => Poll::Pending,
+            Err(error) => Poll::Ready(Err(error)),
         });
         match read {
             Poll::Ready(read) => read.map(|()| buffer.filled().len()),
@@ -106,7 +104,7 @@ impl Encrypted {
 
     fn flush(&mut self) -> io::Result<()> {
         while self.session.wants_write() {
-            self.session.write_tls(&mut Socket(&self.stream))?;
+            self.session.write_tls(&mut self.stream)?;
             self.has_moved = true;
         }
         Ok(())
@@ -162,7 +160,7 @@ impl Encrypted {
     fn read(
         &mut self,
         buffer: &mut ReadBuf<'_>,
-        mut receive: impl FnMut(&mut TcpStream, &mut ReadBuf<'_>) -> Poll<io::Result<()>>,
+        mut receive: impl FnMut(&mut Socket, &mut ReadBuf<'_>) -> Poll<io::Result<()>>,
     ) -> Poll<io::Result<()>> {
         let before = buffer.filled().len();
         self.take_plain(buffer)?;
@@ -190,7 +188,7 @@ impl AsyncRead for Encrypted {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.read(buffer, |stream, sealed| Pin::new(stream).poll_read(context, sealed))
+        self.read(buffer, |stream, sealed| stream.poll_read(context, sealed))
     }
 }
 
@@ -200,26 +198,5 @@ impl Drop for Encrypted {
         self.session.send_close_notify();
         // Best effort: the alert is lost if the client has stopped reading.
         let _ = self.flush();
-    }
-}
-
-/// An adapter that implements `Write` with non-blocking socket writes.
-struct Socket<'a>(&'a TcpStream);
-
-impl Write for Socket<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.try_write(bytes)
-    }
-
-    fn write_vectored(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
-        match slices {
-            // `send` costs the kernel less than `writev`.
-            [record] => self.0.try_write(record),
-            _ => self.0.try_write_vectored(slices),
-        }
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
     }
 }

@@ -1,0 +1,118 @@
+//! A socket in the event loop.
+//!
+//! Events are edge-triggered and counted per task. An operation that would block remembers the count from before its
+//! system call, and the socket is ready again once the count differs. No event can be lost in between, even if another
+//! thread writes.
+
+use super::{TaskHandle, poll_budget, with_current};
+use mio::event::Event;
+use mio::unix::SourceFd;
+use mio::{Interest, Token};
+use std::io::{self, IoSlice, Read, Write};
+use std::net::TcpStream;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::{Acquire, Relaxed, Release};
+use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::task::{Context, Poll};
+
+/// A non-blocking socket. Any thread may write to it, but only the task that registered it may read from it or wait for
+/// it, and that task reads no older socket afterwards.
+pub struct LoopSocket {
+    stream: TcpStream,
+    task: Arc<TaskHandle>,
+    /// The event counts at which the socket was last drained, and last full.
+    drained_at: Option<u64>,
+    full_at: Option<u64>,
+}
+
+/// The events of one task's sockets. Only the loop's thread changes them.
+#[derive(Default)]
+pub(super) struct Readiness {
+    readable: AtomicU64,
+    writable: AtomicU64,
+    is_closed: AtomicBool,
+}
+
+impl Readiness {
+    #[inline]
+    pub fn record(&self, event: &Event) {
+        let is_closed = event.is_read_closed() || event.is_write_closed() || event.is_error();
+        if is_closed {
+            self.is_closed.store(true, Relaxed);
+        }
+        for (count, is_ready) in [(&self.readable, event.is_readable()), (&self.writable, event.is_writable())] {
+            count.store(count.load(Relaxed) + u64::from(is_ready || is_closed), Release);
+        }
+    }
+}
+
+impl LoopSocket {
+    /// Registers a non-blocking socket for the running task. Closing the socket ends the registration.
+    pub fn new(stream: TcpStream) -> io::Result<LoopSocket> {
+        with_current(|event_loop| {
+            let task = event_loop.tasks.borrow().slab[event_loop.running.get()].handle.clone();
+            task.readiness.is_closed.store(false, Relaxed);
+            let interest = Interest::READABLE | Interest::WRITABLE;
+            event_loop.registry.register(&mut SourceFd(&stream.as_raw_fd()), Token(task.index), interest)?;
+            Ok(LoopSocket { stream, task, drained_at: None, full_at: None })
+        })
+    }
+
+    /// Polls until a read may succeed.
+    #[inline]
+    pub fn poll_read_ready(&self, context: &mut Context<'_>) -> Poll<()> {
+        poll_event(&self.task.readiness.readable, self.drained_at, context)
+    }
+
+    /// Polls until a write may succeed.
+    pub fn poll_write_ready(&self, context: &mut Context<'_>) -> Poll<()> {
+        poll_event(&self.task.readiness.writable, self.full_at, context)
+    }
+
+    /// Reads without blocking. A read that does not fill its buffer has drained the socket, which saves the system call
+    /// that would find nothing. The exception is an end of stream whose event has already arrived.
+    #[inline]
+    pub fn try_read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
+        let readiness = &self.task.readiness;
+        let length = attempt(&readiness.readable, &mut self.drained_at, || self.stream.read(bytes))?;
+        if (1..bytes.len()).contains(&length) && !readiness.is_closed.load(Relaxed) {
+            self.drained_at = Some(readiness.readable.load(Relaxed));
+        }
+        Ok(length)
+    }
+
+    /// Writes without blocking.
+    #[inline]
+    pub fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
+        attempt(&self.task.readiness.writable, &mut self.full_at, || match slices {
+            // `send` costs the kernel less than `writev`.
+            [bytes] => self.stream.write(bytes),
+            _ => self.stream.write_vectored(slices),
+        })
+    }
+}
+
+impl AsFd for LoopSocket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.stream.as_fd()
+    }
+}
+
+#[inline]
+fn poll_event(events: &AtomicU64, blocked_at: Option<u64>, context: &mut Context<'_>) -> Poll<()> {
+    if blocked_at == Some(events.load(Relaxed)) { Poll::Pending } else { poll_budget(context) }
+}
+
+#[inline]
+fn attempt(
+    events: &AtomicU64,
+    blocked_at: &mut Option<u64>,
+    call: impl FnOnce() -> io::Result<usize>,
+) -> io::Result<usize> {
+    let count = Some(events.load(Acquire));
+    if *blocked_at == count {
+        return Err(io::ErrorKind::WouldBlock.into());
+    }
+    call().inspect_err(|error| *blocked_at = count.filter(|_| error.kind() == io::ErrorKind::WouldBlock))
+}
