@@ -40,7 +40,7 @@ const EARLY: f32 = 0.0625;
 const HORIZON_MIN: f32 = 8.0;
 
 /// Share of the stored bytes whose score is below the threshold. A smaller share is more precise, and copies more.
-const EVICTABLE: f32 = 0.06;
+const EVICTABLE: f32 = 0.09;
 
 /// Number of evicted keys that the ghost table remembers per stored entry.
 const GHOSTS_PER_ENTRY: u64 = 4;

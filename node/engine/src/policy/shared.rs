@@ -2,7 +2,7 @@
 //! ratio curve.
 //!
 //! Nothing is allocated until a stripe has received a few hundred inserts, and the state is freed when the last stripe
-//! switches to another policy. It takes about 290 KiB for `lhd` and 800 KiB for `auto`, regardless of the namespace's
+//! switches to another policy. It takes about 290 KiB for `lhd` and 740 KiB for `auto`, regardless of the namespace's
 //! size, and counts against the memory limit.
 //!
 //! LOCK: the order is stripe lock, `state`, `lessons`. Requests take `state` only for sampled keys, and only with

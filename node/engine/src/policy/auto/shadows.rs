@@ -177,7 +177,7 @@ pub struct Shadows {
 
 impl Shadows {
     /// Approximate upper bound on the memory used, in bytes.
-    pub const MEMORY_MAX: usize = 416 << 10;
+    pub const MEMORY_MAX: usize = 448 << 10;
 
     pub fn new() -> Shadows {
         let first = Shadow { candidate: CandidatePolicy::new(LRU), store: Mini::new(u64::MAX, SEGMENTS), misses: 0.0 };

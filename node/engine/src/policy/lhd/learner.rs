@@ -9,7 +9,7 @@
 //! Hits and time decay together, so the estimate for a class stays the same while that class has no entries.
 //!
 //! Learning depends only on the requests, not on the cache's contents. All stripes of a namespace and `auto`'s shadows
-//! therefore share one learner, which takes about 280 KiB.
+//! therefore share one learner, which takes about 290 KiB.
 
 use super::class::{AGES, CLASSES, Class, age_bucket, age_position, bucket_start, step};
 use crate::policy::sample::{HELD_MAX, is_sampled};
