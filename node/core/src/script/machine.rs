@@ -475,6 +475,7 @@ impl Interpreter {
         let lua = Lua::new_with(libraries, LuaOptions::new())?;
         lua.set_app_data(Rc::clone(host));
         strings::install(&lua, host)?;
+        super::stack::speed_up_tonumber(&lua)?;
         let ours = lua.create_table()?;
         let redis = library::redis(&lua, host)?;
         let loading = functions::loading_table(&lua, host, &redis)?;

@@ -37,9 +37,31 @@ pub(super) fn call_function(lua: &Lua, is_protected: bool) -> Result<Function> {
     }
 }
 
+/// Makes `tonumber` convert decimal integers itself. Scripts call it on most arguments, and `strtod` is slow.
+pub(super) fn speed_up_tonumber(lua: &Lua) -> Result<()> {
+    unsafe extern "C-unwind" fn tonumber(state: *mut ffi::lua_State) -> c_int {
+        let stack = Stack(state);
+        // SAFETY: the upvalue is Lua's `tonumber`, a C function without upvalues, which can take over this call.
+        unsafe {
+            if ffi::lua_gettop(state) == 1
+                && let Some(Argument::Bytes(digits)) = stack.argument(1)
+                && let Some(number) = parse_integer(digits)
+            {
+                stack.number(number as f64);
+                return 1;
+            }
+            ffi::lua_tocfunction(state, ffi::lua_upvalueindex(1)).map_or(0, |original| original(state))
+        }
+    }
+    let original: Function = lua.globals().raw_get("tonumber")?;
+    // SAFETY: the closure owns nothing, and the upvalue is on the stack.
+    let wrapped: Function = unsafe { lua.exec_raw(original, |state| ffi::lua_pushcclosure(state, tonumber, 1))? };
+    lua.globals().raw_set("tonumber", wrapped)
+}
+
 /// Calls `run(script, keys, arguments)`, and returns its two results.
 pub(super) fn run(lua: &Lua, run: &Function, script: &Function, lists: [&[&[u8]]; 2]) -> Result<(bool, Value)> {
-    // SAFETY: as above. The two functions are on the stack when the closure starts.
+    // SAFETY: the closure owns nothing, and the two functions are on the stack when it starts.
     unsafe {
         lua.exec_raw((run, script), |state| {
             let stack = Stack(state);
@@ -58,7 +80,7 @@ unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {
         let (stack, host) = (Stack(state), &*ffi::lua_touserdata(state, ffi::lua_upvalueindex(1)).cast::<ScriptHost>());
         let arguments = (1..ffi::lua_gettop(state) + 1).map(|index| stack.argument(index));
         // Unwinding through Lua would leave its state inconsistent.
-        let has_run = catch_unwind(AssertUnwindSafe(|| host.call(arguments))).unwrap_or_else(|_| std::process::abort());
+        let Some(has_run) = catch_unwind(AssertUnwindSafe(|| host.call(arguments))).ok() else { stack.malformed() };
         let mut reply = (*host.reply.as_ptr()).as_slice();
         let is_error = !has_run || reply.starts_with(b"-");
         ffi::lua_settop(state, 0);

@@ -100,6 +100,15 @@ fn errors_include_source_position() {
 }
 
 #[test]
+fn tonumber_agrees_with_arithmetic_conversion() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let script = "for _, text in ipairs{'7', '-7', '-0', '007', ' 1', '0x1f', '1e3', '9007199254740993'} do \
+                  assert(1 / tonumber(text) == 1 / text, text) end return {tonumber('10', 2), tonumber('x') or -1}";
+    assert_eq!(eval(&mut client, script, &[]), "*2|:2|:-1|");
+}
+
+#[test]
 fn library_output_size_is_bounded() {
     let cluster = Cluster::new(1);
     let mut client = cluster.client(0, ListenerKind::Gateway);
@@ -116,7 +125,7 @@ fn library_output_size_is_bounded() {
     let hoard =
         "local t = {} for i = 1, 400 do redis.call('setrange', 'big', 0, i) t[i] = redis.call('get', 'big') end";
     assert!(eval(&mut client, hoard, &[]).contains("not enough memory"));
-    assert_eq!(eval(&mut client, "return #redis.call('get', 'big')", &[]), ":1000001\r\n");
+    assert_eq!(eval(&mut client, "return #redis.call('get', 'big')", &[]), ":1000001|");
 }
 
 #[test]
