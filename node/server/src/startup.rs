@@ -12,6 +12,7 @@
 //! import        imports the dump of a Redis configuration, at the first start
 //! tls           TLS handshakes with clients, if TLS is enabled
 //! link-tls      TLS handshakes with peers
+//! dialer        opens the workers' links to other nodes
 //! memory        monitors the memory that the process uses beyond its entries
 //! audit         writes the audit log
 //! otlp          exports metrics and spans, if a collector is configured

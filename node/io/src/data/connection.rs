@@ -342,7 +342,7 @@ impl Connection {
 
     /// Reads from the socket and appends to `input`, or uses the worker's buffer if `input` is empty.
     ///
-    /// After a read that does not fill its buffer, the runtime does not read again until the kernel reports more data.
+    /// After a read that does not fill its buffer, the socket is not read again until the kernel reports more data.
     fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<io::Result<usize>> {
         if self.input.is_empty() {
             let mut scratch = self.worker.scratch.borrow_mut();

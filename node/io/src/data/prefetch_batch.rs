@@ -52,7 +52,7 @@ impl Round {
 impl RoundMember<'_> {
     /// Yields to the worker's other ready tasks. The first member to resume prefetches the keys of the whole batch.
     ///
-    /// Unlike `yield_now`, this does not make the runtime poll its sockets, which would cost a system call.
+    /// Unlike `yield_now`, this does not make the event loop poll its sockets, which would cost a system call.
     pub async fn wait(&self, prefetch: impl FnOnce(&[(u16, u64)])) {
         let mut has_waited = false;
         poll_fn(|context| {
