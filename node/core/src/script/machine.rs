@@ -46,7 +46,7 @@ const STATE_BYTES_KEPT: usize = 64 << 20;
 /// Number of Lua instructions between checks for an aborted script.
 const HOOK_INTERVAL: u32 = 10_000;
 
-/// The same on a worker, where other clients wait and a single instruction can be slow.
+/// Replaces `HOOK_INTERVAL` on a worker, where other clients wait and a single instruction can be slow.
 const WORKER_HOOK_INTERVAL: u32 = 100;
 
 /// Number of checks after which a script leaves its worker, whatever the clock says.

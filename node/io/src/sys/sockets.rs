@@ -126,7 +126,7 @@ mod tests {
     #[tokio::test]
     async fn keepalive_detects_dead_client_within_two_minutes() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("free port");
-        let stream = TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
+        let stream = tokio::net::TcpStream::connect(listener.local_addr().expect("bound")).await.expect("connected");
         tune_client(&stream, CLIENT_KEEPALIVE).expect("a socket");
         let socket = socket2::SockRef::from(&stream);
         let probes = socket.tcp_keepalive_interval().expect("set") * socket.tcp_keepalive_retries().expect("set");

@@ -151,10 +151,14 @@ impl Learner {
     /// Runs one step of recomputing the densities, if that is due. Returns them after the last step. Updates
     /// are rare until the namespace `evicts`.
     pub fn update(&mut self, now: u32, evicts: bool) -> Option<Arc<Densities>> {
-        let interval = if self.knows_much { LATER_LESSON } else { LESSON } * if evicts { 1 } else { 8 };
+        let interval = match (evicts, self.knows_much) {
+            (false, _) => MEMORY,
+            (true, false) => LESSON,
+            (true, true) => LATER_LESSON,
+        };
         if self.update.is_none() && self.unlearnt >= interval {
             self.undecayed += std::mem::take(&mut self.unlearnt);
-            let decays = self.undecayed > MEMORY;
+            let decays = self.undecayed >= MEMORY;
             if decays {
                 (self.undecayed, self.knows_much) = (0, true);
             }
