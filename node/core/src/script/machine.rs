@@ -22,6 +22,7 @@ use super::functions::{self, LoadedLibrary, Loading};
 use super::job::{AbortReason, Job};
 use super::library::{self, reply_error};
 use super::lualib::{bits, json, msgpack, strings, structs};
+use super::stack::{Launcher, ScriptArgs};
 use crate::clients::Wake;
 use crate::handlers::ClientState;
 use crate::node::Node;
@@ -47,7 +48,7 @@ const STATE_BYTES_KEPT: usize = 64 << 20;
 const HOOK_INTERVAL: u32 = 10_000;
 
 /// Replaces `HOOK_INTERVAL` on a worker, where other clients wait and a single instruction can be slow.
-const WORKER_HOOK_INTERVAL: u32 = 100;
+const WORKER_HOOK_INTERVAL: u32 = 128;
 
 /// Number of checks after which a script leaves its worker, whatever the clock says.
 const WORKER_CHECKS_MAX: u32 = 200;
@@ -278,6 +279,7 @@ fn compile_error(error: Error) -> String {
 /// A Lua state with the environment that scripts run in.
 pub(super) struct Interpreter {
     pub lua: Lua,
+    launcher: Launcher,
     environment: Table,
     run: Function,
     pub library_environment: Table,
@@ -376,8 +378,7 @@ impl Machine {
         target: &ScriptTarget,
         name: &str,
         running: RunningScript,
-        keys: &[&[u8]],
-        arguments: &[&[u8]],
+        args: ScriptArgs<'_>,
         version: Version,
     ) -> Option<Vec<u8>> {
         let host = Rc::clone(&self.host);
@@ -385,20 +386,13 @@ impl Machine {
         host.version.set(Version::Resp2);
         host.is_ending.set(false);
         host.checks.set(0);
-        let ended = self.run_in_state(target, name, keys, arguments, version);
+        let ended = self.run_in_state(target, name, args, version);
         *host.running.borrow_mut() = None;
         self.tidy();
         (!host.is_abandoned.take()).then_some(ended)
     }
 
-    fn run_in_state(
-        &mut self,
-        target: &ScriptTarget,
-        name: &str,
-        keys: &[&[u8]],
-        arguments: &[&[u8]],
-        version: Version,
-    ) -> Vec<u8> {
+    fn run_in_state(&mut self, target: &ScriptTarget, name: &str, args: ScriptArgs<'_>, version: Version) -> Vec<u8> {
         let own = Rc::clone(&self.host);
         let mut out = Vec::new();
         let result = self.state().and_then(|state| {
@@ -409,11 +403,11 @@ impl Machine {
                     None => return Ok(()),
                 },
             };
-            let bytes: usize = keys.iter().chain(arguments).map(|arg| arg.len() + VALUE_BYTES).sum();
+            let bytes: usize = args.request.iter().skip(3).map(|arg| arg.len() + VALUE_BYTES).sum();
             if bytes > STATE_BYTES_MAX {
                 return Err(reply_error(NO_MEMORY));
             }
-            let (is_ok, value) = super::stack::run(&state.lua, run, function, [keys, arguments])?;
+            let (is_ok, value) = state.launcher.run(&state.lua, run, function, args)?;
             if is_ok {
                 super::convert::to_reply(&value, own.version.get(), &mut Reply::new(&mut out, version))?;
                 return Ok(());
@@ -514,6 +508,7 @@ impl Interpreter {
         collect_at(&lua, host.gc_pause());
         install(&lua, host.hook_triggers());
         Ok(Interpreter {
+            launcher: Launcher::new(&lua)?,
             lua,
             environment,
             run,

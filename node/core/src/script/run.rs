@@ -8,6 +8,7 @@ use super::attempt::Attempt;
 use super::cache::{self, Script};
 use super::job::{EncodedRequest, Job, JobState};
 use super::machine::{Machine, RunningScript, ScriptRules, ScriptTarget, first_line};
+use super::stack::ScriptArgs;
 use crate::access::Access;
 use crate::command::{self, Command, Gateway, InternalFlags};
 use crate::handlers::ClientState;
@@ -320,19 +321,18 @@ impl Machine {
             if is_local && !view.owns_everything() && !route::is_all_mine(&view, command, args, database) {
                 return ScriptOutcome::Refused(WireError::NotServing);
             }
-            let namespace = view.namespace_of(database, command.first_key(args).unwrap_or_default());
-            if !rules.is_for_full_nodes && node.engine().is_full(namespace) {
+            let first_key = args.get(3).filter(|_| keys > 0);
+            let namespace = || view.namespace_of(database, first_key.unwrap_or_default());
+            if !rules.is_for_full_nodes && node.engine().is_full(namespace()) {
                 return fails(
                     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
                 );
             }
-            if let Some(key) = command.first_key(args) {
+            if let Some(key) = first_key {
                 let partition = view.partition_of(view.slot_in(database, key)).index();
                 node.stats().worker(self.host.worker).record_partition(partition);
             }
         }
-        let argv: Vec<&[u8]> = args.iter().skip(3).collect();
-        let (keys, arguments) = argv.split_at(keys.min(argv.len()));
         if let Some(name) = &name {
             job.set_function(name);
         }
@@ -344,7 +344,7 @@ impl Machine {
         let (state, is_one_slot, first_slot) =
             (state_of(request, database), request.is_one_slot, job.slots.first().copied());
         let running = RunningScript { job: Arc::clone(job), state, rules, is_one_slot, first_slot };
-        let reply = self.run(&target, name, running, keys, arguments, request.version);
+        let reply = self.run(&target, name, running, ScriptArgs { request: args, keys }, request.version);
         reply.map_or(ScriptOutcome::Refused(WireError::NotServing), ScriptOutcome::Replied)
     }
 

@@ -14,9 +14,9 @@
 #![allow(unsafe_code)]
 
 use super::machine::{Argument, ScriptHost};
-use dcache_protocol::resp::parse::parse_integer;
+use dcache_protocol::resp::parse::{Args, parse_integer};
 use dcache_protocol::resp::reply::Version;
-use mlua::{Function, Lua, Result, Value, ffi};
+use mlua::{Error, Function, Lua, Result, Value, ffi};
 use std::ffi::c_int;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -59,18 +59,55 @@ pub(super) fn speed_up_tonumber(lua: &Lua) -> Result<()> {
     lua.globals().raw_set("tonumber", wrapped)
 }
 
-/// Calls `run(script, keys, arguments)`, and returns its two results.
-pub(super) fn run(lua: &Lua, run: &Function, script: &Function, lists: [&[&[u8]]; 2]) -> Result<(bool, Value)> {
-    // SAFETY: the closure owns nothing, and the two functions are on the stack when it starts.
-    unsafe {
-        lua.exec_raw((run, script), |state| {
-            let stack = Stack(state);
-            for list in &lists {
-                stack.array(list.len(), |index| stack.string(list[index]));
+/// The C function through which scripts start. mlua's protected calls would allocate two closures each time.
+pub(super) struct Launcher(Function);
+
+impl Launcher {
+    pub fn new(lua: &Lua) -> Result<Launcher> {
+        // SAFETY: only `run` can call the function, because scripts cannot inspect the call stack.
+        unsafe { lua.create_c_function(launch).map(Launcher) }
+    }
+
+    /// Calls `run(script, keys, arguments)`, and returns its two results.
+    pub fn run(&self, lua: &Lua, run: &Function, script: &Function, args: ScriptArgs<'_>) -> Result<(bool, Value)> {
+        // SAFETY: no Lua code is running, so 20 slots are free. Nothing allocates outside the protected call, and every
+        // pushed value is popped.
+        lua.exec_raw_lua(|raw| unsafe {
+            let state = raw.state();
+            [&self.0, run, script].into_iter().try_for_each(|function| raw.push(function))?;
+            ffi::lua_pushlightuserdata(state, (&raw const args).cast_mut().cast());
+            // Restarts the hook's countdown, so that a short script is not interrupted at all.
+            ffi::lua_sethook(state, ffi::lua_gethook(state), ffi::lua_gethookmask(state), ffi::lua_gethookcount(state));
+            match (ffi::lua_pcall(state, 3, 2, 0), raw.pop_value()) {
+                (ffi::LUA_OK, value) => Ok((raw.pop()?, value)),
+                (_, Value::Error(error)) => Err(*error),
+                (ffi::LUA_ERRMEM, _) => Err(Error::MemoryError("not enough memory".into())),
+                (_, other) => {
+                    Err(Error::runtime(other.as_string().map(|text| text.to_string_lossy()).unwrap_or_default()))
+                }
             }
-            ffi::lua_call(state, 3, 2);
         })
     }
+}
+
+/// A request such as `EVAL`, and its number of keys.
+#[derive(Clone, Copy)]
+pub(super) struct ScriptArgs<'a> {
+    pub request: Args<'a>,
+    pub keys: usize,
+}
+
+unsafe extern "C-unwind" fn launch(state: *mut ffi::lua_State) -> c_int {
+    // SAFETY: the arguments are those that `Launcher::run` has pushed, and this frame owns nothing.
+    unsafe {
+        let (stack, ScriptArgs { request, keys }) = (Stack(state), *ffi::lua_touserdata(state, 3).cast());
+        ffi::lua_settop(state, 2);
+        for range in [3..3 + keys, 3 + keys..request.len()] {
+            stack.array(range.len(), |index| stack.string(request.get(range.start + index).unwrap_or_default()));
+        }
+        ffi::lua_call(state, 3, 2);
+    }
+    2
 }
 
 unsafe extern "C-unwind" fn call(state: *mut ffi::lua_State) -> c_int {

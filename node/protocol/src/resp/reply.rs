@@ -250,9 +250,15 @@ const INTEGER_BYTES_MAX: usize = 20;
 
 /// Appends `value` in decimal.
 pub fn push_integer(value: i64, out: &mut Vec<u8>) {
-    let mut digits = [0; INTEGER_BYTES_MAX];
-    let first = write_integer(value, &mut digits);
-    out.extend_from_slice(&digits[first..]);
+    match u8::try_from(value) {
+        Ok(value @ 0..10) => out.push(b'0' + value),
+        Ok(value @ 10..100) => out.extend_from_slice(&[b'0' + value / 10, b'0' + value % 10]),
+        _ => {
+            let mut digits = [0; INTEGER_BYTES_MAX];
+            let first = write_integer(value, &mut digits);
+            out.extend_from_slice(&digits[first..]);
+        }
+    }
 }
 
 /// Writes `value` in decimal at the end of `line` and returns the offset of its first byte.
