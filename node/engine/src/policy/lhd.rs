@@ -42,6 +42,11 @@ const HORIZON_MIN: f32 = 8.0;
 /// Share of the stored bytes whose score is below the threshold. A smaller share is more precise, and copies more.
 const EVICTABLE: f32 = 0.09;
 
+/// An entry is not worth copying if it has been idle for this fraction of the turnover time, and expects fewer hits than
+/// this in a whole turnover. Otherwise a flood of unread keys would be copied several times.
+const WORTHLESS_AGE: f32 = 0.7;
+const WORTHLESS_HITS: f32 = 0.001;
+
 /// Number of evicted keys that the ghost table remembers per stored entry.
 const GHOSTS_PER_ENTRY: u64 = 4;
 
@@ -178,8 +183,10 @@ impl Replacement for Lhd {
 
     fn verdict(&mut self, meta: &Meta, now: u32) -> Verdict {
         self.residents.count_walked();
-        let class = Class::of(meta.uses);
-        if score(self.densities.as_deref(), class, meta.age(now), meta.bytes) > self.threshold {
+        let score = score(self.densities.as_deref(), Class::of(meta.uses), meta.age(now), meta.bytes);
+        let is_worthless = meta.age(now) as f32 > self.turnover * WORTHLESS_AGE
+            && score * meta.bytes as f32 * self.turnover < WORTHLESS_HITS;
+        if score > self.threshold && !is_worthless {
             return Verdict::Keep { queue: self.queue_for(meta, now), uses: meta.uses };
         }
         self.ghost.put(meta.hash, meta.uses);
