@@ -338,7 +338,7 @@ impl Node {
         self.view.of_worker(worker)
     }
 
-    /// Runs one step of background work, bounded to about a millisecond: expiring entries in this worker's stripes,
+    /// Runs one step of background work, bounded to about 0.15 ms: expiring entries in this worker's stripes,
     /// dropping lost slots, and reclassifying entries after namespace changes. Each worker calls this every 10 ms, and
     /// less often while the node is idle.
     ///
@@ -400,6 +400,11 @@ impl Node {
     /// make up for them.
     pub fn set_outside_bytes(&self, bytes: u64) {
         self.engine().set_outside_bytes(bytes);
+    }
+
+    /// Evicts a few entries if the engine is above its limit.
+    pub fn trim_step(&self) {
+        self.engine().trim_step(upkeep::TRIM_BATCH, self.unix_ms());
     }
 
     /// Allows clients to use the `DEBUG` command.

@@ -86,8 +86,8 @@ pub use stripe::{GROUPS as MISS_GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
 pub use tags::{KeyHash, LOGICAL_TIME_END, TAGS_MAX, TagHash, Tags, TagsOf, max_tag_bytes};
 pub use value::packed::is_block;
 pub use value::{
-    Consumer, Edit, Group, HashRef, Keep, Kind, Large, Limit, ListRef, Op, PendingEntry, Precision, ScannedElement,
-    SetRef, SortedSetRef, Stream, StreamEntry, StreamId, Value, ValueRef, ops_in,
+    Consumer, Edit, Group, HashRef, Keep, Kind, Large, Limit, ListRef, Op, PendingEntry, Precision, Relocation,
+    ScannedElement, SetRef, SortedSetRef, Stream, StreamEntry, StreamId, Value, ValueRef, ops_in,
 };
 
 use budget::Budget;
@@ -434,8 +434,22 @@ impl Engine {
 
     /// Frees part of the memory of a stripe's deleted collections. Returns `true` if nothing is left to free.
     pub fn free_step(&self, stripe: usize) -> bool {
-        const STEPS: usize = 4;
-        self.stripes.get(stripe).is_none_or(|stripe| stripe.lock().free_steps(STEPS))
+        self.stripes.get(stripe).is_none_or(|stripe| stripe.lock().free_some().is_none())
+    }
+
+    /// Returns the heap bytes of all large collections.
+    pub fn collection_bytes(&self) -> u64 {
+        self.stripes.iter().map(|stripe| stripe.lock().collection_bytes()).sum()
+    }
+
+    /// Moves a few blocks of large collections to memory that this thread allocates. Returns `false` at the end of the
+    /// pass.
+    pub fn relocate_step(&self, relocation: &mut Relocation) -> bool {
+        let Some(mut stripe) = self.stripes.get(relocation.stripe).map(|stripe| stripe.lock()) else { return false };
+        stripe.relocate_step(relocation);
+        // The caller locks again at once, so a waiting request goes first.
+        parking_lot::MutexGuard::unlock_fair(stripe);
+        true
     }
 
     /// Returns the hash that the tables use for a key. Compute it once per command and pass it to [`Guard::knows`].

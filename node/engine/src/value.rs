@@ -17,6 +17,7 @@ mod limits;
 mod op;
 pub(crate) mod packed;
 mod read;
+mod relocate;
 mod sequence;
 mod stream;
 #[cfg(test)]
@@ -30,6 +31,7 @@ pub use limits::Limit;
 pub(crate) use limits::PackingLimits;
 pub use op::{Op, ops_in};
 pub use read::{HashRef, ListRef, ScannedElement, SetRef, SortedSetRef};
+pub use relocate::Relocation;
 pub use stream::{Consumer, Group, Keep, PendingEntry, Precision, Stream, StreamEntry, StreamId};
 
 /// An owned value.

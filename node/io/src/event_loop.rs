@@ -45,8 +45,14 @@ const REMOTE_WAKE: Token = Token(usize::MAX);
 
 thread_local! {
     static CURRENT: RefCell<Option<Rc<EventLoop>>> = const { RefCell::new(None) };
+    /// The bytes to receive before the next call of the [`ReceiveHook`].
+    static RECEIVE_LEFT: Cell<usize> = const { Cell::new(0) };
+    static RECEIVE_HOOK: RefCell<Option<ReceiveHook>> = const { RefCell::new(None) };
     static BUDGET_LEFT: Cell<u8> = const { Cell::new(0) };
 }
+
+/// A callback that returns the number of received bytes after which it is called again.
+type ReceiveHook = Box<dyn Fn() -> usize>;
 
 struct EventLoop {
     registry: Registry,
@@ -118,6 +124,17 @@ pub fn block_on(main: impl Future<Output = ()> + 'static) -> io::Result<()> {
 pub fn spawn(future: impl Future<Output = ()> + 'static) {
     let future = Box::pin(future);
     with_current(|event_loop| event_loop.add(future));
+}
+
+/// Sets the callback that runs as this thread's sockets receive data.
+pub fn on_receive(hook: ReceiveHook) {
+    RECEIVE_HOOK.set(Some(hook));
+}
+
+#[inline]
+fn count_received(bytes: usize) {
+    let call_hook = || RECEIVE_HOOK.with_borrow(|hook| hook.as_ref().map_or(0, |hook| hook()));
+    RECEIVE_LEFT.set(RECEIVE_LEFT.get().checked_sub(bytes).unwrap_or_else(call_hook));
 }
 
 /// Returns `true` if no other task runs in this pass.

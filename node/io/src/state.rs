@@ -39,6 +39,8 @@ pub struct Shared {
     pub book: AddressBook,
     /// Accounting of the memory in connection buffers.
     pub buffers: Buffers,
+    /// The monitor of the process's memory.
+    pub memory: memory::Monitor,
     /// Counts of clients that were disconnected for exceeding a limit.
     pub cut: CutCounters,
     /// The source of host metrics.

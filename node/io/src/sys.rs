@@ -1,5 +1,6 @@
 //! Operating system interfaces: process information, clocks, threads, timers, sockets and paths.
 
+pub mod allocator;
 pub mod os;
 pub mod paths;
 pub mod process;

@@ -94,6 +94,7 @@ pub fn run(config: Config, hooks: Hooks) -> Result<ExitAction, StartError> {
     let tls = config.tls.clone().map(ListenerTls::open).transpose()?.map(Arc::new);
     process::monotonic();
     process::decline_huge_pages();
+    process::separate_heaps();
     let log_file = config.redis.path("logfile").map(|path| {
         let failed = ConfigError::failed(format!("cannot write to the logfile {}", path.display()));
         telemetry::LogFile::open(path).map_err(|error| failed.why(error.to_string()))
@@ -205,6 +206,7 @@ fn serve(
         id: me.id,
         book,
         buffers: Buffers::new(config.memory_bytes),
+        memory: memory::Monitor::default(),
         cut: CutCounters::default(),
         host: host::Host::new(identity.dir.clone()),
         connections: Connections::default(),
@@ -362,7 +364,7 @@ fn start_acceptor(
 
 fn start_memory(shared: &Arc<Shared>) -> std::io::Result<()> {
     let shared = shared.clone();
-    threads::spawn_beside("memory", move || memory::watch(&shared.core, &shared.buffers)).map(drop)
+    threads::spawn_beside("memory", move || shared.memory.watch(&shared.core, &shared.buffers)).map(drop)
 }
 
 fn start_disk(cluster: &Arc<Cluster>) -> std::io::Result<()> {

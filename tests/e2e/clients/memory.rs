@@ -111,6 +111,30 @@ fn memory_freed_by_collections_is_reused_for_strings() {
 }
 
 #[test]
+fn surviving_collections_do_not_pin_freed_memory() {
+    const LIMIT_MIB: u64 = 128;
+    let home = Home::busy();
+    let node = Node::start(&home, "n1", &["--memory", &format!("{LIMIT_MIB}MiB")]);
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["CONFIG", "SET", "maxmemory-policy", "volatile-lru"]), "+OK\r\n");
+    fill(&node.gateway, 100 * MIB, 1, |rng| {
+        let number = rng.next_u64() % 2000;
+        let mut args = vec![["HSET", "SADD", "ZADD", "RPUSH"][number as usize % 4].into(), format!("c:{number}")];
+        (0..4).for_each(|_| args.extend([rng.next_u64().to_string(), format!("{:0100}", rng.next_u64())]));
+        (args, 4 * 180)
+    });
+    for number in (0..2000).filter(|number| number % 5 != 0) {
+        assert_eq!(client.request(&["DEL", &format!("c:{number}")]), ":1\r\n");
+    }
+    let dump = |client: &mut RespClient| -> Vec<_> {
+        (0..2000).step_by(5).map(|number| client.request(&["DUMP", &format!("c:{number}")])).collect()
+    };
+    let before = dump(&mut client);
+    wait_until("the freed memory is returned", || (resident_mib(&node) < LIMIT_MIB * 3 / 8).then_some(()));
+    assert!(dump(&mut client) == before, "a collection has changed");
+}
+
+#[test]
 fn transparent_huge_pages_are_disabled() {
     let home = Home::new();
     let node = Node::start(&home, "n1", &[]);

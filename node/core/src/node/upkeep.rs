@@ -27,16 +27,16 @@ use std::time::Duration;
 const GRACE: Duration = Duration::from_millis(200);
 
 /// Time budget for a step. The step stops at the first opportunity after exceeding it.
-const STEP_MAX: Duration = Duration::from_micros(120);
+const STEP_MAX: Duration = Duration::from_micros(80);
 
 /// Approximate number of entries that expiry examines per visit to a stripe.
-const EXPIRE_BATCH: usize = 256;
+const EXPIRE_BATCH: usize = 64;
 
 /// Maximum number of expiry passes over a worker's stripes in one step, regardless of elapsed time.
-const EXPIRE_ROUNDS: usize = 32;
+const EXPIRE_ROUNDS: usize = 128;
 
 /// Number of entries examined between clock checks while evicting down to a lowered memory limit.
-const TRIM_BATCH: usize = 256;
+pub(super) const TRIM_BATCH: usize = 64;
 
 /// Maximum number of slots reclassified in one step.
 const SLOTS_A_STEP: usize = 64;

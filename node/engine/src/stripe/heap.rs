@@ -6,7 +6,7 @@
 //! `value/large.rs`.
 
 use super::*;
-use crate::value::{HANDLE_BYTES, IS_LARGE, Kind, Large, ValueRef};
+use crate::value::{HANDLE_BYTES, IS_LARGE, Kind, Large, Relocation, ValueRef};
 
 /// Number of pages charged in advance, so that most changes to a collection need no new charge.
 const PAGES_AHEAD: u32 = 8;
@@ -15,7 +15,7 @@ const PAGES_AHEAD: u32 = 8;
 const INLINE_FREE_BYTES: usize = 32 << 10;
 
 /// Cost of one freeing step, as a number of entries visited by reclamation.
-const FREE_STEP_ENTRIES: usize = 8;
+const FREE_STEP_ENTRIES: usize = 2;
 
 /// A deleted collection that is waiting to be freed.
 #[derive(Debug)]
@@ -165,7 +165,7 @@ impl Stripe {
     }
 
     /// Frees part of a deleted collection. Returns the bytes freed, or `None` if nothing is left to free.
-    pub(super) fn free_some(&mut self) -> Option<u64> {
+    pub fn free_some(&mut self) -> Option<u64> {
         let garbage = self.garbage.front_mut()?;
         let (namespace, freed) = (garbage.namespace, garbage.large.free_step());
         let freed = match freed {
@@ -180,9 +180,20 @@ impl Stripe {
         Some(freed)
     }
 
-    /// Performs up to `steps` freeing steps. Returns `true` if nothing is left to free.
-    pub fn free_steps(&mut self, steps: usize) -> bool {
-        (0..steps).any(|_| self.free_some().is_none())
+    /// Returns the heap bytes of all large collections.
+    pub fn collection_bytes(&self) -> u64 {
+        self.spaces.iter().flatten().map(|space| space.heap_bytes).sum()
+    }
+
+    /// Relocates part of one collection, and advances the cursor.
+    pub fn relocate_step(&mut self, relocation: &mut Relocation) {
+        let (stripe, handle) = (relocation.stripe, relocation.handle);
+        let next = self.larges.get_mut(handle).map(|large| large.as_mut()?.relocate(relocation));
+        (relocation.stripe, relocation.handle, relocation.position) = match next {
+            Some(Some(position)) => (stripe, handle, position),
+            Some(None) => (stripe, handle + 1, 0),
+            None => (stripe + 1, 0, 0),
+        };
     }
 
     /// Frees deleted collections as part of reclamation, until `done.visited` reaches `max`.

@@ -300,15 +300,27 @@ impl Buckets {
         })
     }
 
+    /// Relocates chunk number `position`. Returns the next position, or `None` at the end.
+    pub fn relocate(&mut self, position: usize, relocation: &mut super::Relocation) -> Option<usize> {
+        if position == 0 {
+            relocation.visit(&mut self.chunks);
+        }
+        let chunk = self.chunks.get_mut(position)?;
+        relocation.visit(chunk);
+        for bucket in chunk {
+            let mut block = std::mem::take(bucket).into_vec();
+            relocation.visit(&mut block);
+            *bucket = block.into_boxed_slice();
+        }
+        Some(position + 1)
+    }
+
     /// Frees about `max` buckets. Returns the bytes freed, or `None` if nothing is left. The table is unusable
     /// afterwards.
     pub fn free_step(&mut self, max: usize) -> Option<usize> {
-        let mut freed = None;
-        for _ in 0..max.div_ceil(CHUNK) {
-            let Some(chunk) = self.chunks.pop() else { break };
-            let bytes: usize = chunk.iter().map(|bucket| allocated(bucket.len())).sum();
-            freed = Some(freed.unwrap_or(0) + bytes + allocated(chunk.capacity() * size_of::<Bucket>()));
-        }
-        freed
+        let chunk = self.chunks.last_mut()?;
+        let bytes: usize = chunk.drain(chunk.len().saturating_sub(max)..).map(|bucket| allocated(bucket.len())).sum();
+        let emptied = self.chunks.pop_if(|chunk| chunk.is_empty());
+        Some(bytes + emptied.map_or(0, |chunk| allocated(chunk.capacity() * size_of::<Bucket>())))
     }
 }

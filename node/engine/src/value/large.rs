@@ -16,7 +16,7 @@ use super::buckets::Buckets;
 use super::packed::word;
 use super::sequence::Sequence;
 use super::stream::Stream;
-use super::{Kind, Op, Value, ValueRef, allocated, packed};
+use super::{Kind, Op, Relocation, Value, ValueRef, allocated, packed};
 use crate::Hasher;
 use std::cmp::Ordering;
 
@@ -228,7 +228,7 @@ impl Large {
     /// Frees a bounded number of blocks. Returns the bytes freed, or `None` if nothing is left. The collection is
     /// unusable afterwards.
     pub(crate) fn free_step(&mut self) -> Option<usize> {
-        const BLOCKS: usize = 256;
+        const BLOCKS: usize = 64;
         match &mut self.0 {
             Collection::Hash(HashFields { table, .. }) | Collection::Set(table) => table.free_step(BLOCKS),
             Collection::SortedSet(scored) => match scored.scores.free_step(BLOCKS) {
@@ -237,6 +237,26 @@ impl Large {
             },
             Collection::List(window) => window.items.free_step(BLOCKS),
             Collection::Stream(stream) => stream.free_step(BLOCKS),
+        }
+    }
+
+    /// Relocates a bounded number of blocks. Returns the next position, or `None` at the end.
+    pub(crate) fn relocate(self: &mut Box<Large>, relocation: &mut Relocation) -> Option<usize> {
+        /// The position at which a sorted set's sequence starts.
+        const ORDER: usize = usize::MAX / 2;
+        let position = relocation.position;
+        if position == 0 && relocation.covers::<Large>(&**self) {
+            let moved = Box::new(std::mem::replace(&mut **self, Large::of_nothing()));
+            relocation.retired.push(std::mem::replace::<Box<Large>>(self, moved));
+        }
+        match &mut self.0 {
+            Collection::Hash(HashFields { table, .. }) | Collection::Set(table) => table.relocate(position, relocation),
+            Collection::SortedSet(scored) => match position.checked_sub(ORDER) {
+                None => scored.scores.relocate(position, relocation).or(Some(ORDER)),
+                Some(index) => scored.order.relocate(index, relocation).map(|index| ORDER + index),
+            },
+            Collection::List(window) => window.items.relocate(position, relocation),
+            Collection::Stream(stream) => stream.relocate(position, relocation),
         }
     }
 

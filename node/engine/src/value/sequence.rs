@@ -432,6 +432,27 @@ impl Sequence {
         self.root.get(index)
     }
 
+    /// Relocates the leaf with item `index`, and the nodes that start there. Returns the index after that leaf, or `None`
+    /// at the end.
+    pub fn relocate(&mut self, index: usize, relocation: &mut super::Relocation) -> Option<usize> {
+        let (mut node, mut offset) = (Some(&mut self.root).filter(|root| index < root.count())?, index);
+        loop {
+            match node {
+                TreeNode::Leaf { bytes, count } => {
+                    relocation.visit(bytes);
+                    return Some(index - offset + *count);
+                }
+                TreeNode::Inner { children, .. } => {
+                    if offset == 0 {
+                        relocation.visit(children);
+                    }
+                    let (child, within) = place(children, offset);
+                    (node, offset) = (&mut children[child], within);
+                }
+            }
+        }
+    }
+
     pub fn insert(&mut self, index: usize, item: &[u8]) {
         if let Some(right) = self.root.insert(index, item, &mut self.heap) {
             let count = self.root.count() + right.count();

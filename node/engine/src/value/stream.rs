@@ -415,4 +415,10 @@ impl Stream {
         self.blocks -= freed;
         Some(freed)
     }
+
+    /// Relocates node number `position`. Returns the next position, or `None` at the end.
+    pub(super) fn relocate(&mut self, position: usize, relocation: &mut super::Relocation) -> Option<usize> {
+        self.nodes.get_mut(position)?.relocate(relocation);
+        Some(position + 1)
+    }
 }

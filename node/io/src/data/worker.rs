@@ -13,6 +13,7 @@ use crate::state::OpenLink;
 use crate::state::protected_mode;
 use crate::state::watchdog::Thread;
 use crate::state::{Shared, StopPhase};
+use crate::sys::allocator;
 use crate::sys::waker::TaskNotify;
 use crate::sys::{process, threads};
 use dcache_core::ListenerKind;
@@ -281,6 +282,9 @@ fn run(
         connections: RefCell::default(),
         next_connection: Cell::new(0),
     });
+    allocator::enable_cache();
+    let shared = worker.shared.clone();
+    event_loop::on_receive(Box::new(move || shared.memory.check_burst(&shared.core, &shared.buffers)));
     let served = event_loop::block_on(async move {
         event_loop::spawn(replication_link::tend(worker.clone(), count));
         if index == 0 {
@@ -313,6 +317,9 @@ fn run(
                     has_backlog = worker.shared.core.maintain(index, count);
                     worker.shared.replication_links.flush(&worker.shared.core);
                     worker.pulse.beat_when_due();
+                    if !has_backlog {
+                        allocator::shrink_cache();
+                    }
                     iterated_at = Instant::now();
                 }
                 // The node is no longer idle, so recompute the timer with the shorter interval.

@@ -79,6 +79,7 @@ impl LoopSocket {
         if (1..bytes.len()).contains(&length) && !readiness.is_closed.load(Relaxed) {
             self.drained_at = Some(readiness.readable.load(Relaxed));
         }
+        super::count_received(length);
         Ok(length)
     }
 

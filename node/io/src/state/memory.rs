@@ -7,18 +7,19 @@
 //!
 //! The engine keeps its own memory within the limit, and the overhead has an allowance. Overhead that stays above the
 //! allowance is subtracted from the engine's limit, so that later writes evict entries to make up for it. Before that,
-//! the allocator is asked to release its free memory. On a nearly full node, up to [`BURST_BYTES_MAX`] of excess is
-//! subtracted immediately. Client buffers are the only part of the overhead that is treated differently
-//! ([`outside_max`]).
+//! the heap's free memory is released (`memory/heap.rs`). Client buffers are the only part of the overhead that is
+//! treated differently ([`outside_max`]).
 //!
-//! This module also limits how much free memory the allocator retains ([`bound_heap`]). Logs, queues and buffers have
-//! their own limits in their own modules.
+//! Large writes fill buffers faster than a timer could notice. On a nearly full node, the workers therefore also take a
+//! sample as they receive data, and subtract the excess immediately.
+
+mod heap;
 
 use crate::state::Buffers;
-use crate::sys::os;
-use crate::sys::process;
+use crate::sys::{os, process};
 use dcache_core::Node;
-use std::ops::RangeInclusive;
+use heap::Heap;
+use parking_lot::Mutex;
 use std::time::{Duration, Instant};
 
 /// Interval between memory samples.
@@ -27,79 +28,109 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Interval between memory samples while the node is idle.
 const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Interval between memory samples while the node is nearly full and active. A burst of large writes can fill buffers
-/// and logs in 100 ms.
-const FULL_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// A worker takes a sample whenever it has received 1/`RECEIVED_PART` of the limit, but at least `RECEIVED_BYTES_MIN`.
+const RECEIVED_PART: u64 = 256;
+const RECEIVED_BYTES_MIN: u64 = 256 << 10;
 
 /// The maximum excess that is subtracted from the limit immediately, and the number of samples over which that amount
-/// is restored.
-const BURST_BYTES_MAX: u64 = 24 << 20;
-const BURST_SAMPLES: u64 = 128;
+/// is restored. It is restored slowly, because another burst often follows.
+const BURST_BYTES_MAX: u64 = 64 << 20;
+const BURST_SAMPLES: u64 = 16;
+
+/// Up to this much of a burst counts twice, which leaves headroom for its further growth.
+const BURST_HEADROOM_BYTES: u64 = 4 << 20;
 
 /// Number of consecutive samples that must show an excess before it counts, so that a brief large request evicts
 /// nothing.
 const CONSECUTIVE_SAMPLES: usize = 5;
 
-/// The overhead allowance is `ALLOWED_BYTES` plus 1/`ALLOWED_PART` of the memory limit.
+/// The overhead allowance is `ALLOWED_BYTES` plus 1/`ALLOWED_PART` of the memory limit. See [`above_allowance`].
 const ALLOWED_BYTES: u64 = 9 << 20;
 const ALLOWED_PART: u64 = 16;
 
-/// The heap is trimmed when the overhead exceeds `HEAP_KEEPS_BYTES` plus 1/32 of the limit. The interval between trims
-/// backs off from `TRIM_INTERVAL` to `TRIM_INTERVAL_MAX`.
-const HEAP_KEEPS_BYTES: u64 = 8 << 20;
-const TRIM_INTERVAL: Duration = Duration::from_secs(1);
-const TRIM_INTERVAL_MAX: Duration = Duration::from_secs(60);
+/// The documented bound on resident memory is the limit, plus `OVERHEAD_PERCENT` of it, plus `CODE_BYTES`.
+const OVERHEAD_PERCENT: u64 = 15;
+const CODE_BYTES: u64 = 28 << 20;
 
-/// Blocks of at least 1/`MAPPED_PART` of the limit are mapped separately and returned to the system when freed. That
-/// threshold is clamped to `MAPPED_BYTES`, whose upper bound is glibc's maximum.
-const MAPPED_PART: u64 = 64;
-const MAPPED_BYTES: RangeInclusive<u64> = 1 << 20..=32 << 20;
+/// Minimum interval between two calls of [`os::unmap_code`].
+const UNMAP_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Samples the process's memory and adjusts the engine's limit. Runs until the process exits.
-pub fn watch(core: &Node, buffers: &Buffers) {
-    bound_heap(core.memory().1);
-    let (mut excess, mut burst, mut is_full) = (Excess::default(), 0, false);
-    let (mut trimmed_at, mut interval, mut counted_at) = (Instant::now(), TRIM_INTERVAL, Instant::now());
-    loop {
-        std::thread::sleep(match (core.is_idle(), is_full) {
-            (true, false) => IDLE_POLL_INTERVAL,
-            (false, true) => FULL_POLL_INTERVAL,
-            _ => POLL_INTERVAL,
-        });
+/// The monitor of the process's memory.
+#[derive(Debug, Default)]
+pub struct Monitor(Mutex<Deduction>);
+
+/// The amount that is subtracted from the engine's limit, and its inputs.
+#[derive(Debug, Default)]
+struct Deduction {
+    bytes: u64,
+    excess: Excess,
+    burst: u64,
+    unmapped_at: Option<Instant>,
+}
+
+impl Monitor {
+    /// Samples the process's memory and adjusts the engine's limit. Runs until the process exits.
+    pub fn watch(&self, core: &Node, buffers: &Buffers) {
+        let (mut heap, mut deducted) = (Heap::new(core.memory().1), 0);
+        loop {
+            std::thread::sleep(if core.is_idle() && deducted == 0 { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
+            let (taken, (engine, limit)) = (process::anonymous_bytes(), core.memory());
+            let mut deduction = self.0.lock();
+            deduction.excess.observe(taken, engine, limit);
+            deduction.burst = deduction.burst.saturating_sub(burst_max(limit) / BURST_SAMPLES);
+            deduction.update(core, buffers, taken);
+            let unexplained = deduction.excess.reported.saturating_sub(buffers.held());
+            deducted = deduction.bytes;
+            drop(deduction);
+            heap.maintain(core, taken.saturating_sub(engine), unexplained);
+        }
+    }
+
+    /// Takes a sample on a worker. Returns the number of received bytes after which the next one is due.
+    pub fn check_burst(&self, core: &Node, buffers: &Buffers) -> usize {
         let (engine, limit) = core.memory();
-        let mut taken = process::anonymous_bytes();
-        let before = excess.reported.max(burst);
-        is_full = engine + before > limit / 4 * 3;
-        if taken > engine + HEAP_KEEPS_BYTES + limit / 32 && trimmed_at.elapsed() >= interval {
-            os::trim_heap();
-            let after = process::anonymous_bytes();
-            // If trimming released little, the memory is in use. Back off, because trimming is expensive.
-            interval = if taken.saturating_sub(after) > HEAP_KEEPS_BYTES / 4 {
-                TRIM_INTERVAL
-            } else {
-                (interval * 2).min(TRIM_INTERVAL_MAX)
-            };
-            (taken, trimmed_at) = (after, Instant::now());
+        if engine + 2 * BURST_BYTES_MAX + self.0.lock().bytes > limit {
+            let taken = process::anonymous_bytes();
+            self.0.lock().update(core, buffers, taken);
+            // A gateway's buffers can grow without a write of its own.
+            core.trim_step();
         }
-        burst = if is_full { burst_after(burst, taken, engine, limit) } else { 0 };
-        if counted_at.elapsed() >= POLL_INTERVAL {
-            counted_at = Instant::now();
-            excess.observe(taken, engine, limit);
-        }
+        (limit / RECEIVED_PART).max(RECEIVED_BYTES_MIN) as usize
+    }
+}
+
+impl Deduction {
+    fn update(&mut self, core: &Node, buffers: &Buffers, taken: u64) {
+        let (engine, limit) = core.memory();
+        let burst = burst_of(taken, engine, limit).max(self.burst);
+        // Below half the limit, a deduction could only reject the large value that is arriving.
+        self.burst = if engine + self.bytes > limit / 2 { burst } else { 0 };
+        let bytes = self.excess.reported.min(outside_max(buffers.held(), limit)).max(self.burst);
         // Set the value even if it is unchanged, because the call also returns the pages that entries have freed to the
         // system.
-        if before > 0 || excess.reported > 0 || burst > 0 {
-            core.set_outside_bytes(excess.reported.max(burst).min(outside_max(buffers.held(), limit)));
+        if std::mem::replace(&mut self.bytes, bytes) > 0 || bytes > 0 {
+            core.set_outside_bytes(bytes);
+        }
+        // Most of the mapped code has only run during startup.
+        if taken + CODE_BYTES > limit + limit * OVERHEAD_PERCENT / 100
+            && self.unmapped_at.is_none_or(|at| at.elapsed() > UNMAP_INTERVAL)
+            && process::resident_bytes() > taken + CODE_BYTES
+        {
+            os::unmap_code();
+            self.unmapped_at = Some(Instant::now());
         }
     }
 }
 
 /// Returns the bytes of overhead above the allowance. `taken` is the total that the process has allocated.
+///
+/// The allowance stays within the documented bound, unless that is less than an empty node needs.
 fn above_allowance(taken: u64, engine: u64, limit: u64) -> u64 {
-    taken.saturating_sub(engine).saturating_sub(ALLOWED_BYTES + limit / ALLOWED_PART)
+    let allowed = (ALLOWED_BYTES + limit / ALLOWED_PART).min((limit * OVERHEAD_PERCENT / 100).max(10 << 20));
+    taken.saturating_sub(engine).saturating_sub(allowed)
 }
 
-/// Returns the maximum amount that may be subtracted from the engine's limit.
+/// Returns the maximum lasting excess that may be subtracted from the engine's limit.
 ///
 /// While client buffers are large, the maximum is half the limit: those buffers are temporary, and a large value needs
 /// space in the cache. Otherwise only the engine's own cap applies, because heap pages pinned by a few collections are
@@ -108,11 +139,14 @@ fn outside_max(buffered: u64, limit: u64) -> u64 {
     if buffered > limit / ALLOWED_PART { limit / 2 } else { limit }
 }
 
-/// Returns the amount to subtract from the limit immediately, without waiting for further samples. It decays slowly,
-/// because another burst often follows.
-fn burst_after(before: u64, taken: u64, engine: u64, limit: u64) -> u64 {
-    let most = BURST_BYTES_MAX.min(limit / 8 * 3);
-    above_allowance(taken, engine, limit).min(most).max(before.saturating_sub(most / BURST_SAMPLES))
+/// Returns the amount to subtract from the limit immediately, without waiting for further samples.
+fn burst_of(taken: u64, engine: u64, limit: u64) -> u64 {
+    let excess = above_allowance(taken, engine, limit);
+    (excess + excess.min(BURST_HEADROOM_BYTES).min(limit / 16)).min(burst_max(limit))
+}
+
+fn burst_max(limit: u64) -> u64 {
+    BURST_BYTES_MAX.min(limit / 3 * 2)
 }
 
 /// A tracker of the overhead that stays above the allowance for several samples.
@@ -136,16 +170,6 @@ impl Excess {
     }
 }
 
-/// Sets the allocator's mmap threshold in proportion to the memory limit.
-///
-/// By default, glibc retains freed blocks of up to 32 MiB once it has seen one of that size. It also retains twice that
-/// at the top of each thread's heap, which [`os::trim_heap`] cannot release. After a burst of large writes, this can be
-/// a quarter of a 256 MiB node. A lower threshold has a cost: a value above it takes twice the CPU time, because it
-/// needs fresh pages.
-fn bound_heap(limit: u64) {
-    os::set_mmap_threshold((limit / MAPPED_PART).clamp(*MAPPED_BYTES.start(), *MAPPED_BYTES.end()) as i32);
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -153,13 +177,9 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn burst_deduction_is_immediate_bounded_and_decays() {
-        let (limit, allowed) = (64 * MIB, ALLOWED_BYTES + 4 * MIB);
-        assert_eq!(burst_after(0, 60 * MIB + allowed, 60 * MIB, limit), 0);
-        assert_eq!(burst_after(0, 65 * MIB + allowed, 60 * MIB, limit), 5 * MIB);
-        let most = burst_after(0, 400 * MIB, 60 * MIB, limit);
-        let after = |samples| (0..samples).fold(most, |burst, _| burst_after(burst, 50 * MIB, 50 * MIB, limit));
-        assert_eq!([most, after(BURST_SAMPLES / 2), after(BURST_SAMPLES)], [24 * MIB, 12 * MIB, 0]);
+    fn burst_deduction_has_headroom_and_a_bound() {
+        let deducted = |overhead: u64| burst_of((60 + overhead) * MIB, 60 * MIB, 64 * MIB) / MIB;
+        assert_eq!([10, 11, 20, 400].map(deducted), [0, 2, 14, 42]);
     }
 
     #[test]

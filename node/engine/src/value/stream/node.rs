@@ -262,6 +262,10 @@ impl Node {
         part
     }
 
+    pub fn relocate(&mut self, relocation: &mut crate::Relocation) {
+        relocation.visit(&mut self.bytes);
+    }
+
     /// Returns the block's allocated capacity in bytes.
     pub fn capacity(&self) -> usize {
         self.bytes.capacity()

@@ -5,6 +5,7 @@ use rustix::time::{ClockId, clock_gettime};
 use std::fs::File;
 use std::io;
 use std::net::SocketAddr;
+use std::ops::Range;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::net::SocketAddr as UnixAddr;
 use std::time::Duration;
@@ -104,6 +105,41 @@ pub fn trim_heap() {
     }
 }
 
+/// Gives each thread its own heap, which defragmentation relies on. By default, glibc allows eight per core.
+pub fn separate_heaps() {
+    #[cfg(target_env = "gnu")]
+    #[allow(unsafe_code)]
+    // SAFETY: `mallopt` sets a number under the allocator's lock.
+    unsafe {
+        libc::mallopt(libc::M_ARENA_MAX, 1024);
+    }
+}
+
+/// Unmaps the pages of this program's code and constants. They stay in the page cache until the kernel needs the
+/// memory, and are mapped again when used. A debugger's breakpoints are lost.
+pub fn unmap_code() {
+    for range in program_ranges(&read("/proc/self/maps"), unmap_code as *const () as usize) {
+        #[allow(unsafe_code)]
+        // SAFETY: the pages have never been writable, so the file restores the same contents.
+        unsafe {
+            libc::madvise(range.start as *mut _, range.len(), libc::MADV_DONTNEED);
+        }
+    }
+}
+
+/// Returns the file mapping that contains the code at `address`, and the read-only start of that file. Later read-only
+/// mappings hold relocated data, which the file cannot restore.
+fn program_ranges(maps: &str, address: usize) -> Vec<Range<usize>> {
+    let mappings = maps.lines().filter_map(|line| {
+        let [range, mode, offset, device, inode, _path] = *line.split_whitespace().collect::<Vec<_>>().first_chunk()?;
+        let (hex, (start, end)) = (|text| usize::from_str_radix(text, 16).ok(), range.split_once('-')?);
+        let is_clean = inode != "0" && (mode == "r-xp" || mode == "r--p" && hex(offset)? == 0);
+        is_clean.then_some((hex(start)?..hex(end)?, (device, inode)))
+    });
+    let program = mappings.clone().find(|(range, _)| range.contains(&address)).map(|(_, file)| file);
+    mappings.filter(|(_, file)| Some(*file) == program).map(|(range, _)| range).collect()
+}
+
 /// Drops the clean pages of `file` from the page cache, where they would count against the cgroup's memory limit.
 pub fn drop_cached_pages(file: &File) {
     // The advice is optional, and some file systems reject it.
@@ -195,6 +231,15 @@ mod tests {
         assert_eq!(parse_swapped("VmRSS:\t  900 kB\nVmSwap:\t    2048 kB\n"), Some(2 << 20));
         let stat = "cpu  100 0 50 800 0 0 0 50 70 0\ncpu0 1 2 3 4 5 6 7 8\n";
         assert_eq!(parse_ticks(stat), Some(Ticks { stolen: 50, all: 1000 }));
+    }
+
+    #[test]
+    fn only_unmodified_program_pages_are_unmapped() {
+        let maps = "1000-2000 r--p 0000 fe:00 7 /bin/dcache\n2000-5000 r-xp 1000 fe:00 7 /bin/dcache\n\
+                    5000-6000 r--p 4000 fe:00 7 /bin/dcache\n6000-7000 rw-p 5000 fe:00 7 /bin/dcache\n\
+                    8000-9000 r-xp 0000 fe:00 8 /lib/libc.so\n9000-a000 r-xp 0000 00:00 0 [vdso]\n";
+        assert_eq!(program_ranges(maps, 0x3000), [0x1000..0x2000, 0x2000..0x5000]);
+        assert_eq!(program_ranges(maps, 0x9000), []);
     }
 
     #[test]

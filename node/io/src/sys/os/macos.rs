@@ -70,6 +70,12 @@ pub fn set_mmap_threshold(_bytes: i32) {}
 /// The system allocator returns free pages without being asked.
 pub fn trim_heap() {}
 
+/// The system allocator has no such setting.
+pub fn separate_heaps() {}
+
+/// Mapped code does not count towards the footprint of a process.
+pub fn unmap_code() {}
+
 /// The page cache does not count against any limit of the process.
 pub fn drop_cached_pages(_file: &File) {}
 
