@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Server CPU of a request in several settings side by side, and what a crowd of new TLS clients costs the others.
 
-    costs.py [--rounds N] [--parts plain,scripts,rules,tags,tls,crowd,growth,observing,cores,tail] [--before DCACHE] [--valkey VALKEY_SERVER]
-             PATH_TO_DCACHE
+    costs.py [--rounds N] [--parts plain,evicting,scripts,rules,tags,tls,crowd,growth,observing,cores,tail] [--before DCACHE]
+             [--valkey VALKEY_SERVER] PATH_TO_DCACHE
 
 One server thread on one core, redis-benchmark on another; 50 connections, pipeline 16, 100,000 keys of 100 B unless a line says otherwise.
 The cases of a group take turns. Printed are their medians, and the medians of their ratios to the group's first case.
@@ -92,6 +92,17 @@ class Bench(ExitStack):
             self.compare(words.split()[0], [Case(name, server, words) for name, server in servers.items()])
         for words in (SET, GET):
             self.compare(f"{words[:3]}, no pipeline", [Case(name, server, f"-P 1 {words}") for name, server in servers.items()], 20_000)
+
+    def evicting(self) -> None:
+        """Writes of new keys to a full cache."""
+        servers = {"Valkey": self.valkey("--maxmemory-policy allkeys-lru"), "dcache": self.node()}
+        servers |= {"before": self.node(program=self.args.before)} if self.args.before else {}
+        for length, requests in ((100, 200_000), (1000, 60_000), (8000, 16_000)):
+            for server in servers.values():
+                Client(server.port).ask(b"FLUSHALL")
+                Client(server.port).ask(b"CONFIG", b"SET", b"maxmemory", b"64mb")
+            words = f"-r 100000000 SET key:__rand_int__ {'v' * length}"
+            self.compare(f"SET of {length} B", [Case(name, server, words) for name, server in servers.items()], requests)
 
     def rules(self) -> None:
         node = self.node()

@@ -3,28 +3,14 @@
 //! The program does nothing else, so that a profiler can count its instructions, which vary far less than timings do.
 //! `tests/bench/instructions` runs it.
 
-use dcache_cluster::metadata::Metadata;
-use dcache_core::{Clock, Config, ListenerKind, Node, Session};
-use dcache_protocol::{Addresses, Incarnation, NodeId, NodeRecord};
-use std::sync::Arc;
+mod standalone;
+
+use dcache_core::{Clock, Node, Session};
+use standalone::request;
 use std::time::Duration;
 
 const KEYS: u64 = 10_000;
 const IN_A_BATCH: u64 = 16;
-
-fn record() -> NodeRecord {
-    let address = |port: u16| format!("127.0.0.1:{port}");
-    NodeRecord {
-        addresses: Addresses { gateway: address(1), cluster: address(2), control: address(3), peers: address(4) },
-        memory_bytes: 64 << 20,
-        ..NodeRecord::new(NodeId(1), Incarnation(1), "n1")
-    }
-}
-
-fn request(args: &[&str]) -> String {
-    let args = args.iter().map(|arg| format!("${}\r\n{arg}\r\n", arg.len()));
-    format!("*{}\r\n{}", args.len(), args.collect::<String>())
-}
 
 /// Builds pipelined batches with one request for each key. The keys are scattered to defeat hardware prefetching.
 fn batches(made: impl Fn(u64) -> String) -> Vec<String> {
@@ -46,21 +32,8 @@ fn main() {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let [kind, count] = arguments.as_slice() else { panic!("usage: requests get|set COUNT") };
     let count: u64 = count.parse().expect("a count");
-    let config = Config {
-        id: NodeId(1),
-        incarnation: Incarnation(1),
-        workers: 1,
-        memory_bytes: 64 << 20,
-        clock: Clock { monotonic: || Duration::from_secs(100), unix_ms: || 1_700_000_000_000 },
-        clients_max: 10,
-        seed: 1,
-        fill_secret: |bytes| bytes.fill(7),
-        process_id: 1,
-    };
-    let node = Arc::new(Node::new(config, Arc::new(Metadata::standalone(record()))));
-    node.renew_lease(Duration::from_secs(1000));
-    let mut session =
-        Session::new(&node, ListenerKind::Gateway, 0, "127.0.0.1:5".into(), "127.0.0.1:1".into(), Arc::new(|| {}));
+    let clock = Clock { monotonic: || Duration::from_secs(100), unix_ms: || 1_700_000_000_000 };
+    let (node, mut session) = standalone::start(64 << 20, clock);
     let value = "v".repeat(64);
     let sets = batches(|key| request(&["SET", &format!("key:{key:012}"), &value]));
     run(&node, &mut session, KEYS, &sets);
