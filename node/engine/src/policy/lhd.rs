@@ -39,13 +39,17 @@ const EARLY: f32 = 0.0625;
 /// Minimum horizon in ticks. The wheel cannot resolve a shorter one.
 const HORIZON_MIN: f32 = 8.0;
 
+/// Maximum ratio of one measured turnover time to the current estimate. A pause in the writes would otherwise stretch the
+/// horizon until all entries share the shortest queue and are copied again and again.
+const TURNOVER_GROWTH_MAX: f32 = 2.0;
+
 /// Share of the stored bytes whose score is below the threshold. A smaller share is more precise, and copies more.
 const EVICTABLE: f32 = 0.09;
 
 /// An entry is not worth copying if it has been idle for this fraction of the turnover time, and expects fewer hits than
 /// this in a whole turnover. Otherwise a flood of unread keys would be copied several times.
 const WORTHLESS_AGE: f32 = 0.7;
-const WORTHLESS_HITS: f32 = 0.001;
+const WORTHLESS_HITS: f32 = 0.005;
 
 /// Number of evicted keys that the ghost table remembers per stored entry.
 const GHOSTS_PER_ENTRY: u64 = 4;
@@ -104,6 +108,7 @@ impl Lhd {
         let (inserted, since) = self.inserted;
         if inserted > bytes / 16 {
             let turnover = now.wrapping_sub(since) as f32 * bytes as f32 / inserted as f32;
+            let turnover = turnover.min(self.turnover.max(HORIZON_MIN) * TURNOVER_GROWTH_MAX);
             self.turnover += (turnover - self.turnover) * 0.1;
             self.horizon += (turnover * HORIZON - self.horizon) * 0.1;
             self.horizon = self.horizon.max(HORIZON_MIN);
