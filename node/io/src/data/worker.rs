@@ -35,6 +35,9 @@ const MAINTAIN_INTERVAL: Duration = Duration::from_millis(10);
 /// Replaces `MAINTAIN_INTERVAL` while maintenance runs out of time. The event loop rounds it up to the next millisecond.
 const BACKLOG_INTERVAL: Duration = Duration::from_micros(200);
 
+/// Maximum number of maintenance steps per `BACKLOG_INTERVAL`. Requests run between them.
+const BACKLOG_STEPS: usize = 3;
+
 /// Approximate interval at which a worker reports progress to the watchdog while the node is idle. It must be short
 /// enough to keep the lease (`state/watchdog.rs`).
 const IDLE_PROGRESS_INTERVAL: Duration = Duration::from_millis(190);
@@ -315,6 +318,12 @@ fn run(
                     }
                     iterations = 0;
                     has_backlog = worker.shared.core.maintain(index, count);
+                    for _ in 1..BACKLOG_STEPS {
+                        if has_backlog {
+                            event_loop::yield_now().await;
+                            has_backlog = worker.shared.core.maintain(index, count);
+                        }
+                    }
                     worker.shared.replication_links.flush(&worker.shared.core);
                     worker.pulse.beat_when_due();
                     if !has_backlog {
