@@ -49,8 +49,9 @@ pub struct Members {
 /// An action for the leader to perform. A task that fails is returned again by a later step.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Task {
-    /// Adds the node to the metadata log as a non-voter.
-    Enrol(NodeId),
+    /// Adds the nodes to the metadata log as non-voters. They share one change, because each change lists every member
+    /// and is sent to every member.
+    Enrol(BTreeSet<NodeId>),
     /// Removes a node that has left the cluster from the metadata log.
     Dismiss(NodeId),
     /// Makes these nodes the voters.
@@ -103,8 +104,11 @@ impl Repair {
         };
         let away = |grace: Duration| since(&self.down_since, grace);
         let mut tasks: Vec<Task> = Vec::new();
-        let unknown = metadata.nodes.keys().filter(|node| !members.all.contains(node));
-        tasks.extend(unknown.map(|node| Task::Enrol(*node)));
+        let unknown: BTreeSet<NodeId> =
+            metadata.nodes.keys().copied().filter(|node| !members.all.contains(node)).collect();
+        if !unknown.is_empty() {
+            tasks.push(Task::Enrol(unknown));
+        }
         let timeout = metadata.failure_timeout();
         let lost = &away(VOTER_GRACE) | &since(&self.silent_since, timeout.silent_voter());
         let voters = voters(metadata, members, &lost);
@@ -311,7 +315,7 @@ mod tests {
     fn log_membership_follows_cluster_membership() {
         let (metadata, mut repair) = (cluster(4), Repair::default());
         let tasks = repair.step(secs(1), &metadata, &members(&[1, 2, 9], &[1, 2, 9, 4]));
-        assert_eq!(tasks[0], Task::Enrol(NodeId(3)));
+        assert_eq!(tasks[0], Task::Enrol([NodeId(3)].into()));
         assert_eq!(elected(&tasks), Some(vec![1, 2, 4]));
         let demoted = members(&[1, 2, 4], &[1, 2, 3, 4, 9]);
         assert_eq!(repair.step(secs(2), &metadata, &demoted), [], "the node must first learn of its removal");

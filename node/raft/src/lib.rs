@@ -317,11 +317,12 @@ impl MetadataLog {
         }
     }
 
-    /// Adds `node` as a learner, which receives the log but does not vote. Must be called on the leader.
+    /// Adds `nodes` as learners, which receive the log but do not vote. Must be called on the leader.
     ///
-    /// Returns once the change is committed, without waiting for the node to catch up.
-    pub async fn add_learner(&self, node: NodeId) -> Result<(), MemberError> {
-        self.change_members(self.raft.add_learner(node.0, RaftNode::new(), false)).await
+    /// Returns once the change is committed, without waiting for the nodes to catch up.
+    pub async fn add_learners(&self, nodes: &BTreeSet<NodeId>) -> Result<(), MemberError> {
+        let nodes = nodes.iter().map(|node| (node.0, RaftNode::new())).collect();
+        self.change_members(self.raft.change_membership(openraft::ChangeMembers::AddNodes(nodes), true)).await
     }
 
     /// Removes a learner, so that it no longer receives the log. Must be called on the leader.
@@ -354,7 +355,7 @@ impl MetadataLog {
 
     /// Replaces the set of voters. Former voters become learners.
     ///
-    /// Must be called on the leader. New voters must first be added with [`MetadataLog::add_learner`].
+    /// Must be called on the leader. New voters must first be added with [`MetadataLog::add_learners`].
     pub async fn set_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), MemberError> {
         let voters: BTreeSet<RaftId> = voters.iter().map(|node| node.0).collect();
         self.change_members(self.raft.change_membership(voters, true)).await

@@ -335,7 +335,7 @@ fn sole_survivor_recovers_and_returning_nodes_follow() {
         let mut nodes = Nodes::voting(3).await;
         nodes.add(4).await;
         nodes.propose(set("a")).await.expect("commits");
-        nodes.log(nodes.leader().await).add_learner(NodeId(4)).await.expect("commits");
+        nodes.log(nodes.leader().await).add_learners(&[NodeId(4)].into()).await.expect("commits");
         nodes.sees(4, "a").await;
         nodes.sees(1, "a").await;
         for lost in [1, 2, 3] {
@@ -345,11 +345,11 @@ fn sole_survivor_recovers_and_returning_nodes_follow() {
         assert!(metadata.namespaces.contains_key("a"));
         nodes.start(1).await;
         nodes.propose(set("b")).await.expect("the only voter commits");
-        nodes.log(1).add_learner(NodeId(4)).await.expect("commits");
+        nodes.log(1).add_learners(&[NodeId(4)].into()).await.expect("commits");
         nodes.sees(4, "b").await;
         // Node 2 was not lost after all, and returns with an older log.
         nodes.start(2).await;
-        nodes.log(1).add_learner(NodeId(2)).await.expect("commits");
+        nodes.log(1).add_learners(&[NodeId(2)].into()).await.expect("commits");
         nodes.sees(2, "b").await;
         nodes.log(1).set_voters(&[1, 2, 4].map(NodeId).into()).await.expect("commits");
         nodes.propose(set("c")).await.expect("three voters commit again");
@@ -468,7 +468,7 @@ fn learner_catches_up_by_snapshot_and_becomes_voter() {
         }
         nodes.add(2).await;
         assert!(!nodes.log(2).is_initialized().await);
-        nodes.log(1).add_learner(NodeId(2)).await.expect("added");
+        nodes.log(1).add_learners(&[NodeId(2)].into()).await.expect("added");
         nodes.sees(2, &format!("n{}", count - 1)).await;
         let files = std::fs::read_dir(nodes.dir(2)).expect("lists").flatten();
         assert!(files.map(|file| file.file_name()).any(|name| name.to_string_lossy().starts_with("snapshot-0")));

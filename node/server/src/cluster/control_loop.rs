@@ -146,7 +146,7 @@ async fn run_repair(cluster: Arc<Cluster>, repair: Arc<Mutex<(Repair, LostSince)
     let mut is_complete = true;
     for task in repair.step(process::monotonic(), &cluster.metadata(), &members) {
         let result = match &task {
-            Task::Enrol(node) => log.add_learner(*node).await.map_err(|error| error.to_string()),
+            Task::Enrol(nodes) => log.add_learners(nodes).await.map_err(|error| error.to_string()),
             Task::Dismiss(node) => log.dismiss(*node).await.map_err(|error| error.to_string()),
             Task::Elect(voters) => log.set_voters(voters).await.map_err(|error| error.to_string()),
             Task::Propose(command) => {

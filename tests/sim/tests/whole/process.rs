@@ -492,7 +492,7 @@ async fn repair_loop(process: Rc<Process>, world: Rc<World>) {
             }
             // Ignore failures, because the next step retries.
             match task {
-                Task::Enrol(node) => drop(process.log.add_learner(node).await),
+                Task::Enrol(nodes) => drop(process.log.add_learners(&nodes).await),
                 Task::Dismiss(node) => drop(process.log.dismiss(node).await),
                 Task::Elect(voters) => drop(process.log.set_voters(&voters).await),
                 Task::Propose(command) => drop(process.log.propose(command, Duration::from_secs(1)).await),

@@ -430,7 +430,7 @@ impl World {
         while !processes[..VOTERS].iter().all(is_formed) {
             sleep(MS).await;
         }
-        let enrolled = timeout(Duration::from_secs(5), processes[0].log.add_learner(self.id_of(3))).await;
+        let enrolled = timeout(Duration::from_secs(5), processes[0].log.add_learners(&[self.id_of(3)].into())).await;
         assert!(enrolled.is_ok(), "the fourth node is added as a learner");
         while !processes.iter().all(is_formed) {
             sleep(MS).await;

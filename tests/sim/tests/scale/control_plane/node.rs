@@ -234,7 +234,7 @@ impl Node {
             for task in repair.step(world.now(), &self.metadata(), &members) {
                 // The next step retries a task that fails.
                 match task {
-                    Task::Enrol(node) => drop(self.log.add_learner(node).await),
+                    Task::Enrol(nodes) => drop(self.log.add_learners(&nodes).await),
                     Task::Dismiss(node) => drop(self.log.dismiss(node).await),
                     Task::Elect(voters) => drop(self.log.set_voters(&voters).await),
                     Task::Propose(command) => drop(self.log.propose(command, SECOND).await),
