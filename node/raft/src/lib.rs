@@ -109,8 +109,8 @@ const SNAPSHOT_INTERVAL: u64 = if cfg!(test) { 20 } else { 500 };
 /// snapshot.
 const ENTRIES_KEPT: u64 = 2 * SNAPSHOT_INTERVAL;
 
-/// Maximum encoded size of a command, which must fit in a peer frame. Forming a cluster of 1000 nodes takes about 400
-/// KB.
+/// Maximum encoded size of a command, which must fit in a peer frame. Forming a cluster of 1000 nodes takes about 1.5
+/// MB.
 const COMMAND_BYTES_MAX: usize = 4 << 20;
 
 /// The delay before a proposal is retried.
@@ -132,7 +132,7 @@ pub struct LogOptions {
     pub failure_timeout: FailureTimeout,
 }
 
-/// This node's view of the log's leadership and membership.
+/// This node's view of the log's leadership and voters.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Leadership {
     /// The current leader. `None` if there is none or it has been silent for the failure timeout.
@@ -143,8 +143,6 @@ pub struct Leadership {
     pub term: u64,
     /// The nodes that vote.
     pub voters: BTreeSet<NodeId>,
-    /// All nodes that receive the log: voters and learners.
-    pub members: BTreeSet<NodeId>,
     quorum: bool,
     /// On the leader, the minimum time between the last confirmation of an earlier leader by a majority and this node's
     /// election. `None` if no earlier leader was confirmed.
@@ -344,12 +342,13 @@ impl MetadataLog {
             *node != self.id && !is_responsive
         };
         let known = self.leadership.borrow();
+        let all: BTreeSet<NodeId> = metrics.membership_config.nodes().map(|(id, _)| NodeId(*id)).collect();
         Some(Members {
             leader: known.leader,
             voters: known.voters.clone(),
-            all: known.members.clone(),
             current: reached.iter().filter(|(_, at)| is_current(at)).map(|(node, _)| NodeId(*node)).collect(),
-            silent: known.members.iter().copied().filter(is_silent).collect(),
+            silent: all.iter().copied().filter(is_silent).collect(),
+            all,
         })
     }
 
@@ -456,9 +455,12 @@ impl MetadataLog {
     /// that includes everything committed before the call. Returns `None` if leadership is not confirmed.
     pub async fn as_confirmed_leader(&self) -> Option<Arc<Metadata>> {
         self.vote_lease.begin_confirmation().await;
-        // Trigger the heartbeat now, so that it reaches the followers together with the confirmation.
-        *self.beaten_at.lock() = Instant::now();
-        self.raft.trigger().heartbeat().await.ok()?;
+        // Trigger the heartbeat now, so that it reaches the followers together with the confirmation. It goes to every
+        // learner too, so limit the rate: a new leader confirms once per round trip.
+        if self.beaten_at.lock().elapsed() >= HEARTBEAT / 2 {
+            *self.beaten_at.lock() = Instant::now();
+            self.raft.trigger().heartbeat().await.ok()?;
+        }
         self.raft.ensure_linearizable().await.ok()?;
         Some(self.committed.borrow().clone())
     }
@@ -558,7 +560,6 @@ fn leadership(metrics: &LogMetrics, me: NodeId, last_contact: LeaderContact, tim
         is_me,
         term: metrics.current_term,
         voters: metrics.membership_config.voter_ids().map(NodeId).collect(),
-        members: metrics.membership_config.nodes().map(|(id, _)| NodeId(*id)).collect(),
         quiet: None,
         stopped: None,
         quorum: if is_me { acknowledged.is_some_and(is_recent) } else { leader.is_some() },

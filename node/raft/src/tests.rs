@@ -473,13 +473,20 @@ fn learner_catches_up_by_snapshot_and_becomes_voter() {
         let files = std::fs::read_dir(nodes.dir(2)).expect("lists").flatten();
         assert!(files.map(|file| file.file_name()).any(|name| name.to_string_lossy().starts_with("snapshot-0")));
         let known = nodes.knows(2, |known| known.leader == Some(NodeId(1))).await;
-        assert_eq!((known.voters.len(), known.members.len()), (1, 2));
+        assert_eq!(
+            (known.voters.len(), nodes.log(2).raft.metrics().borrow().membership_config.nodes().count()),
+            (1, 2)
+        );
 
         nodes.log(1).set_voters(&[NodeId(1), NodeId(2)].into()).await.expect("commits");
         nodes.knows(2, |known| known.voters.len() == 2).await;
         nodes.log(1).set_voters(&[NodeId(2)].into()).await.expect("commits");
         let known = nodes.knows(2, |known| known.is_me && known.has_quorum()).await;
-        assert_eq!((known.voters.len(), known.members.len()), (1, 2), "a demoted voter remains a learner");
+        assert_eq!(
+            (known.voters.len(), nodes.log(2).raft.metrics().borrow().membership_config.nodes().count()),
+            (1, 2),
+            "a demoted voter remains a learner"
+        );
         nodes.propose(set("after")).await.expect("commits");
         nodes.sees(1, "after").await;
     });
