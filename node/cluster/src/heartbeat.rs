@@ -1,7 +1,7 @@
 //! Heartbeats: the state machine with which a node renews its lease and the metadata leader grants leases.
 //!
 //! ```text
-//! every 200 ms   Send to the leader (to all nodes if no leader is known) ─► Response ─► Lease
+//! every 200 ms   Send to the leader (see search.rs if it does not respond) ─► Response ─► Lease
 //! on the leader  Heartbeat ─► Confirm leadership ─► Confirmed ─► Respond, with or without a lease
 //!                Tick ─► Propose(Expire) for each node whose leases have all expired
 //! ```
@@ -20,12 +20,18 @@
 //! The machine runs on its own thread, separate from the control path, because a node whose heartbeats queue behind
 //! other work would be declared dead.
 
+mod hints;
+mod search;
+
+pub use hints::AddressHints;
+
 use crate::lease::lease_end;
 use crate::membership::{HEARTBEAT_INTERVAL, Membership};
 use crate::metadata::{Command, Metadata};
 use crate::mutant::{Rule, is_broken};
 use dcache_protocol::{Epoch, FailureTimeout, Incarnation, NodeId, NodeRecord};
-use std::collections::VecDeque;
+use search::Search;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -54,8 +60,8 @@ const WAITING_MAX: usize = 10_000;
 /// Maximum number of leases waiting for their metadata epoch to be applied.
 const GRANTED_MAX: usize = 16;
 
-/// Time without a reply from the leader after which heartbeats go to every node.
-const BROADCAST_AFTER: Duration = Duration::from_millis(750);
+/// Time without a reply from the leader after which heartbeats go to other nodes too.
+const SEARCH_AFTER: Duration = Duration::from_millis(750);
 
 /// Time after its election during which a leader confirms each heartbeat without batching.
 const UNBATCHED_PERIOD: Duration = Duration::from_millis(1500);
@@ -77,6 +83,8 @@ pub enum Input {
         /// The leadership term, if this node is the leader.
         lead: Option<LeadingTerm>,
     },
+    /// This node's view of the metadata log's voters has been updated.
+    Voters(BTreeSet<NodeId>),
     /// A heartbeat from another node.
     Heartbeat {
         /// The ID that routes the response back to the sender.
@@ -149,6 +157,7 @@ pub struct Heartbeats {
     me: NodeRecord,
     metadata: Arc<Metadata>,
     leader: Option<NodeId>,
+    search: Search,
     membership: Membership,
     /// The current term, if this node is the leader.
     term: Option<u64>,
@@ -192,6 +201,7 @@ impl Heartbeats {
             me,
             metadata,
             leader: None,
+            search: Search::default(),
             membership: Membership::default(),
             term: None,
             beat_at: None,
@@ -219,6 +229,7 @@ impl Heartbeats {
                 self.take_granted(out);
             }
             Input::Leadership { leader, lead } => self.leadership(now, leader, lead, out),
+            Input::Voters(voters) => self.search.voters = voters,
             Input::Heartbeat { request_id, cluster_id, node } => {
                 let is_ours = self.metadata.cluster_id == Some(cluster_id);
                 if is_ours && self.waiting.len() < WAITING_MAX {
@@ -318,11 +329,13 @@ impl Heartbeats {
             let me = self.me.clone();
             return self.on_heartbeat(now, &me, BeatSource::Local { sent: now }, out);
         }
-        let leader_responds = now.saturating_sub(self.responded_at) <= BROADCAST_AFTER;
+        let leader_responds = now.saturating_sub(self.responded_at) <= SEARCH_AFTER;
         match self.leader.filter(|leader| *leader != self.me.id && leader_responds) {
             Some(to) => out.push(HeartbeatOutput::Send { to }),
-            // The leader is unknown or may have changed, so send the heartbeat to every node.
-            None => out.extend(self.metadata.peers_besides(self.me.id).map(|(to, _)| HeartbeatOutput::Send { to })),
+            None => {
+                let recipients = self.search.recipients(self.me.id, self.leader, &self.metadata);
+                out.extend(recipients.into_iter().map(|to| HeartbeatOutput::Send { to }));
+            }
         }
     }
 
@@ -451,7 +464,7 @@ mod tests {
     }
 
     #[test]
-    fn heartbeats_go_to_leader_or_all_nodes() {
+    fn heartbeats_go_to_leader_or_other_nodes() {
         let mut heartbeats = Heartbeats::new(node(1), cluster());
         let everyone = [2, 3].map(|id| HeartbeatOutput::Send { to: NodeId(id) });
         let leads = [HeartbeatOutput::Send { to: NodeId(3) }];

@@ -32,9 +32,11 @@ pub mod warnings;
 
 use crate::config::data_dir::{Identity, KnownMembership};
 use dcache_cluster::control::ControlInput;
+use dcache_cluster::heartbeat::AddressHints;
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_core::PartitionStats;
 use dcache_node_io::state::Shared;
+use dcache_node_io::sys::process;
 use dcache_node_io::telemetry;
 use dcache_node_raft::{LogDirectory, LogOptions, MetadataLog, ProposeError, Transport, TransportError};
 use dcache_protocol::control::{ApiError, ErrorCode};
@@ -77,6 +79,7 @@ pub struct Cluster {
     pub(crate) runtime: tokio::runtime::Handle,
     /// The leader as reported by other nodes. Used while this node's own metadata log is stopped.
     pub(crate) leader_hint: Mutex<Option<NodeId>>,
+    address_hints: Mutex<AddressHints>,
     /// Increase in client p99 latency since the current operation started, in microseconds. Updated only on the leader.
     pub(crate) p99_rise_us: Mutex<i64>,
     /// Set when the process is about to exit and has stopped renewing its lease.
@@ -145,6 +148,7 @@ impl Cluster {
             forming: tokio::sync::Mutex::new(()),
             runtime,
             leader_hint: Mutex::default(),
+            address_hints: Mutex::default(),
             p99_rise_us: Mutex::default(),
             is_leaving: AtomicBool::new(false),
             is_importing: AtomicBool::new(false),
@@ -244,7 +248,7 @@ impl Cluster {
             id: self.shared.id,
             disk,
             transport,
-            unix_ms: dcache_node_io::sys::process::unix_ms,
+            unix_ms: process::unix_ms,
             had_write_failure,
             failure_timeout: self.shared.failure_timeout(),
         };
@@ -392,7 +396,7 @@ impl Cluster {
                 self.on_heartbeat(cluster_id, node).await
             }
             Call::Propose { command } => self.propose_here(command).await,
-            Call::Identify => Response::Identity(self.identify()),
+            Call::Identify => Response::Identity(PeerIdentity { known: self.known(), ..self.identify() }),
             Call::Adopt { cluster_id, cluster_name, known, drop_keys, failure_timeout } => {
                 match self.adopt(KnownMembership { cluster_id, cluster_name, failure_timeout }, known, drop_keys).await
                 {
@@ -466,16 +470,10 @@ impl Cluster {
         }
         let lead = self.lead();
         let leader = lead.leader.filter(|_| lead.quorum);
-        let known = match leader {
-            Some(leader) => {
-                let mut known = self.known();
-                known.retain(|node, _| *node == self.shared.id || *node == leader);
-                known
-            }
-            // Without a leader, return all addresses learned first-hand. Every node may have changed address at once, a
-            // candidate must find the voters, and this node may be the only one that all of them have contacted.
-            None => self.known_of(self.shared.book.met()),
-        };
+        // Without a leader, pass on only first-hand addresses, because the committed ones may all be out of date.
+        let load = || if leader.is_some() { self.shared.book.all() } else { self.shared.book.met() };
+        let hints = self.address_hints.lock().select(process::monotonic(), leader, &lead.voters, load);
+        let known = self.known_of(hints);
         Response::Heartbeat { leader, known, lease, clock: Some(self.shared.core.clock_response()) }
     }
 
@@ -500,6 +498,7 @@ impl Cluster {
         others
     }
 
+    /// Returns this node's identity, without the addresses of other nodes.
     pub fn identify(&self) -> PeerIdentity {
         let identity = self.identity.lock();
         let cluster = identity.state.cluster.as_ref();
@@ -510,7 +509,7 @@ impl Cluster {
             formed: self.metadata().is_formed(),
             items: self.shared.core.items(),
             sentinel: self.sentinel.get().cloned(),
-            known: self.known(),
+            known: BTreeMap::new(),
         }
     }
 

@@ -107,6 +107,7 @@ pub async fn follow_leadership(cluster: Arc<Cluster>, mut leadership: watch::Rec
         let known = leadership.borrow_and_update().clone();
         cluster.shared.core.set_voters(known.voters.iter().copied());
         let lead = known.is_me.then_some(LeadingTerm { term: known.term, quiet: known.quiet.unwrap_or_default() });
+        cluster.beat(Input::Voters(known.voters.clone()));
         cluster.beat(Input::Leadership { leader: known.leader, lead });
         if leadership.changed().await.is_err() {
             cluster.beat(Input::Leadership { leader: None, lead: None });

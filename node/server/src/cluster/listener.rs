@@ -15,7 +15,7 @@
 //! identify themselves immediately, so idle connections cannot lock them out.
 
 use crate::cluster::Cluster;
-use crate::cluster::rpc::{CALLS_MAX, CONTROL_FRAME_BYTES_MAX, Call, Response, read_frame, write_frame};
+use crate::cluster::rpc::{CALLS_MAX, CONTROL_FRAME_BYTES_MAX, Call, IDENTIFY_ID, Response, read_frame, write_frame};
 use crate::cluster::{catch_up, enroll};
 use dcache_node_io::data::tls_acceptor::is_encrypted;
 use dcache_node_io::data::worker::{Arrival, WorkerPool};
@@ -282,7 +282,11 @@ async fn serve_calls(
             let permit = in_progress.clone().acquire_owned().await.map_err(io::Error::other)?;
             tokio::spawn(async move {
                 let _permit = permit;
-                let response = cluster.handle_call(call).await;
+                let response = match call {
+                    // The opener only checks the node's ID, and during an election every node opens a link to each voter.
+                    Call::Identify if id == IDENTIFY_ID => Response::Identity(cluster.identify()),
+                    call => cluster.handle_call(call).await,
+                };
                 let body = serde_json::to_vec(&response).expect("responses have only string keys");
                 // If the link has closed, the caller detects that on its side.
                 let _ = responses.send((id, body)).await;

@@ -85,7 +85,7 @@ struct OutgoingCall {
 }
 
 /// Id of the [`Call::Identify`] request that opens each link. Other calls use higher ids.
-const IDENTIFY_ID: u64 = 0;
+pub const IDENTIFY_ID: u64 = 0;
 
 #[derive(Clone)]
 struct ControlLink {

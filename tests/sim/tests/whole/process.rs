@@ -421,6 +421,7 @@ async fn follow_log(process: Rc<Process>) {
         }
         process.core.set_voters(known.voters.iter().copied());
         let lead = known.is_me.then(|| LeadingTerm { term: known.term, quiet: known.quiet.unwrap_or_default() });
+        process.beat(Input::Voters(known.voters.clone()));
         process.beat(Input::Leadership { leader: known.leader, lead });
         tokio::select! {
             biased;

@@ -141,8 +141,8 @@ pub enum Response {
     },
     Heartbeat {
         leader: Option<NodeId>,
-        /// The addresses of the responder and the leader. If there is no leader, also those of the other nodes that the
-        /// responder has heard from.
+        /// The addresses of the responder and the leader. If there is no leader, those of the voters and a few other
+        /// nodes that have contacted the responder.
         known: BTreeMap<NodeId, Addresses>,
         /// Grants a lease that is measured from when the heartbeat was sent, and is valid once the sender has applied
         /// this epoch.
@@ -250,5 +250,6 @@ pub struct PeerIdentity {
     /// The address of the node's Sentinel port, if it has one.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sentinel: Option<String>,
+    /// The addresses of all known nodes. Empty in the response that opens a link.
     pub known: BTreeMap<NodeId, Addresses>,
 }

@@ -4,7 +4,7 @@ use super::disk::NullDisk;
 use super::layout::{self, CLUSTER_ID};
 use super::messages::{Call, PeerIdentity, Response};
 use super::world::{SECOND, World};
-use dcache_cluster::heartbeat::{HeartbeatOutput, Heartbeats, Input, LeadingTerm};
+use dcache_cluster::heartbeat::{AddressHints, HeartbeatOutput, Heartbeats, Input, LeadingTerm};
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::repair::{Repair, Task};
 use dcache_node_raft::{LogOptions, MetadataLog, Transport, TransportError};
@@ -37,6 +37,7 @@ pub struct Node {
     next_request_id: Cell<u64>,
     /// The nodes that have exchanged a heartbeat with this one.
     met: RefCell<BTreeSet<NodeId>>,
+    hints: RefCell<AddressHints>,
 }
 
 impl Node {
@@ -60,6 +61,7 @@ impl Node {
             pending: RefCell::default(),
             next_request_id: Cell::new(0),
             met: RefCell::default(),
+            hints: RefCell::default(),
         });
         spawn_local(send_rpcs(node.record.id, world.clone(), outgoing));
         spawn_local(node.clone().run_heartbeats(world.clone(), incoming));
@@ -116,7 +118,7 @@ impl Node {
                 formed: self.metadata().is_formed(),
                 items: 0,
                 sentinel: None,
-                known: world.nodes().iter().map(|(id, node)| (*id, node.record.addresses.clone())).collect(),
+                known: BTreeMap::new(),
             }),
             other => unreachable!("{other:?} is not simulated"),
         }
@@ -137,7 +139,8 @@ impl Node {
             Some(leader) => BTreeMap::from([entry(&leader)]),
             None => self.met.borrow().iter().map(entry).collect(),
         };
-        let mut known = addresses();
+        let voters: Vec<NodeId> = leadership.voters.iter().copied().collect();
+        let mut known = self.hints.borrow_mut().select(world.now(), leader, &voters, addresses);
         known.extend([entry(&self.record.id)]);
         Response::Heartbeat { leader, known, lease, clock: Some(CLOCK) }
     }
@@ -207,6 +210,7 @@ impl Node {
         while leadership.changed().await.is_ok() {
             let known = leadership.borrow_and_update();
             let lead = known.is_me.then(|| LeadingTerm { term: known.term, quiet: known.quiet.unwrap_or_default() });
+            self.input(Input::Voters(known.voters.clone()));
             self.input(Input::Leadership { leader: known.leader, lead });
         }
     }
