@@ -154,6 +154,16 @@ pub enum Change {
     ClearDeparted,
 }
 
+impl Change {
+    /// Returns the replica that the change names. [`Configuration::change`] looks up no other process in the registry.
+    pub(crate) fn replica(self) -> Option<Member> {
+        match self {
+            Change::Expand(member) | Change::Shrink(member) | Change::Transfer(member) => Some(member),
+            Change::Settle | Change::RecoverFromDisk | Change::ClearDeparted => None,
+        }
+    }
+}
+
 /// The error for a change that was rejected because the configuration no longer matches the proposer's view.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("the partition's replica set changed concurrently")]

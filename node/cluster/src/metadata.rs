@@ -56,7 +56,7 @@ use users::{UserRoles, UserRules, Users};
 /// Version of the serialised form of [`Metadata`].
 pub const FORMAT: u32 = 2;
 
-/// The complete replicated state of a cluster. It is small (about 100 KB for 300 nodes) and kept entirely in memory.
+/// The complete replicated state of a cluster. It is kept entirely in memory, and is 400 kB of JSON for 100 nodes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Metadata {
     /// The version of the serialised form. See [`FORMAT`].
@@ -338,6 +338,12 @@ pub enum Command {
 }
 
 impl Command {
+    /// Returns `false` for frequent commands that never change a node's record, so that applying them can skip the
+    /// comparison of all nodes.
+    fn may_change_nodes(&self) -> bool {
+        !matches!(self, Command::Change { .. } | Command::Place { .. })
+    }
+
     /// Returns the protocol level that a node needs to read this command.
     fn level(&self) -> u16 {
         match self {
@@ -590,7 +596,8 @@ impl Metadata {
     /// nothing, not even the epoch.
     pub fn apply(&mut self, command: &Command, at_unix_ms: u64) -> Result<Epoch, ChangeRefused> {
         self.check_level(command)?;
-        let (before, processes) = (Before::of(self, command), self.processes_up());
+        let before = Before::of(self, command);
+        let processes = command.may_change_nodes().then(|| self.processes_up());
         let generations = self.generations_before(command);
         match command {
             Command::Form { cluster_id, spec, nodes, table, namespaces, users } => {
@@ -637,7 +644,9 @@ impl Metadata {
         self.epoch = Epoch(self.epoch.0 + 1);
         let lowest = self.nodes.values().map(|node| node.level).min().unwrap_or(self.level);
         self.level = self.level.max(lowest);
-        self.follow_processes(command, &processes);
+        if let Some(processes) = processes {
+            self.follow_processes(command, &processes);
+        }
         if before.is_of_topology(self, command) {
             self.topology = self.epoch;
         }
@@ -667,6 +676,8 @@ impl Metadata {
             spec: Some(spec.clone()),
             ..Metadata::empty()
         };
+        // Without partitions, a registration has nothing to fail over.
+        formed.table = Configurations::default();
         for node in nodes {
             changed_or_so(formed.register(node))?;
         }
@@ -734,7 +745,7 @@ impl Metadata {
         let is_new = before
             .as_ref()
             .is_none_or(|before| before.incarnation != node.incarnation || before.state == NodeState::Down);
-        if is_new {
+        if is_new && !self.table.is_empty() {
             // The new process holds the data directory's lock, so the previous process and its in-memory data are gone.
             let previous = before.filter(|before| before.incarnation != node.incarnation);
             self.fail_over(previous.map(|it| Member { node: node.id, incarnation: it.incarnation }).as_slice());
@@ -759,7 +770,10 @@ impl Metadata {
     /// has none, if possible.
     fn fail_over(&mut self, gone: &[Member]) {
         let (registry, persists, is_tracked) = (self.registry(), self.persists(), self.tracks_departures());
-        for partition in self.table.iter_mut() {
+        let is_affected = |partition: &Configuration| {
+            partition.primary.is_none() || partition.in_sync.iter().any(|member| gone.contains(member))
+        };
+        for partition in self.table.filter_mut(is_affected) {
             partition.track_departures(is_tracked, |partition| {
                 partition.expire(gone, &registry);
                 recover(partition, &registry, persists);
@@ -768,7 +782,9 @@ impl Metadata {
     }
 
     fn change(&mut self, from: Member, changes: &[(PartitionId, u64, Change)]) -> Result<(), ChangeRefused> {
-        let registry = self.registry();
+        // Every node may propose a change at once, so look up only the nodes that this one names.
+        let named = changes.iter().filter_map(|(.., change)| self.nodes.get(&change.replica()?.node));
+        let registry = Registry::of(named);
         let mut changed = 0;
         for (partition, version, change) in changes {
             let Some(partition) = self.table.get_mut(partition.index()) else { continue };

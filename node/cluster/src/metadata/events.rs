@@ -27,8 +27,10 @@ fn topology_of(metadata: &Metadata, command: &Command) -> u64 {
     // Hashes are compared only within one call to `apply`, so the algorithm need not be stable.
     let mut hasher = DefaultHasher::new();
     metadata.replica_count().hash(&mut hasher);
-    for node in metadata.nodes.values() {
-        (node.id, node.state == NodeState::Up, node.share as u8, node.weight, &node.zone).hash(&mut hasher);
+    if command.may_change_nodes() {
+        for node in metadata.nodes.values() {
+            (node.id, node.state == NodeState::Up, node.share as u8, node.weight, &node.zone).hash(&mut hasher);
+        }
     }
     let mut add = |partition: &Configuration| {
         (partition.holder(), &partition.replicas).hash(&mut hasher);

@@ -47,7 +47,7 @@ impl Metadata {
         Ok(())
     }
 
-    /// Returns the processes that are up.
+    /// Returns the processes that are up, sorted by node ID.
     pub(super) fn processes_up(&self) -> Vec<Member> {
         let up = self.nodes.values().filter(|node| node.state == NodeState::Up);
         up.map(|node| Member { node: node.id, incarnation: node.incarnation }).collect()
@@ -62,10 +62,10 @@ impl Metadata {
         }
         let up = self.processes_up();
         let Some(clock) = self.invalidation_clock.as_mut().filter(|_| up != before) else { return };
-        if before.iter().any(|process| !up.contains(process)) && !is_broken(Rule::ClockPassesFailedNodes) {
+        if before.iter().any(|process| up.binary_search(process).is_err()) && !is_broken(Rule::ClockPassesFailedNodes) {
             (clock.start, clock.end) = (clock.end, clock.end + RANGE);
         }
-        let has_returned = |process: &&Member| before.iter().all(|other| other.node != process.node);
+        let has_returned = |process: &&Member| before.binary_search_by_key(&process.node, |other| other.node).is_err();
         clock.returned.extend(up.iter().filter(has_returned).map(|process| (process.node, self.epoch)));
         clock.returned.retain(|node, _| self.nodes.contains_key(node));
     }

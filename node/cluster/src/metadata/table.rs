@@ -44,6 +44,11 @@ impl Configurations {
         self.0.iter_mut().map(Arc::make_mut)
     }
 
+    /// Iterates mutably over the configurations that satisfy `filter`. The others stay shared.
+    pub fn filter_mut(&mut self, filter: impl Fn(&Configuration) -> bool) -> impl Iterator<Item = &mut Configuration> {
+        self.0.iter_mut().filter(move |entry| filter(entry)).map(Arc::make_mut)
+    }
+
     /// Returns whether both tables have the same entry at `index`. This usually takes only a pointer comparison.
     pub fn is_same(&self, other: &Configurations, index: usize) -> bool {
         match (self.0.get(index), other.0.get(index)) {
