@@ -42,7 +42,8 @@ pub(super) fn exchange(situation: &Situation, shares: &BTreeMap<NodeId, u64>, pr
         lacks.entry(*node).and_modify(|lacks| *lacks -= 1);
     }
     let cap = zone_cap(&situation.nodes, situation.replicas);
-    let full = |number: usize| full_zones(situation, number, cap);
+    let zones = zones(situation);
+    let full = |number: usize| full_zones(situation, &zones, number, cap);
     let full = (0..primary.len()).map(full).collect();
     Graph::new(situation, lacks, &situation.today, full, primary).improve(primary);
 }
@@ -101,12 +102,13 @@ impl Graph {
             true => None,
             false => number_of(node.as_ref()?),
         };
+        let zones = zones(situation);
         let mut graph = Graph {
             owner: primary.iter().enumerate().map(owner).collect(),
             owned: vec![Vec::new(); nodes.len()],
             held: held.iter().map(|holders| holders.iter().filter_map(number_of).collect()).collect(),
             primary_today: situation.today.iter().map(|holders| number_of(holders.first()?)).collect(),
-            zone_of: nodes.iter().map(|node| zone(situation, node).to_string()).collect(),
+            zone_of: nodes.iter().map(|node| zones.get(node).copied().unwrap_or_default().to_string()).collect(),
             lacks: lacks.into_values().map(|lacks| lacks.max(0)).collect(),
             new: vec![0; nodes.len()],
             arcs: vec![vec![None; 2 * nodes.len()]; 2 * nodes.len()],
@@ -204,11 +206,16 @@ impl Graph {
     fn negative_cycle(&self) -> Option<Vec<usize>> {
         let size = self.arcs.len();
         let (mut costs, mut before) = (vec![0i64; size], vec![None; size]);
+        // The cost of each vertex when its edges were last relaxed. Relaxing them again at that cost changes nothing.
+        let mut relaxed_at = vec![None; size];
         for _ in 0..size {
             let mut is_changed = false;
             for from in 0..size {
-                for to in 0..size {
-                    let Some(arc) = self.arcs[from][to] else { continue };
+                if relaxed_at[from].replace(costs[from]) == Some(costs[from]) {
+                    continue;
+                }
+                for (to, arc) in self.arcs[from].iter().enumerate() {
+                    let Some(arc) = arc else { continue };
                     if costs[from] + arc.cost < costs[to] {
                         (costs[to], before[to], is_changed) = (costs[from] + arc.cost, Some(from), true);
                     }
@@ -243,21 +250,18 @@ impl Graph {
     }
 }
 
-fn zone<'a>(situation: &'a Situation, node: &NodeId) -> &'a str {
-    let found = situation.nodes.iter().find(|candidate| candidate.id == *node);
-    found.map(|candidate| candidate.zone.as_str()).unwrap_or_default()
+fn zones(situation: &Situation) -> BTreeMap<NodeId, &str> {
+    situation.nodes.iter().map(|node| (node.id, node.zone.as_str())).collect()
 }
 
 /// Returns the zones that have reached `cap` for `partition`. If the replica set is already complete, a new primary
 /// displaces a holder anyway, so no zone counts as full.
-fn full_zones(situation: &Situation, partition: usize, cap: usize) -> Vec<String> {
+fn full_zones(situation: &Situation, zones: &BTreeMap<NodeId, &str>, partition: usize, cap: usize) -> Vec<String> {
     let mut counts: BTreeMap<&str, usize> = BTreeMap::new();
     let holders = situation.today[partition].iter();
     let elsewhere = situation.around.elsewhere.get(&partition).into_iter().flatten().map(String::as_str);
-    let stay = holders.filter_map(|node| situation.nodes.iter().find(|candidate| candidate.id == *node));
-    stay.map(|candidate| candidate.zone.as_str())
-        .chain(elsewhere)
-        .for_each(|zone| *counts.entry(zone).or_default() += 1);
+    let stay = holders.filter_map(|node| zones.get(node).copied());
+    stay.chain(elsewhere).for_each(|zone| *counts.entry(zone).or_default() += 1);
     if counts.values().map(|count| (*count).min(cap)).sum::<usize>() >= situation.replicas {
         return Vec::new();
     }

@@ -6,6 +6,7 @@ use dcache_protocol::operation::PlannedShare;
 use dcache_protocol::size::format_size;
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::{NodeRecord, NodeState, Share};
+use std::collections::BTreeMap;
 
 /// Memory usage, as a percentage of the limit, above which a node is expected to evict.
 const MEMORY_PERCENT: u64 = 90;
@@ -14,30 +15,52 @@ const MEMORY_PERCENT: u64 = 90;
 pub(super) fn of(metadata: &Metadata, load: &Load, before: &[Vec<NodeId>], after: &[Vec<NodeId>]) -> Vec<PlannedShare> {
     let mut nodes: Vec<&NodeRecord> = metadata.nodes.values().collect();
     nodes.cold_sort_by_key(|node| &node.name);
+    let tables = [before, after].map(|table| holdings(table, load));
     let share = |node: &&NodeRecord| {
-        let primaries = |table: &[Vec<NodeId>]| table.iter().filter(|all| all.first() == Some(&node.id)).count() as u16;
-        let replicas = |table: &[Vec<NodeId>]| table.iter().filter(|all| all.contains(&node.id)).count() as u16;
+        let [before, after] = tables.each_ref().map(|table| table.get(&node.id).copied().unwrap_or_default());
         let known = load.nodes.get(&node.id).copied().unwrap_or_default();
-        let (gives, gets) = (bytes(before, load, node.id), bytes(after, load, node.id));
         PlannedShare {
             node: node.name.clone(),
             zone: node.zone.clone(),
-            primaries_before: primaries(before),
-            primaries_after: primaries(after),
-            replicas_before: replicas(before),
-            replicas_after: replicas(after),
+            primaries_before: before.primaries,
+            primaries_after: after.primaries,
+            replicas_before: before.replicas,
+            replicas_after: after.replicas,
             memory_bytes: if known.memory_bytes > 0 { known.memory_bytes } else { node.memory_bytes },
             used_bytes_before: known.used_bytes,
-            used_bytes_after: (known.used_bytes + gets).saturating_sub(gives),
+            used_bytes_after: (known.used_bytes + after.bytes).saturating_sub(before.bytes),
         }
     };
     let holds = |share: &PlannedShare| share.replicas_before > 0 || share.replicas_after > 0;
     nodes.iter().map(share).filter(holds).collect()
 }
 
-/// Returns the number of bytes that `node` holds under `table`.
-fn bytes(table: &[Vec<NodeId>], load: &Load, node: NodeId) -> u64 {
-    table.iter().enumerate().map(|(partition, holders)| load.of(partition).held_by(holders, node)).sum()
+/// The totals of one node's partitions.
+#[derive(Clone, Copy, Default)]
+struct Holding {
+    primaries: u16,
+    /// The number of partitions held, including the primaries.
+    replicas: u16,
+    bytes: u64,
+    ops: u64,
+}
+
+/// Returns the totals of each node that holds partitions under `table`.
+fn holdings(table: &[Vec<NodeId>], load: &Load) -> BTreeMap<NodeId, Holding> {
+    let mut holdings: BTreeMap<NodeId, Holding> = BTreeMap::new();
+    for (partition, holders) in table.iter().enumerate() {
+        let load = load.of(partition);
+        for node in holders {
+            let holding = holdings.entry(*node).or_default();
+            holding.replicas += 1;
+            holding.bytes += load.held_by(holders, *node);
+            if holders.first() == Some(node) {
+                holding.primaries += 1;
+                holding.ops += load.ops;
+            }
+        }
+    }
+    holdings
 }
 
 pub(super) fn memory_warning(share: &PlannedShare) -> Option<String> {
@@ -124,12 +147,13 @@ pub(super) fn imbalance(
     table: &[Vec<NodeId>],
     after: &[Vec<NodeId>],
 ) -> f64 {
-    let held = |table: &[Vec<NodeId>], node: NodeId| -> u64 {
-        let primaries = || (0..table.len()).filter(move |number| table[*number].first() == Some(&node));
+    let (table, after) = (&holdings(table, load), &holdings(after, load));
+    let held = |table: &BTreeMap<NodeId, Holding>, node: NodeId| -> u64 {
+        let holding = table.get(&node).copied().unwrap_or_default();
         match by {
-            Balance::Count => primaries().count() as u64,
-            Balance::Memory => bytes(table, load, node),
-            Balance::Load => primaries().map(|number| load.of(number).ops).sum(),
+            Balance::Count => holding.primaries.into(),
+            Balance::Memory => holding.bytes,
+            Balance::Load => holding.ops,
         }
     };
     let total: u64 = situation.nodes.iter().map(|node| held(after, node.id)).sum();

@@ -166,7 +166,9 @@ impl Cluster {
             return self.plan_secure(&metadata, request);
         }
         let load = self.load(&metadata).await;
-        plan::plan(&metadata, &load, request).map_err(|error| plan_error(&error))
+        // A plan for a large cluster takes long enough to delay Raft or the health probes.
+        let request = request.clone();
+        self.unblock(move || plan::plan(&metadata, &load, &request)).await?.map_err(|error| plan_error(&error))
     }
 
     async fn load(self: &Arc<Cluster>, metadata: &Metadata) -> Load {
