@@ -225,15 +225,14 @@ impl Cluster {
     /// Waits until every node has applied the entry that forms the cluster.
     async fn await_formed(&self, spec: &ClusterSpec) -> Result<(), ApiError> {
         let until = Instant::now() + spec.failure_timeout.bootstrap();
+        let mut late: Vec<&str> = spec.nodes.iter().map(|node| node.peers.as_str()).collect();
         loop {
-            let calls =
-                join_all(spec.nodes.iter().map(|node| self.identify_at(&node.peers, spec.failure_timeout))).await;
-            let late: Vec<&str> = calls
-                .iter()
-                .zip(&spec.nodes)
-                .filter(|(response, _)| !response.as_ref().is_ok_and(|node| node.formed))
-                .map(|(_, node)| node.peers.as_str())
-                .collect();
+            // Each response lists every node's addresses, so wait for one node before polling the others.
+            if self.is_formed_at(late[0], spec).await || Instant::now() >= until {
+                let mut formed =
+                    join_all(late.iter().map(|address| self.is_formed_at(address, spec))).await.into_iter();
+                late.retain(|_| formed.next() == Some(false));
+            }
             if late.is_empty() {
                 return Ok(());
             }
@@ -247,6 +246,10 @@ impl Cluster {
             }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
+    }
+
+    async fn is_formed_at(&self, address: &str, spec: &ClusterSpec) -> bool {
+        self.identify_at(address, spec.failure_timeout).await.is_ok_and(|node| node.formed)
     }
 
     /// Contacts the `--join` addresses until this node is a member and knows a leader.

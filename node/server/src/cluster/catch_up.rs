@@ -29,7 +29,8 @@ pub(super) fn not_a_member(epoch: Epoch) -> String {
 impl Cluster {
     /// Polls the known nodes in turn whenever this node is a member without a lease. Runs until the process exits.
     pub async fn catch_up(self: Arc<Cluster>) {
-        let mut last = None;
+        // Start after this node's own ID. Otherwise, all nodes would request the whole metadata from the same node.
+        let mut last = Some(self.shared.id);
         loop {
             tokio::time::sleep(POLL_INTERVAL).await;
             if self.log().is_none() || self.metadata().is_formed() && self.shared.core.has_lease(process::monotonic()) {
