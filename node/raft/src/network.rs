@@ -119,6 +119,8 @@ pub struct RaftConnection {
     batch_size: usize,
     /// Whether the last append with entries is still without a response. openraft may have cancelled it.
     awaits_response: bool,
+    /// Whether the target has rejected a probe, so that it needs entries from earlier terms.
+    is_behind: bool,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -134,6 +136,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             target: NodeId(target),
             batch_size: INITIAL_BATCH_ENTRIES,
             awaits_response: false,
+            is_behind: false,
         }
     }
 }
@@ -170,6 +173,28 @@ impl RaftConnection {
     ) -> Result<T, Unreachable> {
         call(&*self.transport, self.target, message, attached, deadline).await
     }
+
+    /// Checks with an empty append whether the target already has the entries of `rpc` that earlier leaders wrote. If
+    /// so, returns the ID of the last one: by Raft's log matching property, the logs are equal up to there.
+    ///
+    /// A new openraft leader starts in the middle of its log, and would otherwise resend half of it to every node.
+    async fn probe(
+        &mut self,
+        rpc: &AppendEntriesRequest<TypeConfig>,
+        deadline: Duration,
+    ) -> Result<Option<LogId>, Unreachable> {
+        let old = rpc.entries.partition_point(|entry| entry.log_id.leader_id.term < rpc.vote.leader_id.term);
+        // A probe saves no round trip if the entries fit in the first batch.
+        if self.is_behind || old <= INITIAL_BATCH_ENTRIES {
+            return Ok(None);
+        }
+        let last = rpc.entries[old - 1].log_id;
+        let probe = AppendEntriesRequest { prev_log_id: Some(last), entries: Vec::new(), ..*rpc };
+        let response: AppendEntriesResponse<RaftId> = self.call(LogMessage::Append(probe), b"", deadline).await?;
+        self.last_responses.lock().insert(self.target.0, Instant::now());
+        self.is_behind = !response.is_success();
+        Ok(response.is_success().then_some(last))
+    }
 }
 
 impl RaftNetwork<TypeConfig> for RaftConnection {
@@ -178,6 +203,9 @@ impl RaftNetwork<TypeConfig> for RaftConnection {
         mut rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendEntriesResponse<RaftId>, RPCError<RaftId, RaftNode, RaftError<RaftId>>> {
+        if let Some(last) = self.probe(&rpc, option.hard_ttl()).await? {
+            return Ok(AppendEntriesResponse::PartialSuccess(Some(last)));
+        }
         let has_entries = !rpc.entries.is_empty();
         if has_entries && std::mem::replace(&mut self.awaits_response, true) {
             self.batch_size = (self.batch_size / 4).max(1);
