@@ -1,4 +1,4 @@
-//! Code shared by the two simulators in `tests/`. The process tests use the linearizability checker too.
+//! Code shared by the simulators in `tests/`. The process tests use the linearizability checker too.
 
 pub mod linearizable;
 pub mod random;
