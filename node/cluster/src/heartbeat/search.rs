@@ -12,7 +12,7 @@ use std::ops::Bound::{Excluded, Unbounded};
 /// Number of other nodes that a non-voter contacts per heartbeat.
 const LEARNER_FANOUT: usize = 4;
 
-/// Number of other nodes that a voter contacts per heartbeat. Voters are few, and must find each other to elect a leader.
+/// Number of other nodes that a voter contacts per heartbeat. Voters must find each other to elect a leader.
 const VOTER_FANOUT: usize = 32;
 
 /// The state of one node's search for the leader.

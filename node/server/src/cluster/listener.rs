@@ -283,7 +283,7 @@ async fn serve_calls(
             tokio::spawn(async move {
                 let _permit = permit;
                 let response = match call {
-                    // The opener only checks the node's ID, and during an election every node opens a link to each voter.
+                    // Omit the addresses. They are unused, and in an election every node opens a link to each voter.
                     Call::Identify if id == IDENTIFY_ID => Response::Identity(cluster.identify()),
                     call => cluster.handle_call(call).await,
                 };
