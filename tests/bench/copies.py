@@ -137,8 +137,7 @@ def cost(cluster, rounds, requests, gateway):
             print(f"{verb} {name:10} {statistics.median(row):14.2f} {ratio:7.2f}   of {base}")
 
 
-def growth(dcache: str, rounds: int, requests: int) -> None:
-    shapes = [(3, 1024), (9, 1024), (30, 1024), (3, 256), (3, 4096)]
+def growth(dcache: str, rounds: int, requests: int, shapes: list[tuple[int, ...]]) -> None:
     commands = {"SET": ("SET", "e:{tag}:__rand_int__", "x" * 100), "GET": ("GET", "e:{tag}:__rand_int__")}
     with contextlib.ExitStack() as stack:
         clusters = [stack.enter_context(Cluster(dcache, "256MiB", 1, count, partitions)) for count, partitions in shapes]
@@ -212,11 +211,12 @@ def main():
     parser.add_argument("part", choices=["cost", "latency", "growth"])
     parser.add_argument("--rounds", type=int, default=7)
     parser.add_argument("--requests", type=int, default=200_000)
+    parser.add_argument("--shapes", default="3x1024,9x1024,30x1024,3x256,3x4096", help="nodes and partitions to compare in `growth`")
     parser.add_argument("--gateway", action="store_true")
     parser.add_argument("dcache")
     args = parser.parse_args()
     if args.part == "growth":
-        growth(args.dcache, args.rounds, args.requests)
+        growth(args.dcache, args.rounds, args.requests, [tuple(map(int, shape.split("x"))) for shape in args.shapes.split(",")])
         return 0
     with Cluster(args.dcache) as cluster:
         if args.part == "cost":

@@ -19,6 +19,11 @@ impl Node {
         usage::sum(sample, by, now.saturating_sub(self.started), rows)
     }
 
+    /// Moves the sampled requests to memory that this thread allocates. Dropping the result frees their old memory.
+    pub fn relocate_samples(&self) -> Box<dyn Send> {
+        Box::new(self.sampler.relocate())
+    }
+
     /// Returns the `count` largest keys that this node serves.
     pub fn largest_keys(&self, count: usize) -> LargestKeys {
         let (view, now_ms) = (self.view(), self.time.entry_ms(self.now()));

@@ -114,6 +114,22 @@ impl Sampler {
         self.0.iter().for_each(|worker| worker.follow(fitting));
     }
 
+    /// Copies the sampled requests to memory that this thread allocates, and returns the originals.
+    pub fn relocate(&self) -> Vec<Arc<SampledRequest>> {
+        let mut originals = Vec::new();
+        for worker in &self.0 {
+            let count = worker.kept.lock().len();
+            for first in (0..count).step_by(64).rev() {
+                let mut kept = worker.kept.lock();
+                let copy =
+                    |request: &mut Arc<SampledRequest>| std::mem::replace(request, Arc::new((**request).clone()));
+                originals.extend(kept.iter_mut().skip(first).take(64).map(copy));
+                parking_lot::MutexGuard::unlock_fair(kept);
+            }
+        }
+        originals
+    }
+
     /// Returns all requests sampled at or after the monotonic time `from`.
     pub fn since(&self, from: Duration) -> Vec<Arc<SampledRequest>> {
         let mut sample = Vec::new();

@@ -23,6 +23,7 @@ const MAPPED_BYTES: RangeInclusive<u64> = 1 << 20..=32 << 20;
 pub(super) struct Heap {
     trim: Backoff,
     defragment: Backoff,
+    has_had_collections: bool,
 }
 
 impl Heap {
@@ -35,7 +36,7 @@ impl Heap {
     pub fn new(limit: u64) -> Heap {
         os::set_mmap_threshold((limit / MAPPED_PART).clamp(*MAPPED_BYTES.start(), *MAPPED_BYTES.end()) as i32);
         let backoff = || Backoff { ended_at: Instant::now(), interval: *INTERVAL.start() };
-        Heap { trim: backoff(), defragment: backoff() }
+        Heap { trim: backoff(), defragment: backoff(), has_had_collections: false }
     }
 
     /// Releases memory if that is due. `unexplained` is the lasting excess that client buffers do not account for.
@@ -44,8 +45,10 @@ impl Heap {
         if overhead > KEPT_BYTES + limit / 32 {
             self.trim.attempt(core, os::trim_heap);
         }
+        let collections = core.engine().collection_bytes();
+        self.has_had_collections |= collections > 0;
         // Copying all collections must be cheap compared with the memory that it can free.
-        if unexplained > limit / 16 && (1..unexplained * 4).contains(&core.engine().collection_bytes()) {
+        if unexplained > limit / 16 && self.has_had_collections && collections < unexplained * 4 {
             self.defragment.attempt(core, || defragment(core));
         }
     }
@@ -73,17 +76,21 @@ impl Backoff {
 
 /// Moves all large collections to this thread's part of the heap, where the blocks of each are adjacent.
 fn defragment(core: &Node) {
+    // The samples were allocated between the blocks, and would pin the same pages.
+    free_elsewhere(core.relocate_samples());
     for pass in 0..Relocation::PASSES {
         let (mut relocation, mut has_more) = (Relocation::new(pass), true);
         while has_more {
             has_more = core.engine().relocate_step(&mut relocation);
             if relocation.retired.len() >= RETIRED_MAX || !has_more {
-                // glibc would hand blocks that this thread frees straight back to it. If no thread can be started, they
-                // are freed here after all.
-                let retired = std::mem::take(&mut relocation.retired);
-                _ = std::thread::Builder::new().spawn(move || drop(retired)).map(|thread| thread.join());
+                free_elsewhere(std::mem::take(&mut relocation.retired));
             }
         }
         os::trim_heap();
     }
+}
+
+/// Frees memory on another thread, if one can be started. glibc would hand blocks that this thread frees straight back to it.
+fn free_elsewhere(blocks: impl Send + 'static) {
+    _ = std::thread::Builder::new().spawn(move || drop(blocks)).map(|thread| thread.join());
 }
