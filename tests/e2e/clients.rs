@@ -2,6 +2,7 @@
 
 mod blocking;
 mod bounds;
+mod compression;
 mod grace;
 mod listeners;
 mod memory;

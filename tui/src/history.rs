@@ -60,6 +60,7 @@ impl History {
                     evictions: stats.evictions,
                     expirations: stats.expirations,
                     errors: stats.refused,
+                    compression_us: stats.compression.map_or(0, |compression| compression.cpu_us()),
                 };
                 let limit = stats.memory_max_bytes.unwrap_or(limit).min(limit);
                 namespaces.entry(&stats.name).or_default().add(counters, stats.memory_used_bytes, limit);
@@ -130,6 +131,8 @@ pub struct Sample {
     pub evictions_per_second: f64,
     pub expirations_per_second: f64,
     pub errors_per_second: f64,
+    /// Cores that compression uses in a namespace.
+    pub compression_cores: f64,
 }
 
 /// The cumulative counters from which rates are computed.
@@ -144,6 +147,7 @@ pub struct Counters {
     pub evictions: u64,
     pub expirations: u64,
     pub errors: u64,
+    pub compression_us: u64,
 }
 
 impl Counters {
@@ -163,6 +167,7 @@ impl Counters {
             evictions: traffic.evictions,
             expirations: traffic.expirations,
             errors: traffic.errors,
+            compression_us: 0,
         }
     }
 
@@ -176,6 +181,7 @@ impl Counters {
             evictions: self.evictions + other.evictions,
             expirations: self.expirations + other.expirations,
             errors: self.errors + other.errors,
+            compression_us: self.compression_us + other.compression_us,
         }
     }
 }
@@ -227,6 +233,7 @@ impl SampleRing {
                 evictions_per_second: sum(|s| s.rates.evictions_per_second),
                 expirations_per_second: sum(|s| s.rates.expirations_per_second),
                 errors_per_second: sum(|s| s.rates.errors_per_second),
+                compression_cores: 0.0,
             }
         };
         self.samples = (0..=seconds).rev().map(|age| (at.as_secs_f64() - age as f64, Some(sample(age)))).collect();
@@ -292,6 +299,7 @@ fn rates(before: Duration, old: Counters, at: Duration, new: Counters) -> Option
         evictions_per_second: rate(new.evictions, old.evictions)?,
         expirations_per_second: rate(new.expirations, old.expirations)?,
         errors_per_second: rate(new.errors, old.errors)?,
+        compression_cores: rate(new.compression_us, old.compression_us).unwrap_or_default() / 1e6,
         ..Sample::default()
     })
 }

@@ -7,6 +7,7 @@ use dcache_app::candidates;
 use dcache_app::flags::value::{
     Maybe, PersistOr, maybe_duration, maybe_percent, maybe_replicas, maybe_size, persist, tag_rule, words,
 };
+use dcache_protocol::compression::Compress;
 use dcache_protocol::namespace::{MAXMEMORY_POLICIES, Reads, StrongRead};
 use dcache_protocol::{Consistency, Eviction, EvictionScope, Placement};
 use std::path::PathBuf;
@@ -58,6 +59,10 @@ pub struct NamespaceSet {
     /// Keys that may be evicted; `expiring` keeps keys without a TTL, as Redis's volatile policies do
     #[arg(long, value_name = "KEYS", value_parser = words(EvictionScope::ALL, EvictionScope::name))]
     pub evict: Option<EvictionScope>,
+
+    /// Compress strings in memory with trained dictionaries; `dcache advise` predicts the gain
+    #[arg(long, value_name = "MODE", value_parser = words(Compress::ALL, Compress::name))]
+    pub compress: Option<Compress>,
 
     /// Memory limit on each node, such as 512MiB; `none` for no limit
     #[arg(long, value_name = "SIZE", value_parser = maybe_size)]
@@ -157,7 +162,7 @@ pub struct NamespaceSet {
         long,
         value_name = "FILE",
         value_hint = ValueHint::FilePath,
-        conflicts_with_all = ["prefix", "database", "eviction", "evict", "memory_max", "memory_min", "default_ttl", "max_ttl", "ttl_jitter", "grace", "lease", "ahead", "fills", "settle", "tags", "consistency", "replicas", "min_in_sync", "strong_read", "reads", "max_staleness", "minority_writes", "placement", "persist"]
+        conflicts_with_all = ["prefix", "database", "eviction", "evict", "compress", "memory_max", "memory_min", "default_ttl", "max_ttl", "ttl_jitter", "grace", "lease", "ahead", "fills", "settle", "tags", "consistency", "replicas", "min_in_sync", "strong_read", "reads", "max_staleness", "minority_writes", "placement", "persist"]
     )]
     pub file: Option<PathBuf>,
 

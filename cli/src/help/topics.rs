@@ -29,6 +29,7 @@ const PAGES: &[(&str, &str)] = &pages![
     "invalidation",
     "frameworks",
     "stampede",
+    "compression",
     "sizing",
     "replication",
     "scaling",

@@ -2,6 +2,7 @@
 
 mod bulk;
 mod clocks;
+mod compression;
 mod delayed_flush;
 mod idle;
 mod observe;
@@ -137,6 +138,7 @@ pub struct Node {
     pub(crate) errors: ErrorTables,
     history: Mutex<History>,
     upkeep: Upkeep,
+    forecasts: compression::Forecasts,
     idleness: Idleness,
     /// The cluster's failure timeout in milliseconds.
     failure_timeout_ms: AtomicU64,
@@ -240,6 +242,7 @@ impl Node {
             errors: ErrorTables::new(threads),
             history: Mutex::new(History::new(started, command::COMMANDS.len())),
             upkeep: Upkeep::default(),
+            forecasts: Default::default(),
             idleness: Idleness::new(),
             failure_timeout_ms: AtomicU64::new(metadata.failure_timeout().into()),
             lease_until: AtomicU64::new(0),

@@ -20,6 +20,10 @@
 //! only dead space. Within the victim namespace, the stripe being written to evicts, unless it holds less than its fair
 //! share. In that case the stripe that holds the most evicts.
 
+mod admission;
+
+pub use admission::Writer;
+
 use crate::pages::{Arena, Need, PAGE, PageRun};
 use crate::policy::Policy;
 use crate::stripe::{Prepared, ReclaimUrgency, Stripe};
@@ -289,8 +293,7 @@ impl Budget {
     pub fn is_full(&self, namespace: NamespaceId) -> bool {
         let account = self.of(namespace);
         let most = soft(account.max_bytes.load(Relaxed).min(self.arena.limit_bytes()));
-        let kept = if account.is_evictable.load(Relaxed) { &account.protected } else { &account.bytes }.load(Relaxed);
-        kept + self.arena.run_bytes_min() as u64 > most
+        self.unevictable(namespace) + self.arena.run_bytes_min() as u64 > most
     }
 
     fn is_above_max(&self, namespace: NamespaceId) -> bool {

@@ -19,10 +19,10 @@ use crate::item::{Draft, HEADER_MAX, Layout, NEVER, TICK_MS, pin_of, tick_of};
 use crate::journal::{Cause, EntryChange, SlotRole};
 use crate::pages::Need;
 use crate::staged::Staged;
-use crate::stripe::{Found, GROWTH_PADDING_DIVISOR, Prepared, ReclaimUrgency, Stripe};
+use crate::stripe::{Found, Frames, GROWTH_PADDING_DIVISOR, Prepared, ReclaimUrgency, Stripe};
 use crate::table::Word;
 use crate::tags::Tags;
-use crate::value::ValueRef;
+use crate::value::{Kind, ValueRef};
 use crate::{Engine, NamespaceId, OutOfMemory, Refused, TABLE_SHARE};
 use parking_lot::MutexGuard;
 use stale::LookupPurpose;
@@ -58,6 +58,8 @@ pub struct EntryRef<'a> {
     layout: Layout,
     word: Word,
     value: ValueRef<'a>,
+    /// The means to decompress the value, if that is necessary.
+    frames: Option<&'a Frames>,
 }
 
 /// Access history of an entry.
@@ -82,9 +84,15 @@ pub enum Spliced {
 }
 
 impl<'a> EntryRef<'a> {
-    /// Returns the entry's value.
+    /// Returns the entry's value, decompressing it if necessary.
+    #[inline]
     pub fn value(&self) -> ValueRef<'a> {
-        self.value
+        self.frames.map_or(self.value, |frames| ValueRef::String(frames.original(&self.bytes[self.layout.value()])))
+    }
+
+    /// Returns the value's type and [`ValueRef::bytes`] without decompressing it.
+    pub fn kind_and_bytes(&self) -> (Kind, u64) {
+        (self.value.kind(), self.value.bytes())
     }
 
     /// Returns whether the value is a string that has been spliced since it was last written whole. Always `false` for
@@ -184,13 +192,13 @@ impl<'a> Guard<'a> {
         };
         self.stripe.count_hit(namespace, hash, found.word, tick_of(now_ms));
         self.stripe.touch(hash, &mut found, tick_of(now_ms));
-        Some(self.entry(found))
+        Some(self.readable(found))
     }
 
     /// Like [`Guard::get`], but does not count a hit, a miss or an access.
     pub fn get_unnoticed(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
         let (_, found, is_seen) = self.lookup(database, key, now_ms, LookupPurpose::Read);
-        Some(self.entry(found.filter(|_| is_seen)?))
+        Some(self.readable(found.filter(|_| is_seen)?))
     }
 
     /// Returns an entry without counting a hit, a miss or an access.
@@ -198,13 +206,13 @@ impl<'a> Guard<'a> {
     /// Like every lookup, this removes an expired entry once its stale-while-revalidate window has ended.
     pub fn peek(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
         let found = self.living(database, key, now_ms).1?;
-        Some(self.entry(found))
+        Some(self.readable(found))
     }
 
     /// Like [`Guard::peek`], but also returns an expired entry that is still stored.
     pub fn peek_held(&mut self, database: u16, key: &[u8], now_ms: u64) -> Option<EntryRef<'_>> {
         let found = self.lookup(database, key, now_ms, LookupPurpose::Peek).1?;
-        Some(self.entry(found))
+        Some(self.readable(found))
     }
 
     /// Counts an access to the entry, but no hit or miss. Returns `false` if the key does not exist.
@@ -236,6 +244,7 @@ impl<'a> Guard<'a> {
         let (bytes, is_collection) = match value {
             ValueRef::String(bytes) => (bytes, false),
             ValueRef::Packed(block) => (block, true),
+            ValueRef::Compressed(_) => unreachable!("a scan does not provide the contents of a value"),
             ValueRef::Large(large) => {
                 let large = Box::new(large.clone());
                 let reserve = Some(large.heap_bytes() as u64);
@@ -283,7 +292,10 @@ impl<'a> Guard<'a> {
                 return Err(Refused::Journal);
             }
         }
-        let stored = self.store(hash, found, draft, namespace, now_ms);
+        let stored = match self.stripe.frames.compresses(namespace) && !draft.is_collection {
+            true => self.compress_and_store(hash, found, draft, namespace, now_ms),
+            false => self.store(hash, found, draft, namespace, now_ms),
+        };
         if stored.is_err() && is_journaled {
             self.roll_back(database, key, hash, namespace);
         }
@@ -295,7 +307,7 @@ impl<'a> Guard<'a> {
     ///
     /// The rest of the string is not read or copied unless the string outgrows its place. It is then relocated, with an
     /// eighth of its size as padding for further growth. Set `has_capacity` if the guard has reserved the space that
-    /// [`Spliced::NeedsSpace`] asked for.
+    /// [`Spliced::NeedsSpace`] asked for. A compressed string is stored uncompressed, because more changes often follow.
     pub fn splice(
         &mut self,
         (database, key): (u16, &[u8]),
@@ -305,13 +317,14 @@ impl<'a> Guard<'a> {
         now_ms: u64,
     ) -> Result<Spliced, Refused> {
         let (hash, Some(mut found)) = self.present(database, key, now_ms) else { return Ok(Spliced::Missing) };
-        let before = found.layout.value_len() as usize;
-        if found.layout.is_collection() || before < at {
+        let (value, is_compressed) = (self.entry(found).value, self.is_compressed(&found));
+        let before = value.bytes() as usize;
+        if value.kind() != Kind::String || before < at {
             return Ok(Spliced::Missing);
         }
         let after = before.max(at + patch.len());
-        let fits = after == before || self.stripe.may_lengthen(&found, after);
-        if !fits && !has_capacity && after > INLINE_MOVE_BYTES {
+        let fits = !is_compressed && (after == before || self.stripe.may_lengthen(&found, after));
+        if !fits && !has_capacity && (is_compressed || after > INLINE_MOVE_BYTES) {
             return Ok(Spliced::NeedsSpace(after + after / GROWTH_PADDING_DIVISOR));
         }
         self.save_range((database, key, hash), &found, at, patch.len())?;
@@ -330,8 +343,8 @@ impl<'a> Guard<'a> {
         }
         self.stripe.touch(hash, &mut found, tick_of(now_ms));
         let bytes = self.stripe.bytes_at(found.word);
-        let mut value = Vec::with_capacity(after);
-        value.extend_from_slice(&bytes[found.layout.value()]);
+        let mut value = self.stripe.copy_string(&found);
+        value.reserve_exact(after - before);
         value.resize(after, 0);
         value[at..at + patch.len()].copy_from_slice(patch);
         let (expires_at_ms, used) = (found.layout.expires_at_ms(bytes), tick_of(now_ms));
@@ -411,6 +424,24 @@ impl<'a> Guard<'a> {
         }
         self.stripe.stats_of(namespace).sets += self.counts();
         Ok(())
+    }
+
+    #[inline(never)]
+    fn compress_and_store(
+        &mut self,
+        hash: u64,
+        found: Option<Found>,
+        draft: &Draft<'_>,
+        namespace: NamespaceId,
+        now_ms: u64,
+    ) -> Result<(), OutOfMemory> {
+        let Some(frame) = self.stripe.frames.compress_write(namespace, draft.key, draft.value) else {
+            return self.store(hash, found, draft, namespace, now_ms);
+        };
+        let stored =
+            self.store(hash, found, &Draft { value: &frame, is_collection: true, ..*draft }, namespace, now_ms);
+        self.stripe.frames.recycle(frame);
+        stored
     }
 
     fn store(
@@ -599,7 +630,32 @@ impl<'a> Guard<'a> {
     #[inline(always)]
     fn entry(&self, found: Found) -> EntryRef<'_> {
         let bytes = self.stripe.bytes_at(found.word);
-        EntryRef { bytes, layout: found.layout, word: found.word, value: self.stripe.value(bytes, &found.layout) }
+        EntryRef {
+            bytes,
+            layout: found.layout,
+            word: found.word,
+            value: self.stripe.value(bytes, &found.layout),
+            frames: None,
+        }
+    }
+
+    /// Returns an entry whose [`EntryRef::value`] may be called.
+    #[inline(always)]
+    fn readable(&mut self, found: Found) -> EntryRef<'_> {
+        if !found.layout.is_collection() || !self.is_compressed(&found) {
+            return self.entry(found);
+        }
+        self.stripe.frames.forget_original();
+        EntryRef { frames: Some(&self.stripe.frames), ..self.entry(found) }
+    }
+
+    /// Returns the original bytes of an entry, if it is compressed.
+    fn decompressed(&self, found: &Found) -> Option<Vec<u8>> {
+        self.is_compressed(found).then(|| self.stripe.copy_string(found))
+    }
+
+    fn is_compressed(&self, found: &Found) -> bool {
+        matches!(self.entry(*found).value, ValueRef::Compressed(_))
     }
 
     /// Returns the key's hash and its live entry. Removes an expired entry, unless this is a replica slot.

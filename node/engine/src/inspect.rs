@@ -2,7 +2,7 @@
 //! scans the whole keyspace.
 
 use crate::scan::Visit;
-use crate::value::{Kind, ValueRef};
+use crate::value::Kind;
 use crate::{CurveStats, Engine, MissStats, NamespaceId, item};
 
 /// Maximum number of entries visited in a search for the largest ones.
@@ -21,7 +21,7 @@ pub struct EntrySummary {
     pub namespace: NamespaceId,
     /// The type of the value.
     pub kind: Kind,
-    /// Size of the key and value in bytes, including a collection's index structures.
+    /// Stored size of the key and value in bytes, including a collection's index structures.
     pub bytes: u64,
     /// Expiry time in Unix milliseconds, if any.
     pub expires_at_ms: Option<u64>,
@@ -44,18 +44,10 @@ impl EntrySummary {
             key: seen.key.to_vec(),
             namespace: seen.namespace,
             kind: seen.value.kind(),
-            bytes: bytes_of(seen),
+            bytes: seen.stored_bytes(),
             expires_at_ms: seen.expires_at_ms,
         }
     }
-}
-
-fn bytes_of(seen: &Visit<'_>) -> u64 {
-    let value = match seen.value {
-        ValueRef::String(bytes) | ValueRef::Packed(bytes) => bytes.len(),
-        ValueRef::Large(large) => large.heap_bytes(),
-    };
-    (seen.key.len() + value) as u64
 }
 
 impl Engine {
@@ -109,7 +101,7 @@ impl Engine {
             stripe.each(slot, |word| {
                 visited += 1;
                 let seen = Visit::of(&stripe, slot, word);
-                if (found.len() < count || bytes_of(&seen) > least) && !seen.is_over(now_ms) {
+                if (found.len() < count || seen.stored_bytes() > least) && !seen.is_over(now_ms) {
                     found.push(EntrySummary::of(&seen));
                     if found.len() >= count * 2 {
                         least = keep_largest(&mut found, count);

@@ -12,7 +12,7 @@
 //!                              1 bit   the key length takes 4 bytes
 //!                              1 bit   dead: no table word refers to the entry
 //!                              1 bit   the database field is present; its top bit means that tags follow (`tags.rs`)
-//!                              1 bit   the value is a collection (`value.rs`), not a string
+//!                              1 bit   the value is a collection or compressed (`value.rs`), not a plain string
 //! filler:  shape 0x03: one byte;  shape 0x07: the next 4 bytes hold its total length
 //! ```
 //!
@@ -77,7 +77,7 @@ pub struct Draft<'a> {
     pub pin: u16,
     pub key: &'a [u8],
     pub value: &'a [u8],
-    /// Whether the value is a collection rather than a string.
+    /// Whether the value is a collection or a compressed string.
     pub is_collection: bool,
     /// Whether the value has just grown, and is therefore likely to grow again.
     pub grows: bool,
@@ -94,7 +94,7 @@ pub struct Head<'a> {
     pub database: u16,
     pub key_len: usize,
     pub value_len: usize,
-    /// Whether the value is a collection rather than a string.
+    /// Whether the value is a collection or a compressed string.
     pub is_collection: bool,
     /// Expiry time in Unix milliseconds, or [`NEVER`].
     pub expires_at_ms: u64,
@@ -345,7 +345,7 @@ impl Layout {
         self.value_len
     }
 
-    /// Returns whether the value is a collection rather than a string.
+    /// Returns whether the value is a collection or a compressed string.
     #[inline]
     pub fn is_collection(&self) -> bool {
         self.shape & IS_COLLECTION != 0

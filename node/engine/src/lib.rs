@@ -33,7 +33,7 @@
 //!   budget    memory accounts, victim selection     │ policy         eviction policies
 //!   journal   slot roles and change reporting       │ sim            policy evaluation on traces
 //!   tags      tag encoding                          │ invalidations  invalidation by tag or prefix
-//!   prefetch  prefetching for batches of lookups
+//!   prefetch  prefetching for batches of lookups    │ compression    dictionaries and their training
 //! ```
 //!
 //! The engine guarantees:
@@ -51,6 +51,7 @@
 //! | the arena's free ranges | a leaf lock, taken after a stripe lock |
 
 mod budget;
+mod compression;
 mod guard;
 mod inspect;
 mod invalidations;
@@ -69,6 +70,8 @@ mod table;
 mod tags;
 mod value;
 
+pub use budget::Writer;
+pub use compression::CompressionEstimate;
 pub use guard::{EntryRef, EntryUse, Fill, Freshness, Guard, Leased, Spliced, Unedited, saves_undo, set_saves_undo};
 pub use inspect::{EntrySummary, Largest};
 pub use invalidations::{
@@ -81,7 +84,7 @@ pub use policy::{CURVE_MISSES_MIN, Choice, CurveStats, MissesAtSize, Policy, Unk
 pub use refresh::Refresh;
 pub use scan::{EntryPart, Visit};
 pub use staged::{Staged, StagedCollection};
-pub use stats::NamespaceCounters;
+pub use stats::{CompressionCounters, NamespaceCounters};
 pub use stripe::{GROUPS as MISS_GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
 pub use tags::{KeyHash, LOGICAL_TIME_END, TAGS_MAX, TagHash, Tags, TagsOf, max_tag_bytes};
 pub use value::packed::is_block;
@@ -180,6 +183,8 @@ pub struct NamespaceConfig {
     pub policy: Policy,
     /// Whether entries without an expiry are never evicted.
     pub evicts_only_expiring: bool,
+    /// Whether strings are compressed.
+    pub compresses: bool,
     /// Memory limit for the namespace's entries, in bytes. If `None`, only the engine's limit applies.
     pub memory_max_bytes: Option<u64>,
     /// Guaranteed memory in bytes. Other namespaces cannot evict this one's entries below it.
@@ -214,6 +219,7 @@ pub struct Engine {
     budget: Arc<Budget>,
     hasher: Arc<Hasher>,
     limits: value::PackingLimits,
+    compression: compression::Compression,
     /// Location of each slot's hash table, for prefetching, or 0 if it has none. Written under the stripe lock and read
     /// without it.
     hints: Arc<[AtomicU64]>,
@@ -309,6 +315,7 @@ impl Engine {
             budget,
             hasher,
             limits: value::PackingLimits::default(),
+            compression: compression::Compression::new(),
             hints,
             shared,
             is_auto: std::array::from_fn(|_| AtomicBool::new(Policy::default() == Policy::Auto)),
@@ -323,7 +330,12 @@ impl Engine {
     pub fn configure(&self, namespaces: &[Option<NamespaceConfig>]) {
         let mut configured = self.configuring.lock();
         let of = |id: usize| namespaces.get(id).copied().flatten();
-        let other = NamespaceConfig { memory_max_bytes: None, memory_min_bytes: 0, ..of(0).unwrap_or_default() };
+        let other = NamespaceConfig {
+            memory_max_bytes: None,
+            memory_min_bytes: 0,
+            compresses: false,
+            ..of(0).unwrap_or_default()
+        };
         let configs: [NamespaceConfig; NAMESPACES] = std::array::from_fn(|id| of(id).unwrap_or(other));
         if configured.as_deref() == Some(&configs) {
             return;
@@ -338,6 +350,7 @@ impl Engine {
         for (is_auto, policy) in self.is_auto.iter().zip(policies) {
             is_auto.store(policy == Policy::Auto, Relaxed);
         }
+        self.configure_compression(configs.map(|config| config.compresses));
         *configured = Some(Box::new(configs));
     }
 
@@ -481,6 +494,14 @@ impl Engine {
         bytes: u64,
         now_ms: u64,
     ) -> Result<Guard<'_>, OutOfMemory> {
+        if self.compresses() {
+            self.admit(Writer::Client, namespace, bytes, now_ms)?;
+        }
+        self.reserve(slot, namespace, bytes, now_ms)
+    }
+
+    #[inline]
+    fn reserve(&self, slot: u16, namespace: NamespaceId, bytes: u64, now_ms: u64) -> Result<Guard<'_>, OutOfMemory> {
         let number = self.stripe_of(slot);
         let (stripe, prepared) = self.reserve_and_lock_stripe(number, namespace, bytes, now_ms)?;
         Ok(Guard::new(self, number, stripe, slot, Some(prepared)))
@@ -680,6 +701,7 @@ impl Engine {
             }
         }
         self.budget.add_refused(&mut stats);
+        self.compression.add_usage(&mut stats);
         stats
     }
 

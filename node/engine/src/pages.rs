@@ -316,6 +316,11 @@ impl Arena {
         self.bound(Need::Write).saturating_sub(self.granted_pages.load(Relaxed)) * PAGE as u64
     }
 
+    /// Returns the bytes that writes could still allocate if nothing were used outside the engine.
+    pub fn free_with_outside_bytes(&self) -> u64 {
+        self.soft_limit_pages.saturating_sub(self.granted_pages.load(Relaxed)) * PAGE as u64
+    }
+
     /// Returns the bytes backed by memory: granted pages, including heap charges, plus kept pages.
     pub fn resident_bytes(&self) -> u64 {
         self.holes.lock().kept_pages * PAGE as u64 + self.granted_bytes()

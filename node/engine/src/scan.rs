@@ -59,6 +59,8 @@ pub struct Visit<'a> {
     pub key: &'a [u8],
     /// The whole value.
     pub value: ValueRef<'a>,
+    /// The value's bytes in the segment.
+    stored: &'a [u8],
     /// Expiry time in Unix milliseconds, or `None` if the entry does not expire.
     pub expires_at_ms: Option<u64>,
     /// The entry's stored tags and invalidation time.
@@ -79,11 +81,18 @@ impl<'a> Visit<'a> {
             database: layout.database(bytes),
             key: &bytes[layout.key()],
             value: stripe.value(bytes, &layout),
+            stored: &bytes[layout.value()],
             expires_at_ms: Some(layout.expires_at_ms(bytes)).filter(|at| *at != item::NEVER),
             tags: layout.tags(bytes),
             is_invalid: stripe.is_invalid(bytes, &layout),
             is_dead: stripe.is_dead(bytes, &layout),
         }
+    }
+
+    /// Returns the memory that the key and value take.
+    pub(crate) fn stored_bytes(&self) -> u64 {
+        let value = if let ValueRef::Large(large) = self.value { large.heap_bytes() } else { self.stored.len() };
+        (self.key.len() + value) as u64
     }
 
     /// Returns whether the entry is expired, invalidated or hidden.
@@ -323,7 +332,11 @@ impl Engine {
                         if part < parts {
                             let range = part * part_bytes..length.min((part + 1) * part_bytes);
                             bytes += seen.key.len() + range.len();
-                            visit(seen, EntryPart::Bytes(range));
+                            let original = matches!(seen.value, ValueRef::Compressed(_))
+                                .then(|| stripe.frames.decompress(seen.stored));
+                            let value = original.as_deref().map_or(seen.value, ValueRef::String);
+                            visit(Visit { value, ..seen }, EntryPart::Bytes(range));
+                            original.into_iter().for_each(|buffer| stripe.frames.recycle(buffer));
                         }
                     }
                     part += 1;

@@ -32,9 +32,39 @@ pub struct NamespaceCounters {
     pub stale_hits: u64,
     /// Refresh leases granted to readers.
     pub leases: u64,
+    /// The effect and cost of compression. `stored_bytes` counts the compressed size, and `bytes` includes the dictionaries.
+    pub compression: CompressionCounters,
+}
+
+/// Compression statistics of one namespace.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CompressionCounters {
+    /// Number of compressed values.
+    pub items: u64,
+    /// Size of those values before compression.
+    pub original_bytes: u64,
+    /// Size of those values as stored.
+    pub compressed_bytes: u64,
+    /// Number of dictionaries in memory.
+    pub dictionaries: u64,
+    /// Memory used by those dictionaries.
+    pub dictionary_bytes: u64,
+    /// Number of dictionaries put to use since the engine was created.
+    pub trained: u64,
+    /// CPU time spent compressing, estimated from a sample of the calls.
+    pub compress_ns: u64,
+    /// CPU time spent decompressing, estimated likewise.
+    pub decompress_ns: u64,
+    /// CPU time spent sampling values and training dictionaries.
+    pub train_ns: u64,
 }
 
 impl NamespaceCounters {
+    /// Returns the size of the keys and values before compression.
+    pub fn original_bytes(&self) -> u64 {
+        self.stored_bytes + self.compression.original_bytes - self.compression.compressed_bytes
+    }
+
     pub(crate) fn add(&mut self, other: &NamespaceCounters) {
         self.items += other.items;
         self.bytes += other.bytes;
@@ -50,5 +80,8 @@ impl NamespaceCounters {
         self.refused += other.refused;
         self.stale_hits += other.stale_hits;
         self.leases += other.leases;
+        self.compression.items += other.compression.items;
+        self.compression.original_bytes += other.compression.original_bytes;
+        self.compression.compressed_bytes += other.compression.compressed_bytes;
     }
 }

@@ -16,8 +16,10 @@
 //!
 //! LOCK: everything here is protected by the stripe's mutex.
 
+mod compressed;
 mod entries;
 mod fills;
+mod frames;
 mod heap;
 mod invalid;
 mod leases;
@@ -28,7 +30,9 @@ mod sample;
 mod segments;
 mod slots;
 
+pub use compressed::StoredString;
 pub use fills::{KeyMisses, Moment, Stamp};
+pub use frames::{FRAME_HEADER_BYTES, Frames};
 pub(crate) use heap::value_of;
 pub use leases::{LEASE_MS_DEFAULT, LeaseRole};
 pub use miss_causes::{GROUPS, KNOWN_MS, MissCauseCounts, MissStats};
@@ -217,6 +221,7 @@ pub struct Stripe {
     /// Refresh leases on this stripe's keys.
     pub leases: FillLeases,
     pub fills: FillLog,
+    pub frames: Frames,
     /// Remaining number of miss-cause records that namespaces may allocate.
     record_capacity: usize,
     /// Bytes that writes under memory pressure still have to reclaim.
@@ -281,6 +286,7 @@ impl Stripe {
             leases: FillLeases::new(bytes),
             fills: FillLog::new(bytes),
             record_capacity: miss_causes::record_capacity(bytes),
+            frames: Frames::default(),
             debt: 0,
         }
     }

@@ -3,6 +3,7 @@
 //! ```text
 //!   in a segment       │ header │ key │ value │
 //!   string             the value is its bytes
+//!   compressed string  the value is a frame (`stripe/frames.rs`)
 //!   small collection   the value is a packed block (`packed`)
 //!   large collection   │ 0x80 + kind │ handle u32 │ ─► stripe ─► `large`, on the heap and charged to the same budget
 //! ```
@@ -165,13 +166,16 @@ pub enum ValueRef<'a> {
     Packed(&'a [u8]),
     /// A large collection.
     Large(&'a Large),
+    /// A compressed string with this original length. Only [`crate::Engine::scan`] leaves values in this form, in which
+    /// their type and size are known but not their contents.
+    Compressed(usize),
 }
 
 impl<'a> ValueRef<'a> {
     /// Returns the value's type.
     pub fn kind(self) -> Kind {
         match self {
-            ValueRef::String(_) => Kind::String,
+            ValueRef::String(_) | ValueRef::Compressed(_) => Kind::String,
             ValueRef::Packed(block) => Kind::of_tag(block[0]).unwrap_or(Kind::String),
             ValueRef::Large(large) => large.kind(),
         }
@@ -187,7 +191,7 @@ impl<'a> ValueRef<'a> {
     pub fn beside_key(self) -> &'a [u8] {
         match self {
             ValueRef::String(bytes) | ValueRef::Packed(bytes) => bytes,
-            ValueRef::Large(_) => &[],
+            ValueRef::Large(_) | ValueRef::Compressed(_) => &[],
         }
     }
 
@@ -196,6 +200,7 @@ impl<'a> ValueRef<'a> {
         match self {
             ValueRef::String(bytes) | ValueRef::Packed(bytes) => bytes.len() as u64,
             ValueRef::Large(large) => large.heap_bytes() as u64,
+            ValueRef::Compressed(length) => length as u64,
         }
     }
 
@@ -239,7 +244,7 @@ impl<'a> ValueRef<'a> {
     /// contents.
     pub fn encoding(self) -> Option<&'static str> {
         match self {
-            ValueRef::String(_) => None,
+            ValueRef::String(_) | ValueRef::Compressed(_) => None,
             ValueRef::Packed([packed::INTEGERS, ..]) => Some("intset"),
             ValueRef::Packed([packed::HASH_WITH_EXPIRIES, ..]) => Some("listpackex"),
             ValueRef::Packed(_) => Some("listpack"),
@@ -258,6 +263,7 @@ impl<'a> ValueRef<'a> {
             ValueRef::String(bytes) => Value::String(bytes.into()),
             ValueRef::Packed(block) => Value::Packed(block.into()),
             ValueRef::Large(large) => Value::Large(Box::new(large.clone())),
+            ValueRef::Compressed(_) => unreachable!("a scan does not provide the contents of a value"),
         }
     }
 }

@@ -5,6 +5,7 @@
 
 pub mod admin_token;
 pub mod api_queue;
+pub mod compression;
 pub mod host;
 pub mod memory;
 pub mod protected_mode;

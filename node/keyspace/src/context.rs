@@ -264,7 +264,11 @@ impl<'a> Context<'a> {
         value_bytes: usize,
     ) -> Result<Guard<'a>, WireError> {
         let bytes = charge(key.len(), value_bytes as u64);
-        let guard = self.keyspace.engine.reserve_and_lock(place.slot.number(), namespace, bytes, self.now_ms);
+        let (engine, slot) = (&self.keyspace.engine, place.slot.number());
+        let guard = match engine.compresses() && self.arg(0).eq_ignore_ascii_case(b"restore") {
+            true => engine.reserve_as(dcache_engine::Writer::Import, slot, namespace, bytes, self.now_ms),
+            false => engine.reserve_and_lock(slot, namespace, bytes, self.now_ms),
+        };
         let guard = guard.map_err(|OutOfMemory| WireError::OutOfMemory)?;
         Ok(guard.knows(place.database, key, place.hash))
     }

@@ -67,7 +67,7 @@ pub fn touch(context: &mut Context<'_>) -> Result<(), WireError> {
 pub fn type_of(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     match context.lock(key).peek(context.database, key, context.now_ms) {
-        Some(entry) => context.reply.simple(entry.value().kind().name()),
+        Some(entry) => context.reply.simple(entry.kind_and_bytes().0.name()),
         None => context.reply.simple("none"),
     }
     Ok(())

@@ -54,8 +54,9 @@ pub fn strlen(context: &mut Context<'_>) -> Result<(), WireError> {
     let key = context.arg(1);
     let namespace = context.namespace_of(key);
     let mut guard = context.lock(key);
-    let length = match context.read(&mut guard, key, namespace) {
-        Some(entry) => string(entry.value())?.len(),
+    let length = match context.read(&mut guard, key, namespace).map(|entry| entry.kind_and_bytes()) {
+        Some((dcache_engine::Kind::String, length)) => length,
+        Some(_) => return Err(WireError::WrongType),
         None => 0,
     };
     context.reply.integer(length as i64);

@@ -1,7 +1,8 @@
-//! Response types for tuning advice: the estimated effect of more memory, less memory or a longer TTL.
+//! Response types for tuning advice: the estimated effect of more memory, less memory, compression or a longer TTL.
 //!
 //! Advice is only reported. It is never applied automatically.
 
+use crate::compression::CompressionForecast;
 use crate::misses::Fraction;
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,8 @@ use serde::{Deserialize, Serialize};
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Suggestion {
-    /// The type of suggestion: `MEM-A1` (more memory), `MEM-A2` (less memory) or `TTL-A1` (a longer TTL).
+    /// The type of suggestion: `MEM-A1` (more memory), `MEM-A2` (less memory), `MEM-A3` (compression) or `TTL-A1` (a
+    /// longer TTL).
     pub id: String,
     /// The namespace that the suggestion applies to.
     pub namespace: String,
@@ -63,6 +65,9 @@ pub struct Advice {
     pub open: Vec<String>,
     /// The miss ratio curves of the namespaces.
     pub curves: Vec<NamespaceCurve>,
+    /// The predicted effect of compression on the namespaces that do not use it.
+    #[serde(default)]
+    pub compression: Vec<CompressionForecast>,
     /// Names of the nodes that did not respond.
     pub missing: Vec<String>,
 }

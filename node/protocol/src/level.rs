@@ -8,7 +8,7 @@
 //! the older release. A node whose level is below the cluster's is rejected with an explanation.
 
 /// The highest protocol level that this build supports.
-pub const LEVEL: u16 = 8;
+pub const LEVEL: u16 = 9;
 
 /// The first level at which values may be collections, which have their own replication format.
 pub const COLLECTIONS: u16 = 2;
@@ -122,6 +122,12 @@ pub const APPLY: u16 = 8;
 
 /// The first level at which a node reports its recent metrics.
 pub const HISTORY: u16 = 8;
+
+/// The first level at which a namespace can be compressed, and nodes predict the effect.
+pub const COMPRESSION: u16 = 9;
+
+/// The first level at which a replica serves reads that another node of its zone forwards.
+pub const ZONE_READS: u16 = 9;
 
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;

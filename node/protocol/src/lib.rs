@@ -14,6 +14,7 @@ pub mod apply;
 pub mod checks;
 pub mod client_errors;
 pub mod clock;
+pub mod compression;
 pub mod control;
 pub mod encoding;
 pub mod error;

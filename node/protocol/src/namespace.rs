@@ -11,7 +11,8 @@ pub use fit::{ClusterShape, Misfit, MisfitKind};
 pub use maxmemory_policy::{EvictionScope, POLICIES as MAXMEMORY_POLICIES};
 pub use pins::Pins;
 
-use crate::level::{EVICTION_SCOPE, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, level_first};
+use crate::compression::Compress;
+use crate::level::{COMPRESSION, EVICTION_SCOPE, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, level_first};
 use crate::persist::Persist;
 use crate::tag_rule::{TAG_RULES_MAX, TagRule};
 use serde::{Deserialize, Serialize};
@@ -243,6 +244,9 @@ pub struct NamespaceSpec {
     /// The keys that the policy may evict.
     #[serde(default, skip_serializing_if = "is_default")]
     pub evict: EvictionScope,
+    /// The compression of strings in memory.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub compress: Compress,
     /// The memory limit per node, covering keys, values and overhead. If `None`, only the node's own limit applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_max_bytes: Option<u64>,
@@ -367,6 +371,7 @@ impl NamespaceSpec {
             matches: None,
             eviction: Eviction::default(),
             evict: EvictionScope::default(),
+            compress: Compress::default(),
             memory_max_bytes: None,
             memory_min_bytes: None,
             default_ttl_ms: None,
@@ -543,6 +548,7 @@ impl NamespaceSpec {
     /// Returns the lowest protocol level that supports every feature this spec uses. See [`crate::level`].
     pub fn level(&self) -> u16 {
         match self {
+            _ if self.compress != Compress::default() => COMPRESSION,
             _ if self.evict != EvictionScope::default() => EVICTION_SCOPE,
             _ if self.pinned_prefix().is_some() => PINNED_PREFIXES,
             _ if !self.tags.is_empty() || self.lookback_ms() > 0 => TAGS,

@@ -413,6 +413,7 @@ impl Cluster {
             | Call::SlowLog { .. }
             | Call::Misses
             | Call::History
+            | Call::CompressionForecasts
             | Call::Errors
             | Call::Trace { .. }) => self.handle_usage_call(call).await,
             Call::Log(query) => Response::Log(telemetry::recent::lines(&query)),

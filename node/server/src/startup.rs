@@ -14,6 +14,7 @@
 //! link-tls      TLS handshakes with peers
 //! dialer        opens the workers' links to other nodes
 //! memory        monitors the memory that the process uses beyond its entries
+//! compress      trains compression dictionaries and recompresses values
 //! audit         writes the audit log
 //! otlp          exports metrics and spans, if a collector is configured
 //! disk          writes keys to disk, and loads them after a restart
@@ -53,7 +54,9 @@ use dcache_node_io::state::admin_token::AdminToken;
 use dcache_node_io::state::api_queue::ApiRequests;
 use dcache_node_io::state::replica_links::ReplicationLinks;
 use dcache_node_io::state::watchdog::{Thread, Watchdog};
-use dcache_node_io::state::{AddressBook, Buffers, Connections, CutCounters, LinkCount, Shared, StopPhase};
+use dcache_node_io::state::{
+    AddressBook, Buffers, Connections, CutCounters, LinkCount, Shared, StopPhase, compression,
+};
 use dcache_node_io::state::{host, memory, watchdog};
 use dcache_node_io::sys::{os, process, sockets, threads, timers};
 use dcache_node_io::telemetry::audit;
@@ -184,6 +187,7 @@ fn serve(
         },
         Arc::new(metadata.clone()),
     ));
+    compression::prepare(&core);
     core.show_directives(config.redis.values.clone());
     if let Some(cluster) = &identity.state.cluster {
         core.set_failure_timeout(cluster.failure_timeout);
@@ -363,7 +367,8 @@ fn start_acceptor(
 }
 
 fn start_memory(shared: &Arc<Shared>) -> std::io::Result<()> {
-    let shared = shared.clone();
+    let (core, shared) = (shared.core.clone(), shared.clone());
+    threads::spawn_beside("compress", move || compression::run(&core))?;
     threads::spawn_beside("memory", move || shared.memory.watch(&shared.core, &shared.buffers)).map(drop)
 }
 

@@ -59,6 +59,7 @@ impl Reader<'_> {
         (flags & 0x0f != 0).then(|| NamespaceConfig {
             policy: self.policy(),
             evicts_only_expiring: flags & 0x40 != 0,
+            compresses: flags & 0x80 != 0,
             memory_max_bytes: (flags & 0x10 != 0).then(|| (256 << 10) + self.word() * 27),
             memory_min_bytes: if flags & 0x20 != 0 { self.word() * 8 } else { 0 },
             ..NamespaceConfig::default()

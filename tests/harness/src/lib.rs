@@ -246,8 +246,13 @@ impl Node {
 
     /// Returns the status code and body of `/readyz`.
     pub fn readiness(&self) -> (u16, String) {
+        self.get("/readyz")
+    }
+
+    /// Returns the status code and body of a GET request to the control API.
+    pub fn get(&self, path: &str) -> (u16, String) {
         let mut stream = std::net::TcpStream::connect(&self.control).unwrap();
-        write!(stream, "GET /readyz HTTP/1.1\r\nHost: node\r\nConnection: close\r\n\r\n").unwrap();
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").unwrap();
         let response = read_all(stream);
         let (head, why) = response.split_once("\r\n\r\n").unwrap();
         (head.split(' ').nth(1).unwrap().parse().unwrap(), why.trim().into())

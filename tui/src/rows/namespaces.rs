@@ -22,7 +22,7 @@ pub fn of_cluster(app: &App, namespaces: &[NamespaceStatus]) -> Table {
         Some(_) => Cell::text("ok").styled(Meaning::Good),
         None => Cell::text("-"),
     };
-    Table::of("Namespaces (dcache namespace list)", namespaces)
+    let mut table = Table::of("Namespaces (dcache namespace list)", namespaces)
         .text("NAME", 0, |ns| ns.spec.name.clone())
         .text_cells("STATE", 1, &state)
         .text("MATCH", 7, matches)
@@ -34,7 +34,13 @@ pub fn of_cluster(app: &App, namespaces: &[NamespaceStatus]) -> Table {
         .number("ENTRIES", 8, format_count, |ns| Some(ns.stats.items as f64))
         .number("MEMORY", 6, size, |ns| Some(ns.stats.memory_used_bytes as f64))
         .number("MAX/NODE", 2, size, |ns| Some(ns.spec.memory_max_bytes? as f64))
-        .number_cells("USED", 2, &|ns| meter(&app.theme, sample(ns).map(|sample| sample.memory), 4))
+        .number_cells("USED", 2, &|ns| meter(&app.theme, sample(ns).map(|sample| sample.memory), 4));
+    if namespaces.iter().any(|ns| ns.stats.compression.is_some()) {
+        table = table.number("ZSTD", 2, |ratio| format!("{ratio:.1}x"), |ns| Some(ns.stats.compression?.ratio));
+        table =
+            table.number("ZSTD CPU%", 3, percent, |ns| Some(ns.stats.compression.and(sample(ns))?.compression_cores));
+    }
+    table
         .text("EVICTION", 9, |ns| policy(&ns.stats))
         .number("TTL", 12, duration, |ns| Some(ns.spec.default_ttl_ms? as f64))
         .text("CONSISTENCY", 11, |ns| ns.spec.consistency.to_string())

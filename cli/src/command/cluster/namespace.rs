@@ -171,11 +171,27 @@ async fn show(app: &App, control: &Control, name: &str) -> Result<Exit> {
         if namespace.spec.placement != Placement::default() {
             app.out.line(&format!("  {:11}  {}", "placement", namespace.spec.placement))?;
         }
-        for line in chosen(&namespace.stats.chosen) {
+        for line in compression(&namespace).into_iter().chain(chosen(&namespace.stats.chosen)) {
             app.out.line(&line)?;
         }
     }
     Ok(warn_missing_nodes(app, &namespace))
+}
+
+/// Describes the compression mode, and its effect and cost on all nodes.
+fn compression(namespace: &NamespaceStatus) -> Vec<String> {
+    let mode = format!("  {:11}  {}", "compress", namespace.spec.compress.name());
+    let Some(stats) = &namespace.stats.compression else { return vec![mode] };
+    let [original, stored, dictionaries] =
+        [stats.original_bytes, namespace.stats.stored_bytes, stats.dictionary_bytes].map(format_size);
+    let [compressed, items] = [stats.compressed_items, namespace.stats.items].map(|count| format_count(count as f64));
+    let [compress, decompress, train] =
+        [stats.compress_cpu_us, stats.decompress_cpu_us, stats.train_cpu_us].map(|us| us as f64 / 1e6);
+    vec![
+        format!("{mode}, ratio {:.2}: {original} stored in {stored}", stats.ratio),
+        format!("  {:11}  {compressed} of {items} entries; {dictionaries} of dictionaries", ""),
+        format!("  {:11}  CPU: {compress:.2}s to compress, {decompress:.2}s to decompress, {train:.2}s to train", ""),
+    ]
 }
 
 /// Describes the policy that `auto` eviction selected on each node, with the time and the reason.
@@ -333,6 +349,7 @@ fn changed(before: Option<&NamespaceSpec>, name: &str, args: &NamespaceSet) -> R
         }
     }
     spec.evict = args.evict.unwrap_or(spec.evict);
+    spec.compress = args.compress.unwrap_or(spec.compress);
     spec.consistency = args.consistency.unwrap_or(spec.consistency);
     spec.strong_read = args.strong_read.unwrap_or(spec.strong_read);
     spec.reads = args.reads.unwrap_or(spec.reads);
@@ -382,6 +399,7 @@ fn differences(before: Option<&NamespaceSpec>, after: &NamespaceSpec) -> Vec<Str
             ("match", spec.matches.as_ref().map_or_else(|| "everything else".into(), ToString::to_string)),
             ("eviction", spec.eviction.to_string()),
             ("evict", spec.evict.name().into()),
+            ("compress", spec.compress.name().into()),
             ("memory maximum", maybe(spec.memory_max_bytes, format_size)),
             ("memory minimum", maybe(spec.memory_min_bytes, format_size)),
             ("default TTL", maybe(spec.default_ttl_ms, format_duration_ms)),

@@ -5,6 +5,7 @@
 
 use dcache_app::error::{CliError, Result};
 use dcache_protocol::address::parse_address;
+use dcache_protocol::compression::Compress;
 use dcache_protocol::control::{
     API_VERSION, ClusterSpec, ClusterSpecNode, default_replicas, partitions_default, rebuild_after_default,
 };
@@ -58,6 +59,8 @@ pub(super) struct NamespaceFile {
     eviction: Eviction,
     #[serde(default)]
     evict: EvictionScope,
+    #[serde(default)]
+    compress: Compress,
     #[serde(default, alias = "memoryMax", alias = "memory-max-bytes", alias = "memoryMaxBytes")]
     memory_max: ByteSize,
     #[serde(default, alias = "memoryMin", alias = "memory-min-bytes", alias = "memoryMinBytes")]
@@ -157,6 +160,7 @@ impl NamespaceFile {
             matches: self.matches,
             eviction: self.eviction,
             evict: self.evict,
+            compress: self.compress,
             memory_max_bytes: self.memory_max.0,
             memory_min_bytes: self.memory_min.0,
             default_ttl_ms: either(path, "default-ttl", self.default_ttl, self.default_ttl_ms)?,

@@ -1,4 +1,4 @@
-//! `dcache advise`: estimates the effect of more memory, less memory or longer TTLs.
+//! `dcache advise`: estimates the effect of more memory, less memory, compression or longer TTLs.
 //!
 //! It prints the commands that would apply each recommendation, but makes no changes itself.
 
@@ -25,7 +25,7 @@ const COLUMNS: &[Column] = &[
 
 pub async fn run(app: &App) -> Result<Exit> {
     if is_describing(app) {
-        app.out.describe(COLUMNS, "Advice", &["items", "open", "curves", "missing"])?;
+        app.out.describe(COLUMNS, "Advice", &["items", "open", "curves", "compression", "missing"])?;
         return Ok(Exit::Ok);
     }
     let advice = app.control()?.advice().await?;
@@ -47,6 +47,12 @@ pub async fn run(app: &App) -> Result<Exit> {
         let mut table = Table::new(COLUMNS);
         advice.curves.iter().for_each(|curve| table.row(cells(curve)));
         app.out.table(&table)?;
+    }
+    for forecast in &advice.compression {
+        if !advice.items.iter().any(|item| item.id == "MEM-A3" && item.namespace == forecast.namespace) {
+            let (name, ratio) = (clean(&forecast.namespace), forecast.ratio);
+            app.out.status(&format!("{name}: compression would save little memory (ratio {ratio:.1})"));
+        }
     }
     advice.open.iter().for_each(|why| app.out.status(&clean(why)));
     Ok(key_usage::warn_missing_nodes(app, &advice.missing))

@@ -58,8 +58,8 @@ impl Dump {
         let mut found = Vec::new();
         let is_served = |slot| Slot::new(slot).is_some_and(|slot| view.is_mine(slot));
         self.cursor = node.engine().scan_slots(&is_served, self.cursor, STEP, now_ms, &mut |entry| {
-            if let Some(value) = entry.value.as_string().filter(|_| entry.database == 0) {
-                let (key, value_bytes) = (entry.key.to_vec(), value.len());
+            if entry.database == 0 && entry.value.kind() == dcache_engine::Kind::String {
+                let (key, value_bytes) = (entry.key.to_vec(), entry.value.bytes() as usize);
                 found.push(DumpedEntry { key, slot: entry.slot, value_bytes, expires_at_ms: entry.expires_at_ms });
             }
         });

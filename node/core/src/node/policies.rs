@@ -55,8 +55,15 @@ pub(super) fn configure(engine: &Engine, view: &View) {
         });
         let memory_max_bytes = spec.memory_max_bytes;
         let evicts_only_expiring = spec.evict == dcache_protocol::EvictionScope::Expiring;
-        configs[index] =
-            Some(NamespaceConfig { policy, evicts_only_expiring, memory_max_bytes, memory_min_bytes, refresh });
+        let compresses = spec.compress != dcache_protocol::compression::Compress::Off;
+        configs[index] = Some(NamespaceConfig {
+            policy,
+            evicts_only_expiring,
+            compresses,
+            memory_max_bytes,
+            memory_min_bytes,
+            refresh,
+        });
     }
     engine.configure(&configs);
     engine.invalidations().set_lookback(view.namespaces().map(|(_, spec)| spec.lookback_ms()).max().unwrap_or(0));

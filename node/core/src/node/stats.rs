@@ -197,6 +197,8 @@ impl Node {
                 stats.stale_hits = engine.stale_hits;
                 stats.leases = engine.leases;
             }
+            let counters = by_id.get(usize::from(id.0)).copied().unwrap_or_default();
+            stats.compression = super::compression::stats_of(spec.compress, &counters);
             let choice = self.engine().choice(id);
             stats.chosen = choice.map(|choice| policy_choice(&node, choice)).into_iter().collect();
             stats

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Replica, ReplicaOutput};
-use dcache_engine::{Engine, OutOfMemory, Spliced, Tags, ValueRef, charge};
+use dcache_engine::{Engine, OutOfMemory, Spliced, Tags, ValueRef, Writer, charge};
 use dcache_protocol::{NodeId, PartitionId};
 use effect::Effect;
 use parking_lot::MutexGuard;
@@ -132,7 +132,7 @@ impl Applier<'_> {
         let Applier { engine, view, now_ms, .. } = *self;
         let namespace = view.namespace_of(database, key);
         let bytes = charge(key.len() + tags.bytes().len(), value.bytes());
-        let stored = engine.reserve_and_lock(slot, namespace, bytes, now_ms).is_ok_and(|mut guard| {
+        let stored = engine.reserve_as(Writer::Replica, slot, namespace, bytes, now_ms).is_ok_and(|mut guard| {
             match is_broken(Rule::LogicalTimesMatch) && tags != Tags::NONE {
                 true => guard.tag(tags.hashes()),
                 false => guard.tag_as_received(database, key, tags),
@@ -154,7 +154,7 @@ impl Applier<'_> {
         let mut spliced = engine.lock(slot).splice((database, key), at, bytes, false, now_ms);
         if let Ok(Spliced::NeedsSpace(length)) = spliced {
             let reserve = charge(key.len(), length as u64);
-            let guard = engine.reserve_and_lock(slot, view.namespace_of(database, key), reserve, now_ms);
+            let guard = engine.reserve_as(Writer::Replica, slot, view.namespace_of(database, key), reserve, now_ms);
             spliced = match guard {
                 Ok(mut guard) => guard.splice((database, key), at, bytes, true, now_ms),
                 Err(OutOfMemory) => Err(OutOfMemory.into()),

@@ -164,10 +164,12 @@ impl Calls {
         }
         let mut guard = cx.node.engine().lock(call.place?.slot.number());
         let Some(entry) = guard.peek_held(call.database, command.first_key(args)?, now_ms) else { return Some(0) };
-        let bytes = entry.value().bytes() as usize;
+        let (kind, bytes) = entry.kind_and_bytes();
         // A fast command returns few elements of a large collection.
-        let is_partial = command.flags.has(Flags::FAST) && matches!(entry.value(), ValueRef::Large(_));
-        Some(if is_partial { bytes.min(REPLY_BYTES_MAX / 64) } else { bytes })
+        let is_partial = command.flags.has(Flags::FAST)
+            && kind != dcache_engine::Kind::String
+            && matches!(entry.value(), ValueRef::Large(_));
+        Some(if is_partial { (bytes as usize).min(REPLY_BYTES_MAX / 64) } else { bytes as usize })
     }
 }
 

@@ -364,7 +364,7 @@ impl Guard<'_> {
         };
         let value = match large {
             Some(large) => Value::Large(large),
-            None => self.entry(found).value.to_owned(),
+            None => self.readable(found).value().to_owned(),
         };
         self.stripe.count_gone(self.slot, hash, found.word, Cause::Deleted);
         self.stripe.remove(self.slot, &found);
@@ -374,11 +374,14 @@ impl Guard<'_> {
     /// Journals the key's actual state after a change was journaled but could not be applied.
     #[cold]
     pub(super) fn roll_back(&mut self, database: u16, key: &[u8], hash: u64, namespace: NamespaceId) {
-        let change = match self.stripe.find(self.slot, hash, database, key) {
+        let found = self.stripe.find(self.slot, hash, database, key);
+        let original = found.and_then(|found| self.decompressed(&found));
+        let change = match found {
             Some(found) => {
                 let namespace = self.stripe.namespace_of(found.word);
                 let entry = self.entry(found);
-                let (value, expires_at_ms, tags) = (entry.value(), entry.expires_at_ms(), entry.tags());
+                let value = original.as_deref().map_or(entry.value, ValueRef::String);
+                let (expires_at_ms, tags) = (entry.expires_at_ms(), entry.tags());
                 EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace }
             }
             None => EntryChange::Remove { database, key, hash, namespace, cause: Cause::Evicted },

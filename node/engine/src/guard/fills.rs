@@ -48,7 +48,7 @@ impl Guard<'_> {
     pub fn hit_or_note_miss(&mut self, fill: &Fill<'_>, is_hit: bool) -> Option<EntryRef<'_>> {
         let hash = self.hash(fill.database, fill.key);
         if is_hit {
-            return self.stripe.find(self.slot, hash, fill.database, fill.key).map(|found| self.entry(found));
+            return self.stripe.find(self.slot, hash, fill.database, fill.key).map(|found| self.readable(found));
         }
         if fill.window_ms > 0 {
             let logical_time = self.stripe.invalidations().clock();

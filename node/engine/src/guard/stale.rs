@@ -134,7 +134,7 @@ impl Guard<'_> {
         if freshness == Freshness::Stale {
             self.stripe.notify_stale(found.word);
         }
-        Leased { entry: Some(self.entry(found)), freshness, token, until_ms }
+        Leased { entry: Some(self.readable(found)), freshness, token, until_ms }
     }
 
     /// Takes the refresh lease for a key that the caller's own rule considers due. Returns `false` if another reader

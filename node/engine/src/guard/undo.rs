@@ -109,8 +109,8 @@ impl Guard<'_> {
         found: &Found,
         value: ValueRef<'_>,
     ) -> Result<(), Refused> {
-        let bytes = self.stripe.bytes_at(found.word);
-        let entry = super::EntryRef { bytes, layout: found.layout, word: found.word, value };
+        let (entry, original) = (self.entry(*found), self.decompressed(found));
+        let value = original.as_deref().map_or(value, ValueRef::String);
         let (expires_at_ms, tags) = (entry.expires_at_ms(), entry.tags());
         let namespace = self.stripe.namespace_of(found.word);
         self.save(EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace })

@@ -113,6 +113,7 @@ impl Stripe {
     ///
     /// The caller is responsible for the table word and any large collection, because the entry may only have moved.
     pub fn kill(&mut self, word: Word, layout: Layout) {
+        self.count_frame(word, layout, -1);
         let number = word.segment();
         let bytes = self.bytes_at(word);
         let database = layout.database(bytes);
@@ -400,6 +401,7 @@ impl Stripe {
             return false;
         }
         self.release(found.word, found.layout);
+        self.count_frame(found.word, found.layout, -1);
         let had_expiry = found.layout.has_expiry();
         let sweep_at_ms = self.sweep_due(namespace, draft.expires_at_ms);
         self.next_sweep_ms = self.next_sweep_ms.min(sweep_at_ms);

@@ -35,7 +35,7 @@ impl Stripe {
         }
         match handle_of(value).and_then(|handle| self.larges[handle as usize].as_deref()) {
             Some(large) => ValueRef::Large(large),
-            None => ValueRef::Packed(value),
+            None => frames::original_length(value).map_or(ValueRef::Packed(value), ValueRef::Compressed),
         }
     }
 
@@ -215,7 +215,7 @@ impl Stripe {
     }
 
     /// Schedules a sweep for the entry's earliest field expiry, and flags its segment for the invalidation sweep if it
-    /// has tags.
+    /// has tags. Counts it if it is compressed, so call this once for each new place of a string.
     #[inline]
     pub fn note_fields(&mut self, word: Word) {
         if !item::is_plain(self.bytes_at(word)) {
@@ -226,6 +226,7 @@ impl Stripe {
     fn note_fields_and_tags(&mut self, word: Word) {
         let soonest = self.soonest_field(self.bytes_at(word));
         self.note_tags(word);
+        self.count_frame(word, Layout::read(self.bytes_at(word)), 1);
         let segment = self.segment_mut(word.segment());
         segment.sweep_at_ms = segment.sweep_at_ms.min(soonest);
         self.next_sweep_ms = self.next_sweep_ms.min(soonest);

@@ -26,12 +26,14 @@ impl Stripe {
                 space.sparse.clear();
                 (space.walk, space.live_bytes) = (None, 0);
                 (space.stats.items, space.stats.stored_bytes) = (0, 0);
+                space.stats.compression = Default::default();
                 self.report_protected(id);
             }
         }
         self.segments = vec![None];
         self.free_segments.clear();
         self.tables.clear();
+        self.frames.clear();
         self.slots.fill(SlotState::default());
         self.databases.clear();
         self.others.clear();

@@ -361,7 +361,7 @@ impl ValueRef<'_> {
     /// Calls `visit` with the operations that build this collection from empty. Does nothing for a string.
     pub fn each_op(self, visit: &mut dyn FnMut(Op<'_>)) {
         match self {
-            ValueRef::String(_) => {}
+            ValueRef::String(_) | ValueRef::Compressed(_) => {}
             ValueRef::Large(large) => {
                 let mut place = large.walk(0, usize::MAX, visit);
                 while place != 0 {

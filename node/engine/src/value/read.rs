@@ -72,6 +72,7 @@ impl<'a> StoredValue<'a> {
     fn new(value: ValueRef<'a>) -> StoredValue<'a> {
         match value {
             ValueRef::String(block) | ValueRef::Packed(block) => StoredValue::Packed(block),
+            ValueRef::Compressed(_) => StoredValue::Packed(&[]),
             ValueRef::Large(large) => StoredValue::Large(large),
         }
     }

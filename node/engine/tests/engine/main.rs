@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used)]
 
 mod collections;
+mod compression;
 mod curve;
 mod grace;
 mod history;

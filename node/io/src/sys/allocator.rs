@@ -125,7 +125,7 @@ mod tests {
     #[test]
     fn every_class_satisfies_its_layouts() {
         for (size, align) in (1..2000).flat_map(|size| [1, 8, 16, 64].map(|align| (size, align))) {
-            let actual = rounded(Layout::from_size_align(size, align).unwrap());
+            let actual = rounded(Layout::from_size_align(size, align).expect("a valid layout"));
             assert!((size..size + 24).contains(&actual.size()) && actual.align() >= align, "{size}, {align}");
         }
     }

@@ -7,6 +7,7 @@ pub use jobs::*;
 pub use lost_keys::*;
 
 use super::*;
+use crate::compression::CompressionStats;
 
 /// One node's statistics, returned by `GET /v1/report` on that node. Kind `NodeReport`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -320,6 +321,9 @@ pub struct NamespaceStats {
     pub stale_hits: u64,
     /// Refresh leases granted: reads that made the client responsible for recomputing the value.
     pub leases: u64,
+    /// The effect and cost of compression, if the namespace uses it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub compression: Option<CompressionStats>,
     /// The policy selected on each node, if the eviction policy is `auto`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub chosen: Vec<PolicyChoice>,
@@ -328,6 +332,7 @@ pub struct NamespaceStats {
 impl NamespaceStats {
     /// Adds another node's statistics, leaving the eviction policy and the memory limits unchanged.
     pub fn add(&mut self, other: &NamespaceStats) {
+        self.compression = CompressionStats::sum([&*self, other].map(|stats| (stats.compression, stats.stored_bytes)));
         self.items += other.items;
         self.stored_bytes += other.stored_bytes;
         self.memory_used_bytes += other.memory_used_bytes;

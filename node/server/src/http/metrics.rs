@@ -4,6 +4,7 @@
 //! Names follow the pattern `dcache_<noun>_<unit|total>`, and metrics are labelled by namespace wherever possible. All
 //! metrics describe this node, except for the cluster-wide ones that the leader adds (`metrics/whole.rs`).
 
+mod compression;
 mod failures;
 mod table;
 mod whole;
@@ -307,6 +308,7 @@ fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport, misses: &NodeMi
             metric.add(&[("namespace", &namespace.name)], value_of(namespace));
         }
     }
+    compression::namespace_metrics(metrics, report);
     let metric = metrics.begin("dcache_sampled_misses_total", Counter, "Misses by cause, estimated from sampled keys.");
     for namespace in &misses.namespaces {
         for cause in MissCause::ALL {

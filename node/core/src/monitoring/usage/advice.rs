@@ -1,4 +1,5 @@
-//! Suggests more memory, less memory or a longer TTL for each namespace, with the command that applies the change.
+//! Suggests more memory, less memory, compression or a longer TTL for each namespace, with the command that applies
+//! the change.
 //!
 //! To rule out chance, a gain must be at least three times its standard error. If there is not enough data, the report
 //! says what is missing.
@@ -6,10 +7,12 @@
 use super::curve::{self, SAMPLED_MIN};
 use super::misses;
 use dcache_protocol::advice::{Advice, CurvePoint, NamespaceCurve, Suggestion};
+use dcache_protocol::compression::CompressionForecast;
 use dcache_protocol::misses::{Fraction, NamespaceMisses, NodeMisses};
 use dcache_protocol::namespace::NamespaceSpec;
 use dcache_protocol::size::{format_count, format_duration_ms, format_size};
 use dcache_protocol::sort::ColdSort;
+use std::collections::BTreeMap;
 
 /// A gain must be this many times its displayed error, which is a 95% confidence interval.
 const SURE: f64 = 1.5;
@@ -18,6 +21,9 @@ const SURE: f64 = 1.5;
 /// add.
 const WORTH: f64 = 0.02;
 const HARMLESS: f64 = 0.01;
+
+/// The minimum factor by which compression must shrink the memory of a namespace.
+const COMPRESSION_WORTH: f64 = 1.25;
 
 /// The cluster configuration that the advice applies to.
 #[derive(Clone, Copy, Debug)]
@@ -28,8 +34,13 @@ pub struct ClusterSetup<'a> {
     pub node_bytes: &'a [u64],
 }
 
-/// Derives suggestions from the nodes' miss statistics.
-pub fn advise(nodes: Vec<NodeMisses>, missing: Vec<String>, setting: ClusterSetup<'_>) -> Advice {
+/// Derives suggestions from the nodes' miss statistics and compression forecasts.
+pub fn advise(
+    nodes: Vec<NodeMisses>,
+    forecasts: Vec<CompressionForecast>,
+    missing: Vec<String>,
+    setting: ClusterSetup<'_>,
+) -> Advice {
     let mut curves = curve::curves(&nodes);
     let misses = misses::merge(nodes, Vec::new()).items;
     let mut found: Vec<(f64, Suggestion)> = Vec::new();
@@ -45,9 +56,11 @@ pub fn advise(nodes: Vec<NodeMisses>, missing: Vec<String>, setting: ClusterSetu
             curve => open.push(unsaid(of_one, curve)),
         }
     }
-    found.cold_sort_by(|a, b| b.0.total_cmp(&a.0));
     curves.retain(|curve| curve.sampled >= SAMPLED_MIN);
-    Advice { items: found.into_iter().map(|(_, suggestion)| suggestion).collect(), open, curves, missing }
+    let compression = sum_forecasts(forecasts);
+    found.extend(compression.iter().filter_map(|forecast| compress(forecast, &curves)));
+    found.cold_sort_by(|a, b| b.0.total_cmp(&a.0));
+    Advice { items: found.into_iter().map(|(_, suggestion)| suggestion).collect(), open, curves, compression, missing }
 }
 
 fn unsaid(misses: &NamespaceMisses, curve: Option<&NamespaceCurve>) -> String {
@@ -70,10 +83,7 @@ fn at(curve: &NamespaceCurve, times: f64) -> Option<&CurvePoint> {
 
 fn more_memory(curve: &NamespaceCurve, spec: &NamespaceSpec, setting: ClusterSetup<'_>) -> Option<(f64, Suggestion)> {
     let twice = at(curve, 2.0)?;
-    let saved = Fraction { share: 1.0 - twice.misses.share, error: twice.misses.error };
-    if saved.share < WORTH || saved.share < saved.error * SURE {
-        return None;
-    }
+    let saved = saved_at(twice)?;
     let reads = curve.reads_a_second * curve.miss_ratio * saved.share;
     let message = format!(
         "doubling the memory to {} from {} would avoid {} of the misses in {}: {} fewer backend reads per second",
@@ -106,6 +116,52 @@ fn less_memory(curve: &NamespaceCurve, setting: ClusterSetup<'_>) -> Option<(f64
     let of_node = enough.memory_bytes / setting.node_bytes.len().max(1) as u64;
     let command = namespace_memory(&curve.namespace, of_node + of_node / 8);
     Some((0.0, suggestion("MEM-A2", &curve.namespace, message, Some(command))))
+}
+
+/// Merges the nodes' forecasts into one per namespace.
+fn sum_forecasts(forecasts: Vec<CompressionForecast>) -> Vec<CompressionForecast> {
+    let mut sums: BTreeMap<String, CompressionForecast> = BTreeMap::new();
+    for part in forecasts {
+        let add = |sum: &mut CompressionForecast| {
+            let stored_bytes = sum.original_bytes as f64 / sum.ratio + part.original_bytes as f64 / part.ratio;
+            sum.original_bytes += part.original_bytes;
+            sum.ratio = dcache_protocol::compression::ratio(sum.original_bytes, stored_bytes as u64);
+            sum.memory_bytes += part.memory_bytes;
+            sum.compressed_memory_bytes += part.compressed_memory_bytes;
+        };
+        sums.entry(part.namespace.clone()).and_modify(add).or_insert(part);
+    }
+    sums.into_values().collect()
+}
+
+fn compress(forecast: &CompressionForecast, curves: &[NamespaceCurve]) -> Option<(f64, Suggestion)> {
+    let CompressionForecast { namespace, ratio, memory_bytes, compressed_memory_bytes, .. } = forecast;
+    let times = *memory_bytes as f64 / (*compressed_memory_bytes).max(1) as f64;
+    if times < COMPRESSION_WORTH {
+        return None;
+    }
+    let (before, after) = (format_size(*memory_bytes), format_size(*compressed_memory_bytes));
+    let mut message =
+        format!("compression would shrink the data in {namespace} {ratio:.1}x: {after} of memory instead of {before}");
+    let mut reads = 0.0;
+    // The largest size on the curve that compression reaches gives a lower bound.
+    if let Some(curve) = curves.iter().find(|curve| curve.namespace == *namespace)
+        && let Some(point) = curve.points.iter().rfind(|point| point.times <= times)
+        && let Some(saved) = saved_at(point)
+    {
+        reads = curve.reads_a_second * curve.miss_ratio * saved.share;
+        message += &format!(", or at least {} fewer misses in the same memory", saved.text("±"));
+    }
+    Some((
+        reads,
+        suggestion("MEM-A3", namespace, message, Some(format!("dcache namespace set {namespace} --compress auto"))),
+    ))
+}
+
+/// Returns the share of the misses that a size would avoid, if that is clearly worthwhile.
+fn saved_at(point: &CurvePoint) -> Option<Fraction> {
+    let saved = Fraction { share: 1.0 - point.misses.share, error: point.misses.error };
+    (saved.share >= WORTH && saved.share >= saved.error * SURE).then_some(saved)
 }
 
 fn longer_life(misses: &NamespaceMisses, spec: &NamespaceSpec) -> Option<(f64, Suggestion)> {
@@ -186,7 +242,7 @@ mod tests {
 
     fn advice(namespaces: Vec<SampledMisses>, specs: &[&NamespaceSpec]) -> Advice {
         let nodes = vec![NodeMisses { window_ms: 10_000, namespaces }];
-        advise(nodes, Vec::new(), ClusterSetup { namespaces: specs, node_bytes: &[1 << 30] })
+        advise(nodes, Vec::new(), Vec::new(), ClusterSetup { namespaces: specs, node_bytes: &[1 << 30] })
     }
 
     #[test]

@@ -10,7 +10,7 @@ use dcache_protocol::advice::Advice;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::control::{ApiError, ErrorCode};
 use dcache_protocol::history::ClusterHistory;
-use dcache_protocol::level::{HISTORY, USAGE};
+use dcache_protocol::level::{COMPRESSION, HISTORY, USAGE};
 use dcache_protocol::misses::{Misses, NodeMisses};
 use dcache_protocol::sort::ColdSort;
 use dcache_protocol::trace::{TraceFilter, TracedRequests};
@@ -43,6 +43,7 @@ impl Cluster {
             Call::SlowLog { which, count } => Response::SlowLog(core.slow_requests(which, count.min(ROWS_MAX))),
             Call::Misses => Response::Misses(core.misses()),
             Call::History => Response::History(core.history_samples()),
+            Call::CompressionForecasts => Response::CompressionForecasts(core.compression_forecasts()),
             Call::Errors => Response::Errors(core.client_errors()),
             Call::Trace { id, filter } => Response::Traced(core.traced(id, filter)),
             _ => Response::SampledKeys(core.sampled_keys()),
@@ -210,12 +211,21 @@ impl Cluster {
 
     /// Returns tuning advice based on the nodes' miss statistics (`GET /v1/advice`).
     pub async fn advice(self: &Arc<Cluster>) -> Advice {
-        let (nodes, missing) = self.counted_misses().await;
+        let extract = |response| match response {
+            Response::CompressionForecasts(forecasts) => Some(forecasts),
+            _ => None,
+        };
+        let can_compress = self.metadata().level >= COMPRESSION;
+        let forecasts = self.query_nodes(|_| can_compress, Call::CompressionForecasts, extract);
+        let ((nodes, mut missing), (forecasts, others)) = join(self.counted_misses(), forecasts).await;
+        missing.extend(others);
+        missing.cold_sort();
+        missing.dedup();
         let metadata = self.metadata();
         let namespaces: Vec<_> = metadata.namespaces.values().collect();
         let node_bytes: Vec<u64> = metadata.nodes.values().map(|node| node.memory_bytes).collect();
         let setting = ClusterSetup { namespaces: &namespaces, node_bytes: &node_bytes };
-        advice::advise(unnamed(nodes), missing, setting)
+        advice::advise(unnamed(nodes), unnamed(forecasts).concat(), missing, setting)
     }
 
     async fn sampled_keys(self: &Arc<Cluster>) -> NodeResponses<SampledKeys> {

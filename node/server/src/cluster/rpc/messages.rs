@@ -10,6 +10,7 @@ use dcache_node_io::net::tls::handover::SealedKey;
 use dcache_node_io::net::tls::token::Enrollment;
 use dcache_protocol::client_errors::ClientErrors;
 use dcache_protocol::clock::ClockReading;
+use dcache_protocol::compression::CompressionForecast;
 use dcache_protocol::control::{ApiError, FailoverResult, NodeReport};
 use dcache_protocol::history::HistorySample;
 use dcache_protocol::log::{LogFilter, LogFilterChange, LogLine, LogQuery};
@@ -106,6 +107,8 @@ pub enum Call {
     Misses,
     /// Requests the receiver's recent metrics.
     History,
+    /// Requests the predicted effect of compression on the receiver's namespaces.
+    CompressionForecasts,
     /// Requests the error replies that the receiver has sent to clients.
     Errors,
     /// Requests the client requests that the receiver has captured for trace `id`.
@@ -178,6 +181,7 @@ pub enum Response {
     SlowLog(SlowRequests),
     Misses(NodeMisses),
     History(Vec<HistorySample>),
+    CompressionForecasts(Vec<CompressionForecast>),
     Errors(ClientErrors),
     Traced(TracedRequests),
     Log(Vec<LogLine>),

@@ -1,0 +1,140 @@
+//! Decides how much memory a write may use in a namespace that cannot evict, depending on who writes.
+//!
+//! ```text
+//!   0 ──────────────────────────► clients stop ──► imports stop ──► replication and loading stop
+//!                                 └──────── headroom of compressed namespaces ────────┘
+//! ```
+//!
+//! A node that restarts or joins trains its own dictionaries, and may need a few percent more for the same keys. The
+//! headroom covers that. Keys that were acknowledged elsewhere may also use the part of the limit that is set aside for
+//! buffers, because rejecting them would lose them.
+
+use super::{Budget, soft};
+use crate::stripe::ReclaimUrgency;
+use crate::{Engine, Guard, NamespaceId, OutOfMemory};
+use std::sync::atomic::Ordering::Relaxed;
+
+/// Maximum number of compression and compaction steps for one write.
+const STEPS_MAX: usize = 512;
+
+/// The source of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Writer {
+    /// A client's command.
+    Client,
+    /// `RESTORE`, which imports and snapshots use.
+    Import,
+    /// Replication, or a file that the node loads.
+    Replica,
+}
+
+impl Writer {
+    /// Returns the memory that must stay free beside `bytes` of compressed entries that cannot be evicted.
+    fn headroom(self, bytes: u64) -> u64 {
+        match self {
+            Writer::Client => bytes / 8,
+            Writer::Import => bytes / 32,
+            Writer::Replica => 0,
+        }
+    }
+}
+
+impl Engine {
+    /// Like [`Engine::reserve_and_lock`], with the limits that apply to `writer`.
+    pub fn reserve_as(
+        &self,
+        writer: Writer,
+        slot: u16,
+        namespace: NamespaceId,
+        bytes: u64,
+        now_ms: u64,
+    ) -> Result<Guard<'_>, OutOfMemory> {
+        if self.compresses() {
+            self.admit(writer, namespace, bytes, now_ms)?;
+        }
+        let may_exceed =
+            writer == Writer::Replica || writer == Writer::Import && self.compression.is_enabled(namespace);
+        let unreserved = || (may_exceed && self.budget.is_short_of_outside(namespace, bytes)).then(|| self.lock(slot));
+        // A failed reservation has compacted the dead space, which may be enough.
+        let guard = unreserved().or_else(|| self.reserve(slot, namespace, bytes, now_ms).ok()).or_else(unreserved);
+        guard.ok_or(OutOfMemory)
+    }
+
+    /// Keeps the headroom free. If the background job has fallen behind, the write does its work rather than fail.
+    #[inline(never)]
+    pub(crate) fn admit(
+        &self,
+        writer: Writer,
+        namespace: NamespaceId,
+        bytes: u64,
+        now_ms: u64,
+    ) -> Result<(), OutOfMemory> {
+        let budget = &self.budget;
+        let (limit, max) = (budget.arena.limit_bytes(), budget.of(namespace).max_bytes.load(Relaxed));
+        if budget.arena.free_bytes() > limit / 4 + bytes && budget.bytes(namespace) + bytes < max / 4 * 3 {
+            return Ok(());
+        }
+        let compressed = || budget.ids().filter(|id| self.compression.is_enabled(*id));
+        if writer != Writer::Client && self.compression.is_enabled(namespace) {
+            // A bulk load must not evict keys for space that compression is about to free.
+            let settled = self.compression.settled_bytes(namespace).load(Relaxed);
+            if budget.bytes(namespace) > settled + limit.min(max) / 4 {
+                (0..2 + bytes / 4096).take(STEPS_MAX).all(|_| self.compress_namespace(namespace, now_ms, true));
+            }
+        }
+        // Without headroom, compression must catch up while a new segment still fits.
+        let wanted = bytes + if writer == Writer::Replica { 2 * budget.segment_bytes_max } else { 0 };
+        let compact = |id| !self.reclaim_anywhere(id, now_ms, ReclaimUrgency::DeadSpace).is_stuck;
+        for _ in 0..STEPS_MAX {
+            if !self.lacks_headroom(writer, namespace, wanted) {
+                return Ok(());
+            }
+            if !compressed().any(|id| self.compress_namespace(id, now_ms, true))
+                && !compressed().chain([namespace]).any(compact)
+            {
+                if writer == Writer::Replica {
+                    break;
+                }
+                budget.of(namespace).refused.fetch_add(1, Relaxed);
+                return Err(OutOfMemory);
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns whether a write would leave too little headroom, even after all possible evictions.
+    pub(crate) fn lacks_headroom(&self, writer: Writer, namespace: NamespaceId, bytes: u64) -> bool {
+        let budget = &self.budget;
+        let compressed = |id| if self.compression.is_enabled(id) { budget.unevictable(id) } else { 0 };
+        let (own, total) = (budget.unevictable(namespace), budget.ids().map(compressed).sum());
+        if own == 0 || total == 0 {
+            return false;
+        }
+        let free =
+            if writer == Writer::Client { budget.arena.free_bytes() } else { budget.arena.free_with_outside_bytes() };
+        let evictable: u64 = budget.ids().filter(|id| budget.is_evictable(*id)).map(|id| budget.surplus(id)).sum();
+        free + evictable < bytes + writer.headroom(total)
+            || own + bytes + writer.headroom(compressed(namespace)) > soft(budget.of(namespace).max_bytes.load(Relaxed))
+    }
+}
+
+impl Budget {
+    /// Returns the memory charged to a namespace.
+    pub fn bytes(&self, namespace: NamespaceId) -> u64 {
+        self.of(namespace).bytes.load(Relaxed)
+    }
+
+    pub(super) fn unevictable(&self, namespace: NamespaceId) -> u64 {
+        if self.is_evictable(namespace) { self.of(namespace).protected.load(Relaxed) } else { self.bytes(namespace) }
+    }
+
+    /// Returns whether only the memory used outside the engine blocks a write, and nothing can be evicted for it.
+    fn is_short_of_outside(&self, namespace: NamespaceId, bytes: u64) -> bool {
+        let wanted = bytes + self.segment_bytes_max;
+        self.arena.free_bytes() < wanted
+            && self.arena.free_with_outside_bytes() >= wanted
+            && self.unevictable(namespace) > 0
+            && !self.must_give_itself(namespace, wanted)
+            && self.largest_evictable(u64::MAX).is_none_or(|id| self.surplus(id) < self.pressure_bytes())
+    }
+}
