@@ -13,4 +13,5 @@ mod restarts;
 mod routing;
 mod shutdown;
 mod systemd;
+mod zone_reads;
 mod zones;

@@ -132,8 +132,8 @@ pub struct NamespaceSet {
     #[arg(long, value_name = "WORD", value_parser = words(StrongRead::ALL, StrongRead::name))]
     pub strong_read: Option<StrongRead>,
 
-    /// Read mode of an eventual namespace: read from the `primary` only, or also from `any` replica within
-    /// --max-staleness
+    /// Read mode of an eventual namespace: read from the `primary` only, also from `any` replica on the gateway's
+    /// node, or also from replicas in the gateway's `zone`, within --max-staleness
     #[arg(long, value_name = "WORD", value_parser = words(Reads::ALL, Reads::name))]
     pub reads: Option<Reads>,
 

@@ -36,6 +36,10 @@ pub enum Rule {
     WritesRunOnce,
     /// A replica serves reads only while it is known to be fresh enough.
     ReplicaReadsAreFresh,
+    /// A gateway tightens the staleness bound of a zone read to the age of its last write to the slot.
+    ZoneReadsSeeOwnWrites,
+    /// A read that is sent to another node's replica carries the namespace's staleness bound.
+    ZoneReadsKeepTheBound,
     /// Unreplicated keys are transferred when their partition moves.
     UnreplicatedKeysMove,
     /// An entry has the same invalidation time on the primary and all replicas.

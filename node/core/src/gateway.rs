@@ -40,6 +40,7 @@ pub(crate) mod tests;
 mod timed;
 pub(crate) mod watched;
 mod written;
+pub(crate) mod zone;
 
 use crate::transaction::steps::PartialReply;
 pub(crate) use everywhere::{everywhere, flush};
@@ -191,6 +192,8 @@ enum FanoutPlan {
     InOrder(in_order::InOrder),
     /// Pipelined requests, whose replies the session takes from the job.
     Pipeline(Arc<Job>),
+    /// A read that tries the replicas in this node's zone first.
+    Detour(Box<zone::Detour>),
     /// Tries the keys of a blocking command, one owner at a time.
     Blocking(Box<blocking::BlockingAttempt>),
 }
@@ -294,11 +297,13 @@ impl Fanout {
     pub fn finish(
         mut self,
         node: &Node,
-        replies: Vec<Result<Vec<u8>, ForwardError>>,
+        mut replies: Vec<Result<Vec<u8>, ForwardError>>,
         out: &mut Vec<u8>,
     ) -> FanoutOutcome {
-        if matches!(self.plan, FanoutPlan::Pipeline(_)) {
-            return FanoutOutcome::Done(Vec::new(), Vec::new());
+        match self.plan {
+            FanoutPlan::Pipeline(_) => return FanoutOutcome::Done(Vec::new(), Vec::new()),
+            FanoutPlan::Detour(_) => replies = self.end_detour(),
+            _ => {}
         }
         node.stats().worker(self.origin.worker).round_trips.add(u64::from(!replies.is_empty()));
         if (node.replication().allows_replica_reads() || node.has_trackers()) && !self.origin.command.is_read() {
@@ -472,7 +477,7 @@ impl Fanout {
             FanoutPlan::Watched(watched) => completed.settle_watched(watched, replies, out),
             FanoutPlan::Invalidate(rounds) => completed.settle_invalidation(*rounds, replies, out, commit_waits),
             FanoutPlan::Broadcast(broadcast) => broadcast.settle(origin, replies, out).map(|()| None),
-            FanoutPlan::Blocking(_) | FanoutPlan::Pipeline(_) => Ok(None),
+            FanoutPlan::Blocking(_) | FanoutPlan::Pipeline(_) | FanoutPlan::Detour(_) => Ok(None),
         }
     }
 }

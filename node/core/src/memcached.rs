@@ -38,6 +38,7 @@ pub(crate) mod stats;
 use crate::command::{self, Categories, Command, Find, Flags, Gateway, KeySpec, Run};
 use crate::handlers::Context;
 use crate::monitoring::memcached::{DetailOp, MemcachedCounter, MemcachedStats};
+use crate::view::View;
 use dcache_engine::{Guard, NamespaceId, ValueRef};
 use dcache_keyspace::events::EventClass;
 use dcache_keyspace::number::parse_integer;
@@ -212,6 +213,8 @@ fn run(context: &mut Context<'_>) -> Result<(), WireError> {
 struct Item<'a> {
     context: dcache_keyspace::Context<'a>,
     stats: &'a MemcachedStats,
+    /// The routing table, if any namespace allows replica reads.
+    replica_view: Option<&'a View>,
     key: &'a [u8],
     namespace: NamespaceId,
 }
@@ -239,10 +242,11 @@ struct FoundItem<'a> {
 impl<'a> Item<'a> {
     fn new(context: &'a mut Context<'_>) -> Item<'a> {
         let stats = &context.node.memcached;
+        let replica_view = context.node.replication().allows_replica_reads().then_some(context.view);
         let context = context.keys();
         let key = context.arg(1);
         let namespace = context.namespace_of(key);
-        Item { context, stats, key, namespace }
+        Item { context, stats, replica_view, key, namespace }
     }
 
     fn arg(&self, index: usize) -> &'a [u8] {
@@ -374,16 +378,27 @@ impl<'a> Item<'a> {
         event: &'static str,
     ) -> MemcachedResult {
         let now_ms = self.context.now_ms;
+        let needs_note = !note.is_plain(value) && expires_at_ms.is_none_or(|at| at > now_ms);
+        let put_note = |guard: &mut Guard<'_>| {
+            let bytes = note.encode(value);
+            guard
+                .set(NOTES_DATABASE, self.key, ValueRef::String(&bytes), expires_at_ms, self.namespace, now_ms)
+                .map_err(refused)
+        };
+        // A replica applies the two entries one at a time, and would serve a value without metadata as having no flags.
+        let is_note_first = needs_note
+            && self.replica_view.is_some_and(|view| view.namespace(self.namespace).reads_in_zone())
+            && guard.peek_held(NOTES_DATABASE, self.key, now_ms).is_none();
+        if is_note_first {
+            put_note(guard)?;
+        }
         self.context.put(guard, self.key, ValueRef::String(value), expires_at_ms, self.namespace)?;
         self.count(MemcachedCounter::ItemsStored);
         self.context.notify(EventClass::STRING, event, self.key);
-        if note.is_plain(value) || expires_at_ms.is_some_and(|at| at <= now_ms) {
+        if !needs_note {
             guard.remove(NOTES_DATABASE, self.key, now_ms).map_err(refused)?;
-        } else {
-            let bytes = note.encode(value);
-            let bytes = ValueRef::String(&bytes);
-            let set = guard.set(NOTES_DATABASE, self.key, bytes, expires_at_ms, self.namespace, now_ms);
-            set.map_err(refused)?;
+        } else if !is_note_first {
+            put_note(guard)?;
         }
         Ok(())
     }
@@ -434,6 +449,13 @@ impl<'a> Item<'a> {
         let expiry = expiry.map(|word| self.expiry(word)).transpose()?;
         let mut guard = self.lock();
         let found = self.find(&mut guard, true)?;
+        if self.replica_view.is_some_and(|view| !view.is_mine(view.slot_in(0, self.key)))
+            && found.as_ref().is_some_and(|found| found.note.flags == 0)
+            && guard.peek_held(NOTES_DATABASE, self.key, self.context.now_ms).is_some()
+        {
+            // The metadata may be for another value, because this replica has applied only half of a write.
+            return Err(WireError::NotServing.into());
+        }
         self.count(if found.is_some() { hit } else { miss });
         self.detail(DetailOp::Get { is_hit: found.is_some() });
         let Some(FoundItem { value, note, .. }) = found else { return self.expire_stale(&mut guard, expiry.flatten()) };

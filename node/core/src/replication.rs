@@ -22,6 +22,7 @@
 //! This module does not handle sockets, and does not decide which node is primary (see [`dcache_cluster::failover`]).
 
 mod apply;
+mod avoided;
 pub mod commit_wait;
 mod comparing;
 mod disk_recovery;
@@ -128,6 +129,8 @@ const MINORITY: u8 = 16;
 /// The namespace's keys are saved to disk at shutdown (`SAVED`), and also periodically (`SAVED_WHILE_RUNNING`).
 const SAVED: u8 = 32;
 const SAVED_WHILE_RUNNING: u8 = 64;
+/// Gateways also read from the replicas of other nodes in their zone. Implies `ANY_REPLICA`.
+const ZONE_REPLICA: u8 = 128;
 
 /// This node's role for a partition.
 const NOTHING: u8 = 0;
@@ -174,6 +177,7 @@ pub struct Replication {
     /// The outgoing message queue for each other node.
     pub queues: Queues,
     freshness: ReplicaFreshness,
+    pub(crate) avoided: avoided::AvoidedNodes,
     taken_over: AtomicU64,
     discarded: AtomicU64,
     syncs: stats::Syncs,
@@ -369,6 +373,7 @@ impl Replication {
             throttle: Throttle::default(),
             queues: Queues::new(memory_bytes),
             freshness: ReplicaFreshness::default(),
+            avoided: avoided::AvoidedNodes::default(),
             taken_over: AtomicU64::new(0),
             discarded: AtomicU64::new(0),
             syncs: stats::Syncs::default(),
@@ -599,6 +604,11 @@ impl Replication {
     pub(crate) fn may_read_replicas(&self, namespace: NamespaceId, allowed: bool) -> bool {
         let kind = self.kind(namespace);
         kind & (REPLICATED | STRONG) == REPLICATED && (allowed || kind & ANY_REPLICA != 0)
+    }
+
+    /// Returns `true` if gateways read `namespace` from the replicas in their zone.
+    pub(crate) fn reads_in_zone(&self, namespace: NamespaceId) -> bool {
+        self.kind(namespace) & ZONE_REPLICA != 0
     }
 
     pub(crate) fn kind(&self, namespace: NamespaceId) -> u8 {

@@ -14,6 +14,7 @@
 //! id for as long as it exists.
 
 pub(crate) mod topology;
+mod zones;
 
 use crate::access::permissions::UserPermissions;
 use crate::sub_request::{Broadcast, ReplyPolicy};

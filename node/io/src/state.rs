@@ -11,6 +11,7 @@ pub mod memory;
 pub mod protected_mode;
 pub mod replica_links;
 pub mod watchdog;
+pub mod zone_traffic;
 
 use crate::net::tls::ListenerTls;
 use crate::net::tls::links::LinkTls;
@@ -54,6 +55,8 @@ pub struct Shared {
     pub links: Arc<LinkTls>,
     /// The outgoing replication links.
     pub replication_links: ReplicationLinks,
+    /// The bytes exchanged with each zone.
+    pub zone_traffic: zone_traffic::ZoneTraffic,
     /// The links over which other nodes forward requests to this one.
     pub inbound_data_links: LinkCount,
     /// The on-disk store.

@@ -12,7 +12,9 @@ pub use maxmemory_policy::{EvictionScope, POLICIES as MAXMEMORY_POLICIES};
 pub use pins::Pins;
 
 use crate::compression::Compress;
-use crate::level::{COMPRESSION, EVICTION_SCOPE, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, level_first};
+use crate::level::{
+    COMPRESSION, EVICTION_SCOPE, GRACE, PERSIST, PINNED_PREFIXES, PLACEMENT, TAGS, ZONE_READS, level_first,
+};
 use crate::persist::Persist;
 use crate::tag_rule::{TAG_RULES_MAX, TagRule};
 use serde::{Deserialize, Serialize};
@@ -158,17 +160,20 @@ pub enum Reads {
     Primary,
     /// The primary, or any replica whose lag is within [`NamespaceSpec::max_staleness_ms`].
     Any,
+    /// Like `any`, but a gateway also prefers a replica in its zone to a primary in another zone.
+    Zone,
 }
 
 impl Reads {
     /// All read modes.
-    pub const ALL: [Reads; 2] = [Reads::Primary, Reads::Any];
+    pub const ALL: [Reads; 3] = [Reads::Primary, Reads::Any, Reads::Zone];
 
     /// Returns the mode's name as written in flags and JSON.
     pub fn name(self) -> &'static str {
         match self {
             Reads::Primary => "primary",
             Reads::Any => "any",
+            Reads::Zone => "zone",
         }
     }
 }
@@ -449,7 +454,7 @@ impl NamespaceSpec {
             ));
         }
         match self.consistency {
-            Consistency::Strong if self.reads == Reads::Any || self.max_staleness_ms.is_some() => {
+            Consistency::Strong if self.reads != Reads::Primary || self.max_staleness_ms.is_some() => {
                 return Err("a strong namespace cannot allow stale reads: only the primary serves its reads".into());
             }
             Consistency::Strong if self.minority_writes => {
@@ -545,10 +550,17 @@ impl NamespaceSpec {
         self.grace_ms.map(|grace_ms| self.lease_ms.unwrap_or(LEASE_MS_DEFAULT.min(grace_ms)))
     }
 
+    /// Returns `true` if gateways read from replicas in their zone. Refresh leases and the fill guard rule that out,
+    /// because they depend on the primary seeing every miss.
+    pub fn reads_in_zone(&self) -> bool {
+        self.reads == Reads::Zone && self.grace_ms.is_none() && self.fills_ms.is_none()
+    }
+
     /// Returns the lowest protocol level that supports every feature this spec uses. See [`crate::level`].
     pub fn level(&self) -> u16 {
         match self {
             _ if self.compress != Compress::default() => COMPRESSION,
+            _ if self.reads == Reads::Zone => ZONE_READS,
             _ if self.evict != EvictionScope::default() => EVICTION_SCOPE,
             _ if self.pinned_prefix().is_some() => PINNED_PREFIXES,
             _ if !self.tags.is_empty() || self.lookback_ms() > 0 => TAGS,
@@ -621,6 +633,8 @@ mod tests {
         assert!(NamespaceSpec { strong_read: StrongRead::Confirm, ..spec.clone() }.check().is_err());
         let strong = NamespaceSpec { consistency: Consistency::Strong, ..spec.clone() };
         assert!(NamespaceSpec { reads: Reads::Any, ..strong.clone() }.check().is_err());
+        assert!(NamespaceSpec { reads: Reads::Zone, ..strong.clone() }.check().is_err());
+        assert_eq!(NamespaceSpec { reads: Reads::Zone, ..NamespaceSpec::default_namespace() }.level(), ZONE_READS);
         assert!(NamespaceSpec { minority_writes: true, ..strong.clone() }.check().is_err());
         assert_eq!(NamespaceSpec { strong_read: StrongRead::Confirm, ..strong }.check(), Ok(()));
         assert!(NamespaceSpec { default_ttl_ms: Some(2), max_ttl_ms: Some(1), ..spec.clone() }.check().is_err());

@@ -293,11 +293,14 @@ pub enum PeerCommand {
     PubSub,
     /// Fetches the fingerprint of a key for `WATCH`. Argument: the key.
     Watch,
+    /// Runs a read on a replica, which refuses it if it is too far behind. Arguments: the maximum lag in microseconds,
+    /// and the encoded request.
+    ReplicaRead,
 }
 
 impl PeerCommand {
     /// All peer commands.
-    pub const ALL: [PeerCommand; 11] = [
+    pub const ALL: [PeerCommand; 12] = [
         PeerCommand::Acts,
         PeerCommand::Block,
         PeerCommand::ReplicaAcks,
@@ -309,6 +312,7 @@ impl PeerCommand {
         PeerCommand::Script,
         PeerCommand::PubSub,
         PeerCommand::Watch,
+        PeerCommand::ReplicaRead,
     ];
 
     const PREFIX: &[u8] = b"dcache.";
@@ -327,6 +331,7 @@ impl PeerCommand {
             PeerCommand::Script => b"dcache.script",
             PeerCommand::PubSub => b"dcache.talk",
             PeerCommand::Watch => b"dcache.watch",
+            PeerCommand::ReplicaRead => b"dcache.read",
         }
     }
 
@@ -337,6 +342,7 @@ impl PeerCommand {
             PeerCommand::PubSub | PeerCommand::Watch => 1,
             PeerCommand::Acts | PeerCommand::Block | PeerCommand::Script => 2,
             PeerCommand::Invalidate | PeerCommand::ListInvalidations | PeerCommand::InvalidateVia => 3,
+            PeerCommand::ReplicaRead => crate::level::ZONE_READS,
         }
     }
 
@@ -491,6 +497,7 @@ mod tests {
         assert_eq!(of_level(1), "dcache.copies dcache.exec dcache.memcached dcache.talk dcache.watch");
         assert_eq!(of_level(2), "dcache.acts dcache.block dcache.script");
         assert_eq!(of_level(3), "dcache.mark dcache.marks dcache.markvia");
+        assert_eq!(of_level(9), "dcache.read");
         for command in PeerCommand::ALL {
             assert!(command.since() <= crate::LEVEL);
             assert_eq!(PeerCommand::of(command.word()), Some(command));

@@ -217,6 +217,7 @@ fn serve(
         tls: tls.clone(),
         links: Arc::new(links),
         replication_links: ReplicationLinks::default(),
+        zone_traffic: Default::default(),
         inbound_data_links: LinkCount::default(),
         stop: stopping,
         is_insecure: config.insecure,

@@ -125,8 +125,8 @@ fn reads(spec: &NamespaceSpec) -> String {
     match (spec.consistency, spec.reads) {
         (Consistency::Strong, _) => spec.strong_read.to_string(),
         (Consistency::Eventual, Reads::Primary) => spec.reads.to_string(),
-        (Consistency::Eventual, Reads::Any) => {
-            format!("any, at most {} stale", format_duration_ms(spec.max_staleness().as_millis() as u64))
+        (Consistency::Eventual, Reads::Any | Reads::Zone) => {
+            format!("{}, at most {} stale", spec.reads, format_duration_ms(spec.max_staleness().as_millis() as u64))
         }
     }
 }

@@ -10,10 +10,12 @@ use dcache_protocol::{Persist, Share};
 /// Returns the cluster's replica count, node count and smallest node memory, which limit namespace settings.
 pub fn shape(metadata: &Metadata) -> ClusterShape {
     let holders = || metadata.nodes.values().filter(|node| node.share == Share::Full);
+    let zones = || metadata.nodes.values().map(|node| &node.zone);
     ClusterShape {
         replicas: metadata.spec.as_ref().map(|_| metadata.replica_count()),
         nodes: holders().count(),
         memory_bytes: holders().map(|node| node.memory_bytes).min(),
+        has_zones: zones().min() != zones().max(),
     }
 }
 

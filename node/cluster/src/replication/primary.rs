@@ -227,6 +227,16 @@ impl Replica {
         }
     }
 
+    /// Sends the commit position to `member` now if that is all it lacks, instead of with the next entry or resend.
+    pub fn announce_commit(&mut self, member: Member, now: Duration, out: &mut Vec<ReplicaOutput>) {
+        let Some(index) = self.peers.iter().position(|peer| peer.member == member) else { return };
+        let peer = &self.peers[index];
+        if self.is_primary() && peer.acked == Some(self.log.last().seq) && peer.applied < self.commit {
+            self.peers[index].sent_at = now.saturating_sub(RESEND_AFTER);
+            self.flush_to(index, now, out);
+        }
+    }
+
     fn flush_to(&mut self, index: usize, now: Duration, out: &mut Vec<ReplicaOutput>) {
         let (end, commit, term_start) = (self.log.last().seq, self.commit, self.term_start);
         let is_late = self.is_awaited(self.peers[index].member) && self.is_late(&self.peers[index]);

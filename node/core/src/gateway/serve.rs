@@ -1,7 +1,7 @@
 //! Execution of forwarded requests and local fragments. A request runs only if this node owns all of its keys.
 
 use super::admit::serve_in_turn;
-use super::{apply_barrier, blocking, replica_wait, scripts, watched};
+use super::{apply_barrier, blocking, replica_wait, scripts, watched, zone};
 use crate::access::Access;
 use crate::clients::listener_kind::ListenerKind;
 use crate::command::{self, Command};
@@ -133,6 +133,9 @@ pub(super) fn dispatch(
     let (start, held) = (out.len(), commit_waits.len());
     let result = match args.get(0).and_then(PeerCommand::of) {
         Some(PeerCommand::ReplicaAcks) => replica_wait::respond(node, version, args, out),
+        Some(PeerCommand::ReplicaRead) => {
+            zone::replica::respond(&Context::new(node, view, worker), args, &mut state, out)
+        }
         Some(PeerCommand::Acts) => apply_barrier::respond(node, version, args, out),
         Some(PeerCommand::Script) => scripts::respond(node, version, args, out),
         Some(PeerCommand::Watch) => match watched::respond(node, view, database, args) {

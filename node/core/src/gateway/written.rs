@@ -2,10 +2,10 @@
 //! values.
 //!
 //! Writes are recorded when the primary's reply arrives, because a retried write can take effect long after it was
-//! first sent. `session/replica_read.rs` checks the records.
+//! first sent. `session/replica_read.rs` and `zone.rs` check the records.
 
 use super::{Fanout, ForwardError};
-use crate::command::{self, Command, keys_of};
+use crate::command::{self, Command, Gateway, keys_of};
 use crate::node::Node;
 use crate::route;
 use crate::transaction::{self, with_args};
@@ -46,7 +46,11 @@ impl Fanout {
         // A script can write keys that it has not declared. Only scripts and rounds have an extended timeout.
         let has_script =
             self.job().is_some() || self.sub_requests.iter().any(|sub_request| !sub_request.extra_timeout.is_zero());
-        if has_script && let Some(underway) = &self.underway {
+        let declares_keys = matches!(self.origin.command.gateway, Gateway::Split(_));
+        if has_script
+            && !declares_keys
+            && let Some(underway) = &self.underway
+        {
             underway.note_script(node.now());
         }
         let view = node.view();

@@ -95,6 +95,12 @@ pub struct WorkerStats {
     pub served_for_peers: Counter,
     /// Reads served from a local replica instead of the primary.
     pub replica_reads: Counter,
+    /// Keys that allow replica reads, but were read from a primary in another zone.
+    pub cross_zone_reads: Counter,
+    /// Reads that a replica in this node's zone refused.
+    pub zone_reads_refused: Counter,
+    /// Reads that a replica in this node's zone did not answer in time.
+    pub zone_reads_unanswered: Counter,
     /// Nanoseconds that requests spent waiting in queues, for other nodes, and for replicas.
     waited: [Counter; 3],
     commands: Box<[CommandStats]>,
@@ -169,6 +175,12 @@ pub struct WorkerTotals {
     pub served_for_peers: u64,
     /// Reads served from a local replica instead of the primary.
     pub replica_reads: u64,
+    /// See [`WorkerStats::cross_zone_reads`].
+    pub cross_zone_reads: u64,
+    /// See [`WorkerStats::zone_reads_refused`].
+    pub zone_reads_refused: u64,
+    /// See [`WorkerStats::zone_reads_unanswered`].
+    pub zone_reads_unanswered: u64,
 }
 
 impl Stats {
@@ -207,6 +219,9 @@ impl Stats {
             totals.round_retries += worker.round_retries.read();
             totals.served_for_peers += worker.served_for_peers.read();
             totals.replica_reads += worker.replica_reads.read();
+            totals.cross_zone_reads += worker.cross_zone_reads.read();
+            totals.zone_reads_refused += worker.zone_reads_refused.read();
+            totals.zone_reads_unanswered += worker.zone_reads_unanswered.read();
         }
         totals
     }
@@ -289,6 +304,9 @@ impl WorkerStats {
             round_retries: Counter::default(),
             served_for_peers: Counter::default(),
             replica_reads: Counter::default(),
+            cross_zone_reads: Counter::default(),
+            zone_reads_refused: Counter::default(),
+            zone_reads_unanswered: Counter::default(),
             waited: Default::default(),
             commands: (0..commands).map(|_| CommandStats::default()).collect(),
             partition_ops: (0..PARTITIONS_MAX).map(|_| Counter::default()).collect(),

@@ -15,7 +15,7 @@
 //!
 //! `session` decides how much staleness a read tolerates, and `Node::replication_stats` reports replica lag in entries.
 
-use super::{BACKUP, Partition};
+use super::{BACKUP, Partition, ZONE_REPLICA};
 use crate::node::Node;
 use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
@@ -94,6 +94,12 @@ impl Node {
         }
     }
 
+    /// Returns a time by which every write to `slot` that this node has forwarded and answered had completed.
+    pub(crate) fn last_forwarded_write(&self, slot: Slot) -> Duration {
+        let table = self.replication.freshness.written_at.get();
+        Duration::from_micros(table.map_or(0, |table| table[slot.index()].load(Relaxed)))
+    }
+
     /// Returns `true` if the local replica of `partition` has the writes to `slot` that this node forwarded, and all
     /// writes that completed by `until`.
     pub(crate) fn has_forwarded_writes(&self, partition: PartitionId, slot: Slot, until: Duration) -> bool {
@@ -131,17 +137,23 @@ impl Node {
         // The serving state and the lease are checked after the query arrived, which proves that no other node had been
         // promoted when it was sent.
         let Some(partitions) = self.replication.partitions.get() else { return };
-        let mut levels = Vec::new();
+        let (mut levels, mut outputs, now) = (Vec::new(), Vec::new(), self.now());
+        let has_zone_reads = self.replication.kinds.iter().any(|kind| kind.load(Relaxed) & ZONE_REPLICA != 0);
         for (number, partition) in partitions.list.iter().enumerate() {
             if partition.serving.load(Relaxed) == 0 {
                 continue;
             }
-            let state = partition.state.lock();
-            let Some(replica) = &state.replica else { continue };
+            let mut state = partition.state.lock();
+            let Some(replica) = &mut state.replica else { continue };
             let configuration = replica.configuration();
             if partition.serving.load(Relaxed) == configuration.term && configuration.in_sync.contains(&from) {
                 let (partition, term) = (PartitionId(number as u16), configuration.term);
                 levels.push(Level { partition, term, seq: replica.last().seq });
+                if has_zone_reads {
+                    // A replica applies only committed entries, and the writer's reads leave its zone until then.
+                    replica.announce_commit(from, now, &mut outputs);
+                    self.replication.hand_out(partition, &mut outputs, drop);
+                }
             }
         }
         if self.has_lease(self.now()) {

@@ -10,7 +10,7 @@ use super::persistence_hook;
 use super::wire::{self, NodeMessage};
 use super::{
     ANY_REPLICA, BACKUP, CONFIRM, MINORITY, NOTHING, PRIMARY, Partition, PartitionState, Partitions, RECORDED,
-    REPLICATED, SAVED, SAVED_WHILE_RUNNING, STRONG, is_settled, wake_committed,
+    REPLICATED, SAVED, SAVED_WHILE_RUNNING, STRONG, ZONE_REPLICA, is_settled, wake_committed,
 };
 use crate::node::Node;
 use crate::view::View;
@@ -20,6 +20,7 @@ use dcache_cluster::replication::{Body, Replica, ReplicaOutput, SyncState};
 use dcache_engine::{NamespaceId, SlotRole, Tags};
 use dcache_protocol::control::LossCause;
 use dcache_protocol::error::WireError;
+use dcache_protocol::level::ZONE_READS;
 use dcache_protocol::namespace::{Reads, StrongRead};
 use dcache_protocol::{Consistency, NodeId, PartitionId, Persist, Share, Slot};
 use std::sync::atomic::AtomicU8;
@@ -42,7 +43,8 @@ impl Node {
             let strong = if spec.consistency == Consistency::Strong { STRONG } else { 0 };
             let also = [
                 (CONFIRM, spec.strong_read == StrongRead::Confirm),
-                (ANY_REPLICA, spec.reads == Reads::Any),
+                (ANY_REPLICA, spec.reads == Reads::Any || spec.reads_in_zone()),
+                (ZONE_REPLICA, spec.reads_in_zone() && metadata.level >= ZONE_READS),
                 (MINORITY, spec.minority_writes),
                 (SAVED, persist != Persist::Off),
                 (SAVED_WHILE_RUNNING, persist.every_ms().is_some()),

@@ -18,6 +18,7 @@ use crate::clients::millis;
 use crate::clients::order::OrderedTarget;
 use crate::clients::wire_format::{FrameId, REQUEST_MAGIC, WireFormat};
 use crate::command::Command;
+use crate::gateway::zone::ZoneReader;
 use crate::gateway::{Fanout, Origin};
 use crate::memcached::binary::{Operation, PendingResponse, convert_reply};
 use crate::memcached::dump::Dump;
@@ -207,7 +208,16 @@ impl Session {
             None => request.args.first().is_some_and(|verb| *verb == b"flush_all"),
         };
         let target = if is_flush { OrderedTarget::Several } else { OrderedTarget::KeyOwners(view.epoch()) };
-        self.state.order.as_ref().is_some_and(|order| !order.admits(target, false))
+        // Zone reads have no ordered destination, but need not wait for each other.
+        let may_be_zone_read = || {
+            self.node.replication().allows_replica_reads()
+                && match &request.frame {
+                    Some(frame) => Operation::of(frame.id) == Operation::Get,
+                    None => request.args.first().is_some_and(|verb| *verb == b"get"),
+                }
+        };
+        let admits = |is_read| self.state.order.as_ref().is_none_or(|order| order.admits(target, is_read));
+        !(admits(false) || may_be_zone_read() && admits(true))
     }
 
     /// Continues the key dump. Returns `true` if it yielded to other clients before finishing.
@@ -325,6 +335,9 @@ impl Session {
         let planned = Fanout::in_order(node, view, origin, keys, frame, tail, out);
         drop(turn);
         match planned {
+            Ok(Some(fanout)) if node.replication().allows_replica_reads() && row.is_read() => {
+                return RequestOutcome::Forward(self.read_in_zone(node, view, command, row, fanout));
+            }
             Ok(Some(fanout)) => return RequestOutcome::Forward(fanout),
             Ok(None) => {}
             Err(why @ (WireError::NotServing | WireError::NoLease)) => {
@@ -351,6 +364,27 @@ impl Session {
             self.show(node, &CompletedRequest { verb: name, keys, data, stages });
         }
         RequestOutcome::Done
+    }
+
+    /// Diverts a `get` to the replicas in this node's zone, if its namespaces allow that. The other reads need the primary:
+    /// `gets` precedes a `cas`, and `mg` can grant a lease.
+    #[inline(never)]
+    fn read_in_zone(
+        &self,
+        node: &Node,
+        view: &View,
+        command: &KeyCommand<'_>,
+        row: &Command,
+        fanout: Fanout,
+    ) -> Fanout {
+        let keys = || (0, command.keys.iter().copied());
+        match ZoneReader::new(node, view, &self.state, row, keys()) {
+            Some(reader) if command.name == b"get" && !fanout.barrier => reader.divert(fanout),
+            _ => {
+                node.count_cross_zone_reads(view, self.worker, keys());
+                fanout
+            }
+        }
     }
 
     fn origin(&self, command: &'static Command, view: &View, started: Duration, is_silent: bool) -> Origin {

@@ -1,15 +1,72 @@
-//! Serves reads in eventual namespaces from the local replica.
+//! Serves reads in eventual namespaces from the local replica, or from one in this node's zone (`gateway/zone.rs`).
 //!
 //! Clients read their own writes: after a write through this node, its slot is read at the primary until the local
 //! replica is known to have that write. This holds for all connections to this node, so it covers connection pools.
 
-use super::request::Request;
-use crate::command::{self, Command};
+use super::request::{Executed, Request};
+use crate::command::{self, Command, Gateway};
+use crate::gateway::Fanout;
+use crate::gateway::zone::ZoneReader;
 use crate::handlers::ClientState;
+use crate::monitoring::stats::CommandOutcome;
+use crate::route::Route;
 use dcache_protocol::PartitionId;
+use std::cell::LazyCell;
 use std::time::Duration;
 
 impl Request<'_> {
+    /// Serves or forwards a read of other nodes' keys, using replicas. Returns `None` if it must follow `route` instead.
+    #[inline(never)]
+    pub(super) fn read_nearby(
+        &self,
+        command: &'static Command,
+        route: Route<'_>,
+        state: &mut ClientState,
+        out: &mut Vec<u8>,
+    ) -> Option<Executed> {
+        if !command.is_read() {
+            return None;
+        }
+        let executed = match self.zone_reader(command, state) {
+            Some(reader) => self.read_in_zone(&reader, command, route, state, out),
+            None if matches!(route, Route::Remote(_)) => self
+                .replica_read_partition(command, state)
+                .filter(|partition| self.read_from_replica(command, state, *partition, out))
+                .map(|_| Executed::Replied { command, outcome: CommandOutcome::Replied }),
+            None => None,
+        };
+        if executed.is_none() {
+            let keys = command::keys_of(command, self.args);
+            self.node.count_cross_zone_reads(self.view, self.worker, (state.database, keys));
+        }
+        executed
+    }
+
+    fn zone_reader(&self, command: &'static Command, state: &ClientState) -> Option<ZoneReader<'_>> {
+        ZoneReader::new(self.node, self.view, state, command, (state.database, command::keys_of(command, self.args)))
+    }
+
+    fn read_in_zone(
+        &self,
+        reader: &ZoneReader<'_>,
+        command: &'static Command,
+        route: Route<'_>,
+        state: &mut ClientState,
+        out: &mut Vec<u8>,
+    ) -> Option<Executed> {
+        let fanout = match (reader.source(command, self.args), route, command.gateway) {
+            (Some(source), ..) if source.node == self.view.me => {
+                let read = self.invocation(command, state);
+                let has_run = self.node.read_replicas(self.worker, &read, source.max_lag, state, out);
+                return has_run.then_some(Executed::Replied { command, outcome: CommandOutcome::Replied });
+            }
+            (Some(_), Route::Remote(primary), _) => Fanout::whole(self.origin(command, state), primary, self.args),
+            (.., Gateway::Split(merge)) => reader.split(self.origin(command, state), merge, self.args)?,
+            _ => return None,
+        };
+        Some(Executed::Forwarded(reader.divert(fanout)))
+    }
+
     /// Returns the partition whose local replica may serve this request, subject to a freshness check. The request must
     /// be a read of one partition in eventual namespaces, and either the namespaces or the client must allow replica
     /// reads.
@@ -18,10 +75,12 @@ impl Request<'_> {
         let may_be = state.reads_replicas || replication.allows_replica_reads();
         let place = self.place(command, state).filter(|_| may_be && command.is_read() && self.view.has_replicas())?;
         let partition = self.view.partition_of(place.slot);
+        let is_zone_read = LazyCell::new(|| self.zone_reader(command, state).is_some());
         let may_be = |key: &[u8]| {
             let namespace = self.view.namespace_of(state.database, key);
             self.view.partition_of(self.view.slot_in(state.database, key)) == partition
                 && replication.may_read_replicas(namespace, state.reads_replicas)
+                && (!replication.reads_in_zone(namespace) || *is_zone_read)
         };
         (self.view.is_replicated(partition) && command::keys_of(command, self.args).all(may_be)).then_some(partition)
     }

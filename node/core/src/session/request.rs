@@ -137,12 +137,14 @@ impl Request<'_> {
         let first = self.place(command, state).map(|place| place.slot);
         let among = (state.database, first);
         let route = match route::route(self.view, self.listener_kind, command, self.args, among, self.started) {
-            Ok(route @ Route::Remote(_)) => match self.replica_read_partition(command, state) {
-                Some(partition) if self.read_from_replica(command, state, partition, out) => {
-                    return Executed::Replied { command, outcome: CommandOutcome::Replied };
+            Ok(route @ (Route::Remote(_) | Route::Split(_) | Route::Together))
+                if state.reads_replicas || self.node.replication().allows_replica_reads() =>
+            {
+                match self.read_nearby(command, route, state, out) {
+                    Some(executed) => return executed,
+                    None => route,
                 }
-                _ => route,
-            },
+            }
             Ok(route) => route,
             Err(error) => match self.replica_read_partition(command, state) {
                 Some(partition) if self.read_from_replica(command, state, partition, out) => {

@@ -22,6 +22,7 @@ use crate::data::worker::Worker;
 use crate::event_loop;
 use crate::net::stream::Stream;
 use crate::state::BufferAccount;
+use crate::state::zone_traffic::PeerBytes;
 use crate::sys::waker::TaskNotify;
 use dcache_core::clients::Wake;
 use dcache_core::gateway::{SCRIPTS, request_id};
@@ -37,6 +38,7 @@ use std::future::poll_fn;
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 use tokio::io::Interest;
@@ -89,7 +91,8 @@ impl OpenFanout {
 
     /// Returns the memory held by the replies received so far, in bytes.
     pub fn held_bytes(&self) -> usize {
-        self.replies.iter().flatten().flatten().map(Vec::capacity).sum()
+        let collected = self.fanout.as_ref().map_or(0, Fanout::held_bytes);
+        collected + self.replies.iter().flatten().flatten().map(Vec::capacity).sum::<usize>()
     }
 
     /// Takes the fan-out, its replies in sub-request order, and the notifier of the client's task.
@@ -427,13 +430,14 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
         return Err(shut_down());
     }
     let (mut has_read, mut sent) = (false, 0);
+    let traffic = worker.shared.zone_traffic.of(to);
     let mut retirement = StreamRetirement::default();
     loop {
         if opened.is_outdated() && retirement.may_begin() && link.unsent.borrow().is_empty() {
             retirement.begin();
         }
         if !retirement.is_in_progress() {
-            write_unsent(link, &mut stream)?;
+            write_unsent(link, &mut stream, &traffic)?;
         } else if link.is_idle() {
             return Ok(());
         }
@@ -450,7 +454,9 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                         return Err(io::Error::from(io::ErrorKind::ConnectionReset));
                     }
                     has_read = true;
+                    let mut received = 0;
                     input.each(|frame| {
+                        received += size_of::<u32>() + frame.len();
                         let DataReply { id, status, resp, times } = decode_data_reply(frame).ok_or_else(malformed)?;
                         let reply = match status {
                             DataStatus::Replied => Ok(resp.to_vec()),
@@ -459,6 +465,7 @@ async fn carry(link: &Link, to: NodeId, address: &str, worker: &Rc<Worker>) -> i
                         link.set_reply(id, reply, times);
                         Ok(())
                     })?;
+                    traffic.replies.fetch_add(received as u64, Relaxed);
                 }
             }
             () = link.wake.notified() => {}
@@ -516,7 +523,7 @@ impl StreamRetirement {
     }
 }
 
-fn write_unsent(link: &Link, stream: &mut Stream) -> io::Result<()> {
+fn write_unsent(link: &Link, stream: &mut Stream, traffic: &PeerBytes) -> io::Result<()> {
     let mut unsent = link.unsent.borrow_mut();
     let mut done = 0;
     let result = loop {
@@ -524,7 +531,10 @@ fn write_unsent(link: &Link, stream: &mut Stream) -> io::Result<()> {
             break Ok(());
         }
         match stream.try_write(&unsent[done..]) {
-            Ok(length) => done += length,
+            Ok(length) => {
+                done += length;
+                traffic.requests.fetch_add(length as u64, Relaxed);
+            }
             Err(error) if error.kind() == io::ErrorKind::WouldBlock => break Ok(()),
             Err(error) => break Err(error),
         }

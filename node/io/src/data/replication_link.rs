@@ -89,7 +89,7 @@ async fn carry_once(node: NodeId, link: &ReplicationLink, worker: &Worker) -> io
     let known = process();
     let (mut stream, opened) = worker.dialer.open(node, &address, LinkKind::Replication).await?;
     stream.write_all(&ReplicationHello { node: me.node, incarnation: me.incarnation }.encode()).await?;
-    let number = link.connect(stream);
+    let number = link.connect(stream, shared.zone_traffic.of(node));
     let mut nothing = [0; 16];
     let mut is_full = false;
     loop {

@@ -2,6 +2,7 @@
 //!
 //! The tasks that connect the links and finish partial writes are in `data/replication_link.rs`.
 
+use super::zone_traffic::PeerBytes;
 use crate::net::stream::Stream;
 use dcache_core::replication::queue::{ReplicationQueue, empty};
 use dcache_protocol::NodeId;
@@ -10,6 +11,7 @@ use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 use std::task::Poll;
 use tokio::io::{Interest, Ready};
 use tokio::sync::Notify;
@@ -33,6 +35,7 @@ pub(crate) struct Carrier {
     pub unsent: Vec<u8>,
     /// Number of bytes of `unsent` that have already been written.
     pub sent: usize,
+    pub traffic: Arc<PeerBytes>,
 }
 
 impl ReplicationLinks {
@@ -62,7 +65,7 @@ impl ReplicationLink {
     /// Writes queued messages until none are left or the socket would block. Drops them if the link is disconnected.
     pub(crate) fn write(&self) {
         let mut carrier = self.carrier.lock();
-        let Carrier { stream, unsent, sent, .. } = &mut *carrier;
+        let Carrier { stream, unsent, sent, traffic, .. } = &mut *carrier;
         let Some(connected) = stream else {
             self.queue.clear();
             return;
@@ -77,7 +80,10 @@ impl ReplicationLink {
                 }
             }
             match connected.try_write(&unsent[*sent..]) {
-                Ok(length) => *sent += length,
+                Ok(length) => {
+                    *sent += length;
+                    traffic.replication.fetch_add(length as u64, Relaxed);
+                }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.is_full.notify_one();
                     return;
@@ -94,11 +100,11 @@ impl ReplicationLink {
 
     /// Installs a new stream and returns its number. Queued messages are sent on it if the previous stream was still
     /// healthy, and are dropped otherwise.
-    pub(crate) fn connect(&self, stream: Stream) -> u64 {
+    pub(crate) fn connect(&self, stream: Stream, traffic: Arc<PeerBytes>) -> u64 {
         let mut carrier = self.carrier.lock();
         let number = carrier.number + 1;
         let was_good = carrier.stream.is_some();
-        *carrier = Carrier { stream: Some(stream), number, ..Carrier::default() };
+        *carrier = Carrier { stream: Some(stream), number, traffic, ..Carrier::default() };
         drop(carrier);
         match was_good {
             true => self.write(),

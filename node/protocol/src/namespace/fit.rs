@@ -18,6 +18,8 @@ pub struct ClusterShape {
     pub nodes: usize,
     /// The lowest memory limit among those nodes in bytes, if known.
     pub memory_bytes: Option<u64>,
+    /// Whether the nodes are in more than one zone.
+    pub has_zones: bool,
 }
 
 impl ClusterShape {
@@ -28,6 +30,7 @@ impl ClusterShape {
             replicas: status.formed.then_some(status.replicas),
             nodes: holders().count(),
             memory_bytes: holders().map(|node| node.memory_limit_bytes).min(),
+            has_zones: status.nodes.windows(2).any(|pair| pair[0].zone != pair[1].zone),
         }
     }
 }
@@ -105,11 +108,15 @@ impl NamespaceSpec {
         } else if self.evict == super::EvictionScope::Expiring && self.default_ttl_ms.or(self.max_ttl_ms).is_some() {
             add(Ignored, "evict expiring protects no new key, because default-ttl or max-ttl gives each a TTL".into());
         }
-        if self.max_staleness_ms.is_some() && self.reads != Reads::Any {
-            add(Ignored, "max-staleness has no effect unless reads is set to any".into());
+        if self.max_staleness_ms.is_some() && self.reads == Reads::Primary {
+            add(Ignored, "max-staleness has no effect unless reads is set to any or zone".into());
         }
-        if self.reads == Reads::Any && (self.replicas == Some(0) || shape.replicas == Some(0)) {
-            add(Ignored, "reads any has no effect without replicas".into());
+        if self.reads != Reads::Primary && (self.replicas == Some(0) || shape.replicas == Some(0)) {
+            add(Ignored, format!("reads {} has no effect without replicas", self.reads));
+        } else if self.reads == Reads::Zone && !self.reads_in_zone() {
+            add(Ignored, "reads zone has no effect with stale-while-revalidate or fill-guard".into());
+        } else if self.reads == Reads::Zone && !shape.has_zones {
+            add(Ignored, "reads zone uses only a gateway's own replicas unless nodes are in different zones".into());
         }
         if self.minority_writes && self.replicas == Some(0) {
             add(Ignored, "minority-writes has no effect with replicas 0".into());
@@ -146,7 +153,7 @@ mod tests {
     use super::MisfitKind::{Ignored, Impossible, Unsatisfied};
     use super::*;
 
-    const SHAPE: ClusterShape = ClusterShape { replicas: Some(2), nodes: 2, memory_bytes: Some(1000) };
+    const SHAPE: ClusterShape = ClusterShape { replicas: Some(2), nodes: 2, memory_bytes: Some(1000), has_zones: true };
 
     fn changed(change: impl FnOnce(&mut NamespaceSpec)) -> NamespaceSpec {
         let mut spec = NamespaceSpec::default_namespace();
@@ -169,10 +176,19 @@ mod tests {
             (changed(|spec| spec.memory_min_bytes = Some(1001)), Some(Unsatisfied)),
             (changed(|spec| spec.max_staleness_ms = Some(100)), Some(Ignored)),
             (changed(|spec| (spec.reads, spec.replicas) = (Reads::Any, Some(0))), Some(Ignored)),
+            (changed(|spec| (spec.reads, spec.max_staleness_ms) = (Reads::Zone, Some(100))), None),
+            (changed(|spec| (spec.reads, spec.replicas) = (Reads::Zone, Some(0))), Some(Ignored)),
+            (changed(|spec| (spec.reads, spec.fills_ms) = (Reads::Zone, Some(1000))), Some(Ignored)),
         ];
         for (spec, expected) in cases {
             assert_eq!(spec.misfits(SHAPE).first().map(|misfit| misfit.kind), expected, "{spec:?}");
         }
+    }
+
+    #[test]
+    fn zone_reads_without_zones_are_reported() {
+        let misfits = changed(|spec| spec.reads = Reads::Zone).misfits(ClusterShape { has_zones: false, ..SHAPE });
+        assert_eq!(misfits[0].kind, Ignored);
     }
 
     #[test]

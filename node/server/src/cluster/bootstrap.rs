@@ -42,7 +42,13 @@ impl Cluster {
         if let Some(result) = already_formed(&self.metadata(), &spec)? {
             return Ok(result);
         }
-        let shape = ClusterShape { replicas: Some(spec.replicas), nodes: spec.nodes.len(), memory_bytes: None };
+        // Memory limits and zones are not known yet. Neither can make a setting impossible.
+        let shape = ClusterShape {
+            replicas: Some(spec.replicas),
+            nodes: spec.nodes.len(),
+            memory_bytes: None,
+            has_zones: true,
+        };
         spec.namespaces.iter().try_for_each(|namespace| namespace.check_fit(None, shape)).map_err(invalid)?;
         let nodes = self.identify_all(&spec, drop_keys).await?;
         let records = records(&spec, &nodes);

@@ -8,6 +8,7 @@ mod compression;
 mod failures;
 mod table;
 mod whole;
+mod zones;
 
 pub use self::table::{Metric, MetricKind, MetricValue, Metrics, Point};
 
@@ -53,6 +54,7 @@ pub async fn all(cluster: &Arc<Cluster>) -> Metrics {
     node_metrics(&mut metrics, cluster, &report);
     listener_metrics(&mut metrics, cluster);
     link_metrics(&mut metrics, cluster);
+    zones::zone_metrics(&mut metrics, cluster);
     disk_metrics(&mut metrics, &report);
     command_metrics(&mut metrics, cluster);
     namespace_metrics(&mut metrics, &report, &cluster.shared.core.misses());
@@ -98,7 +100,7 @@ fn node_metrics(metrics: &mut Metrics, cluster: &Cluster, report: &NodeReport) {
         ),
         ("dcache_received_bytes_total", "Bytes received from clients.", traffic.bytes_in),
         ("dcache_sent_bytes_total", "Bytes sent to clients.", traffic.bytes_out),
-        ("dcache_forwarded_total", "Requests forwarded to the primary.", traffic.forwarded),
+        ("dcache_forwarded_total", "Requests forwarded to a primary or a replica.", traffic.forwarded),
         (
             "dcache_forward_errors_total",
             "Forwarded requests that received no reply from the primary.",

@@ -25,6 +25,7 @@ mod tags;
 mod transfers;
 mod volume;
 mod world;
+mod zone_reads;
 
 use dcache_protocol::Consistency;
 

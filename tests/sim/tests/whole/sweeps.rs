@@ -142,6 +142,12 @@ fn invalidations_hold_despite_targeted_faults() {
 }
 
 #[test]
+fn zone_reads_are_fresh_under_faults() {
+    let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(4));
+    (first..first + seeds).for_each(crate::zone_reads::check_seed);
+}
+
+#[test]
 fn restarts_keep_exactly_the_right_keys() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40));
     let invalidations = std::env::var("DCACHE_SIM_INVALIDATE").map_or(INVALIDATIONS, |kinds| Invalidations {
@@ -282,6 +288,7 @@ mod mutants {
             Some(Rule::SwitchoversDrain) => &[6],
             Some(Rule::ReadsCheckStamps) => &[3],
             Some(Rule::PromisesAreKept) => &[50],
+            Some(Rule::ZoneReadsKeepTheBound) => &[14],
             _ => &[39, 45, 24, 11],
         }
     }
@@ -379,6 +386,17 @@ mod mutants {
             let (seed, _) = seen.unwrap_or_else(|| panic!("not caught: {rule:?}"));
             break_rule(None);
             assert_eq!(world::run(seed, transfers(consistency)).violation, None, "seed {seed} fails without {rule:?}");
+        }
+    }
+
+    #[test]
+    fn zone_read_mutants_are_caught() {
+        for (rule, symptom) in [(Rule::ZoneReadsSeeOwnWrites, "own write"), (Rule::ZoneReadsKeepTheBound, "stale read")]
+        {
+            break_rule(Some(rule));
+            let seen = caught(Some(rule), Setting { has_zones: true, ..Setting::default() });
+            eprintln!("{rule:?}: {seen:?}");
+            assert!(seen.is_some_and(|(_, what)| what.contains(symptom)), "not caught: {rule:?}");
         }
     }
 

@@ -12,6 +12,7 @@ use crate::staleness::Staleness;
 use crate::tags::{self, Invalidated};
 use crate::transfers;
 use crate::volume::Volume;
+use crate::zone_reads;
 use dcache_cluster::metadata::{Command, Metadata};
 use dcache_cluster::placement::{Candidate, place, place_replicas};
 use dcache_protocol::control::{ClusterSpec, ClusterSpecNode};
@@ -57,6 +58,8 @@ pub struct Setting {
     pub is_confirmed: Option<bool>,
     /// Whether to skip the staleness check of replica reads.
     pub ignores_age: bool,
+    /// Whether the nodes are in two zones, and the namespace with replica reads uses zone reads.
+    pub has_zones: bool,
     /// Whether partitions move. `None` enables this for every second seed.
     pub moves: Option<bool>,
     /// Whether to run without faults. Clients must then see no effect of partition moves.
@@ -318,6 +321,7 @@ impl World {
         NodeRecord {
             addresses: Addresses { gateway: address(1), cluster: address(2), control: address(3), peers: address(4) },
             memory_bytes: 64 << 20,
+            zone: if self.setting.has_zones { format!("z{}", index % 2) } else { String::new() },
             ..NodeRecord::new(self.id_of(index), Incarnation(incarnation), format!("n{}", index + 1))
         }
     }
@@ -397,7 +401,7 @@ impl World {
         let any = NamespaceSpec {
             name: "any".into(),
             matches: Some(Match::Prefix("a:".into())),
-            reads: Reads::Any,
+            reads: if self.setting.has_zones { Reads::Zone } else { Reads::Any },
             max_staleness_ms: Some(MAX_STALENESS.as_millis() as u64),
             ..NamespaceSpec::default_namespace()
         };
@@ -445,6 +449,11 @@ impl World {
             .map(|number| tokio::task::spawn_local(client::run(self.clone(), number)))
             .chain(
                 (0..TAGGING_CLIENTS).map(|number| tokio::task::spawn_local(tags::run(self.clone(), CLIENTS + number))),
+            )
+            .chain(
+                self.nodes()
+                    .filter(|_| self.setting.has_zones)
+                    .map(|node| tokio::task::spawn_local(zone_reads::run(self.clone(), node))),
             )
             .chain([
                 tokio::task::spawn_local(faults(self.clone())),

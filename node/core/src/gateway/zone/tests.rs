@@ -1,0 +1,176 @@
+//! Tests of zone reads. The gateway and the replica share a zone, and the primary of every partition is in another.
+
+use crate::Step;
+use crate::clients::listener_kind::ListenerKind::{Gateway, Memcached};
+use crate::commit::message::take_bytes;
+use crate::sub_request::{ForwardError, SubRequest};
+use crate::tests::fixture::{self, Cluster, id, pass};
+use dcache_cluster::failover::Configuration;
+use dcache_protocol::namespace::{DEFAULT, Reads};
+use dcache_protocol::resp::value::encode_request;
+use std::time::Duration;
+
+const GATEWAY: usize = 0;
+const REPLICA: usize = 1;
+const PRIMARY: usize = 2;
+
+/// Returns a cluster whose replica is fresh, and in which `a` and `b` are 1.
+fn cluster_with_primary_in(zone: &str) -> Cluster {
+    let mut metadata = fixture::metadata(3);
+    metadata.nodes.get_mut(&id(PRIMARY)).expect("a member").zone = zone.into();
+    metadata.namespaces.get_mut(DEFAULT).expect("it always exists").reads = Reads::Zone;
+    let config = Configuration { generation: 1, term: 1, version: 1, ..fixture::copied(PRIMARY, REPLICA) };
+    metadata.table.iter_mut().for_each(|partition| *partition = config.clone());
+    let cluster = Cluster::of((0..3).map(|number| fixture::node(number, &metadata)).collect());
+    cluster.publish(&metadata);
+    cluster.nodes.iter().for_each(|node| fixture::lease(node));
+    replicate(&cluster);
+    replicate(&cluster);
+    assert_eq!(cluster.client(PRIMARY, Gateway).request("MSET a 1 b 1"), "+OK|");
+    // The first read starts the polling.
+    cluster.client(REPLICA, Gateway).request("EXISTS a");
+    replicate(&cluster);
+    cluster
+}
+
+fn cluster() -> Cluster {
+    cluster_with_primary_in("z2")
+}
+
+/// Delivers replication messages for 50 ms, which covers two polls but no resend.
+fn replicate(cluster: &Cluster) {
+    for _ in 0..10 {
+        pass(Duration::from_millis(5));
+        for (from, to) in [(PRIMARY, REPLICA), (REPLICA, PRIMARY)] {
+            let (node, mut bytes) = (&cluster.nodes[from], Vec::new());
+            node.tick_replicas(0, 1, &|| false);
+            node.replication().flush();
+            node.replication().queues.of(id(to)).drain_into(&mut bytes);
+            let mut rest = &bytes[..];
+            let frames: Vec<&[u8]> = std::iter::from_fn(|| take_bytes(&mut rest)).collect();
+            assert!(cluster.nodes[to].receive_replication_frames(fixture::member(from), &frames));
+        }
+    }
+}
+
+/// Returns the number of requests that the replica served, and of keys that the gateway read in the other zone.
+fn near_and_far(cluster: &Cluster) -> (u64, u64) {
+    let totals = |number: usize| cluster.nodes[number].stats().totals();
+    (totals(REPLICA).replica_reads, totals(GATEWAY).cross_zone_reads)
+}
+
+#[test]
+fn replica_serves_reads_within_the_bound() {
+    let cluster = cluster();
+    let mut client = cluster.client(GATEWAY, Gateway);
+    cluster.client(PRIMARY, Gateway).request("SET a 2");
+    assert_eq!(client.request("GET a\r\nMGET a c\r\nEXISTS a b c"), "$1|1|*2|$1|1|$-1|:2|");
+    assert_eq!(near_and_far(&cluster), (3, 0));
+    pass(Duration::from_millis(200));
+    assert_eq!(client.request("GET a"), "$1|2|");
+    assert_eq!(near_and_far(&cluster), (3, 1));
+}
+
+#[test]
+fn primary_in_the_zone_counts_as_local() {
+    let cluster = cluster_with_primary_in("z1");
+    assert_eq!(cluster.client(GATEWAY, Gateway).request("GET a"), "$1|1|");
+    assert_eq!(near_and_far(&cluster), (0, 0));
+}
+
+#[test]
+fn own_write_is_read_at_primary_until_confirmed() {
+    let cluster = cluster();
+    let mut pooled = cluster.client(GATEWAY, Gateway);
+    cluster.client(GATEWAY, Gateway).request("SET a 2");
+    assert_eq!(pooled.request("MGET a b"), "*2|$1|2|$1|1|");
+    pass(Duration::from_millis(5));
+    assert_eq!(pooled.request("GET a"), "$1|2|");
+    assert_eq!(near_and_far(&cluster), (1, 2));
+    replicate(&cluster);
+    assert_eq!(pooled.request("GET a"), "$1|2|");
+    assert_eq!(near_and_far(&cluster), (2, 2));
+}
+
+#[test]
+fn later_write_waits_for_zone_reads() {
+    let cluster = cluster();
+    for (listener, input) in [(Gateway, "GET a\r\nGET b\r\nDEL a\r\n"), (Memcached, "get a\r\nget b\r\ndelete a\r\n")] {
+        let (mut client, mut input) = (cluster.client(GATEWAY, listener), input.as_bytes());
+        let steps = [(); 3].map(|()| {
+            let advance = client.session.advance(&client.node, input, &mut Vec::new());
+            input = &input[advance.consumed..];
+            advance.step
+        });
+        assert!(matches!(steps, [Step::Forward(_), Step::Forward(_), Step::BlockedByScript]), "{steps:?}");
+    }
+}
+
+#[test]
+fn hung_replica_delays_only_one_read() {
+    let cluster = cluster();
+    let mut client = cluster.client(GATEWAY, Gateway);
+    cluster.set_stopped(REPLICA, true);
+    let start = client.node.now();
+    (0..3).for_each(|_| assert_eq!(client.request("GET a"), "$1|1|"));
+    assert_eq!(client.node.now() - start, Duration::from_millis(100));
+    cluster.set_stopped(REPLICA, false);
+    pass(Duration::from_secs(1));
+    replicate(&cluster);
+    assert_eq!(client.request("GET a"), "$1|1|");
+    assert_eq!(near_and_far(&cluster).1, 3);
+}
+
+#[test]
+fn unreachable_replica_causes_no_error() {
+    for error in [ForwardError::Unreachable, ForwardError::LinkLost, ForwardError::Overloaded] {
+        let cluster = cluster();
+        cluster.broken.borrow_mut().insert(id(REPLICA), error);
+        assert_eq!(cluster.client(GATEWAY, Memcached).memcached("get a c|"), "VALUE a 0 1|1|END|");
+    }
+}
+
+#[test]
+fn stateful_reads_stay_on_the_primary() {
+    let cluster = cluster();
+    for lines in [
+        "WATCH a|GET a",
+        "MULTI|GET a|EXEC",
+        "MULTI|GET a|INFO|PUBLISH c m|EXEC",
+        "HELLO 3|CLIENT TRACKING ON|GET a",
+        "EVAL_RO \"return redis.call('GET', KEYS[1])\" 1 a",
+        "LEASE GET a",
+        "HSCAN h 0|TOUCH a|OBJECT IDLETIME a|XREAD STREAMS s 0|SORT_RO l|PFCOUNT p",
+    ] {
+        for node in [GATEWAY, REPLICA] {
+            replicate(&cluster);
+            cluster.client(node, Gateway).request(&lines.replace('|', "\r\n"));
+            assert_eq!(near_and_far(&cluster).0, 0, "{lines}");
+        }
+    }
+}
+
+#[test]
+fn memcached_get_needs_matching_flags() {
+    let cluster = cluster();
+    let mut client = cluster.client(GATEWAY, Memcached);
+    assert_eq!(client.memcached("set a 7 0 1|2|get a|"), "STORED|VALUE a 7 1|2|END|");
+    replicate(&cluster);
+    assert_eq!(client.memcached("get a b|mg a f|"), "VALUE a 7 1|2|VALUE b 0 1|1|END|HD f7|");
+    assert_eq!(near_and_far(&cluster), (2, 2));
+    // To the replica, this looks like the first half of a memcached write.
+    cluster.client(PRIMARY, Gateway).request("SET a 3");
+    replicate(&cluster);
+    assert_eq!(client.memcached("get a|"), "VALUE a 0 1|3|END|");
+    assert_eq!(near_and_far(&cluster), (2, 3));
+}
+
+#[test]
+fn replica_refuses_anything_but_reads() {
+    let cluster = cluster();
+    for inner in ["DEL a\r\n", "GET\r\n", "dcache.memcached a delete\r\n", "dcache.memcached\r\n", "*"] {
+        let mut request = Vec::new();
+        encode_request(&["dcache.read", "200000", inner], &mut request);
+        assert_eq!(cluster.carry(&SubRequest::new(id(REPLICA), 0, 2, request)), Err(ForwardError::NotOwner));
+    }
+}
