@@ -26,7 +26,7 @@ def operate(node, words):
 
 
 def stats(node):
-    return json.loads(operate(node, "namespace show default"))["stats"]
+    return json.loads(operate(node, "namespace show default"))["figures"]
 
 
 @contextmanager

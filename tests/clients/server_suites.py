@@ -66,7 +66,7 @@ def cluster(args: argparse.Namespace) -> Iterator[dict[str, str]]:
     """The addresses of the first of some fresh nodes."""
     with ExitStack() as stack:
         home = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-        environment = {"HOME": str(home)}
+        environment = {"HOME": str(home), "DCACHE_FORCE_COMPRESSION": os.environ.get("DCACHE_FORCE_COMPRESSION", "0")}
         doors = [word for door in ("gateway", "listen", "control", "peers", "memcached") for word in (f"--{door}", "127.0.0.1:0")]
         nodes = []
         for number in range(args.nodes):

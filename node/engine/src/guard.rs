@@ -642,7 +642,7 @@ impl<'a> Guard<'a> {
     /// Returns an entry whose [`EntryRef::value`] may be called.
     #[inline(always)]
     fn readable(&mut self, found: Found) -> EntryRef<'_> {
-        if !found.layout.is_collection() || !self.is_compressed(&found) {
+        if !self.is_compressed(&found) {
             return self.entry(found);
         }
         self.stripe.frames.forget_original();
@@ -654,8 +654,9 @@ impl<'a> Guard<'a> {
         self.is_compressed(found).then(|| self.stripe.copy_string(found))
     }
 
+    #[inline(always)]
     fn is_compressed(&self, found: &Found) -> bool {
-        matches!(self.entry(*found).value, ValueRef::Compressed(_))
+        self.stripe.is_compressed(found.word, found.layout)
     }
 
     /// Returns the key's hash and its live entry. Removes an expired entry, unless this is a replica slot.

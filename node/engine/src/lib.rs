@@ -494,13 +494,10 @@ impl Engine {
         bytes: u64,
         now_ms: u64,
     ) -> Result<Guard<'_>, OutOfMemory> {
-        if self.compresses() {
-            self.admit(Writer::Client, namespace, bytes, now_ms)?;
-        }
-        self.reserve(slot, namespace, bytes, now_ms)
+        self.reserve_for_command(|| Writer::Client, slot, namespace, bytes, now_ms)
     }
 
-    #[inline]
+    #[inline(always)]
     fn reserve(&self, slot: u16, namespace: NamespaceId, bytes: u64, now_ms: u64) -> Result<Guard<'_>, OutOfMemory> {
         let number = self.stripe_of(slot);
         let (stripe, prepared) = self.reserve_and_lock_stripe(number, namespace, bytes, now_ms)?;

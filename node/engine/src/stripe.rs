@@ -439,7 +439,8 @@ impl Stripe {
             }
             (segment.namespace, segment.queue % PROTECTED, used)
         };
-        let heap = self.heap_of(self.bytes_at(found.word), &found.layout);
+        let heap =
+            if found.layout.is_collection() { self.heap_of(self.bytes_at(found.word), &found.layout) } else { 0 };
         let bytes = u32::try_from(found.layout.len() + heap).unwrap_or(u32::MAX);
         let meta = Meta { hash, bytes, used, uses: found.word.uses(), queue };
         let uses = self.space(namespace).replacement.hit(&meta, now);

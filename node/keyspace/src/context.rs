@@ -7,7 +7,7 @@
 use super::{KeyPlace, Keyspace};
 use crate::events::{EventClass, KeyEvent};
 use crate::namespaces::Namespaces;
-use dcache_engine::{EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, ValueRef, charge};
+use dcache_engine::{EntryRef, Guard, Kind, NamespaceId, OutOfMemory, Refused, ValueRef, Writer, charge};
 use dcache_protocol::error::WireError;
 use dcache_protocol::level::REDIS_8_COMMANDS;
 use dcache_protocol::namespace::DATABASES;
@@ -256,6 +256,7 @@ impl<'a> Context<'a> {
         )
     }
 
+    #[inline(always)]
     fn reserve_and_lock_place(
         &self,
         place: KeyPlace,
@@ -264,11 +265,9 @@ impl<'a> Context<'a> {
         value_bytes: usize,
     ) -> Result<Guard<'a>, WireError> {
         let bytes = charge(key.len(), value_bytes as u64);
-        let (engine, slot) = (&self.keyspace.engine, place.slot.number());
-        let guard = match engine.compresses() && self.arg(0).eq_ignore_ascii_case(b"restore") {
-            true => engine.reserve_as(dcache_engine::Writer::Import, slot, namespace, bytes, self.now_ms),
-            false => engine.reserve_and_lock(slot, namespace, bytes, self.now_ms),
-        };
+        let writer = || if self.arg(0).eq_ignore_ascii_case(b"restore") { Writer::Import } else { Writer::Client };
+        let guard =
+            self.keyspace.engine.reserve_for_command(writer, place.slot.number(), namespace, bytes, self.now_ms);
         let guard = guard.map_err(|OutOfMemory| WireError::OutOfMemory)?;
         Ok(guard.knows(place.database, key, place.hash))
     }

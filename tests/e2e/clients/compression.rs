@@ -38,7 +38,7 @@ fn advice_predicts_the_reported_ratio() {
     assert_eq!(command, ["namespace", "set", "default", "--compress", "auto"]);
     node.ok(&home, &command);
     let ratio = wait_until("all values are compressed", || {
-        let stats = &node.ok(&home, &["namespace", "show", "default", "-o", "json"]).json()["stats"]["compression"];
+        let stats = &node.ok(&home, &["namespace", "show", "default", "-o", "json"]).json()["figures"]["compression"];
         stats["ratio"].as_f64().filter(|_| stats["compressedItems"] == 5000)
     });
     let predicted = advice["compression"][0]["ratio"].as_f64().unwrap();

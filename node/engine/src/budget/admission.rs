@@ -40,6 +40,22 @@ impl Writer {
 }
 
 impl Engine {
+    /// Like [`Engine::reserve_as`] for a client or an import, which differ only if a namespace is compressed.
+    #[inline(always)]
+    pub fn reserve_for_command(
+        &self,
+        writer: impl FnOnce() -> Writer,
+        slot: u16,
+        namespace: NamespaceId,
+        bytes: u64,
+        now_ms: u64,
+    ) -> Result<Guard<'_>, OutOfMemory> {
+        match self.compresses() {
+            true => self.reserve_as(writer(), slot, namespace, bytes, now_ms),
+            false => self.reserve(slot, namespace, bytes, now_ms),
+        }
+    }
+
     /// Like [`Engine::reserve_and_lock`], with the limits that apply to `writer`.
     pub fn reserve_as(
         &self,
@@ -54,21 +70,17 @@ impl Engine {
         }
         let may_exceed =
             writer == Writer::Replica || writer == Writer::Import && self.compression.is_enabled(namespace);
-        let unreserved = || (may_exceed && self.budget.is_short_of_outside(namespace, bytes)).then(|| self.lock(slot));
+        let exceeds = || may_exceed && self.budget.is_short_of_outside(namespace, bytes);
+        if exceeds() {
+            return Ok(self.lock(slot));
+        }
         // A failed reservation has compacted the dead space, which may be enough.
-        let guard = unreserved().or_else(|| self.reserve(slot, namespace, bytes, now_ms).ok()).or_else(unreserved);
-        guard.ok_or(OutOfMemory)
+        self.reserve(slot, namespace, bytes, now_ms).or_else(|error| exceeds().then(|| self.lock(slot)).ok_or(error))
     }
 
     /// Keeps the headroom free. If the background job has fallen behind, the write does its work rather than fail.
     #[inline(never)]
-    pub(crate) fn admit(
-        &self,
-        writer: Writer,
-        namespace: NamespaceId,
-        bytes: u64,
-        now_ms: u64,
-    ) -> Result<(), OutOfMemory> {
+    fn admit(&self, writer: Writer, namespace: NamespaceId, bytes: u64, now_ms: u64) -> Result<(), OutOfMemory> {
         let budget = &self.budget;
         let (limit, max) = (budget.arena.limit_bytes(), budget.of(namespace).max_bytes.load(Relaxed));
         if budget.arena.free_bytes() > limit / 4 + bytes && budget.bytes(namespace) + bytes < max / 4 * 3 {
@@ -103,7 +115,7 @@ impl Engine {
     }
 
     /// Returns whether a write would leave too little headroom, even after all possible evictions.
-    pub(crate) fn lacks_headroom(&self, writer: Writer, namespace: NamespaceId, bytes: u64) -> bool {
+    fn lacks_headroom(&self, writer: Writer, namespace: NamespaceId, bytes: u64) -> bool {
         let budget = &self.budget;
         let compressed = |id| if self.compression.is_enabled(id) { budget.unevictable(id) } else { 0 };
         let (own, total) = (budget.unevictable(namespace), budget.ids().map(compressed).sum());

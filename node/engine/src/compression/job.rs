@@ -13,8 +13,10 @@ use std::sync::atomic::Ordering::Relaxed;
 const CHANGE_DIVISOR: u64 = 32;
 const CHANGED_BYTES_MIN: u64 = 64 << 10;
 
-/// Minimum interval between surveys, unless the namespace grows quickly or a write is waiting.
+/// Minimum interval between surveys, unless the namespace's size changes quickly or a write is waiting. The longer one
+/// applies while none of its groups compresses.
 const SURVEY_INTERVAL_MS: u64 = 1000;
+const FRUITLESS_INTERVAL_MS: u64 = 5000;
 
 /// Interval, per group in the namespace, after which a changing group is tried again although its ratio is unchanged.
 const RETRIAL_INTERVAL_MS: u64 = 10_000;
@@ -113,8 +115,10 @@ impl Job {
     }
 
     fn is_survey_due(&self, now: &Totals, is_urgent: bool) -> bool {
-        let has_grown = now.bytes > self.surveyed.bytes + self.surveyed.bytes / 4;
-        let is_allowed = is_urgent || has_grown || now.at_ms >= self.surveyed.at_ms + SURVEY_INTERVAL_MS;
+        let is_resized = now.bytes.abs_diff(self.surveyed.bytes) > self.surveyed.bytes / 4;
+        let is_fruitless = self.groups.iter().all(|group| group.dictionary.is_none());
+        let interval_ms = if is_fruitless { FRUITLESS_INTERVAL_MS } else { SURVEY_INTERVAL_MS };
+        let is_allowed = is_urgent || is_resized || now.at_ms >= self.surveyed.at_ms + interval_ms;
         is_allowed && now.has_changed_since(&self.surveyed)
             || !is_urgent && self.groups.iter().any(|group| self.is_retrial_due(group, now))
     }

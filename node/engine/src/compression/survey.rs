@@ -131,12 +131,11 @@ fn original_bytes(keys: &[&SampledKey]) -> u64 {
     keys.iter().map(|key| u64::from(key.string.original_bytes)).sum()
 }
 
-/// Returns the prefixes that several keys share, longest first, and then the empty one. A prefix does not end in an ID, or
-/// a few tenants or dates would use up all groups.
+/// Returns the prefixes that several keys share, longest first, and then the empty one.
 fn frequent_prefixes(keys: &[SampledKey]) -> Vec<&[u8]> {
     let mut counts: BTreeMap<&[u8], usize> = BTreeMap::new();
     for SampledKey { start, .. } in keys {
-        let ends = (1..start.len()).filter(|at| b":/._-|#".contains(&start[*at]) && !start[at - 1].is_ascii_digit());
+        let ends = (1..start.len()).filter(|at| b":/._-|#".contains(&start[*at]));
         ends.take(8).for_each(|at| *counts.entry(&start[..=at]).or_default() += 1);
     }
     counts.retain(|_, count| *count * 4 >= GROUP_VALUES_MIN);

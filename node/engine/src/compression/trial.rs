@@ -46,7 +46,10 @@ impl Trial {
         let (training, test) = values.split_at(values.len() / 2);
         let before = current.map_or(1.0, |current| share_of(current, test));
         let trained = PIECE_BYTES.into_iter().filter_map(|piece_bytes| Dictionary::train(training, piece_bytes));
-        let best = trained.map(|new| (share_of(&new, test), new)).min_by(|a, b| a.0.total_cmp(&b.0));
+        let best = trained
+            .map(|new| (share_of(&new, test), new))
+            .take_while(|(share, _)| *share < 1.0)
+            .min_by(|a, b| a.0.total_cmp(&b.0));
         let pays = |(after, new): &(f64, Dictionary)| {
             *after < before * BETTER_SHARE && (before - after) * group.original_bytes as f64 > new.bytes() as f64
         };

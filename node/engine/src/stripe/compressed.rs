@@ -25,13 +25,20 @@ impl Stripe {
     /// Updates the counters for an entry that was added (1) or is being removed (-1), if it is compressed.
     #[inline]
     pub(super) fn count_frame(&mut self, word: Word, layout: Layout, change: i64) {
-        if layout.is_collection() {
-            self.count_if_frame(word, change);
+        if self.is_compressed(word, layout) {
+            self.count_compressed(word, change);
         }
     }
 
+    #[inline(always)]
+    pub fn is_compressed(&self, word: Word, layout: Layout) -> bool {
+        layout.is_collection()
+            && self.frames.is_used()
+            && original_length(&self.bytes_at(word)[layout.value()]).is_some()
+    }
+
     #[inline(never)]
-    fn count_if_frame(&mut self, word: Word, change: i64) {
+    fn count_compressed(&mut self, word: Word, change: i64) {
         let Some(segment) = &self.segments[word.segment() as usize] else { return };
         let bytes = &segment.run.bytes()[word.offset() as usize..];
         let frame = &bytes[Layout::read(bytes).value()];

@@ -45,6 +45,12 @@ struct Rules {
 }
 
 impl Frames {
+    /// Returns whether this stripe has ever had a dictionary.
+    #[inline]
+    pub fn is_used(&self) -> bool {
+        !self.dictionaries.is_empty()
+    }
+
     #[inline]
     pub fn compresses(&self, namespace: NamespaceId) -> bool {
         self.rules(namespace).is_some()

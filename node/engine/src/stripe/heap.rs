@@ -224,10 +224,11 @@ impl Stripe {
     }
 
     fn note_fields_and_tags(&mut self, word: Word) {
-        let soonest = self.soonest_field(self.bytes_at(word));
-        self.note_tags(word);
-        self.count_frame(word, Layout::read(self.bytes_at(word)), 1);
+        let bytes = self.bytes_at(word);
+        let (layout, soonest) = (Layout::read(bytes), self.soonest_field(bytes));
+        self.count_frame(word, layout, 1);
         let segment = self.segment_mut(word.segment());
+        segment.has_tags |= layout.has_tags();
         segment.sweep_at_ms = segment.sweep_at_ms.min(soonest);
         self.next_sweep_ms = self.next_sweep_ms.min(soonest);
     }

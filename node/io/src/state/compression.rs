@@ -5,7 +5,7 @@ use dcache_core::Node;
 use std::time::Duration;
 
 /// Interval between checks while a namespace is compressed and the node is active, and otherwise.
-const POLL_INTERVAL: Duration = Duration::from_millis(25);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const IDLE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// A variable with which test suites have every string compressed.
