@@ -829,6 +829,9 @@ impl Replica {
         }
         self.log.forget(done.min(needed), backlog_bytes);
         self.log.forget(done, log_bytes_max);
+        if self.commit >= self.log.last().seq {
+            self.dirty.shrink();
+        }
         self.is_held_up = self.log.bytes() > log_bytes_max;
         if !forgets_all {
             self.end_syncs_without_log();

@@ -27,6 +27,13 @@ impl Dirty {
         (self.slots, self.used, self.spare) = (Vec::new(), 0, Vec::new());
     }
 
+    /// Frees the table if a burst has enlarged it. All writes must be committed.
+    pub fn shrink(&mut self) {
+        if self.slots.len() > 4 * SLOTS {
+            self.clear();
+        }
+    }
+
     /// Records a write to `key`. Entries up to `commit` may be dropped.
     pub fn note(&mut self, key: u64, seq: u64, commit: u64) {
         if (self.used + 1) * 2 > self.slots.len() {

@@ -1,10 +1,13 @@
 //! The in-memory replication log and its size accounting. The caller decides when to trim it.
 
-use super::{Entry, Position};
+use super::{EffectBytes, Entry, Position};
 use std::collections::VecDeque;
 
 /// Memory overhead per entry: its slot in the log, plus its share of the effects' shared allocation.
 const ENTRY_BYTES: u64 = (size_of::<Logged>() + 2 * size_of::<usize>()) as u64;
+
+/// Size by which a log must have shrunk, beyond half, before it is compacted.
+const SLACK_BYTES: u64 = 4 << 10;
 
 #[derive(Debug)]
 struct Logged {
@@ -19,6 +22,8 @@ pub struct Log {
     base: Position,
     base_through: u64,
     entries: VecDeque<Logged>,
+    /// The largest size since the last compaction.
+    peak_bytes: u64,
 }
 
 pub fn cost(entry: &Entry) -> u64 {
@@ -99,10 +104,24 @@ impl Log {
 
     /// Removes the oldest entries, up to sequence number `up_to`, while the log is larger than `bytes`.
     pub fn forget(&mut self, up_to: u64, bytes: u64) {
+        self.peak_bytes = self.peak_bytes.max(self.bytes());
         while self.bytes() > bytes && self.entries.front().is_some_and(|first| first.entry.position.seq <= up_to) {
             if let Some(first) = self.entries.pop_front() {
                 (self.base, self.base_through) = (first.entry.position, first.through);
             }
+        }
+        if self.peak_bytes > 2 * self.bytes() + SLACK_BYTES && self.bytes() <= bytes {
+            self.compact();
+        }
+    }
+
+    /// Frees what a burst has left behind: spare capacity, and the messages that the remaining effects are slices of.
+    fn compact(&mut self) {
+        self.peak_bytes = self.bytes();
+        self.entries.shrink_to(2 * self.entries.len() + 8);
+        let mut all = EffectBytes::from(self.iter().map(|entry| &*entry.effect).collect::<Vec<_>>().concat());
+        for Logged { entry, .. } in &mut self.entries {
+            entry.effect = all.split_to(entry.effect.len());
         }
     }
 }
@@ -113,6 +132,17 @@ mod tests {
 
     fn entry(seq: u64, len: usize) -> Entry {
         Entry { position: Position { term: 1, seq }, effect: vec![0; len].into() }
+    }
+
+    #[test]
+    fn trimming_frees_the_memory_of_a_burst() {
+        let (mut log, message) = (Log::default(), (0..=255).flat_map(|byte| [byte; 100]).collect::<EffectBytes>());
+        (0..256).for_each(|at| {
+            log.push(Entry { effect: message.slice(at * 100..at * 100 + 100), ..entry(at as u64 + 1, 0) })
+        });
+        log.forget(256, 2 * (100 + ENTRY_BYTES));
+        assert!(message.is_unique() && log.entries.capacity() < 32);
+        assert!(log.iter().map(|entry| &*entry.effect).eq([&[254; 100], &[255; 100]]));
     }
 
     #[test]
