@@ -380,6 +380,9 @@ fn soft(max: u64) -> u64 {
     max - max / 16
 }
 
+/// A locked stripe, and the pages reserved in it. Without them, a write may use the memory reserved for reclamation.
+type Reservation<'a> = (MutexGuard<'a, Stripe>, Option<Prepared>);
+
 /// Progress of one write's search for free space.
 #[derive(Debug)]
 pub(crate) struct ReclaimProgress {
@@ -402,7 +405,7 @@ impl Engine {
         namespace: NamespaceId,
         bytes: u64,
         now_ms: u64,
-    ) -> Result<(MutexGuard<'_, Stripe>, Prepared), OutOfMemory> {
+    ) -> Result<Reservation<'_>, OutOfMemory> {
         self.budget.notice(namespace);
         let mut locked = self.stripes[stripe].lock();
         let mut search = ReclaimProgress::default();
@@ -412,7 +415,7 @@ impl Engine {
                 if let Some(victim) = self.budget.pressed(namespace) {
                     self.pay(stripe, &mut locked, victim, namespace, bytes, now_ms);
                 }
-                return Ok((locked, prepared));
+                return Ok((locked, Some(prepared)));
             }
             drop(locked);
             self.reclaim_step(&mut search, stripe, namespace, bytes, now_ms)?;

@@ -270,7 +270,7 @@ impl<'a> Guard<'a> {
         self.set_found(hash, found, value, &draft, namespace, now_ms)
     }
 
-    #[inline]
+    #[inline(always)]
     fn set_found(
         &mut self,
         hash: u64,

@@ -497,13 +497,6 @@ impl Engine {
         self.reserve_for_command(|| Writer::Client, slot, namespace, bytes, now_ms)
     }
 
-    #[inline(always)]
-    fn reserve(&self, slot: u16, namespace: NamespaceId, bytes: u64, now_ms: u64) -> Result<Guard<'_>, OutOfMemory> {
-        let number = self.stripe_of(slot);
-        let (stripe, prepared) = self.reserve_and_lock_stripe(number, namespace, bytes, now_ms)?;
-        Ok(Guard::new(self, number, stripe, slot, Some(prepared)))
-    }
-
     /// Returns whether a namespace is at its memory limit and cannot evict, so that most writes would be rejected.
     pub fn is_full(&self, namespace: NamespaceId) -> bool {
         self.budget.is_full(namespace)

@@ -9,7 +9,7 @@
 //! headroom covers that. Keys that were acknowledged elsewhere may also use the part of the limit that is set aside for
 //! buffers, because rejecting them would lose them.
 
-use super::{Budget, soft};
+use super::{Budget, Reservation, soft};
 use crate::stripe::ReclaimUrgency;
 use crate::{Engine, Guard, NamespaceId, OutOfMemory};
 use std::sync::atomic::Ordering::Relaxed;
@@ -50,10 +50,12 @@ impl Engine {
         bytes: u64,
         now_ms: u64,
     ) -> Result<Guard<'_>, OutOfMemory> {
-        match self.compresses() {
-            true => self.reserve_as(writer(), slot, namespace, bytes, now_ms),
-            false => self.reserve(slot, namespace, bytes, now_ms),
-        }
+        let number = self.stripe_of(slot);
+        let (stripe, prepared) = match self.compresses() {
+            true => self.admit_and_lock(writer(), number, namespace, bytes, now_ms)?,
+            false => self.reserve_and_lock_stripe(number, namespace, bytes, now_ms)?,
+        };
+        Ok(Guard::new(self, number, stripe, slot, prepared))
     }
 
     /// Like [`Engine::reserve_and_lock`], with the limits that apply to `writer`.
@@ -65,17 +67,32 @@ impl Engine {
         bytes: u64,
         now_ms: u64,
     ) -> Result<Guard<'_>, OutOfMemory> {
+        let number = self.stripe_of(slot);
+        let (stripe, prepared) = self.admit_and_lock(writer, number, namespace, bytes, now_ms)?;
+        Ok(Guard::new(self, number, stripe, slot, prepared))
+    }
+
+    fn admit_and_lock(
+        &self,
+        writer: Writer,
+        stripe: usize,
+        namespace: NamespaceId,
+        bytes: u64,
+        now_ms: u64,
+    ) -> Result<Reservation<'_>, OutOfMemory> {
         if self.compresses() {
             self.admit(writer, namespace, bytes, now_ms)?;
         }
         let may_exceed =
             writer == Writer::Replica || writer == Writer::Import && self.compression.is_enabled(namespace);
         let exceeds = || may_exceed && self.budget.is_short_of_outside(namespace, bytes);
+        let unreserved = || (self.stripes[stripe].lock(), None);
         if exceeds() {
-            return Ok(self.lock(slot));
+            return Ok(unreserved());
         }
         // A failed reservation has compacted the dead space, which may be enough.
-        self.reserve(slot, namespace, bytes, now_ms).or_else(|error| exceeds().then(|| self.lock(slot)).ok_or(error))
+        self.reserve_and_lock_stripe(stripe, namespace, bytes, now_ms)
+            .or_else(|error| exceeds().then(unreserved).ok_or(error))
     }
 
     /// Keeps the headroom free. If the background job has fallen behind, the write does its work rather than fail.
