@@ -16,7 +16,7 @@
 mod heap;
 
 use crate::state::Buffers;
-use crate::sys::{os, process};
+use crate::sys::os;
 use dcache_core::Node;
 use heap::Heap;
 use parking_lot::Mutex;
@@ -37,14 +37,14 @@ const RECEIVED_BYTES_MIN: u64 = 256 << 10;
 const BURST_BYTES_MAX: u64 = 64 << 20;
 const BURST_SAMPLES: u64 = 16;
 
-/// Up to this much of a burst counts twice, which leaves headroom for its further growth.
-const BURST_HEADROOM_BYTES: u64 = 4 << 20;
+/// The distance from the documented bound that is kept for the growth between two samples.
+const HEADROOM_BYTES: u64 = 4 << 20;
 
 /// Number of consecutive samples that must show an excess before it counts, so that a brief large request evicts
 /// nothing.
 const CONSECUTIVE_SAMPLES: usize = 5;
 
-/// The overhead allowance is `ALLOWED_BYTES` plus 1/`ALLOWED_PART` of the memory limit. See [`above_allowance`].
+/// The overhead allowance is `ALLOWED_BYTES` plus 1/`ALLOWED_PART` of the memory limit.
 const ALLOWED_BYTES: u64 = 9 << 20;
 const ALLOWED_PART: u64 = 16;
 
@@ -53,7 +53,7 @@ const OVERHEAD_PERCENT: u64 = 15;
 const CODE_BYTES: u64 = 28 << 20;
 
 /// Minimum interval between two calls of [`os::unmap_code`].
-const UNMAP_INTERVAL: Duration = Duration::from_secs(5);
+const UNMAP_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The monitor of the process's memory.
 #[derive(Debug, Default)]
@@ -71,16 +71,17 @@ struct Deduction {
 impl Monitor {
     /// Samples the process's memory and adjusts the engine's limit. Runs until the process exits.
     pub fn watch(&self, core: &Node, buffers: &Buffers) {
-        let (mut heap, mut deducted) = (Heap::new(core.memory().1), 0);
+        let (mut heap, mut is_settled, mut engine_before) = (Heap::new(core.memory().1), false, u64::MAX);
         loop {
-            std::thread::sleep(if core.is_idle() && deducted == 0 { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
-            let (taken, (engine, limit)) = (process::anonymous_bytes(), core.memory());
+            std::thread::sleep(if core.is_idle() && is_settled { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
+            let (resident @ (taken, _), (engine, limit)) = (os::anonymous_and_file_bytes(), core.memory());
             let mut deduction = self.0.lock();
             deduction.excess.observe(taken, engine, limit);
             deduction.burst = deduction.burst.saturating_sub(burst_max(limit) / BURST_SAMPLES);
-            deduction.update(core, buffers, taken);
+            deduction.update(core, buffers, resident);
             let unexplained = deduction.excess.reported.saturating_sub(buffers.held());
-            deducted = deduction.bytes;
+            // A node that loads its files counts as idle.
+            is_settled = std::mem::replace(&mut engine_before, engine) == engine && deduction.bytes == 0;
             drop(deduction);
             heap.maintain(core, taken.saturating_sub(engine), unexplained);
         }
@@ -90,8 +91,8 @@ impl Monitor {
     pub fn check_burst(&self, core: &Node, buffers: &Buffers) -> usize {
         let (engine, limit) = core.memory();
         if engine + 2 * BURST_BYTES_MAX + self.0.lock().bytes > limit {
-            let taken = process::anonymous_bytes();
-            self.0.lock().update(core, buffers, taken);
+            let resident = os::anonymous_and_file_bytes();
+            self.0.lock().update(core, buffers, resident);
             // A gateway's buffers can grow without a write of its own.
             core.trim_step();
         }
@@ -100,9 +101,9 @@ impl Monitor {
 }
 
 impl Deduction {
-    fn update(&mut self, core: &Node, buffers: &Buffers, taken: u64) {
+    fn update(&mut self, core: &Node, buffers: &Buffers, (taken, code): (u64, u64)) {
         let (engine, limit) = core.memory();
-        let burst = burst_of(taken, engine, limit).max(self.burst);
+        let burst = burst_of((taken, code), engine, limit).max(self.burst);
         // Below half the limit, a deduction could only reject the large value that is arriving.
         self.burst = if engine + self.bytes > limit / 2 { burst } else { 0 };
         let bytes = self.excess.reported.min(outside_max(buffers.held(), limit)).max(self.burst);
@@ -112,9 +113,9 @@ impl Deduction {
             core.set_outside_bytes(bytes);
         }
         // Most of the mapped code has only run during startup.
-        if taken + CODE_BYTES > limit + limit * OVERHEAD_PERCENT / 100
+        if taken + code > limit + limit * OVERHEAD_PERCENT / 100
             && self.unmapped_at.is_none_or(|at| at.elapsed() > UNMAP_INTERVAL)
-            && process::resident_bytes() > taken + CODE_BYTES
+            && code > CODE_BYTES
         {
             os::unmap_code();
             self.unmapped_at = Some(Instant::now());
@@ -123,11 +124,8 @@ impl Deduction {
 }
 
 /// Returns the bytes of overhead above the allowance. `taken` is the total that the process has allocated.
-///
-/// The allowance stays within the documented bound, unless that is less than an empty node needs.
 fn above_allowance(taken: u64, engine: u64, limit: u64) -> u64 {
-    let allowed = (ALLOWED_BYTES + limit / ALLOWED_PART).min((limit * OVERHEAD_PERCENT / 100).max(10 << 20));
-    taken.saturating_sub(engine).saturating_sub(allowed)
+    taken.saturating_sub(engine).saturating_sub(ALLOWED_BYTES + limit / ALLOWED_PART)
 }
 
 /// Returns the maximum lasting excess that may be subtracted from the engine's limit.
@@ -140,9 +138,14 @@ fn outside_max(buffered: u64, limit: u64) -> u64 {
 }
 
 /// Returns the amount to subtract from the limit immediately, without waiting for further samples.
-fn burst_of(taken: u64, engine: u64, limit: u64) -> u64 {
-    let excess = above_allowance(taken, engine, limit);
-    (excess + excess.min(BURST_HEADROOM_BYTES).min(limit / 16)).min(burst_max(limit))
+///
+/// Mapped `code` takes most of what the bound grants a small node. Below 64 MiB it counts less and less, because too
+/// little would be left for entries.
+fn burst_of((taken, code): (u64, u64), engine: u64, limit: u64) -> u64 {
+    let granted = limit * OVERHEAD_PERCENT / 100 + CODE_BYTES;
+    let within_bound = granted.saturating_sub(code.min(CODE_BYTES + HEADROOM_BYTES) + HEADROOM_BYTES);
+    let above_bound = taken.saturating_sub(engine + within_bound.max((64u64 << 20).saturating_sub(limit) / 3));
+    above_allowance(taken, engine, limit).max(above_bound).min(burst_max(limit))
 }
 
 fn burst_max(limit: u64) -> u64 {
@@ -177,9 +180,10 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     #[test]
-    fn burst_deduction_has_headroom_and_a_bound() {
-        let deducted = |overhead: u64| burst_of((60 + overhead) * MIB, 60 * MIB, 64 * MIB) / MIB;
-        assert_eq!([10, 11, 20, 400].map(deducted), [0, 2, 14, 42]);
+    fn burst_deduction_allows_for_code_and_is_bounded() {
+        let deducted = |[limit, overhead, code]: [u64; 3]| burst_of((overhead * MIB, code * MIB), 0, limit * MIB) / MIB;
+        assert_eq!([[64, 13, 18], [64, 20, 18], [64, 20, 28], [64, 400, 18]].map(deducted), [0, 7, 14, 42]);
+        assert_eq!([[16, 10, 45], [256, 25, 45]].map(deducted), [0, 0]);
     }
 
     #[test]

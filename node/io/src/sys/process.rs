@@ -4,9 +4,7 @@ use crate::sys::os;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-pub use os::{
-    anonymous_bytes, cpu_time, decline_huge_pages, open_files, resident_bytes, separate_heaps, yield_to_workers,
-};
+pub use os::{cpu_time, decline_huge_pages, open_files, resident_bytes, separate_heaps, yield_to_workers};
 
 /// Sets the umask so that new files are accessible only to their owner. Some of them contain password hashes.
 pub fn keep_files_private() {

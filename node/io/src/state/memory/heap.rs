@@ -1,6 +1,6 @@
 //! Returns the heap's free memory to the system: by trimming, and by moving the collections that fragment it.
 
-use crate::sys::{os, process};
+use crate::sys::os;
 use dcache_core::{Node, Relocation};
 use std::ops::RangeInclusive;
 use std::time::{Duration, Instant};
@@ -65,7 +65,7 @@ impl Backoff {
         if self.ended_at.elapsed() < self.interval {
             return;
         }
-        let overhead = || process::anonymous_bytes().saturating_sub(core.memory().0);
+        let overhead = || os::anonymous_and_file_bytes().0.saturating_sub(core.memory().0);
         let before = overhead();
         release();
         let has_helped = before > overhead() + KEPT_BYTES / 4;

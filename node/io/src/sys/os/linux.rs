@@ -29,10 +29,10 @@ pub fn resident_bytes() -> u64 {
     resident_and_shared_bytes().0
 }
 
-/// Returns the bytes of resident memory that no file backs, or 0 if `/proc` is not mounted.
-pub fn anonymous_bytes() -> u64 {
+/// Returns the bytes of resident memory that no file backs and the remaining ones, or zeros if `/proc` is not mounted.
+pub fn anonymous_and_file_bytes() -> (u64, u64) {
     let (resident, shared) = resident_and_shared_bytes();
-    resident.saturating_sub(shared)
+    (resident.saturating_sub(shared), shared)
 }
 
 /// Returns the bytes of this process that are in swap, if known.

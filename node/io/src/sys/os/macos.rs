@@ -30,8 +30,8 @@ pub fn resident_bytes() -> u64 {
 }
 
 /// The physical footprint is the process's dirty memory, including pages that the system has compressed.
-pub fn anonymous_bytes() -> u64 {
-    resource_usage().ri_phys_footprint
+pub fn anonymous_and_file_bytes() -> (u64, u64) {
+    (resource_usage().ri_phys_footprint, 0)
 }
 
 /// macOS does not report swap per process.
