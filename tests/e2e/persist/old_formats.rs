@@ -72,6 +72,10 @@ fn every_data_directory_format_opens_intact() {
             let pruned = node.ok(&home, &["apply", "-f", file.to_str().unwrap(), "--prune", "--yes", "-o", "name"]);
             assert_eq!(pruned.text(), "namespace/declared\n");
         }
+        if format.ends_with("format-1-level-9") {
+            let pages = node.ok(&home, &["namespace", "show", "pages", "-o", "json"]).json();
+            assert_eq!([&pages["spec"]["compress"], &pages["spec"]["reads"]], ["auto", "zone"]);
+        }
         let failure_timeout_ms = if format.ends_with("format-1-failure-timeout") { 15_000 } else { 1500 };
         assert_eq!(status["failureTimeoutMs"], failure_timeout_ms, "{format:?}");
         if has("settings") {

@@ -55,6 +55,20 @@ fn evicting_namespace_gets_a_higher_limit() {
 }
 
 #[test]
+fn compressed_namespace_shows_its_ratio() {
+    let home = Home::new();
+    let local = Local::start(&home, "ratio", 1);
+    home.ok(&words("namespace set pages --prefix page: --compress auto"));
+    let (mut client, value) = (client(&local, "web"), "<li>item</li>".repeat(300));
+    (0..300).for_each(|key| drop(client.request(&["SET", &format!("page:{key}"), &format!("{key}{value}")])));
+    let ratio = wait_until("all values are compressed", || {
+        let stats = &home.ok(&words("namespace show pages -o json")).json()["figures"]["compression"];
+        stats["ratio"].as_f64().filter(|_| stats["compressedItems"] == 300)
+    });
+    open(&home, "").press("9", &["ZSTD CPU%", &format!("{ratio:.1}x")]);
+}
+
+#[test]
 fn slow_command_leads_to_its_client() {
     let home = Home::new();
     let local = Local::start(&home, "slow", 1);

@@ -246,6 +246,23 @@ mod tests {
     }
 
     #[test]
+    fn compression_advice_sums_nodes_and_predicts_misses() {
+        let forecast = |name: &str, ratio: f64| CompressionForecast {
+            namespace: name.into(),
+            ratio,
+            original_bytes: 12 << 20,
+            memory_bytes: 12 << 20,
+            compressed_memory_bytes: (f64::from(12 << 20) / ratio) as u64,
+        };
+        let namespaces = vec![counted("pages", MissCounts::default(), &[(4, 1.0), (8, 0.6), (16, 0.5)])];
+        let forecasts = vec![forecast("pages", 2.0), forecast("images", 1.0), forecast("pages", 6.0)];
+        let setup = ClusterSetup { namespaces: &[], node_bytes: &[] };
+        let advice = advise(vec![NodeMisses { window_ms: 10_000, namespaces }], forecasts, Vec::new(), setup);
+        let [Suggestion { message, .. }] = &advice.items[..] else { panic!("{advice:?}") };
+        assert!(message.contains("pages 3.0x: 8") && message.contains("at least 40.0%"), "{message}");
+    }
+
+    #[test]
     fn each_namespace_gets_matching_suggestion() {
         let evicted = MissCounts { evicted: 100, evictions: 100, ..MissCounts::default() };
         let expired = MissCounts { expired: 80, new: 20, expired_soon: 40, ..MissCounts::default() };
