@@ -3,7 +3,7 @@
 use super::Rule;
 use super::codec::{Dictionary, Work};
 use super::survey::{GROUPS_MAX, GroupSample};
-use super::trial::{BETTER_SHARE, Trial};
+use super::trial::{BETTER_SHARE, BETTER_SHARE_WHEN_GROWN, Trial};
 use crate::stripe::StoredString;
 use crate::{Engine, NamespaceId};
 use std::sync::Arc;
@@ -65,6 +65,12 @@ struct Pass {
     stripes: usize,
     segments: Vec<(u32, u32)>,
     strings: Vec<StoredString>,
+}
+
+impl Group {
+    fn has_doubled(&self, sample: &GroupSample) -> bool {
+        sample.original_bytes > 2 * self.tried_bytes
+    }
 }
 
 impl Totals {
@@ -141,7 +147,7 @@ impl Job {
             };
             group.tried_bytes = group.tried_bytes.min(sample.original_bytes);
             let has_drifted = sample.stored_bytes as f64 * BETTER_SHARE > sample.original_bytes as f64 * group.share;
-            if has_drifted || sample.original_bytes > 2 * group.tried_bytes || self.is_retrial_due(&group, &now) {
+            if has_drifted || group.has_doubled(&sample) || self.is_retrial_due(&group, &now) {
                 self.trials.push((index, sample));
             }
             groups.push(group);
@@ -152,7 +158,8 @@ impl Job {
 
     fn try_group(&mut self, engine: &Engine, index: usize, sample: &GroupSample) {
         let (group, usage) = (&mut self.groups[index], engine.compression.usage(self.namespace));
-        let trial = Trial::run(engine, self.namespace, sample, group.dictionary.as_deref());
+        let better_share = if group.has_doubled(sample) { BETTER_SHARE_WHEN_GROWN } else { BETTER_SHARE };
+        let trial = Trial::run(engine, self.namespace, sample, group.dictionary.as_deref(), better_share);
         let stored_share = sample.stored_bytes as f64 / sample.original_bytes as f64;
         (group.tried, group.tried_bytes, group.share) =
             (self.surveyed, sample.original_bytes, stored_share.max(trial.share));

@@ -60,7 +60,7 @@ impl Engine {
             if is_late() {
                 return None;
             }
-            let trial = Trial::run(self, namespace, &group, None);
+            let trial = Trial::run(self, namespace, &group, None, 1.0);
             if let Some(dictionary) = trial.replacement {
                 estimate.saved_bytes +=
                     group.stored_bytes.saturating_sub((group.original_bytes as f64 * trial.share) as u64);

@@ -9,7 +9,7 @@ use crate::{Engine, NamespaceId};
 const SAMPLE_BYTES: usize = 512 << 10;
 
 /// Number of values that a trial reads even if they are larger than that.
-const SAMPLE_VALUES_MIN: usize = 24;
+const SAMPLE_VALUES_MIN: usize = 32;
 
 /// The lengths of the pieces from which dictionaries are assembled. The better result is kept.
 const PIECE_BYTES: [u32; 2] = [256, 1536];
@@ -21,6 +21,10 @@ const USEFUL_SHARE: f64 = 0.94;
 /// in the headroom that `budget/admission.rs` keeps.
 pub const BETTER_SHARE: f64 = 0.94;
 
+/// Replaces `BETTER_SHARE` when a group has doubled. Recompression then costs no more than the growth did, and keeping the
+/// best of several dictionaries makes the ratio more repeatable.
+pub const BETTER_SHARE_WHEN_GROWN: f64 = 0.98;
+
 /// The outcome for one group.
 pub struct Trial {
     /// A dictionary that is clearly better than the current one, and saves more than its own size.
@@ -30,7 +34,13 @@ pub struct Trial {
 }
 
 impl Trial {
-    pub fn run(engine: &Engine, namespace: NamespaceId, group: &GroupSample, current: Option<&Dictionary>) -> Trial {
+    pub fn run(
+        engine: &Engine,
+        namespace: NamespaceId,
+        group: &GroupSample,
+        current: Option<&Dictionary>,
+        better_share: f64,
+    ) -> Trial {
         let (mut values, mut bytes) = (Vec::new(), 0);
         for (stripe, string) in &group.values {
             let value = engine.stripes[*stripe].lock().read_string(namespace, string);
@@ -51,7 +61,9 @@ impl Trial {
             .take_while(|(share, _)| *share < 1.0)
             .min_by(|a, b| a.0.total_cmp(&b.0));
         let pays = |(after, new): &(f64, Dictionary)| {
-            *after < before * BETTER_SHARE && (before - after) * group.original_bytes as f64 > new.bytes() as f64
+            *after < USEFUL_SHARE
+                && *after < before * better_share
+                && (before - after) * group.original_bytes as f64 > new.bytes() as f64
         };
         let (share, replacement) = best.filter(pays).unzip();
         Trial { replacement, share: share.unwrap_or(before) }
