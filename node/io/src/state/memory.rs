@@ -38,7 +38,7 @@ const BURST_BYTES_MAX: u64 = 64 << 20;
 const BURST_SAMPLES: u64 = 16;
 
 /// The distance from the documented bound that is kept for the growth between two samples.
-const HEADROOM_BYTES: u64 = 4 << 20;
+const HEADROOM_BYTES: u64 = 6 << 20;
 
 /// Number of consecutive samples that must show an excess before it counts, so that a brief large request evicts
 /// nothing.
@@ -112,11 +112,11 @@ impl Deduction {
         if std::mem::replace(&mut self.bytes, bytes) > 0 || bytes > 0 {
             core.set_outside_bytes(bytes);
         }
-        // Most of the mapped code has only run during startup.
-        if taken + code > limit + limit * OVERHEAD_PERCENT / 100
-            && self.unmapped_at.is_none_or(|at| at.elapsed() > UNMAP_INTERVAL)
-            && code > CODE_BYTES
-        {
+        // Much of the mapped code has run only once, for example during startup.
+        let spare = (limit + granted_overhead(limit)).saturating_sub(taken + code);
+        let is_in_the_way =
+            code > CODE_BYTES + HEADROOM_BYTES && spare < CODE_BYTES || code > CODE_BYTES && spare < HEADROOM_BYTES / 2;
+        if is_in_the_way && self.unmapped_at.is_none_or(|at| at.elapsed() > UNMAP_INTERVAL) {
             os::unmap_code();
             self.unmapped_at = Some(Instant::now());
         }
@@ -142,10 +142,13 @@ fn outside_max(buffered: u64, limit: u64) -> u64 {
 /// Mapped `code` takes most of what the bound grants a small node. Below 64 MiB it counts less and less, because too
 /// little would be left for entries.
 fn burst_of((taken, code): (u64, u64), engine: u64, limit: u64) -> u64 {
-    let granted = limit * OVERHEAD_PERCENT / 100 + CODE_BYTES;
-    let within_bound = granted.saturating_sub(code.min(CODE_BYTES + HEADROOM_BYTES) + HEADROOM_BYTES);
+    let within_bound = granted_overhead(limit).saturating_sub(code.min(CODE_BYTES + HEADROOM_BYTES) + HEADROOM_BYTES);
     let above_bound = taken.saturating_sub(engine + within_bound.max((64u64 << 20).saturating_sub(limit) / 3));
     above_allowance(taken, engine, limit).max(above_bound).min(burst_max(limit))
+}
+
+fn granted_overhead(limit: u64) -> u64 {
+    limit * OVERHEAD_PERCENT / 100 + CODE_BYTES
 }
 
 fn burst_max(limit: u64) -> u64 {
@@ -182,7 +185,7 @@ mod tests {
     #[test]
     fn burst_deduction_allows_for_code_and_is_bounded() {
         let deducted = |[limit, overhead, code]: [u64; 3]| burst_of((overhead * MIB, code * MIB), 0, limit * MIB) / MIB;
-        assert_eq!([[64, 13, 18], [64, 20, 18], [64, 20, 28], [64, 400, 18]].map(deducted), [0, 7, 14, 42]);
+        assert_eq!([[64, 13, 18], [64, 20, 18], [64, 20, 28], [64, 400, 18]].map(deducted), [0, 7, 16, 42]);
         assert_eq!([[16, 10, 45], [256, 25, 45]].map(deducted), [0, 0]);
     }
 
