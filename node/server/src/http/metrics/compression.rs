@@ -1,4 +1,4 @@
-//! Metrics of the namespaces that hold compressed values.
+//! Metrics of compression, by namespace.
 
 use super::table::MetricKind::{Counter, Gauge};
 use super::table::Metrics;
@@ -19,7 +19,8 @@ pub fn namespace_metrics(metrics: &mut Metrics, report: &NodeReport) {
         namespaces().for_each(|(namespace, stats)| metric.add(&[("namespace", namespace)], value_of(&stats)));
     }
     let metric = metrics.begin("dcache_compression_cpu_seconds_total", Counter, "Estimated CPU time of compression.");
-    for (namespace, stats) in namespaces() {
+    // A counter starts at zero, so that its first increase is not lost.
+    for (namespace, stats) in report.namespaces.iter().map(|it| (&*it.name, it.compression.unwrap_or_default())) {
         let times = [
             ("compress", stats.compress_cpu_us),
             ("decompress", stats.decompress_cpu_us),
