@@ -14,7 +14,12 @@ fn value(number: u64) -> String {
 /// Returns the numbers of the keys that were stored.
 fn write(client: &mut RespClient, numbers: Range<u64>) -> Vec<u64> {
     client.send(&numbers.clone().flat_map(|n| request(&["SET", &format!("page:{n}"), &value(n)])).collect::<Vec<_>>());
-    numbers.filter(|_| client.reply() == b"+OK\r\n").collect()
+    let is_stored = |_: &u64| {
+        let reply = String::from_utf8(client.reply()).unwrap();
+        assert!(reply == "+OK\r\n" || reply.starts_with("-OOM"), "{reply}");
+        reply.starts_with('+')
+    };
+    numbers.filter(is_stored).collect()
 }
 
 fn assert_intact(node: &Node, numbers: &[u64], step: &str) {
@@ -45,7 +50,8 @@ fn advice_predicts_the_reported_ratio() {
     assert!(ratio > 4.0 && (predicted / ratio - 1.0).abs() < 0.15, "predicted {predicted}, got {ratio}");
     assert!(node.ok(&home, &["namespace", "show", "default"]).text().contains(&format!("auto, ratio {ratio:.2}")));
     assert!(node.get("/metrics").1.contains("dcache_compression_items{namespace=\"default\"} 5000"));
-    node.ok(&home, &["namespace", "set", "default", "--compress", "off"]);
+    let off = || node.ok(&home, &["namespace", "set", "default", "--compress", "off"]).stderr;
+    assert_eq!([off(), off()].map(|stderr| stderr.contains("loses the keys that no longer fit")), [true, false]);
     assert_intact(&node, &stored, "turning compression off");
 }
 

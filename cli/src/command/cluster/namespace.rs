@@ -251,15 +251,15 @@ async fn set(app: &App, control: &Control, args: &NamespaceSet) -> Result<Exit> 
     carry_out(app, control, before, after).await
 }
 
-/// Validates the change from `before` to `spec`, and warns about settings that will have no effect in this cluster.
+/// Validates the change from `before` to `spec`, and prints its warnings.
 async fn check(app: &App, control: &Control, before: Option<&NamespaceSpec>, spec: &NamespaceSpec) -> Result<()> {
     spec.check().map_err(|why| CliError::usage(format!("invalid settings for namespace {}", spec.name)).why(why))?;
     // The node repeats this check, so it can be skipped if the caller may not read the status.
     let Ok(status) = control.cluster().await else { return Ok(()) };
     let shape = ClusterShape::of(&status);
     spec.check_fit(before, shape).map_err(CliError::usage)?;
-    for misfit in spec.misfits(shape) {
-        app.out.status(&format!("{} {}", paint(Style::Yellow, "▲"), clean(&misfit.message)));
+    for warning in spec.warnings(before, shape) {
+        app.out.status(&format!("{} {}", paint(Style::Yellow, "▲"), clean(&warning)));
     }
     Ok(())
 }

@@ -5,6 +5,7 @@
 
 use super::{Match, NamespaceSpec, Reads};
 use crate::Share;
+use crate::compression::Compress;
 use crate::control::ClusterStatus;
 use crate::persist::Persist;
 use crate::size::format_size;
@@ -134,6 +135,16 @@ impl NamespaceSpec {
             min_in_sync: self.min_in_sync.map(|least| least.min(kept.saturating_add(1))),
             ..self.clone()
         }
+    }
+
+    /// Returns the warnings for a change from `before` to this spec.
+    pub fn warnings(&self, before: Option<&NamespaceSpec>, shape: ClusterShape) -> Vec<String> {
+        let mut warnings: Vec<_> = self.misfits(shape).into_iter().map(|misfit| misfit.message).collect();
+        if self.compress == Compress::Off && before.is_some_and(|before| before.compress != Compress::Off) {
+            warnings
+                .push("without compression, a node that restarts or joins loses the keys that no longer fit".into());
+        }
+        warnings
     }
 
     /// Checks that this spec adds no impossible setting to `before`, the namespace's current spec. An impossible

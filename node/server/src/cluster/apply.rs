@@ -67,7 +67,7 @@ fn change_set(
             return Err(format!("namespace {name} is declared twice"));
         }
         spec.check_fit(before, shape)?;
-        remarks.extend(spec.misfits(shape).iter().map(|misfit| format!("namespace {name}: {}", misfit.message)));
+        remarks.extend(spec.warnings(before, shape).iter().map(|warning| format!("namespace {name}: {warning}")));
         if before != Some(spec) {
             set.namespaces.push(spec.clone());
         }
