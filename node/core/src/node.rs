@@ -341,7 +341,7 @@ impl Node {
         self.view.of_worker(worker)
     }
 
-    /// Runs one step of background work, bounded to about 0.15 ms: expiring entries in this worker's stripes,
+    /// Runs one step of background work, typically about 0.1 ms: expiring entries in this worker's stripes,
     /// dropping lost slots, and reclassifying entries after namespace changes. Each worker calls this every 10 ms, and
     /// less often while the node is idle.
     ///

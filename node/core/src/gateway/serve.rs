@@ -1,4 +1,5 @@
-//! Execution of forwarded requests and local fragments. A request runs only if this node owns all of its keys.
+//! Execution of forwarded requests and local fragments. Except for replica reads, a request runs only if this node
+//! owns all of its keys.
 
 use super::admit::serve_in_turn;
 use super::{apply_barrier, blocking, replica_wait, scripts, watched, zone};

@@ -85,7 +85,7 @@ impl Engine {
         }
         let may_exceed =
             writer == Writer::Replica || writer == Writer::Import && self.compression.is_enabled(namespace);
-        let exceeds = || may_exceed && self.budget.is_short_of_outside(namespace, bytes);
+        let exceeds = || may_exceed && self.budget.is_blocked_by_overhead(namespace, bytes);
         let unreserved = || (self.stripes[stripe].lock(), None);
         if exceeds() {
             return Ok(unreserved());
@@ -158,7 +158,7 @@ impl Budget {
     }
 
     /// Returns whether only the memory used outside the engine blocks a write, and nothing can be evicted for it.
-    fn is_short_of_outside(&self, namespace: NamespaceId, bytes: u64) -> bool {
+    fn is_blocked_by_overhead(&self, namespace: NamespaceId, bytes: u64) -> bool {
         let wanted = bytes + self.segment_bytes_max;
         self.arena.free_bytes() < wanted
             && self.arena.free_with_outside_bytes() >= wanted

@@ -60,7 +60,7 @@ pub struct Dictionary {
 impl Dictionary {
     /// Trains a dictionary from pieces of `piece_bytes`. Returns `None` if there are too few samples.
     ///
-    /// The crate's safe function searches for parameters, which takes ten times as long and 10 MiB.
+    /// The crate's safe function searches for parameters, which is much slower.
     #[allow(unsafe_code)]
     pub fn train(samples: &[Vec<u8>], piece_bytes: u32) -> Option<Dictionary> {
         let (bytes, lengths): (Vec<u8>, Vec<usize>) = (samples.concat(), samples.iter().map(Vec::len).collect());

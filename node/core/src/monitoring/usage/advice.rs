@@ -1,8 +1,8 @@
 //! Suggests more memory, less memory, compression or a longer TTL for each namespace, with the command that applies
 //! the change.
 //!
-//! To rule out chance, a gain must be at least three times its standard error. If there is not enough data, the report
-//! says what is missing.
+//! To rule out chance, a gain in hits must be at least three times its standard error. If there is not enough data, the
+//! report says what is missing.
 
 use super::curve::{self, SAMPLED_MIN};
 use super::misses;
