@@ -8,7 +8,7 @@ pub const AGES: usize = 58;
 
 const FREQUENCIES: usize = 6;
 /// Number of reuse interval classes, which cover up to 4^14 ticks (three days).
-const INTERVALS: usize = 14;
+pub const INTERVALS: usize = 14;
 pub const CLASSES: usize = 1 + FREQUENCIES * INTERVALS;
 
 /// Returns the bucket for an age in ticks.

@@ -11,7 +11,7 @@
 //! Learning depends only on the requests, not on the cache's contents. All stripes of a namespace and `auto`'s shadows
 //! therefore share one learner, which takes about 290 KiB.
 
-use super::class::{AGES, CLASSES, Class, age_bucket, age_position, bucket_start, step};
+use super::class::{AGES, CLASSES, Class, INTERVALS, age_bucket, age_position, bucket_start, step};
 use crate::policy::sample::{HELD_MAX, is_sampled};
 use std::sync::Arc;
 
@@ -27,16 +27,25 @@ const LATER_LESSON: u32 = TRACKS as u32 / 16;
 /// Number of hits and ends after which all counts are halved.
 const MEMORY: u32 = 2 * TRACKS as u32;
 
-/// Weight of each class's prior, in observations. The prior is the age distribution of all classes combined.
+/// Weight of the prior of a *family*, the classes with the same access count, in observations. The prior is the age
+/// distribution of all classes combined.
 const PRIOR: f32 = 30.0;
 
-/// The work of one step of an update, which a request waits for.
+/// Weight of a class's prior, in hits at each age. The prior is the hit rate of its family.
+const PRIOR_HITS: f32 = 1.0;
+
+/// Number of tracks counted in one step of an update, which a request waits for. Each later step computes one family.
 const TRACKS_PER_STEP: usize = 2048;
-const CLASSES_PER_STEP: usize = 8;
 
 /// The factor by which a density is discounted per age bucket. If the workload changes, older entries lose their value
 /// first.
 const AGE_DISCOUNT: f32 = 0.966;
+
+/// The factor by which an expected hit is discounted per age bucket that it lies ahead, because it is less certain.
+const WAIT_DISCOUNT: f32 = 0.85;
+
+/// The factor by which a density rises from one family to the next. Evicting an entry may also lose its history.
+const HISTORY_BONUS: f32 = 1.06;
 
 #[derive(Clone, Copy, Debug, Default)]
 struct Track {
@@ -200,43 +209,61 @@ impl Update {
                 let total = decayed(*ended + *open);
                 (*ended, *open) = (total - *open, total);
             }
-            let sum = |rows: &AgeCounts| std::array::from_fn(|age| rows.iter().map(|row| row[age]).sum());
-            self.prior = [sum(hits), sum(&self.rows)];
+            self.prior = [sum(hits, &[0.0; AGES]), sum(&self.rows, &[0.0; AGES])];
             let weight = PRIOR / self.prior.as_flattened().iter().sum::<f32>().max(1.0);
             self.prior.as_flattened_mut().iter_mut().for_each(|count| *count *= weight);
         }
-        for (row, hits) in self.rows.iter_mut().zip(hits.iter()).skip(self.classes).take(CLASSES_PER_STEP) {
-            let plus = |own: &[f32; AGES], prior: &[f32; AGES]| std::array::from_fn(|age| own[age] + prior[age]);
-            *row = by_age(&plus(hits, &self.prior[0]), &plus(row, &self.prior[1]));
+        let family = self.classes..self.classes + if self.classes == 0 { 1 } else { INTERVALS };
+        let bonus = HISTORY_BONUS.powi((family.end / INTERVALS) as i32);
+        self.classes = family.end;
+        let (hits, rows) = (&hits[family.clone()], &mut self.rows[family]);
+        let common = hit_rates(&sum(hits, &self.prior[0]), &sum(rows, &self.prior[1]), &[0.0; AGES]);
+        let (of_family, is_only_class) = (densities(&common, bonus), rows.len() == 1);
+        for (row, hits) in rows.iter_mut().zip(hits) {
+            let has_own_data = !is_only_class && *row != [0.0; AGES];
+            *row = if has_own_data { densities(&hit_rates(hits, row, &common), bonus) } else { of_family };
         }
-        self.classes += CLASSES_PER_STEP;
         (self.classes >= CLASSES).then(|| Arc::new(self.rows))
     }
 }
 
-/// Computes one class's densities from its hits and ends per age.
-///
-/// The hit rate at each age is hits / time at risk. From a given age, keeping the entry until some later age yields an
-/// expected number of hits over an expected time. The density is the best such ratio, because an entry is evicted once
-/// its value has dropped.
-fn by_age(hits: &[f32; AGES], ends: &[f32; AGES]) -> [f32; AGES] {
-    let (mut chance, mut stay) = ([0.0; AGES], [0.0; AGES]);
-    let mut older = 0.0;
+fn sum(rows: &[[f32; AGES]], prior: &[f32; AGES]) -> [f32; AGES] {
+    std::array::from_fn(|age| prior[age] + rows.iter().map(|row| row[age]).sum::<f32>())
+}
+
+/// Returns the hits per tick at risk at each age. Where there are few observations, the result is close to `prior`.
+fn hit_rates(hits: &[f32; AGES], ends: &[f32; AGES], prior: &[f32; AGES]) -> [f32; AGES] {
+    let (mut rates, mut older) = ([0.0; AGES], 0.0);
     for age in (0..AGES).rev() {
         let width = bucket_start(age + 1) - bucket_start(age);
+        let (prior_hits, prior_time) =
+            if prior[age] > 0.0 { (PRIOR_HITS, PRIOR_HITS / prior[age]) } else { (0.0, 0.0) };
         // The lower bound covers rounding errors in the sum.
-        let rate = hits[age] / (f32::max(older, 0.1) * width);
+        rates[age] = (hits[age] + prior_hits) / f32::max(older * width + prior_time, 0.1 * width);
         older += ends[age];
+    }
+    rates
+}
+
+/// Computes one class's densities from its hit rates, and multiplies them by `scale`.
+///
+/// From a given age, keeping the entry until some later age yields an expected number of hits over an expected time.
+/// The density is the best such ratio, because an entry is evicted once its value has dropped.
+fn densities(rates: &[f32; AGES], mut scale: f32) -> [f32; AGES] {
+    let (mut chance, mut stay) = ([0.0; AGES], [0.0; AGES]);
+    for (age, &rate) in rates.iter().enumerate() {
+        let width = bucket_start(age + 1) - bucket_start(age);
         chance[age] = if rate > 0.0 { -(-rate * width).exp_m1() } else { 0.0 };
         stay[age] = if rate > 0.0 { chance[age] / rate } else { width };
     }
     let last_hit = chance.iter().rposition(|chance| *chance > 0.0).unwrap_or(0);
-    let mut discount = 1.0;
     std::array::from_fn(|from| {
-        discount *= AGE_DISCOUNT;
+        scale *= AGE_DISCOUNT;
+        let mut weight = scale;
         let (mut hits, mut time, mut alive, mut best) = (0.0f32, 0.0f32, 1.0f32, 0.0f32);
         for age in from..last_hit + 1 {
-            hits += alive * chance[age];
+            hits += alive * chance[age] * weight;
+            weight *= WAIT_DISCOUNT;
             time += alive * stay[age];
             best = best.max(hits / time);
             alive *= 1.0 - chance[age];
@@ -245,7 +272,7 @@ fn by_age(hits: &[f32; AGES], ends: &[f32; AGES]) -> [f32; AGES] {
             }
         }
         // If no hits are expected, break the tie in favour of the younger entry.
-        best * discount + 1e-12 / bucket_start(from)
+        best + 1e-12 / bucket_start(from)
     })
 }
 
