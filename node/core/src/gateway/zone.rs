@@ -58,10 +58,8 @@ impl<'a> ZoneReader<'a> {
         command: &Command,
         (database, mut keys): (u16, impl Iterator<Item = &'k [u8]>),
     ) -> Option<ZoneReader<'a>> {
-        // A stale value would stay in a tracking client's cache, and would not abort a transaction after `WATCH`.
-        let needs_primary = state.tracking.is_some() || state.transaction.is_some() || state.unfinished_exec.is_some();
         let is_allowed = |key| node.replication().reads_in_zone(view.namespace_of(database, key));
-        if needs_primary || !keys.all(is_allowed) || !runs_on_replicas(command) {
+        if state.needs_primary() || !keys.all(is_allowed) || !runs_on_replicas(command) {
             return None;
         }
         let written_until = state.order.as_ref().map_or(Some(Duration::ZERO), |order| order.written_until())?;

@@ -163,6 +163,12 @@ impl ClientState {
         self.order.as_ref().is_some_and(|order| order.is_open())
     }
 
+    /// Returns whether replicas must not serve the client's reads. A stale value would stay in a tracking client's cache,
+    /// and would not abort a transaction after `WATCH`.
+    pub(crate) fn needs_primary(&self) -> bool {
+        self.tracking.is_some() || self.transaction.is_some() || self.unfinished_exec.is_some()
+    }
+
     pub(crate) fn set_tracking(&mut self, mode: Option<Mode>) {
         self.writer = mode.as_ref().map_or(0, |mode| mode.writer);
         self.tracking = mode.map(Box::new);

@@ -103,7 +103,7 @@ impl Request<'_> {
                 .all(|key| self.node.has_forwarded_writes(partition, self.view.slot_in(state.database, key), until))
         };
         // Check freshness first, because that keeps the polling active.
-        if !is_fresh() || !written_until.is_some_and(has_writes) {
+        if !is_fresh() || state.needs_primary() || !written_until.is_some_and(has_writes) {
             return false;
         }
         let start = out.len();

@@ -15,10 +15,10 @@ const REPLICA: usize = 1;
 const PRIMARY: usize = 2;
 
 /// Returns a cluster whose replica is fresh, and in which `a` and `b` are 1.
-fn cluster_with_primary_in(zone: &str) -> Cluster {
+fn cluster_with(reads: Reads, primary_zone: &str) -> Cluster {
     let mut metadata = fixture::metadata(3);
-    metadata.nodes.get_mut(&id(PRIMARY)).expect("a member").zone = zone.into();
-    metadata.namespaces.get_mut(DEFAULT).expect("it always exists").reads = Reads::Zone;
+    metadata.nodes.get_mut(&id(PRIMARY)).expect("a member").zone = primary_zone.into();
+    metadata.namespaces.get_mut(DEFAULT).expect("it always exists").reads = reads;
     let config = Configuration { generation: 1, term: 1, version: 1, ..fixture::copied(PRIMARY, REPLICA) };
     metadata.table.iter_mut().for_each(|partition| *partition = config.clone());
     let cluster = Cluster::of((0..3).map(|number| fixture::node(number, &metadata)).collect());
@@ -28,13 +28,13 @@ fn cluster_with_primary_in(zone: &str) -> Cluster {
     replicate(&cluster);
     assert_eq!(cluster.client(PRIMARY, Gateway).request("MSET a 1 b 1"), "+OK|");
     // The first read starts the polling.
-    cluster.client(REPLICA, Gateway).request("EXISTS a");
+    cluster.client(REPLICA, Gateway).request("GET a");
     replicate(&cluster);
     cluster
 }
 
 fn cluster() -> Cluster {
-    cluster_with_primary_in("z2")
+    cluster_with(Reads::Zone, "z2")
 }
 
 /// Delivers replication messages for 50 ms, which covers two polls but no resend.
@@ -73,7 +73,7 @@ fn replica_serves_reads_within_the_bound() {
 
 #[test]
 fn primary_in_the_zone_counts_as_local() {
-    let cluster = cluster_with_primary_in("z1");
+    let cluster = cluster_with(Reads::Zone, "z1");
     assert_eq!(cluster.client(GATEWAY, Gateway).request("GET a"), "$1|1|");
     assert_eq!(near_and_far(&cluster), (0, 0));
 }
@@ -127,6 +127,18 @@ fn unreachable_replica_causes_no_error() {
         let cluster = cluster();
         cluster.broken.borrow_mut().insert(id(REPLICA), error);
         assert_eq!(cluster.client(GATEWAY, Memcached).memcached("get a c|"), "VALUE a 0 1|1|END|");
+    }
+}
+
+#[test]
+fn local_replica_never_serves_watched_or_tracked_keys() {
+    for reads in [Reads::Any, Reads::Zone] {
+        let cluster = cluster_with(reads, "z2");
+        cluster.client(PRIMARY, Gateway).request("SET a 2");
+        for (before, value) in [("PING", "|1|"), ("WATCH a", "|2|"), ("HELLO 3\r\nCLIENT TRACKING ON", "|2|")] {
+            let replies = cluster.client(REPLICA, Gateway).request(&format!("{before}\r\nGET a"));
+            assert!(replies.ends_with(value), "{reads:?}, {before}: {replies}");
+        }
     }
 }
 
