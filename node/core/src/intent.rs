@@ -158,7 +158,8 @@ impl Intents {
     #[inline]
     pub fn enter_free(&self, announcement: &Announcement, slot: u16) -> bool {
         announcement.slot.store(u32::from(slot) + 1, SeqCst);
-        self.counts.of(slot).load(SeqCst) == 0
+        // The slot's count is rarely in the CPU's cache.
+        !self.are_used() || self.counts.of(slot).load(SeqCst) == 0
     }
 
     /// Announces a command, or returns `None` if one of its `intents` conflicts with a claim other than the one that

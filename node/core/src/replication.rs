@@ -27,6 +27,7 @@ pub mod commit_wait;
 mod comparing;
 mod disk_recovery;
 pub mod disk_writes;
+mod due;
 pub mod effect;
 mod freshness;
 pub(crate) mod guard;
@@ -205,6 +206,7 @@ impl std::fmt::Debug for Proposals {
 struct Partitions {
     slots_each: u16,
     list: Box<[Partition]>,
+    due: due::Marks,
 }
 
 /// A pending request to read a full-sync chunk.
@@ -253,6 +255,8 @@ struct Partition {
     is_changed: AtomicBool,
     /// Set if the state machine may have work to do on the next tick.
     is_busy: AtomicBool,
+    /// The marks of all partitions, and the index of this one. See [`Partition::raise`].
+    due: Option<(due::Marks, usize)>,
     /// Set while changes are being captured for a file that is being written.
     is_tapped: AtomicBool,
     has_stale: AtomicBool,
@@ -451,7 +455,7 @@ impl Replication {
         let position = LogPosition { term: replica.configuration().term, seq };
         partition.is_unsettled.store(true, Relaxed);
         drop(state);
-        partition.is_busy.store(true, Relaxed);
+        partition.raise(&partition.is_busy);
         if key.is_some() || length > pacing::LARGE_BYTES {
             self.pacing.hurry();
         }
@@ -670,7 +674,7 @@ impl Replication {
         let seq = state.replica.as_mut()?.confirm(Duration::ZERO).ok()?;
         partition.is_unsettled.store(true, Relaxed);
         drop(state);
-        partition.is_busy.store(true, Relaxed);
+        partition.raise(&partition.is_busy);
         self.note_changed(number, partition);
         Some(seq)
     }
@@ -738,8 +742,12 @@ impl Replication {
 
 impl Partitions {
     fn new(count: u16) -> Partitions {
-        let list = (0..count).map(|number| Partition::new(PartitionId(number).slots(count))).collect();
-        Partitions { slots_each: SLOTS / count, list }
+        let due: due::Marks = (0..count).map(|_| AtomicBool::new(false)).collect();
+        let partition = |number: PartitionId| Partition {
+            due: Some((due.clone(), number.index())),
+            ..Partition::new(number.slots(count))
+        };
+        Partitions { slots_each: SLOTS / count, list: (0..count).map(PartitionId).map(partition).collect(), due }
     }
 }
 
@@ -765,6 +773,7 @@ impl Partition {
             is_unsettled: AtomicBool::new(false),
             is_changed: AtomicBool::new(false),
             is_busy: AtomicBool::new(false),
+            due: None,
             tick_after: AtomicU64::new(0),
             committed_by: AtomicU64::new(0),
             refused_keys: AtomicU64::new(0),

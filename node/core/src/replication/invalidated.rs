@@ -121,7 +121,7 @@ impl Replication {
             {
                 replica.note_lossy();
                 partition.fresh_at.store(0, Relaxed);
-                partition.is_busy.store(true, Relaxed);
+                partition.raise(&partition.is_busy);
             }
         }
     }

@@ -224,7 +224,7 @@ impl Replication {
         }
         partition.is_unsettled.store(true, Relaxed);
         drop(state);
-        partition.is_busy.store(true, Relaxed);
+        partition.raise(&partition.is_busy);
         self.note_changed(number, partition);
         Ok(Some(CommitWait { partition: number, term, seq, start: 0, end: 0, is_read: false }))
     }

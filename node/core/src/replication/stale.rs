@@ -35,7 +35,7 @@ impl Partition {
         let is_all = is_all || stale.is_some_and(|stale| stale.is_all);
         *stale = Some(StaleSweep { slot: self.slots.first.number(), from: 0, is_all, is_loss: is_loss && !is_all });
         // Set the flag under the lock, or it could race with a step that is finishing the sweep.
-        self.has_stale.store(true, Release);
+        self.raise(&self.has_stale);
     }
 
     fn drops_all(&self) -> bool {

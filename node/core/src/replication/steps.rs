@@ -296,7 +296,10 @@ impl Node {
         partition.addressee.store(replica.addressee().map_or(0, |node| node.0), Release);
         partition.is_unsettled.store(!is_settled(replica), Release);
         partition.in_sync.store(replica.configuration().in_sync.len().min(255) as u8, Relaxed);
-        partition.is_busy.store(!replica.is_idle(), Relaxed);
+        match replica.is_idle() {
+            true => partition.is_busy.store(false, Relaxed),
+            false => partition.raise(&partition.is_busy),
+        }
         let is_caught_up = is_same && serves && replica.commit() != before.2 && is_settled(replica);
         let tick_after = if is_caught_up && is_steady(replica) { now + TICK_PAUSE } else { Duration::ZERO };
         partition.tick_after.store(tick_after.as_micros() as u64, Relaxed);
@@ -430,14 +433,15 @@ impl Node {
     pub(crate) fn tick_replicas(&self, worker: usize, workers: usize, is_over: &dyn Fn() -> bool) -> bool {
         let Some(partitions) = self.replication.partitions.get() else { return false };
         let (mut is_busy, now) = (false, self.now());
-        let own = partitions.list.iter().enumerate().skip(worker).step_by(workers.max(1));
-        for (number, partition) in own.filter(|(_, partition)| partition.is_busy.load(Relaxed)) {
+        for (number, partition) in
+            partitions.due(worker, workers).filter(|(_, partition)| partition.is_busy.load(Relaxed))
+        {
             is_busy = true;
             if now >= Duration::from_micros(partition.tick_after.load(Relaxed)) {
-                self.step(PartitionId(number as u16), partition, |replica, now, out| replica.tick(now, out));
+                self.step(number, partition, |replica, now, out| replica.tick(now, out));
             }
         }
-        is_busy |= self.drop_some_stale(partitions.list.iter().skip(worker).step_by(workers.max(1)), is_over);
+        is_busy |= self.drop_some_stale(partitions.due(worker, workers).map(|(_, partition)| partition), is_over);
         self.read_chunks();
         self.read_unreplicated_chunks();
         if worker == 0 {
