@@ -50,7 +50,7 @@ mod tests;
 pub use blocking::{Blocked, Waited};
 pub use clients::listener_kind::ListenerKind;
 pub use clients::traced::TraceParent;
-pub use dcache_engine::Relocation;
+pub use dcache_engine::{Relocation, prefetch_address};
 pub use gateway::admit::Settled;
 pub use gateway::{Fanout, FanoutOutcome, Served};
 pub use monitoring::audited::Audited;

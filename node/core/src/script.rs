@@ -6,7 +6,7 @@
 //!
 //! Scripts can run for a long time, so they run on dedicated script threads ([`Machine::run_next`]), each with its own
 //! Lua state. While a script holds a slot, nothing else runs on that slot (see `attempt.rs`); other slots are unaffected.
-//! As a fast path, the worker that received a script runs it directly ([`Machine::run_here`]) if its slots are free and
+//! As a fast path, the worker that received a script runs it directly (`session/scripts.rs`) if its slots are free and
 //! it has repeatedly finished quickly. If it then takes too long or has to wait, it is undone and restarts on a thread.
 //!
 //! Scripts act through ordinary commands, so replication, events and memory limits apply as usual. Once a script

@@ -31,6 +31,7 @@ mod pipeline;
 mod plain;
 mod replica_read;
 mod request;
+mod scripts;
 mod span;
 #[cfg(test)]
 mod tests;
@@ -47,10 +48,13 @@ use crate::handlers::{ClientState, Replies};
 use crate::monitoring::held::HeldRequest;
 use crate::node::Node;
 use crate::replication::commit_wait::CommitWait;
+use crate::script::Machine;
 use crate::session::batch::{Batch, NextInBatch};
+use crate::view::View;
 use dcache_engine::TagHash;
 use dcache_protocol::namespace::DATABASES;
 use dcache_protocol::resp::reply::{Reply, Version};
+use parking_lot::MappedMutexGuard;
 use pipeline::{Pipelined, Pipelining};
 use plain::Common;
 use request::{Executed, Request};
@@ -188,13 +192,22 @@ impl Session {
     /// Runs the complete requests in `input` until one cannot be answered immediately. `input` must start at the first
     /// unconsumed byte.
     pub fn advance(&mut self, node: &Node, input: &[u8], out: &mut Vec<u8>) -> Advance {
+        self.advance_with(node, None, input, out)
+    }
+
+    /// Like [`Session::advance`], but runs short scripts on the worker's `machine` instead of returning them.
+    pub fn advance_with(
+        &mut self,
+        node: &Node,
+        mut machine: Option<&mut Machine>,
+        input: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Advance {
         if self.listener_kind == ListenerKind::Memcached {
             return self.advance_memcached(node, input, out);
         }
         node.mark_active();
-        let view = node.view_of_worker(self.worker);
-        self.state.database = view.database(self.state.database % DATABASES);
-        self.look_up(&view);
+        let mut view = self.current_view(node);
         let stats = node.stats().worker(self.worker);
         let sampler = node.sampler.worker(self.worker);
         let written = out.len();
@@ -210,7 +223,6 @@ impl Session {
             span.queue = span.since.saturating_sub(stalled.since);
         }
         let mut stalls = false;
-        let common = Common { node, view: &view, stats, sampler, bounds };
         let forwards = !view.owns_everything() && self.listener_kind == ListenerKind::Gateway && view.has_rounds();
         self.batch.is_wide = forwards;
         let step = loop {
@@ -252,6 +264,7 @@ impl Session {
                     break Step::Close;
                 }
             }
+            let common = Common { node, view: &view, stats, sampler, bounds };
             if self.pipelining.is_active() || forwards && self.batch.has_remote(node, &view) {
                 match self.run_pipelined(&common, input, &mut consumed, out) {
                     Pipelined::No => {}
@@ -263,6 +276,30 @@ impl Session {
             let may_be_plain = !is_watched && stalled.is_none();
             if may_be_plain && self.run_plain(&common, &mut span, input, &mut consumed, out, &mut commit_waits) {
                 span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input));
+                continue;
+            }
+            if may_be_plain
+                && let Some(machine) = &mut machine
+                && let Some(script) = self.local_script(&common, &span, &input[consumed..])
+            {
+                // The machine takes the worker's view for each command.
+                drop(view);
+                let reply =
+                    machine.run_in_batch(node, &script.job, script.command, self.batch.request(&input[consumed..]).1);
+                view = self.current_view(node);
+                let common = Common { node, view: &view, stats, sampler, bounds };
+
+                match self.finish_script(
+                    &common,
+                    &mut span,
+                    (script, reply),
+                    (input, &mut consumed),
+                    out,
+                    &mut commit_waits,
+                ) {
+                    Some(fanout) => break Step::Forward(fanout),
+                    None => span.slow.drain(..).for_each(|slow| note_slow(node, &self.client, slow, input)),
+                }
                 continue;
             }
             let (ahead, args) = self.batch.request(&input[consumed..]);
@@ -380,6 +417,15 @@ impl Session {
         stats.bytes_in.add(consumed as u64);
         stats.bytes_out.add(out.len().saturating_sub(written) as u64);
         Advance { consumed, step, commit_waits, held }
+    }
+
+    /// Takes the worker's view, and brings the client's database and permissions up to date with it.
+    #[inline(always)]
+    fn current_view<'a>(&mut self, node: &'a Node) -> MappedMutexGuard<'a, Arc<View>> {
+        let view = node.view_of_worker(self.worker);
+        self.state.database = view.database(self.state.database % DATABASES);
+        self.look_up(&view);
+        view
     }
 
     /// Returns whether [`Session::write_pushes`] has anything to write.

@@ -56,9 +56,9 @@ impl InProgress {
         self.order.leave_line();
     }
 
-    /// Records that the request ran a script, which may have written any key until `now`.
+    /// See [`RequestOrder::note_script`].
     pub fn note_script(&self, now: Duration) {
-        self.order.requests.lock().script_ended = now;
+        self.order.note_script(now);
     }
 }
 
@@ -78,6 +78,11 @@ impl RequestOrder {
     #[inline]
     pub fn is_open(&self) -> bool {
         self.open.load(Relaxed) > 0
+    }
+
+    /// Records that the client ran a script, which may have written any key until `now`.
+    pub fn note_script(&self, now: Duration) {
+        self.requests.lock().script_ended = now;
     }
 
     /// See [`InProgress::leave_line`].

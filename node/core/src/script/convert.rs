@@ -13,6 +13,16 @@ const REPLY_BYTES_MAX: usize = 512 << 20;
 /// Number of leading array items that are buffered while the array's length is counted.
 const ITEMS_KEPT: usize = 32;
 
+/// The names of the fields that give a table a special meaning. Creating a Lua string costs a protected call, so each
+/// state does it once.
+pub(super) struct ReplyFields([Value; 7]);
+
+impl ReplyFields {
+    pub fn new(lua: &Lua) -> Result<ReplyFields> {
+        lua.convert(["err", "ok", "double", "map", "set", "big_number", "verbatim_string"]).map(ReplyFields)
+    }
+}
+
 /// Creates the table `{err = text}`.
 pub(super) fn error_table(lua: &Lua, text: &[u8]) -> Result<Value> {
     let table = lua.create_table()?;
@@ -22,8 +32,8 @@ pub(super) fn error_table(lua: &Lua, text: &[u8]) -> Result<Value> {
 
 /// Appends a script's result as a reply. `own` is the RESP version that the script selected, which determines how
 /// booleans are encoded.
-pub(super) fn to_reply(value: &Value, own: Version, reply: &mut Reply<'_>) -> Result<()> {
-    write(value, own, reply, 0)
+pub(super) fn to_reply(value: &Value, own: Version, fields: &ReplyFields, reply: &mut Reply<'_>) -> Result<()> {
+    write(value, own, fields, reply, 0)
 }
 
 /// Replaces CR and LF with spaces, so that the text fits in a simple string or error.
@@ -44,7 +54,7 @@ fn truncated(number: f64) -> i64 {
     if (-TOO_MUCH..TOO_MUCH).contains(&number) { number as i64 } else { i64::MIN }
 }
 
-fn write(value: &Value, own: Version, reply: &mut Reply<'_>, depth: usize) -> Result<()> {
+fn write(value: &Value, own: Version, fields: &ReplyFields, reply: &mut Reply<'_>, depth: usize) -> Result<()> {
     if depth > DEPTH_MAX {
         write_error(b"ERR reached lua stack limit", reply);
         return Ok(());
@@ -58,25 +68,26 @@ fn write(value: &Value, own: Version, reply: &mut Reply<'_>, depth: usize) -> Re
         Value::Number(number) => reply.integer(truncated(*number)),
         Value::Boolean(is) if own == Version::Resp3 && reply.version() == Version::Resp3 => reply.boolean(*is),
         Value::Boolean(true) => reply.integer(1),
-        Value::Table(table) => return write_table(table, own, reply, depth),
+        Value::Table(table) => return write_table(table, own, fields, reply, depth),
         _ => reply.null(),
     }
     Ok(())
 }
 
-fn write_table(table: &Table, own: Version, reply: &mut Reply<'_>, depth: usize) -> Result<()> {
-    if let Value::String(text) = table.raw_get::<Value>("err")? {
+fn write_table(table: &Table, own: Version, fields: &ReplyFields, reply: &mut Reply<'_>, depth: usize) -> Result<()> {
+    let ReplyFields([err, ok, double, map, set, big_number, verbatim_string]) = fields;
+    if let Value::String(text) = table.raw_get::<Value>(err)? {
         write_error(&text.as_bytes(), reply);
         return Ok(());
     }
-    if let Value::String(text) = table.raw_get::<Value>("ok")? {
+    if let Value::String(text) = table.raw_get::<Value>(ok)? {
         let mut line = vec![b'+'];
         line.extend(in_line(&text.as_bytes()));
         line.extend_from_slice(b"\r\n");
         reply.raw(&line);
         return Ok(());
     }
-    match table.raw_get::<Value>("double")? {
+    match table.raw_get::<Value>(double)? {
         Value::Number(number) => {
             reply.double(number);
             return Ok(());
@@ -87,25 +98,25 @@ fn write_table(table: &Table, own: Version, reply: &mut Reply<'_>, depth: usize)
         }
         _ => {}
     }
-    if let Value::Table(map) = table.raw_get::<Value>("map")? {
+    if let Value::Table(map) = table.raw_get::<Value>(map)? {
         reply.map(map.pairs::<Value, Value>().count());
         for pair in map.pairs::<Value, Value>() {
             let (key, value) = pair?;
-            write(&key, own, reply, depth + 1)?;
-            write(&value, own, reply, depth + 1)?;
+            write(&key, own, fields, reply, depth + 1)?;
+            write(&value, own, fields, reply, depth + 1)?;
         }
         return Ok(());
     }
-    if let Value::Table(set) = table.raw_get::<Value>("set")? {
+    if let Value::Table(set) = table.raw_get::<Value>(set)? {
         reply.set(set.pairs::<Value, Value>().count());
-        return set.pairs::<Value, Value>().try_for_each(|pair| write(&pair?.0, own, reply, depth + 1));
+        return set.pairs::<Value, Value>().try_for_each(|pair| write(&pair?.0, own, fields, reply, depth + 1));
     }
-    if let Value::String(digits) = table.raw_get::<Value>("big_number")? {
+    if let Value::String(digits) = table.raw_get::<Value>(big_number)? {
         let digits = in_line(&digits.as_bytes());
         reply.big_number(&String::from_utf8_lossy(&digits));
         return Ok(());
     }
-    if let Value::Table(verbatim) = table.raw_get::<Value>("verbatim_string")?
+    if let Value::Table(verbatim) = table.raw_get::<Value>(verbatim_string)?
         && let (Value::String(format), Value::String(text)) =
             (verbatim.raw_get::<Value>("format")?, verbatim.raw_get::<Value>("string")?)
     {
@@ -127,8 +138,8 @@ fn write_table(table: &Table, own: Version, reply: &mut Reply<'_>, depth: usize)
         }
     }
     reply.array(count);
-    first.iter().try_for_each(|value| write(value, own, reply, depth + 1))?;
-    (ITEMS_KEPT + 1..=count).try_for_each(|index| write(&table.raw_get::<Value>(index)?, own, reply, depth + 1))
+    first.iter().try_for_each(|value| write(value, own, fields, reply, depth + 1))?;
+    (ITEMS_KEPT + 1..=count).try_for_each(|index| write(&table.raw_get::<Value>(index)?, own, fields, reply, depth + 1))
 }
 
 fn write_verbatim(format: &[u8], text: &[u8], reply: &mut Reply<'_>) {

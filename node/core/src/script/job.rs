@@ -226,7 +226,20 @@ impl Job {
         command: &'static Command,
         args: Args<'_>,
     ) -> Arc<Job> {
-        let (database, now) = (request.database, node.now());
+        Job::at(node.now(), node, view, request, command, args)
+    }
+
+    /// Like [`Job::of`], for a caller that has just read the clock.
+    #[inline]
+    pub(crate) fn at(
+        now: Duration,
+        node: &Node,
+        view: &View,
+        request: EncodedRequest,
+        command: &'static Command,
+        args: Args<'_>,
+    ) -> Arc<Job> {
+        let database = request.database;
         if args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec) {
             let (watched, requests) = transaction::parts_of(database, args);
             let footprint = Footprint::of(node, view, (database, request.is_one_slot), watched, requests);
@@ -260,6 +273,15 @@ impl Job {
 
     pub(crate) fn signal(now: Duration) -> Arc<Job> {
         Arc::new(Job::new(Kind::Signal, EncodedRequest::of_peer(DataHeader::new(0, 2), &[]), now))
+    }
+
+    pub(crate) fn has_started(&self) -> bool {
+        self.has_started.load(Relaxed)
+    }
+
+    /// Records how long the job's script has run, which decides whether workers may run it.
+    pub(crate) fn note_run(&self, took: Duration) {
+        self.script.iter().for_each(|script| script.note_run(took));
     }
 
     pub(super) fn holder(&self) -> Holder {

@@ -17,6 +17,7 @@ pub(super) use request::{Argument, NO_ARGUMENT};
 use super::THREADS_MAX;
 use super::attempt::Attempt;
 use super::cache::{SHORT, Sum};
+use super::convert::ReplyFields;
 use super::execute::Execution;
 use super::functions::{self, LoadedLibrary, Loading};
 use super::job::{AbortReason, Job};
@@ -280,6 +281,7 @@ fn compile_error(error: Error) -> String {
 pub(super) struct Interpreter {
     pub lua: Lua,
     launcher: Launcher,
+    fields: ReplyFields,
     environment: Table,
     run: Function,
     pub library_environment: Table,
@@ -376,7 +378,7 @@ impl Machine {
     pub(super) fn run(
         &mut self,
         target: &ScriptTarget,
-        name: &str,
+        name: Option<&str>,
         running: RunningScript,
         args: ScriptArgs<'_>,
         version: Version,
@@ -392,8 +394,18 @@ impl Machine {
         (!host.is_abandoned.take()).then_some(ended)
     }
 
-    fn run_in_state(&mut self, target: &ScriptTarget, name: &str, args: ScriptArgs<'_>, version: Version) -> Vec<u8> {
+    fn run_in_state(
+        &mut self,
+        target: &ScriptTarget,
+        name: Option<&str>,
+        args: ScriptArgs<'_>,
+        version: Version,
+    ) -> Vec<u8> {
         let own = Rc::clone(&self.host);
+        let name = || match target {
+            ScriptTarget::Function(_) => name.unwrap_or_default(),
+            ScriptTarget::Script(sum) => std::str::from_utf8(sum).unwrap_or_default(),
+        };
         let mut out = Vec::new();
         let result = self.state().and_then(|state| {
             let (run, function) = match target {
@@ -409,17 +421,17 @@ impl Machine {
             }
             let (is_ok, value) = state.launcher.run(&state.lua, run, function, args)?;
             if is_ok {
-                super::convert::to_reply(&value, own.version.get(), &mut Reply::new(&mut out, version))?;
+                super::convert::to_reply(&value, own.version.get(), &state.fields, &mut Reply::new(&mut out, version))?;
                 return Ok(());
             }
-            write_failure(&value, name, &mut Reply::new(&mut out, version))
+            write_failure(&value, name(), &mut Reply::new(&mut out, version))
         });
         if let Err(error) = result {
             out.clear();
             let text = match own.running.borrow().as_ref() {
                 // The script was aborted while its result was being processed.
                 Some(running) if running.job.end() != AbortReason::Not => stopped(&running.job).to_owned(),
-                _ => format!("ERR Error running script {name}, {error}"),
+                _ => format!("ERR Error running script {}, {error}", name()),
             };
             super::convert::write_error(text.as_bytes(), &mut Reply::new(&mut out, version));
         }
@@ -509,6 +521,7 @@ impl Interpreter {
         install(&lua, host.hook_triggers());
         Ok(Interpreter {
             launcher: Launcher::new(&lua)?,
+            fields: ReplyFields::new(&lua)?,
             lua,
             environment,
             run,

@@ -92,7 +92,7 @@ impl Machine {
             return false;
         };
         let attempt = job.attempt.lock().take();
-        if attempt.is_some_and(|attempt| self.run_attempt(&node, &job, attempt)) {
+        if attempt.is_some_and(|attempt| self.run_attempt(&node, &job, attempt, None)) {
             self.host.note_completed(job);
         }
         true
@@ -101,35 +101,63 @@ impl Machine {
     /// Runs a job on its client's worker between two batches, if it is a known short script and its slots are local and
     /// free. Returns `false` if the job has no result yet and must be passed to [`Node::submit`].
     pub fn run_here(&mut self, job: &Arc<Job>) -> bool {
-        if !job.script.as_ref().is_some_and(|script| script.is_short()) || job.has_started.load(Relaxed) {
-            return false;
+        let node = Arc::clone(&self.host.node);
+        self.attempt_here(&node, job).is_some_and(|attempt| self.run_attempt(&node, job, attempt, None))
+    }
+
+    /// Like [`Machine::run_here`], for a script that the session has just parsed and will time itself. Returns its reply.
+    pub(crate) fn run_in_batch(
+        &mut self,
+        node: &Node,
+        job: &Arc<Job>,
+        command: &'static Command,
+        args: Args<'_>,
+    ) -> Option<ScriptReply> {
+        let attempt = self.attempt_here(node, job)?;
+        match self.run_attempt(node, job, attempt, Some((command, args))).then(|| job.reply.take())? {
+            JobState::Finished(reply) => return Some(reply),
+            refused => job.reply.settle(refused),
         }
-        let (node, worker) = (Arc::clone(&self.host.node), self.host.worker);
-        let (attempt, grant) = {
-            let cx = Context {
-                node: &node,
-                view: &node.view_of_worker(worker),
-                thread: worker,
-                now: job.submitted,
-                wake: None,
-            };
-            Attempt::first(&cx, job, OnConflict::Fail)
-        };
-        grant == Grant::Granted && attempt.held.len() == job.slots.len() && self.run_attempt(&node, job, attempt)
+        None
+    }
+
+    /// Takes the slots of a job that this worker can run now.
+    fn attempt_here(&self, node: &Node, job: &Job) -> Option<Box<Attempt>> {
+        if !job.script.as_ref().is_some_and(|script| script.is_short()) || job.has_started() {
+            return None;
+        }
+        let thread = self.host.worker;
+        let cx = Context { node, view: &node.view_of_worker(thread), thread, now: job.submitted, wake: None };
+        let (attempt, grant) = Attempt::first(&cx, job, OnConflict::Fail);
+        (grant == Grant::Granted && attempt.held.len() == job.slots.len()).then_some(attempt)
     }
 
     /// Runs an attempt that holds its intents. Returns `true` if the job has its result.
-    fn run_attempt(&mut self, node: &Arc<Node>, job: &Arc<Job>, mut attempt: Box<Attempt>) -> bool {
+    fn run_attempt(
+        &mut self,
+        node: &Node,
+        job: &Arc<Job>,
+        mut attempt: Box<Attempt>,
+        in_batch: Option<(&'static Command, Args<'_>)>,
+    ) -> bool {
         if job.is_out_of_order() {
             job.reply.settle(JobState::OutOfOrder);
             return true;
         }
-        let (thread, now) = (self.host.worker, node.now());
+        let (thread, now) = (self.host.worker, if in_batch.is_some() { job.submitted } else { node.now() });
         node.scripts.begin(self.thread, job, now);
-        attempt.begin(&Context { node, view: &node.view_of_worker(thread), thread, now, wake: None });
+        let (view, database) = (node.view_of_worker(thread), job.request().database);
+        attempt.begin(&Context { node, view: &view, thread, now, wake: None });
+        // The database may have been pinned or unpinned since the request was planned.
+        let is_outdated = view.database(database % DATABASES) != database;
+        drop(view);
         self.host.now_ms.set(node.time.entry_ms(now));
         self.host.attempt.replace(Some(attempt));
-        let outcome = with_args(&job.request().bytes, |args| self.run_request(node, job, args));
+        let outcome = match in_batch {
+            _ if is_outdated => Some(ScriptOutcome::Refused(WireError::NotServing)),
+            Some((command, args)) => Some(self.run_script(node, job, database, command, args)),
+            None => with_args(&job.request().bytes, |args| self.run_request(node, job, args)),
+        };
         node.scripts.end(self.thread);
         let Some(mut attempt) = self.host.attempt.take() else { return false };
         let view = node.view_of_worker(thread);
@@ -142,7 +170,7 @@ impl Machine {
         };
         let outcome = outcome.unwrap_or(ScriptOutcome::Refused(WireError::Syntax));
         if attempt.remote_calls > 0 || self.host.is_worker() && matches!(outcome, ScriptOutcome::Refused(_)) {
-            job.script.iter().for_each(|script| script.note_run(Duration::MAX));
+            job.note_run(Duration::MAX);
         }
         let result = match outcome {
             ScriptOutcome::Replied(bytes) => {
@@ -170,12 +198,8 @@ impl Machine {
         attempt.conclude(&cx, job, result)
     }
 
-    fn run_request(&mut self, node: &Arc<Node>, job: &Arc<Job>, args: Args<'_>) -> ScriptOutcome {
+    fn run_request(&mut self, node: &Node, job: &Arc<Job>, args: Args<'_>) -> ScriptOutcome {
         let request = job.request();
-        // The database may have been pinned or unpinned since the request was planned.
-        if node.view_of_worker(self.host.worker).database(request.database % DATABASES) != request.database {
-            return ScriptOutcome::Refused(WireError::NotServing);
-        }
         let mut out = Vec::new();
         if args.get(0).and_then(PeerCommand::of) == Some(PeerCommand::Exec) {
             return self
@@ -213,9 +237,7 @@ impl Machine {
     fn note_duration(node: &Node, job: &Job, command: &'static Command, args: Args<'_>, started: Duration) {
         let request = job.request();
         let took = node.now().saturating_sub(started);
-        if let Some(script) = &job.script {
-            script.note_run(took);
-        }
+        job.note_run(took);
         if took >= node.slow.bounds().took {
             let stages = Stages::run(took);
             node.note_spike(command, took);
@@ -231,7 +253,7 @@ impl Machine {
     /// Runs a transaction that contains scripts or commands that carry data between nodes.
     fn run_transaction(
         &mut self,
-        node: &Arc<Node>,
+        node: &Node,
         job: &Arc<Job>,
         args: Args<'_>,
         out: &mut Vec<u8>,
@@ -259,7 +281,7 @@ impl Machine {
 
     fn run_queued(
         &mut self,
-        node: &Arc<Node>,
+        node: &Node,
         job: &Arc<Job>,
         queued: &QueuedRequest<'_>,
         out: &mut Vec<u8>,
@@ -283,7 +305,7 @@ impl Machine {
 
     fn run_script(
         &mut self,
-        node: &Arc<Node>,
+        node: &Node,
         job: &Arc<Job>,
         database: u16,
         command: &'static Command,
@@ -336,15 +358,10 @@ impl Machine {
         if let Some(name) = &name {
             job.set_function(name);
         }
-        let name = match &target {
-            ScriptTarget::Function(_) => name.as_deref(),
-            ScriptTarget::Script(sum) => std::str::from_utf8(sum).ok(),
-        };
-        let name = name.unwrap_or_default();
         let (state, is_one_slot, first_slot) =
             (state_of(request, database), request.is_one_slot, job.slots.first().copied());
         let running = RunningScript { job: Arc::clone(job), state, rules, is_one_slot, first_slot };
-        let reply = self.run(&target, name, running, ScriptArgs { request: args, keys }, request.version);
+        let reply = self.run(&target, name.as_deref(), running, ScriptArgs { request: args, keys }, request.version);
         reply.map_or(ScriptOutcome::Refused(WireError::NotServing), ScriptOutcome::Replied)
     }
 

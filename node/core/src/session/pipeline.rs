@@ -295,9 +295,9 @@ impl Session {
         }
     }
 
-    /// Reports a forwarded request to the error counters, the large-request log and the sampler.
+    /// Reports a completed request to the error counters, the large-request log and the sampler.
     #[inline]
-    fn observe(&self, common: &Common<'_>, ahead: &Ahead, args: Args<'_>, reply: &[u8]) {
+    pub(super) fn observe(&self, common: &Common<'_>, ahead: &Ahead, args: Args<'_>, reply: &[u8]) {
         if let (Some(b'-'), Some(command)) = (reply.first(), ahead.command) {
             common.stats.fail(command.id.into(), 1);
             common.node.record_error(self.worker, reply, Some(command), Some(&self.client));
@@ -310,7 +310,7 @@ impl Session {
         }
     }
 
-    fn request_of<'a>(&self, common: &Common<'a>, ahead: &'a Ahead, args: Args<'a>) -> Request<'a> {
+    pub(super) fn request_of<'a>(&self, common: &Common<'a>, ahead: &'a Ahead, args: Args<'a>) -> Request<'a> {
         let (Common { node, view, stats, .. }, Session { listener_kind, worker, .. }) = (*common, self);
         let (started, queue, listener_kind, worker) = (node.now(), Duration::ZERO, *listener_kind, *worker);
         let now_ms = node.time.entry_ms(started);

@@ -38,7 +38,7 @@ use crate::state::{BufferAccount, LARGE_BYTES, Shared};
 use crate::sys::waker::TaskNotify;
 use dcache_core::clients::Wake;
 use dcache_core::session::PAUSE;
-use dcache_core::{Fanout, FanoutOutcome, ListenerKind, Session, Step};
+use dcache_core::{ListenerKind, Session, Step};
 use std::cell::Cell;
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -496,8 +496,9 @@ impl Connection {
                 return (consumed, NextWait::Unblock);
             }
             let before = self.outbox.unwritten_bytes();
+            let (core, out) = (&self.shared.core, self.outbox.tail(&self.worker.spares));
             let advance =
-                self.session.advance(&self.shared.core, &input[consumed..], self.outbox.tail(&self.worker.spares));
+                self.session.advance_with(core, Some(&mut self.worker.machine.borrow_mut()), &input[consumed..], out);
             consumed += advance.consumed;
             if advance.consumed > 0 {
                 self.replies_are_large = self.outbox.unwritten_bytes() > before + LARGE_BYTES;
@@ -522,7 +523,6 @@ impl Connection {
                     self.outbox.seal();
                 }
                 Step::Forward(fanout) => {
-                    let Some(fanout) = self.run_short(fanout) else { continue };
                     self.outbox.push(self.worker.links.send(fanout, self.notify.clone(), &self.wake, &self.worker));
                 }
                 Step::Wait(blocked) => self.outbox.wait(blocked),
@@ -545,32 +545,6 @@ impl Connection {
                     self.sends_file = true;
                     return (consumed, NextWait::Close);
                 }
-            }
-        }
-    }
-
-    /// Runs the fan-out's script inline if it is short enough for this worker, and queues the reply. Returns the
-    /// fan-out if it still has to be sent.
-    fn run_short(&mut self, fanout: Fanout) -> Option<Fanout> {
-        if !fanout.job().is_some_and(|job| self.worker.run_short(job)) {
-            return Some(fanout);
-        }
-        match fanout.finish(&self.shared.core, Vec::new(), self.outbox.tail(&self.worker.spares)) {
-            FanoutOutcome::Done(commit_waits, held) => {
-                if !commit_waits.is_empty() {
-                    self.outbox.hold(commit_waits, held, &self.worker, &self.wake);
-                }
-                self.worker.flush_replication();
-                None
-            }
-            FanoutOutcome::Again(fanout) => Some(fanout),
-            FanoutOutcome::Wait(blocked) => {
-                self.outbox.wait(blocked);
-                None
-            }
-            FanoutOutcome::HangUp => {
-                self.outbox.is_cut = true;
-                None
             }
         }
     }

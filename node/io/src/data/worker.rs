@@ -71,7 +71,7 @@ pub struct Worker {
     /// The current batch of requests whose keys are prefetched together.
     pub round: Round,
     /// The script machine for scripts that are known to be short, which run inline on this worker.
-    machine: RefCell<Machine>,
+    pub machine: RefCell<Machine>,
     /// Signalled when there are writes to send to replicas.
     changed: Notify,
     is_flush_scheduled: Cell<bool>,
@@ -111,15 +111,10 @@ pub struct Scratch {
 }
 
 impl Worker {
-    /// Runs a script inline if it is short and no other job is ahead of it. Returns `true` if it ran and its reply is
-    /// ready.
-    pub fn run_short(&self, job: &Arc<Job>) -> bool {
-        self.machine.borrow_mut().run_here(job)
-    }
-
     /// Runs a job inline if it is a short script, and otherwise submits it.
     pub fn run_script(&self, job: &Arc<Job>, wake: &Wake) {
-        match self.run_short(job) {
+        let has_run = self.machine.borrow_mut().run_here(job);
+        match has_run {
             true => self.flush_replication(),
             false => self.shared.core.submit(self.index, job, wake.clone()),
         }

@@ -67,7 +67,10 @@ fn pop(class: usize) -> Option<*mut u8> {
     CACHE.with(|cache| {
         let block = Some(cache.lists[class].get()).filter(|block| !block.is_null())?;
         // SAFETY: `dealloc` has written the link.
-        cache.lists[class].set(unsafe { block.cast::<*mut u8>().read() });
+        let next = unsafe { block.cast::<*mut u8>().read() };
+        // Lua's garbage has often left the CPU's cache by the time that it is reused.
+        dcache_core::prefetch_address(next.addr());
+        cache.lists[class].set(next);
         cache.spare_bytes.set(cache.spare_bytes.get() + class * STEP);
         Some(block)
     })

@@ -53,7 +53,9 @@ impl Process {
         let (mut consumed, mut out, mut commit_waits) = (0, Vec::new(), Vec::new());
         loop {
             world.net.awake(self.index).await;
-            let advance = self.with(|core| session.advance(core, &input[consumed..], &mut out));
+            let advance = self.with(|core| {
+                session.advance_with(core, Some(&mut self.machine.borrow_mut()), &input[consumed..], &mut out)
+            });
             consumed += advance.consumed;
             commit_waits.extend(advance.commit_waits);
             self.schedule_flush();

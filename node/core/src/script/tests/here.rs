@@ -6,7 +6,8 @@ use crate::node::Node;
 use crate::script::job::Job;
 use crate::script::{Machine, Outside};
 use crate::session::Step;
-use crate::tests::fixture::{Cluster, hold, pass};
+use crate::tests::fixture::{Caller, Cluster, hold, pass};
+use dcache_protocol::resp::value::encode_request;
 use std::cell::RefCell;
 use std::sync::Arc;
 use std::time::Duration;
@@ -81,6 +82,42 @@ fn long_loop_is_undone_and_restarts_on_a_thread() {
         assert_eq!(run_here(&cluster, &job), None);
         assert_eq!(run_on_a_thread(&cluster, &job), ":17\r\n", "{slow}");
     }
+}
+
+/// Passes a pipeline to a session that has a worker's machine, and returns its output.
+fn advance(client: &mut Caller<'_>, requests: &[&[&str]]) -> (String, Step) {
+    let (mut input, mut out, mut machine) = (Vec::new(), Vec::new(), Machine::of_worker(&client.node, 0, OUTSIDE));
+    requests.iter().for_each(|args| encode_request(args, &mut input));
+    let step = client.session.advance_with(&client.node, Some(&mut machine), &input, &mut out).step;
+    (String::from_utf8_lossy(&out).replace("\r\n", "|"), step)
+}
+
+#[test]
+fn short_scripts_are_answered_within_their_batch() {
+    let (cluster, script) = (Cluster::new(1), "return redis.pcall('incr', KEYS[1])");
+    make_known(&cluster, script, "k");
+    let (mut client, call) = (cluster.client(0, ListenerKind::Gateway), ["EVAL", script, "1", "k"]);
+    client.run("CONFIG SET slowlog-log-slower-than 0");
+    let (replies, step) = advance(&mut client, &[&call, &call, &["SET", "k", "x"], &call]);
+    assert_eq!(replies, ":17|:18|+OK|-ERR value is not an integer or out of range|");
+    assert!(matches!(step, Step::NeedInput { .. }), "{step:?}");
+    assert_eq!(client.request("SLOWLOG GET 100").matches("|EVAL|").count(), 3);
+    let stats = client.request("INFO commandstats");
+    let line = stats.split('|').find(|line| line.starts_with("cmdstat_eval:calls=19,"));
+    assert!(line.is_some_and(|line| line.ends_with("failed_calls=1")), "{stats}");
+}
+
+#[test]
+fn restarted_script_is_not_overtaken() {
+    let cluster = Cluster::new(1);
+    let script = "local n = redis.call('incr', KEYS[1]) for i = 1, ARGV[1] or 0 do end return n";
+    (0..4).for_each(|_| make_known(&cluster, script, "k"));
+    let mut client = cluster.client(0, ListenerKind::Gateway);
+    let (_, step) = advance(&mut client, &[&["EVAL", script, "1", "k", "1e5"]]);
+    let Step::Forward(fanout) = step else { panic!("{step:?}") };
+    let (_, step) = advance(&mut client, &[&["EVAL", script, "1", "k"]]);
+    assert!(matches!(step, Step::BlockedByScript), "{step:?}");
+    assert_eq!(run_on_a_thread(&cluster, fanout.job().expect("a script")), ":65\r\n");
 }
 
 #[test]

@@ -1,0 +1,98 @@
+//! Runs short scripts within their client's batch, and writes their replies in place.
+//!
+//! Only a script that must wait, or restart on a script thread, becomes a [`Fanout`].
+
+use super::plain::Common;
+use super::request::Request;
+use super::span::Span;
+use super::{Replies, Session};
+use crate::access::AccessChecks;
+use crate::command::{Command, Gateway};
+use crate::gateway::Fanout;
+use crate::monitoring::stats::CommandOutcome;
+use crate::replication::commit_wait::CommitWait;
+use crate::route::{self, Route};
+use crate::script::{Job, ScriptReply};
+use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
+
+/// A client's script that this node will run.
+pub(super) struct LocalScript {
+    pub command: &'static Command,
+    pub job: Arc<Job>,
+}
+
+impl Session {
+    /// Returns the current request as a job, if it is a local script from an authorized client in no special mode.
+    pub(super) fn local_script(&mut self, common: &Common<'_>, span: &Span<'_>, input: &[u8]) -> Option<LocalScript> {
+        let (Common { node, view, stats, .. }, state) = (*common, &mut self.state);
+        let (ahead, args, bytes) = self.batch.remaining(input).next()?;
+        let command = ahead.command.filter(|command| command.gateway == Gateway::Script)?;
+        let (listener_kind, worker, started, queue, now_ms) =
+            (self.listener_kind, self.worker, span.since, span.queue, span.now_ms());
+        let request = Request {
+            node,
+            view,
+            stats,
+            listener_kind,
+            worker,
+            args,
+            ahead,
+            started,
+            queue,
+            now_ms,
+            defers_events: false,
+        };
+        let among = (state.database, request.place(command, state).map(|place| place.slot));
+        let is_usual = !state.is_special
+            && state.replies == Replies::All
+            && !state.has_open_requests()
+            && (matches!(state.access.limits, AccessChecks::None) || !request.is_refused(state));
+        if !is_usual || !matches!(route::route(view, listener_kind, command, args, among, started), Ok(Route::Local)) {
+            return None;
+        }
+        self.client.command.store(u32::from(command.id) + 1, Relaxed);
+        request.note_written(command, among, &mut state.written);
+        let job = Job::at(started, node, view, request.encoded_request(bytes.to_vec(), state), command, args);
+        Some(LocalScript { command, job })
+    }
+
+    /// Consumes the current request and writes the script's reply. If there is none yet, returns the fan-out that
+    /// waits for it.
+    pub(super) fn finish_script(
+        &self,
+        common: &Common<'_>,
+        span: &mut Span<'_>,
+        (LocalScript { command, job }, reply): (LocalScript, Option<ScriptReply>),
+        (input, consumed): (&[u8], &mut usize),
+        out: &mut Vec<u8>,
+        commit_waits: &mut Vec<CommitWait>,
+    ) -> Option<Fanout> {
+        let (Common { node, view, .. }, state, started) = (*common, &self.state, span.since);
+        let (ahead, args) = self.batch.request(&input[*consumed..]);
+        let at = *consumed..*consumed + ahead.bytes();
+        *consumed = at.end;
+        let Some(reply) = reply else {
+            let origin = Request { started, ..self.request_of(common, ahead, args) }.origin(command, state);
+            let has_started = job.has_started();
+            let fanout = Fanout::script(origin, job, command.first_key(args).is_none()).followed(&state.order);
+            // A job that restarts has left the queue of its slot, so later scripts could overtake it.
+            if has_started {
+                fanout.hold_back_later_requests();
+            }
+            return Some(fanout);
+        };
+        let start = out.len();
+        out.extend_from_slice(&reply.bytes);
+        commit_waits.extend(reply.commit_waits.into_iter().map(|wait| CommitWait { start, end: out.len(), ..wait }));
+        span.after(command, CommandOutcome::Replied, at, commit_waits.len());
+        job.note_run(span.since.saturating_sub(started));
+        self.observe(common, ahead, args, &reply.bytes);
+        // The slot can move, and the client must then still read its own writes.
+        if node.replication().allows_replica_reads() && !command.is_read() {
+            state.order.iter().for_each(|order| order.note_script(span.since));
+            node.note_remote_write(view, command, args, state.database, state.id);
+        }
+        None
+    }
+}
