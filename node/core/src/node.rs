@@ -536,7 +536,7 @@ impl Node {
     /// Returns `true` if the command may allocate and the namespace of its first key is full and does not evict.
     pub(crate) fn is_out_of_memory_for(&self, view: &View, command: &Command, args: Args<'_>, database: u16) -> bool {
         let namespace = || view.namespace_of(database, command.first_key(args).unwrap_or_default());
-        command.may_allocate() && self.engine().is_full(namespace())
+        command.may_allocate() && self.is_full(namespace())
     }
 
     pub(crate) fn topology_pushes(&self) -> &TopologyPushes {

@@ -72,6 +72,8 @@ struct NamespaceBudget {
     min_bytes: AtomicU64,
     is_evictable: AtomicBool,
     refused: AtomicU64,
+    /// The value of `bytes` when admission last found no dead space.
+    compacted_bytes: AtomicU64,
     /// The portion of `bytes` held by each stripe.
     shares: Box<[AtomicU64]>,
     /// The portions of `bytes` and of `shares` that are protected from eviction (`stripe/protected.rs`).
@@ -103,6 +105,7 @@ impl Budget {
             min_bytes: AtomicU64::new(0),
             is_evictable: AtomicBool::new(true),
             refused: AtomicU64::new(0),
+            compacted_bytes: AtomicU64::new(0),
             shares: (0..stripes).map(|_| AtomicU64::new(0)).collect(),
             protected: AtomicU64::new(0),
             protected_shares: (0..stripes).map(|_| AtomicU64::new(0)).collect(),

@@ -497,11 +497,6 @@ impl Engine {
         self.reserve_for_command(|| Writer::Client, slot, namespace, bytes, now_ms)
     }
 
-    /// Returns whether a namespace is at its memory limit and cannot evict, so that most writes would be rejected.
-    pub fn is_full(&self, namespace: NamespaceId) -> bool {
-        self.budget.is_full(namespace)
-    }
-
     /// Returns the size of all pages allocated for entries and tables, including their unused parts.
     pub fn used_bytes(&self) -> u64 {
         self.budget.arena().granted_bytes()

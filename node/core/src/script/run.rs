@@ -345,7 +345,7 @@ impl Machine {
             }
             let first_key = args.get(3).filter(|_| keys > 0);
             let namespace = || view.namespace_of(database, first_key.unwrap_or_default());
-            if !rules.is_for_full_nodes && node.engine().is_full(namespace()) {
+            if !rules.is_for_full_nodes && node.is_full(namespace()) {
                 return fails(
                     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
                 );

@@ -72,6 +72,14 @@ impl Engine {
         Ok(Guard::new(self, number, stripe, slot, prepared))
     }
 
+    /// Returns whether a namespace is at its memory limit and cannot evict, so that most writes of clients would be
+    /// rejected. The caller must not hold a stripe lock.
+    pub fn is_full(&self, namespace: NamespaceId, now_ms: impl FnOnce() -> u64) -> bool {
+        let bytes = self.budget.arena.run_bytes_min() as u64;
+        let is_short = self.compresses() && self.lacks_headroom(Writer::Client, namespace, bytes);
+        is_short && !self.admit(Writer::Client, namespace, bytes, now_ms()) || self.budget.is_full(namespace)
+    }
+
     fn admit_and_lock(
         &self,
         writer: Writer,
@@ -80,8 +88,9 @@ impl Engine {
         bytes: u64,
         now_ms: u64,
     ) -> Result<Reservation<'_>, OutOfMemory> {
-        if self.compresses() {
-            self.admit(writer, namespace, bytes, now_ms)?;
+        if self.compresses() && !self.admit(writer, namespace, bytes, now_ms) {
+            self.budget.of(namespace).refused.fetch_add(1, Relaxed);
+            return Err(OutOfMemory);
         }
         let may_exceed =
             writer == Writer::Replica || writer == Writer::Import && self.compression.is_enabled(namespace);
@@ -95,13 +104,14 @@ impl Engine {
             .or_else(|error| exceeds().then(unreserved).ok_or(error))
     }
 
-    /// Keeps the headroom free. If the background job has fallen behind, the write does its work rather than fail.
+    /// Returns whether a write leaves the headroom free. If the background job has fallen behind, the write does its work
+    /// rather than fail. A load does so from the point at which clients stop, which leaves the rest for its buffers.
     #[inline(never)]
-    fn admit(&self, writer: Writer, namespace: NamespaceId, bytes: u64, now_ms: u64) -> Result<(), OutOfMemory> {
+    fn admit(&self, writer: Writer, namespace: NamespaceId, bytes: u64, now_ms: u64) -> bool {
         let budget = &self.budget;
         let (limit, max) = (budget.arena.limit_bytes(), budget.of(namespace).max_bytes.load(Relaxed));
         if budget.arena.free_bytes() > limit / 4 + bytes && budget.bytes(namespace) + bytes < max / 4 * 3 {
-            return Ok(());
+            return true;
         }
         let compressed = || budget.ids().filter(|id| self.compression.is_enabled(*id));
         if writer != Writer::Client && self.compression.is_enabled(namespace) {
@@ -115,20 +125,38 @@ impl Engine {
         let wanted = bytes + if writer == Writer::Replica { 2 * budget.segment_bytes_max } else { 0 };
         let compact = |id| !self.reclaim_anywhere(id, now_ms, ReclaimUrgency::DeadSpace).is_stuck;
         for _ in 0..STEPS_MAX {
-            if !self.lacks_headroom(writer, namespace, wanted) {
-                return Ok(());
+            let lacks_headroom = self.lacks_headroom(writer, namespace, wanted);
+            if !lacks_headroom && (writer == Writer::Client || !self.should_shrink(namespace)) {
+                return true;
             }
             if !compressed().any(|id| self.compress_namespace(id, now_ms, true))
                 && !compressed().chain([namespace]).any(compact)
             {
-                if writer == Writer::Replica {
-                    break;
-                }
-                budget.of(namespace).refused.fetch_add(1, Relaxed);
-                return Err(OutOfMemory);
+                budget.note_compacted(namespace);
+                return writer == Writer::Replica || !lacks_headroom;
             }
         }
-        Ok(())
+        true
+    }
+
+    /// Reclaims some dead space if the namespace has grown into the headroom. Returns `false` if there was nothing to do.
+    pub(crate) fn compact_headroom(&self, namespace: NamespaceId, now_ms: u64) -> bool {
+        if !self.should_shrink(namespace) {
+            return false;
+        }
+        let is_stuck = self.reclaim_anywhere(namespace, now_ms, ReclaimUrgency::DeadSpace).is_stuck;
+        if is_stuck {
+            self.budget.note_compacted(namespace);
+        }
+        !is_stuck
+    }
+
+    /// Returns whether a namespace has passed the point at which clients stop, and may have dead space. Finding none
+    /// takes a scan of all segments, so that is repeated only after the namespace's size has changed.
+    fn should_shrink(&self, namespace: NamespaceId) -> bool {
+        let (bytes, compacted) =
+            (self.budget.bytes(namespace), self.budget.of(namespace).compacted_bytes.load(Relaxed));
+        bytes.abs_diff(compacted) > bytes / 256 && self.lacks_headroom(Writer::Client, namespace, 0)
     }
 
     /// Returns whether a write would leave too little headroom, even after all possible evictions.
@@ -151,6 +179,10 @@ impl Budget {
     /// Returns the memory charged to a namespace.
     pub fn bytes(&self, namespace: NamespaceId) -> u64 {
         self.of(namespace).bytes.load(Relaxed)
+    }
+
+    fn note_compacted(&self, namespace: NamespaceId) {
+        self.of(namespace).compacted_bytes.store(self.bytes(namespace), Relaxed);
     }
 
     pub(super) fn unevictable(&self, namespace: NamespaceId) -> u64 {

@@ -96,7 +96,7 @@ impl Job {
         if let Some((index, sample)) = self.trials.pop() {
             usage.timed(Work::Train, 1, || self.try_group(engine, index, &sample));
         } else if let Some(pass) = &mut self.pass {
-            if !pass.step(engine, self.namespace, now_ms) {
+            if !engine.compact_headroom(self.namespace, now_ms) && !pass.step(engine, self.namespace, now_ms) {
                 self.pass = None;
                 engine.release_dictionaries();
             }
@@ -199,12 +199,11 @@ impl Pass {
             self.strings.retain(|string| string.is_outdated);
             self.strings.reverse();
         } else {
-            let mut has_left_gaps = false;
             while let Some(string) = self.strings.pop_if(|_| bytes < STEP_BYTES) {
-                has_left_gaps |= stripe.recompress(namespace, &string);
+                stripe.recompress(namespace, &string);
                 bytes += string.original_bytes;
             }
-            if has_left_gaps && self.strings.is_empty() {
+            if self.strings.is_empty() {
                 stripe.compact_sparse(namespace, now_ms);
             }
         }

@@ -5,7 +5,7 @@ use super::*;
 use crate::compression::codec::is_eligible;
 use crate::tags::Tags;
 
-/// Number of entries that compaction visits after a segment was recompressed in place.
+/// Number of entries that compaction visits after a segment was recompressed.
 const COMPACTED_MAX: usize = 512;
 
 /// A string that is or could be compressed. It may have moved by the time that the stripe is locked again.
@@ -140,13 +140,13 @@ impl Stripe {
     }
 
     /// Compresses a string with its group's dictionary, if there is space without evicting. This is neither a change nor
-    /// an access. Returns `true` if the entry was rewritten in place, which leaves a gap after it.
-    pub fn recompress(&mut self, namespace: NamespaceId, string: &StoredString) -> bool {
-        let Some(mut found) = self.find_string(namespace, string) else { return false };
+    /// an access.
+    pub fn recompress(&mut self, namespace: NamespaceId, string: &StoredString) {
+        let Some(mut found) = self.find_string(namespace, string) else { return };
         let (bytes, layout) = (self.bytes_at(found.word), found.layout);
         let dictionary = self.frames.dictionary_for(namespace, &bytes[layout.key()]);
         let Some(frame) = dictionary.and_then(|number| self.frames.compress(number, &self.copy_string(&found))) else {
-            return false;
+            return;
         };
         let (key, tags) = (bytes[layout.key()].to_vec(), layout.tags(bytes).bytes().to_vec());
         let draft = Draft {
@@ -174,9 +174,8 @@ impl Stripe {
                 // Allocating may have moved the hash table.
                 let found = self.find_string(namespace, string).expect("appending removes no entry");
                 self.move_word(&found, word);
-                false
             }
-            None => self.overwrite(string.slot, &mut found, &draft, namespace),
+            None => _ = self.overwrite(string.slot, &mut found, &draft, namespace),
         }
     }
 

@@ -140,6 +140,37 @@ fn full_namespace_gains_space_when_compressed() {
 }
 
 #[test]
+fn namespace_is_full_once_clients_are_refused() {
+    let engine = engine(8 * MIB, Policy::None, true);
+    let count = fill(&engine, "k:", usize::MAX, |random| random.record(1));
+    assert!(engine.is_full(NS, || 0), "a transaction must be refused before its first write");
+    for key in (0..count).step_by(4).map(|number| format!("k:{number}")) {
+        engine.lock(slot_of(key.as_bytes())).take(0, key.as_bytes(), 0).unwrap();
+    }
+    assert!(!engine.is_full(NS, || 0));
+}
+
+#[test]
+fn load_leaves_the_headroom_for_buffers() {
+    let load = |writer, count| {
+        let (engine, mut random) = (engine(16 * MIB, Policy::None, true), Random(1));
+        let mut set = |number: u64| {
+            // A second group appears late, and is stored uncompressed at first.
+            let group = u64::from(number > 40_000 && number.is_multiple_of(2));
+            let key = format!("{}:{number}", ["a", "b"][group as usize]);
+            write(&engine, writer, NS, key.as_bytes(), &random.record(group)).ok().map(|()| engine.used_bytes())
+        };
+        (0..count).map_while(&mut set).fold((0, 0), |(count, peak), used| (count + 1, used.max(peak)))
+    };
+    let (count, filled) = load(Writer::Client, u64::MAX);
+    let (loaded, peak) = load(Writer::Replica, count);
+    assert!(
+        loaded == count && peak < filled + filled / 20,
+        "{loaded} of {count} keys in {peak}, against {filled} bytes"
+    );
+}
+
+#[test]
 fn full_node_loads_without_the_background_thread() {
     let source = engine(8 * MIB, Policy::None, true);
     fill(&source, "a:", 15_000, |random| random.record(1));
