@@ -14,7 +14,8 @@ use zstd::zstd_safe::{self, CCtx, CDict, CParameter, DCtx, DDict, DParameter, Fr
 pub const VALUE_BYTES_MIN: usize = 128;
 pub const VALUE_BYTES_MAX: usize = 64 << 10;
 
-/// Level 3 saves a few percent more, but its dictionaries take five times the memory.
+/// Level 3 saves a few percent more, but its dictionaries take five times the memory. `.cargo/config.toml` leaves the
+/// algorithms of higher levels out of the build.
 const LEVEL: i32 = 1;
 
 const DICTIONARY_BYTES: usize = 32 << 10;
