@@ -383,21 +383,26 @@ fn welcome(arrival: Arrival, worker: &Rc<Worker>, connections: &Arc<AtomicUsize>
     }
     let counted = Counted(connections.clone());
     let worker = worker.clone();
-    let served = async move {
+    // One async block: a nested one would add a call to every poll, and a second copy of its state to the task.
+    event_loop::spawn(async move {
         let _counted = counted;
+        let register = |incoming| {
+            Stream::on_worker(incoming).inspect_err(|error| tracing::warn!("cannot serve a new connection: {error}"))
+        };
         let listener_kind = if let Arrival::Client(_, kind) = arrival { Some(kind) } else { None };
         match arrival {
             Arrival::Client(incoming, _) | Arrival::Own(incoming) => {
-                connection::serve(Stream::on_worker(incoming)?, listener_kind, worker).await
+                let Ok(stream) = register(incoming) else { return };
+                connection::serve(stream, listener_kind, worker).await
             }
-            Arrival::Peer(incoming, _open) => forward::serve(Stream::on_worker(incoming)?, worker).await,
-            Arrival::Replication(incoming) => replication_link::serve(Stream::on_worker(incoming)?, worker).await,
-        }
-        io::Result::Ok(())
-    };
-    event_loop::spawn(async move {
-        if let Err(error) = served.await {
-            tracing::warn!("cannot serve a new connection: {error}");
+            Arrival::Peer(incoming, _open) => {
+                let Ok(stream) = register(incoming) else { return };
+                forward::serve(stream, worker).await
+            }
+            Arrival::Replication(incoming) => {
+                let Ok(stream) = register(incoming) else { return };
+                replication_link::serve(stream, worker).await
+            }
         }
     });
 }
