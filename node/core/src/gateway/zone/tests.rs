@@ -134,6 +134,13 @@ fn unreachable_replica_causes_no_error() {
 fn local_replica_never_serves_watched_or_tracked_keys() {
     for reads in [Reads::Any, Reads::Zone] {
         let cluster = cluster_with(reads, "z2");
+        // Without zone reads, a poll does not announce the last commit, so the replica takes longer to apply it.
+        let is_serving = |_| {
+            replicate(&cluster);
+            cluster.client(REPLICA, Gateway).request("GET a");
+            near_and_far(&cluster).0 > 0
+        };
+        assert!((0..20).any(is_serving), "{reads:?}");
         cluster.client(PRIMARY, Gateway).request("SET a 2");
         for (before, value) in [("PING", "|1|"), ("WATCH a", "|2|"), ("HELLO 3\r\nCLIENT TRACKING ON", "|2|")] {
             let replies = cluster.client(REPLICA, Gateway).request(&format!("{before}\r\nGET a"));
