@@ -1,8 +1,8 @@
 //! A worker's event loop: one `mio` poller, a slab of tasks and their timers.
 //!
 //! ```text
-//! wait for events ─► read every ready socket ─► run the requests and reply ─► flush the links ─► expire timers
-//!                    first pass                 second pass                   third pass
+//! wait for events ─► read every ready socket ─► run the requests ─► write to clients and links ─► expire timers
+//!                    first pass                 second pass         third pass
 //! ```
 //!
 //! A task that is woken during a pass runs in the next one. Clients use this to prefetch their keys together, and a link
@@ -140,6 +140,18 @@ fn count_received(bytes: usize) {
 /// Returns `true` if no other task runs in this pass.
 pub fn is_alone() -> bool {
     with_current(|event_loop| event_loop.pass_size.get() == 1)
+}
+
+/// Waits until the other tasks of this pass have run. Unlike [`yield_now`], this costs no system call.
+pub fn next_pass() -> impl Future<Output = ()> {
+    let mut has_waited = false;
+    poll_fn(move |context| {
+        if std::mem::replace(&mut has_waited, true) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    })
 }
 
 /// Waits until the loop has checked its sockets and timers.

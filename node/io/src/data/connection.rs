@@ -6,7 +6,8 @@
 //! only while a request is incomplete or a reply is unsent, so an idle connection costs little more than its task.
 //!
 //! A single short request is batched with those that other clients sent at the same time (`prefetch_batch.rs`).
-//! Batching the writes of their replies as well has no measurable benefit.
+//! The whole batch runs before its replies are written, because a system call displaces the prefetched data and the
+//! CPU's branch predictions.
 //!
 //! Replies are sent in request order. A forwarded request reserves its position in the [`Outbox`]. Later requests from
 //! the same client keep running, and their replies queue behind it.
@@ -451,7 +452,12 @@ impl Connection {
             }
         };
         member.wait(|keys| self.shared.core.engine().prefetch(keys)).await;
-        self.process_and_keep(&member.request())
+        let next_wait = self.process_and_keep(&member.request());
+        drop(member);
+        if self.outbox.only().is_some_and(|reply| reply.len() <= prefetch_batch::REPLY_BYTES_MAX) {
+            event_loop::next_pass().await;
+        }
+        next_wait
     }
 
     /// Runs the requests in a buffer owned by the worker, and copies any unconsumed bytes to `self.input`.

@@ -3,14 +3,17 @@
 //! After a connection reads a request, it yields to the worker's other ready tasks and runs the request afterwards.
 //! Requests that arrive at the same time thus share one prefetch, like the requests in a pipeline.
 
+use crate::event_loop;
 use std::cell::{Cell, Ref, RefCell};
-use std::future::poll_fn;
 use std::ops::Range;
-use std::task::Poll;
 
 /// Maximum size of a batched request. A longer one runs immediately, because copying it would cost more than the
 /// prefetch saves.
 pub const REQUEST_BYTES_MAX: usize = 512;
+
+/// Maximum size of a reply that waits for the rest of its batch to run. A longer one is written while it is in the CPU
+/// cache.
+pub const REPLY_BYTES_MAX: usize = 4 << 10;
 
 /// Maximum number of requests in a batch. It is small enough that prefetched data is still in the CPU cache when the
 /// last one runs.
@@ -51,18 +54,8 @@ impl Round {
 
 impl RoundMember<'_> {
     /// Yields to the worker's other ready tasks. The first member to resume prefetches the keys of the whole batch.
-    ///
-    /// Unlike `yield_now`, this does not make the event loop poll its sockets, which would cost a system call.
     pub async fn wait(&self, prefetch: impl FnOnce(&[(u16, u64)])) {
-        let mut has_waited = false;
-        poll_fn(|context| {
-            if std::mem::replace(&mut has_waited, true) {
-                return Poll::Ready(());
-            }
-            context.waker().wake_by_ref();
-            Poll::Pending
-        })
-        .await;
+        event_loop::next_pass().await;
         let mut keys = self.round.keys.borrow_mut();
         if keys.len() > 1 {
             prefetch(&keys);

@@ -3,12 +3,15 @@
 //! Events are edge-triggered and counted per task. An operation that would block remembers the count from before its
 //! system call, and the socket is ready again once the count differs. No event can be lost in between, even if another
 //! thread writes.
+//!
+//! `recv` and `send` bypass libc, whose wrappers spend two atomic operations per call on thread cancellation.
 
 use super::{TaskHandle, poll_budget, with_current};
 use mio::event::Event;
 use mio::unix::SourceFd;
 use mio::{Interest, Token};
-use std::io::{self, IoSlice, Read, Write};
+use rustix::net::{RecvFlags, SendFlags, recv, send};
+use std::io::{self, IoSlice, Write};
 use std::net::TcpStream;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd};
 use std::sync::Arc;
@@ -75,7 +78,8 @@ impl LoopSocket {
     #[inline]
     pub fn try_read(&mut self, bytes: &mut [u8]) -> io::Result<usize> {
         let readiness = &self.task.readiness;
-        let length = attempt(&readiness.readable, &mut self.drained_at, || self.stream.read(bytes))?;
+        let read = || Ok(recv(&self.stream, &mut *bytes, RecvFlags::empty())?.0);
+        let length = attempt(&readiness.readable, &mut self.drained_at, read)?;
         if (1..bytes.len()).contains(&length) && !readiness.is_closed.load(Relaxed) {
             self.drained_at = Some(readiness.readable.load(Relaxed));
         }
@@ -88,7 +92,7 @@ impl LoopSocket {
     pub fn try_write(&mut self, slices: &[IoSlice<'_>]) -> io::Result<usize> {
         attempt(&self.task.readiness.writable, &mut self.full_at, || match slices {
             // `send` costs the kernel less than `writev`.
-            [bytes] => self.stream.write(bytes),
+            [bytes] => Ok(send(&self.stream, bytes, SendFlags::empty())?),
             _ => self.stream.write_vectored(slices),
         })
     }
