@@ -31,7 +31,7 @@ use std::sync::Arc;
 
 /// Maximum wait in the wheel, as a fraction of the cache's turnover time. Bounds how soon an entry is re-evaluated
 /// after the threshold rises. A shorter horizon causes more copying.
-const HORIZON: f32 = 0.5;
+const HORIZON: f32 = 0.7;
 
 /// Fraction of the horizon by which an entry may be evaluated early. Scores are not more precise than that.
 const EARLY: f32 = 0.0625;

@@ -8,13 +8,14 @@ use super::{Densities, score};
 use crate::policy::Meta;
 use std::collections::VecDeque;
 
-const SAMPLES: usize = 128;
+/// A smaller sample makes the threshold noisy, which costs hits when the popular keys change.
+const SAMPLES: usize = 256;
 
 /// Number of walked entries that pay for one new sample.
 const WALKED_PER_SAMPLE: usize = 4;
 
 /// Minimum number of new samples for which the percentile is recomputed.
-const RENEWED_MIN: usize = 16;
+const RENEWED_MIN: usize = SAMPLES / 8;
 
 #[derive(Clone, Debug, Default)]
 pub struct Residents {
