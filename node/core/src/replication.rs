@@ -169,7 +169,7 @@ pub struct Replication {
     persistence_hook: PersistenceHookSlot,
     /// The writes that the persistence hook has queued.
     pub disk_writes: DiskWrites,
-    /// The generation of each partition file found at startup.
+    /// The generation of each partition file found at startup, until it is no longer awaited.
     files: Mutex<BTreeMap<PartitionId, u64>>,
     chunks: Mutex<VecDeque<WantedChunk>>,
     unreplicated: Mutex<VecDeque<UnreplicatedChunk>>,
@@ -742,7 +742,7 @@ impl Replication {
 
 impl Partitions {
     fn new(count: u16) -> Partitions {
-        let due: due::Marks = (0..count).map(|_| AtomicBool::new(false)).collect();
+        let due = due::Marks::new(count);
         let partition = |number: PartitionId| Partition {
             due: Some((due.clone(), number.index())),
             ..Partition::new(number.slots(count))

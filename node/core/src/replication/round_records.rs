@@ -93,7 +93,10 @@ impl RoundRecords {
 impl Partition {
     fn change_records(&self, state: &mut PartitionState, change: impl FnOnce(&mut RoundRecords)) {
         change(&mut state.rounds);
-        self.has_inherited.store(state.rounds.open.values().any(|round| round.is_inherited), Release);
+        match state.rounds.open.values().any(|round| round.is_inherited) {
+            true => self.raise(&self.has_inherited),
+            false => self.has_inherited.store(false, Release),
+        }
     }
 
     /// Applies a record from the primary.
@@ -145,11 +148,11 @@ impl Replication {
     /// Returns the inherited rounds of the partitions that this node serves.
     pub(crate) fn inherited_rounds(&self) -> Vec<(PartitionId, RoundId, Option<Anchor>)> {
         let mut found = Vec::new();
-        for (partition, number) in self.partitions.get().iter().flat_map(|all| &all.list).zip(0..) {
+        for (number, partition) in self.partitions.get().iter().flat_map(|all| all.due(0, 1)) {
             if partition.has_inherited.load(Acquire) && partition.serving.load(Acquire) != 0 {
                 let state = partition.state.lock();
                 let inherited = state.rounds.open.iter().filter(|(_, round)| round.is_inherited);
-                found.extend(inherited.map(|(id, round)| (PartitionId(number), *id, round.anchor)));
+                found.extend(inherited.map(|(id, round)| (number, *id, round.anchor)));
             }
         }
         found

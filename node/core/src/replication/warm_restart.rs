@@ -82,14 +82,18 @@ impl Node {
     /// Returns the partitions whose files are ready to load because their primary has made contact. The metadata alone
     /// is not enough: after a full outage, it may name a primary that no longer exists.
     pub fn to_return(&self) -> Vec<PartitionId> {
-        let view = self.view();
-        let numbers = (0..view.metadata.partitions).map(PartitionId);
-        let is_due = |number: &PartitionId| {
-            let awaited = self.replication.of(*number).and_then(|partition| *partition.awaited.lock());
+        let Some(partitions) = self.replication.partitions.get() else { return Vec::new() };
+        let (view, mut due) = (self.view(), Vec::new());
+        self.replication.files.lock().retain(|number, _| {
+            let awaited = partitions.list.get(number.index()).and_then(|partition| *partition.awaited.lock());
             let called_by = awaited.and_then(|awaited| awaited.called_by);
-            called_by.is_some() && called_by == view.metadata.table[number.index()].primary
-        };
-        numbers.filter(is_due).collect()
+            let is_known = number.0 < view.metadata.partitions;
+            if is_known && called_by.is_some() && called_by == view.metadata.table[number.index()].primary {
+                due.push(*number);
+            }
+            awaited.is_some()
+        });
+        due
     }
 
     /// Returns `true` if another file may be loaded now. This requires a lease, which implies that the other nodes'
