@@ -188,6 +188,12 @@ impl JournalRoles {
         }
     }
 
+    /// Prefetches a slot's role, which every write reads.
+    #[inline]
+    pub fn prefetch_role(&self, slot: u16) {
+        crate::pages::prefetch(self.roles.as_ptr().addr() + usize::from(slot));
+    }
+
     pub fn set_role(&self, slot: u16, role: SlotRole) {
         self.roles[usize::from(slot)].store(role as u8, Relaxed);
     }

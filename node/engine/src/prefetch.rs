@@ -33,6 +33,7 @@ impl Engine {
             let lists = self.keys_by_stripe(keys);
             self.visit_keys(&lists, |stripe, place| stripe.prefetch_table(keys[place].0));
             for (slot, hash) in keys {
+                self.watch.prefetch_role(*slot);
                 if let Some(address) = table::bucket_address(self.hints[usize::from(*slot)].load(Relaxed), *hash) {
                     pages::prefetch(address);
                 }
