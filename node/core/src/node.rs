@@ -407,7 +407,8 @@ impl Node {
 
     /// Evicts a few entries if the engine is above its limit.
     pub fn trim_step(&self) {
-        self.engine().trim_step(upkeep::TRIM_BATCH, self.unix_ms());
+        const ENTRIES: usize = 64;
+        self.engine().trim_step(ENTRIES, self.unix_ms());
     }
 
     /// Allows clients to use the `DEBUG` command.

@@ -637,7 +637,7 @@ impl Engine {
         let mut visited = 0;
         let mut reclaim = |id, urgency| {
             let from = self.budget.richest(id);
-            let reclaimed = self.stripes[from].lock().reclaim(id, now_ms, STEP_ENTRIES, urgency);
+            let reclaimed = self.stripes[from].lock().reclaim(id, now_ms, max.clamp(1, STEP_ENTRIES), urgency);
             visited += reclaimed.visited;
             (visited < max, reclaimed.is_stuck)
         };

@@ -447,7 +447,9 @@ impl Engine {
 
     /// Frees part of the memory of a stripe's deleted collections. Returns `true` if nothing is left to free.
     pub fn free_step(&self, stripe: usize) -> bool {
-        self.stripes.get(stripe).is_none_or(|stripe| stripe.lock().free_some().is_none())
+        // Each of a collection's last blocks can take the allocator several microseconds.
+        const BLOCKS: usize = 4;
+        self.stripes.get(stripe).is_none_or(|stripe| stripe.lock().free_some(BLOCKS).is_none())
     }
 
     /// Returns the heap bytes of all large collections.

@@ -36,7 +36,7 @@ const EXPIRE_BATCH: usize = 64;
 const EXPIRE_ROUNDS: usize = 128;
 
 /// Number of entries examined between clock checks while evicting down to a lowered memory limit.
-pub(super) const TRIM_BATCH: usize = 64;
+const TRIM_BATCH: usize = 24;
 
 /// Maximum number of slots reclassified in one step.
 const SLOTS_A_STEP: usize = 64;

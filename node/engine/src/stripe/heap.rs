@@ -14,7 +14,8 @@ const PAGES_AHEAD: u32 = 8;
 /// Collections up to this size are freed immediately.
 const INLINE_FREE_BYTES: usize = 32 << 10;
 
-/// Cost of one freeing step, as a number of entries visited by reclamation.
+/// Size of one freeing step under memory pressure, and its cost as a number of entries visited by reclamation.
+const FREE_STEP_BLOCKS: usize = 64;
 const FREE_STEP_ENTRIES: usize = 2;
 
 /// A deleted collection that is waiting to be freed.
@@ -165,9 +166,9 @@ impl Stripe {
     }
 
     /// Frees part of a deleted collection. Returns the bytes freed, or `None` if nothing is left to free.
-    pub fn free_some(&mut self) -> Option<u64> {
+    pub fn free_some(&mut self, blocks: usize) -> Option<u64> {
         let garbage = self.garbage.front_mut()?;
-        let (namespace, freed) = (garbage.namespace, garbage.large.free_step());
+        let (namespace, freed) = (garbage.namespace, garbage.large.free_step(blocks));
         let freed = match freed {
             Some(freed) => (freed as u64).min(garbage.bytes),
             None => garbage.bytes,
@@ -199,7 +200,7 @@ impl Stripe {
     /// Frees deleted collections as part of reclamation, until `done.visited` reaches `max`.
     pub(super) fn free_under_pressure(&mut self, max: usize, done: &mut Reclaimed) {
         while done.visited < max {
-            let Some(freed) = self.free_some() else { return };
+            let Some(freed) = self.free_some(FREE_STEP_BLOCKS) else { return };
             done.bytes += freed;
             done.visited += FREE_STEP_ENTRIES;
         }

@@ -225,18 +225,17 @@ impl Large {
         }
     }
 
-    /// Frees a bounded number of blocks. Returns the bytes freed, or `None` if nothing is left. The collection is
+    /// Frees up to `max` blocks. Returns the bytes freed, or `None` if nothing is left. The collection is
     /// unusable afterwards.
-    pub(crate) fn free_step(&mut self) -> Option<usize> {
-        const BLOCKS: usize = 64;
+    pub(crate) fn free_step(&mut self, max: usize) -> Option<usize> {
         match &mut self.0 {
-            Collection::Hash(HashFields { table, .. }) | Collection::Set(table) => table.free_step(BLOCKS),
-            Collection::SortedSet(scored) => match scored.scores.free_step(BLOCKS) {
+            Collection::Hash(HashFields { table, .. }) | Collection::Set(table) => table.free_step(max),
+            Collection::SortedSet(scored) => match scored.scores.free_step(max) {
                 Some(freed) => Some(freed),
-                None => scored.order.free_step(BLOCKS),
+                None => scored.order.free_step(max),
             },
-            Collection::List(window) => window.items.free_step(BLOCKS),
-            Collection::Stream(stream) => stream.free_step(BLOCKS),
+            Collection::List(window) => window.items.free_step(max),
+            Collection::Stream(stream) => stream.free_step(max),
         }
     }
 

@@ -330,7 +330,7 @@ fn large_collection_is_freed_incrementally() {
     }
     assert!(large.heap_bytes() < 100_000 * 80, "{} bytes per element", large.heap_bytes() / 100_000);
     let (all, mut freed, mut steps) = (large.heap_bytes(), 0, 0);
-    while let Some(bytes) = large.free_step() {
+    while let Some(bytes) = large.free_step(64) {
         (freed, steps) = (freed + bytes, steps + 1);
     }
     assert!(steps > 40 && freed <= all && freed > all * 9 / 10, "{steps} steps, {freed} of {all}");

@@ -436,7 +436,7 @@ fn stream_is_freed_incrementally() {
     let mut large = large_of(edit);
     let (mut steps, bytes) = (0, large.heap_bytes());
     let mut freed = 0;
-    while let Some(some) = large.free_step() {
+    while let Some(some) = large.free_step(64) {
         (steps, freed) = (steps + 1, freed + some);
         assert!(steps < 1000);
     }
