@@ -15,7 +15,7 @@ const NIL: u32 = u32::MAX;
 const KEPT_MAX: u32 = 256;
 
 /// When the entry array is full, it grows by its length divided by this.
-const GROWTH: usize = 8;
+const GROWTH: usize = 16;
 
 /// Number of entries that each write checks for expiry.
 const SWEPT: usize = 2;
