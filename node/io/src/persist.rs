@@ -259,10 +259,7 @@ impl Store {
             return None;
         }
         let serving: Vec<PartitionId> = changes.iter().map(|(partition, ..)| *partition).collect();
-        if !metadata.is_formed()
-            && let Err(error) = self.record_unserved(metadata, &serving)
-        {
-            tracing::error!("cannot serve the loaded partitions, because the data directory is not writable: {error}");
+        if !metadata.is_formed() && !self.record_serving(metadata, &serving) {
             return None;
         }
         Some(Command::Change { from: me, changes })

@@ -2,7 +2,8 @@
 //!
 //! A final file is complete only if no later process has served its partition. That is normally the case if the
 //! previous process wrote it. A process that could not load a partition does not count, so each process lists the
-//! partitions that it has not served yet in `unserved.json`, and removes them from the list before it serves them.
+//! partitions that it has not served yet in `unserved.json`, and removes them from the list before it serves them. If it
+//! shuts down between those two steps, it lists them again.
 
 use super::Store;
 use super::disk::unless_missing;
@@ -13,6 +14,7 @@ use dcache_protocol::{Incarnation, PartitionId};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::Ordering::Relaxed;
 
 const UNSERVED_FILE: &str = "unserved.json";
 
@@ -46,9 +48,7 @@ pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option
             (config.primary, config.disk_recovery) = (None, Some(DiskRecovery { member, is_complete: false }));
         }
     }
-    if let Err(error) = store.record_unserved(metadata, &[]) {
-        tracing::warn!("cannot write {UNSERVED_FILE}: {error}");
-    }
+    store.record_all_unserved(metadata);
 }
 
 impl Store {
@@ -61,9 +61,25 @@ impl Store {
         stored.map(|file| file.partition).collect()
     }
 
-    /// Records the partitions that are still waiting for recovery, except those in `serving`. The partitions in
-    /// `serving` must not be served unless this succeeds.
-    pub(super) fn record_unserved(&self, metadata: &Metadata, serving: &[PartitionId]) -> io::Result<()> {
+    /// Lists every partition that is waiting for recovery. Call this only while no requests run.
+    pub(super) fn record_all_unserved(&self, metadata: &Metadata) {
+        if let Err(error) = self.record_unserved(metadata, &[]) {
+            tracing::warn!("cannot write {UNSERVED_FILE}: {error}");
+        }
+    }
+
+    /// Removes partitions from the list. Returns `false` if they must not be served.
+    pub(super) fn record_serving(&self, metadata: &Metadata, serving: &[PartitionId]) -> bool {
+        // LOCK: the list that is written at shutdown must be the last one.
+        let _writing = self.writing.lock();
+        let report = |error: &io::Error| {
+            tracing::error!("cannot serve the loaded partitions, because the data directory is not writable: {error}");
+        };
+        !self.is_ending.load(Relaxed) && self.record_unserved(metadata, serving).inspect_err(report).is_ok()
+    }
+
+    /// Records the partitions that are still waiting for recovery, except those in `serving`.
+    fn record_unserved(&self, metadata: &Metadata, serving: &[PartitionId]) -> io::Result<()> {
         let configs = (0..metadata.partitions).map(PartitionId).zip(metadata.table.iter());
         let waiting = configs.filter(|(number, config)| config.disk_recovery.is_some() && !serving.contains(number));
         let partitions: Vec<_> =
@@ -77,5 +93,97 @@ impl Store {
             }
         }
         unless_missing(self.disk.remove_file(&path))?.map_or(Ok(()), |()| self.disk.sync_dir(&self.data_dir))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::sys::process;
+    use dcache_core::{Clock, Config, ListenerKind, Node, Session};
+    use dcache_protocol::{Consistency, NodeId, NodeRecord, Persist};
+    use std::path::Path;
+    use std::sync::Arc;
+    use std::time::Duration;
+
+    const TIMEOUT: Duration = Duration::from_secs(600);
+
+    /// Starts process number `count` of a node with a strong, persisted namespace.
+    fn start(dir: &Path, count: u64) -> (Arc<Store>, Metadata) {
+        let (id, incarnation) = (NodeId(1), Incarnation(count));
+        let mut metadata = Metadata::standalone(NodeRecord::new(id, incarnation, "n1"));
+        for spec in metadata.namespaces.values_mut() {
+            (spec.persist, spec.consistency) = (Some(Persist::Stop), Consistency::Strong);
+        }
+        let config = Config {
+            id,
+            incarnation,
+            workers: 1,
+            memory_bytes: 64 << 20,
+            clock: Clock { monotonic: process::monotonic, unix_ms: process::unix_ms },
+            clients_max: 10,
+            seed: 1,
+            fill_secret: |bytes| bytes.fill(7),
+            process_id: 1,
+        };
+        let store = Store::open(Arc::new(Node::new(config, Arc::new(metadata.clone()))), dir, id, &[])
+            .expect("the store opens");
+        recover_standalone(&store, &mut metadata, (count > 1).then(|| Incarnation(count - 1)));
+        store.core.publish(Arc::new(metadata.clone()), None);
+        store.core.maintain(0, 1);
+        (store, metadata)
+    }
+
+    /// Completes recovery, and then runs an inline request.
+    fn serve(store: &Store, metadata: &Metadata, request: &str) -> String {
+        let (core, mut metadata, mut reply) = (&store.core, metadata.clone(), Vec::new());
+        if let Some(command) = store.step(&metadata) {
+            metadata.apply(&command, 0).expect("the change is valid");
+            core.publish(Arc::new(metadata), None);
+        }
+        let mut session = Session::new(core, ListenerKind::Gateway, 0, "a:1".into(), "b:1".into(), Arc::new(|| {}));
+        session.advance(core, request.as_bytes(), &mut reply);
+        String::from_utf8(reply).expect("the reply is text")
+    }
+
+    /// Stores a key, runs `second` as the next process, and returns the key's value in the third.
+    fn value_after(second: impl FnOnce(&Store, &Metadata)) -> String {
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let (store, metadata) = start(dir.path(), 1);
+        assert_eq!(serve(&store, &metadata, "SET k old\r\n"), "+OK\r\n");
+        store.write_last(&metadata, TIMEOUT);
+        let (store, metadata) = start(dir.path(), 2);
+        second(&store, &metadata);
+        let (store, metadata) = start(dir.path(), 3);
+        serve(&store, &metadata, "GET k\r\n")
+    }
+
+    #[test]
+    fn stopping_before_recovery_commits_keeps_keys() {
+        let value = value_after(|store, metadata| {
+            assert!(store.step(metadata).is_some());
+            store.write_last(metadata, TIMEOUT);
+        });
+        assert_eq!(value, "$3\r\nold\r\n");
+    }
+
+    #[test]
+    fn loading_that_outlasts_shutdown_keeps_keys() {
+        let value = value_after(|store, metadata| {
+            store.write_last(metadata, TIMEOUT);
+            store.step(metadata);
+        });
+        assert_eq!(value, "$3\r\nold\r\n");
+    }
+
+    #[test]
+    fn served_partition_never_returns_an_old_value() {
+        for (timeout, expected) in [(TIMEOUT, "$3\r\nnew\r\n"), (Duration::ZERO, "$-1\r\n")] {
+            let value = value_after(|store, outdated| {
+                assert_eq!(serve(store, outdated, "SET k new\r\n"), "+OK\r\n");
+                store.write_last(outdated, timeout);
+            });
+            assert_eq!(value, expected);
+        }
     }
 }

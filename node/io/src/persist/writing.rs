@@ -309,9 +309,19 @@ impl Store {
         self.is_ending.store(true, Relaxed);
         self.write_journal();
         let mut written = self.writing.lock();
+        // The caller's metadata can lag behind the view, which decided whether requests were served.
+        let view = self.core.view();
+        let metadata = if metadata.is_formed() { metadata } else { &view.metadata };
+        if !metadata.is_formed() {
+            self.record_all_unserved(metadata);
+        }
         let rules = self.rules(metadata).filter(|_| !timeout.is_zero() && self.locked.is_none());
         let Some(rules) = rules else { return };
-        let (begun, all, next) = (Instant::now(), self.core.savable(), AtomicUsize::new(0));
+        let (begun, mut all, next) = (Instant::now(), self.core.savable(), AtomicUsize::new(0));
+        if !metadata.is_formed() {
+            // A partition that is listed as unserved must keep its file, even if its recovery has just committed.
+            all.retain(|held| metadata.table.get(held.partition.index()).is_some_and(|it| it.disk_recovery.is_none()));
+        }
         // Recording takes two calls. Unlike `last.json`, the records rule out the older files of other nodes even if
         // this node is no longer in sync.
         for _ in 0..2 {
