@@ -10,6 +10,9 @@
 //! The silence that starts an election scales with the failure timeout only while there is a leader to wait for. After
 //! a start, during an election, and if the leader is shutting down, the default applies, so a raised failure timeout
 //! does not slow down restarts. Leases do not depend on either value: see `vote_lease.rs`.
+//!
+//! openraft cannot transfer leadership. Instead, a leader that has announced its shutdown is replaced as soon as the
+//! voters may vote again, so that the other nodes can renew their leases before they expire.
 
 use super::network::{self, LogMessage};
 use super::runtime::ThreadRng;
@@ -37,6 +40,9 @@ const STABLE_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// Time for which a leader counts as in contact after its last message. Two heartbeat intervals allow for late
 /// heartbeats.
 const CALM_FOR: Duration = HEARTBEAT.saturating_mul(2);
+
+/// The amount by which the election timeout is shorter if the leader is shutting down.
+const HEAD_START: Duration = ELECTION.0.saturating_sub(POLL_INTERVAL);
 
 /// One voter's failure detector for the leader.
 #[derive(Clone)]
@@ -71,6 +77,12 @@ impl LeaderDetector {
             _ => FailureTimeout::DEFAULT,
         }
     }
+
+    /// Returns `true` if the current leader has announced its shutdown.
+    fn is_leader_stopping(&self) -> bool {
+        let leader = self.raft.metrics().borrow().current_leader.map(NodeId);
+        leader.is_some_and(|leader| self.committed.borrow().nodes.get(&leader).is_some_and(|node| node.is_stopping))
+    }
 }
 
 pub(super) struct Election {
@@ -88,7 +100,7 @@ impl Election {
         loop {
             let is_calm = last_contact.lock().is_some_and(|(_, at)| at.elapsed() < CALM_FOR)
                 || raft.metrics().borrow().state == ServerState::Leader;
-            let due = match is_calm {
+            let due = match is_calm && !self.detector.is_leader_stopping() {
                 true => timers::unhurried(Instant::now() + STABLE_POLL_INTERVAL),
                 false => Instant::now() + POLL_INTERVAL,
             };
@@ -116,7 +128,9 @@ impl Election {
             }
             // The only voter has no leader to wait for.
             let is_alone = is_voter && state == ServerState::Follower && voters.iter().all(|config| config.len() == 1);
-            if since.elapsed() < self.detector.timeout().scale(timeout) && !is_alone {
+            let is_retry = timeout < ELECTION.1;
+            let head_start = if !is_retry && self.detector.is_leader_stopping() { HEAD_START } else { Duration::ZERO };
+            if since.elapsed() + head_start < self.detector.timeout().scale(timeout) && !is_alone {
                 continue;
             }
             let would_win = self.would_win(&voters).await;

@@ -669,16 +669,21 @@ async fn raised_timeout_delays_replacing_a_silent_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn raised_timeout_does_not_delay_replacing_a_stopping_leader() {
-    runtime::seed(1);
-    let (nodes, leader) = patient_voters().await;
-    let stopping = Command::SetStopping { node: NodeId(leader), incarnation: Incarnation(leader) };
-    let epoch = nodes.propose(stopping).await.expect("commits");
-    for id in others(leader) {
-        in_time(nodes.log(id).committed().wait_for(|metadata| metadata.epoch >= epoch)).await.expect("node is running");
+async fn stopping_leader_is_replaced_before_leases_expire() {
+    for seed in 0..20 {
+        runtime::seed(seed);
+        let (nodes, leader) = patient_voters().await;
+        let stopping = Command::SetStopping { node: NodeId(leader), incarnation: Incarnation(leader) };
+        let epoch = nodes.propose(stopping).await.expect("commits");
+        for id in others(leader) {
+            in_time(nodes.log(id).committed().wait_for(|metadata| metadata.epoch >= epoch))
+                .await
+                .expect("node is running");
+        }
+        // A lease was renewed up to one heartbeat before the stop, and the next heartbeat must find the new leader.
+        let took = election_time(&nodes, leader).await;
+        assert!(took <= FailureTimeout::DEFAULT.lease() - 2 * HEARTBEAT, "seed {seed}: {took:?}");
     }
-    let took = election_time(&nodes, leader).await;
-    assert!(took < Duration::from_secs(3), "{took:?}");
 }
 
 #[tokio::test(start_paused = true)]
