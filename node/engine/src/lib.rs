@@ -449,7 +449,14 @@ impl Engine {
     pub fn free_step(&self, stripe: usize) -> bool {
         // Each of a collection's last blocks can take the allocator several microseconds.
         const BLOCKS: usize = 4;
-        self.stripes.get(stripe).is_none_or(|stripe| stripe.lock().free_some(BLOCKS).is_none())
+        const UNCACHED_BYTES: usize = 2048;
+        let is_done = self.stripes.get(stripe).is_none_or(|stripe| stripe.lock().free_some(BLOCKS).is_none());
+        if !is_done {
+            // glibc merges and sorts freed blocks only at the next allocation that no cache can serve. Make one now, or
+            // that work would pile up and delay a later request by milliseconds.
+            drop(std::hint::black_box(Vec::<u8>::with_capacity(UNCACHED_BYTES)));
+        }
+        is_done
     }
 
     /// Returns the heap bytes of all large collections.
