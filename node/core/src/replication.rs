@@ -38,7 +38,7 @@ mod pacing;
 pub mod persistence_hook;
 mod prefetch;
 pub mod queue;
-mod round_records;
+pub(crate) mod round_records;
 pub mod saving;
 mod staging;
 mod stale;

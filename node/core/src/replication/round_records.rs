@@ -51,7 +51,7 @@ fn undo_record(id: RoundId, anchor: Option<Anchor>, index: u32, effect: &[u8]) -
 #[derive(Debug, Default)]
 pub(super) struct RoundRecords {
     open: BTreeMap<RoundId, OpenRound>,
-    /// The last committed round of each lane, and the time at which `forget_commits_before` first saw it.
+    /// The last committed round of each lane, and the time at which a [`CommitCleanup`] first saw it.
     committed: BTreeMap<LaneId, (u64, Option<Duration>)>,
     /// The term and position of the last record that alone made changes final. Strong reads wait for it.
     pub last_commit: (u64, u64),
@@ -117,6 +117,30 @@ impl Partition {
             true => records.open.values_mut().for_each(|round| round.is_inherited = true),
             false => *records = RoundRecords::default(),
         });
+    }
+}
+
+/// A pass over all partitions that drops old commit records. It takes several steps, to keep each one short.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct CommitCleanup {
+    before: Duration,
+    next: usize,
+}
+
+impl CommitCleanup {
+    const PARTITIONS_PER_STEP: usize = 128;
+
+    /// Starts a pass that drops the records that are older than `before`.
+    pub fn new(before: Duration) -> CommitCleanup {
+        CommitCleanup { before, next: 0 }
+    }
+
+    fn step(self, partitions: &[Partition], now: Duration) -> Option<CommitCleanup> {
+        let next = partitions.len().min(self.next + Self::PARTITIONS_PER_STEP);
+        for partition in &partitions[self.next..next] {
+            partition.state.lock().rounds.committed.retain(|_, (_, seen)| *seen.get_or_insert(now) >= self.before);
+        }
+        (next < partitions.len()).then_some(CommitCleanup { next, ..self })
     }
 }
 
@@ -204,11 +228,9 @@ impl Replication {
         if partition.serving.load(Acquire) == term { Ok((is_committed, wait)) } else { Err(WireError::NotServing) }
     }
 
-    /// Drops the commit records that are older than `time`.
-    pub(crate) fn forget_commits_before(&self, time: Duration, now: Duration) {
-        for partition in self.partitions.get().iter().flat_map(|all| &all.list) {
-            partition.state.lock().rounds.committed.retain(|_, (_, seen)| *seen.get_or_insert(now) >= time);
-        }
+    /// Drops the old commit records of a few partitions. Returns the rest of the pass, if any.
+    pub(crate) fn forget_commits(&self, pass: CommitCleanup, now: Duration) -> Option<CommitCleanup> {
+        pass.step(&self.partitions.get()?.list, now)
     }
 
     fn log(&self, number: PartitionId, record: Vec<u8>, only_in_term: Option<u64>, commits: bool) -> Logged {
@@ -230,5 +252,31 @@ impl Replication {
         partition.raise(&partition.is_busy);
         self.note_changed(number, partition);
         Ok(Some(CommitWait { partition: number, term, seq, start: 0, end: 0, is_read: false }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replication::Partitions;
+    use dcache_protocol::{Incarnation, NodeId};
+
+    const LANE: LaneId = LaneId { number: 0, node: NodeId(1), incarnation: Incarnation(1) };
+
+    #[test]
+    fn cleanup_drops_only_old_commits_in_steps() {
+        let all = Partitions::new(512).list;
+        all.iter().for_each(|partition| _ = partition.state.lock().rounds.committed.insert(LANE, (1, None)));
+        let kept_after_each_step = |before, now| {
+            let mut pass = Some(CommitCleanup::new(Duration::from_secs(before)));
+            let step = || {
+                pass = pass?.step(&all, Duration::from_secs(now));
+                Some(all.iter().map(|partition| partition.state.lock().rounds.committed.len()).sum())
+            };
+            std::iter::from_fn(step).collect::<Vec<usize>>()
+        };
+        assert_eq!(kept_after_each_step(5, 10), [512; 4]);
+        assert_eq!(kept_after_each_step(10, 15), [512; 4]);
+        assert_eq!(kept_after_each_step(11, 16), [384, 256, 128, 0]);
     }
 }

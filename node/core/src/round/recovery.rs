@@ -7,6 +7,7 @@ use super::tasks::{Context, RemoteCall, Task};
 use crate::commit::message::{Message, Status};
 use crate::commit::{Anchor, Cut, Deciders, RoundId, Stance};
 use crate::node::Node;
+use crate::replication::round_records::CommitCleanup;
 use crate::replication::undo::Ending;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_protocol::{PartitionId, SLOTS};
@@ -25,6 +26,7 @@ pub(super) struct Recovery {
     /// The inherited rounds that have a task.
     inherited: BTreeSet<(PartitionId, RoundId)>,
     cleaned_at: Duration,
+    commit_cleanup: Option<CommitCleanup>,
     /// The last time at which a partition was found unavailable.
     degraded_at: Duration,
 }
@@ -48,6 +50,7 @@ impl Node {
                 }
             }
         }
+        recovery.commit_cleanup = recovery.commit_cleanup.and_then(|pass| self.replication().forget_commits(pass, now));
         if now < recovery.cleaned_at + CLEANUP_INTERVAL {
             return;
         }
@@ -65,7 +68,7 @@ impl Node {
             lane.held.is_some() || lane.heard >= before
         });
         rounds.lanes.lock().forget_before(before);
-        self.replication().forget_commits_before(before, now);
+        recovery.commit_cleanup.get_or_insert(CommitCleanup::new(before));
     }
 }
 
