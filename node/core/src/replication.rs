@@ -497,6 +497,7 @@ impl Replication {
             let PartitionState { replica: Some(replica), waiters, checkpoints, .. } = &mut *state else {
                 continue;
             };
+            replica.defer_resends(now, |peer| self.queues.of(peer.node).is_congested());
             replica.flush(now, outputs);
             stats::add_checkpoint(checkpoints, now, replica);
             self.hand_out(number, outputs, |_| unreachable!("flush only produces messages to send"));

@@ -227,6 +227,17 @@ impl Replica {
         }
     }
 
+    /// Keeps a flush or tick at `now` from resending entries to the peers whose link `is_congested`. Those entries are
+    /// probably still queued, and duplicates would delay their acknowledgement further.
+    #[inline]
+    pub fn defer_resends(&mut self, now: Duration, is_congested: impl Fn(Member) -> bool) {
+        for peer in self.peers.iter_mut().filter(|peer| peer.acked.is_some_and(|acked| acked < peer.sent)) {
+            if now.saturating_sub(peer.sent_at) >= RESEND_AFTER && is_congested(peer.member) {
+                peer.sent_at = now - RESEND_AFTER + Duration::from_micros(1);
+            }
+        }
+    }
+
     /// Sends the commit position to `member` now if that is all it lacks, instead of with the next entry or resend.
     pub fn announce_commit(&mut self, member: Member, now: Duration, out: &mut Vec<ReplicaOutput>) {
         let Some(index) = self.peers.iter().position(|peer| peer.member == member) else { return };

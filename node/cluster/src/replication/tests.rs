@@ -137,6 +137,24 @@ fn write_commits_once_all_in_sync_replicas_acknowledge() {
 }
 
 #[test]
+fn resends_wait_only_while_their_link_is_congested() {
+    let mut pair = Pair::new(&[1, 2, 3]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2, 3]), &[]);
+    pair.tick(1, ms(100));
+    let seq = pair.write(1, 7);
+    let mut receivers = |now| {
+        let mut lost = Vec::new();
+        pair.of(1).defer_resends(ms(now), |peer| peer == member(2));
+        pair.of(1).flush(ms(now), &mut lost);
+        [2, 3].map(|node| lost.iter().any(|output| matches!(output, ReplicaOutput::Send(to, _) if *to == member(node))))
+    };
+    assert_eq!(receivers(200), [true, true], "new entries are always sent");
+    assert_eq!(receivers(300), [false, true]);
+    pair.tick(1, ms(301));
+    assert_eq!(pair.of(1).acked_by(member(2)), seq);
+}
+
+#[test]
 fn learner_syncs_in_chunks_and_counts_while_pending() {
     let mut pair = Pair::new(&[1, 2]);
     pair.configure(&configuration(1, 1, 1, Some(1), &[1]), &[]);

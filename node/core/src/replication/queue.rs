@@ -15,6 +15,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 /// The range to which a queue's size limit, 1/16 of the node's memory, is clamped.
 const BYTES_MAX: std::ops::RangeInclusive<u64> = 4 << 20..=16 << 20;
 
+/// Queue length above which resends wait.
+const CONGESTED_BYTES: usize = 128 << 10;
+
 /// A buffer with a larger capacity is freed when it is emptied.
 const SPARE_BYTES_MAX: usize = 1 << 20;
 
@@ -83,6 +86,11 @@ impl ReplicationQueue {
     /// Returns `true` if the queue is too full for low-priority data such as full-sync chunks.
     pub(crate) fn is_busy(&self) -> bool {
         self.bytes.lock().len() > self.bytes_max / 4
+    }
+
+    /// Returns `true` if messages are queued faster than they are sent, so a late acknowledgement suggests no loss.
+    pub(crate) fn is_congested(&self) -> bool {
+        self.bytes.lock().len() > CONGESTED_BYTES
     }
 
     /// Returns the number of messages dropped because the queue was full.

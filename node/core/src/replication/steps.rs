@@ -438,7 +438,10 @@ impl Node {
         {
             is_busy = true;
             if now >= Duration::from_micros(partition.tick_after.load(Relaxed)) {
-                self.step(number, partition, |replica, now, out| replica.tick(now, out));
+                self.step(number, partition, |replica, now, out| {
+                    replica.defer_resends(now, |peer| self.replication.queues.of(peer.node).is_congested());
+                    replica.tick(now, out);
+                });
             }
         }
         is_busy |= self.drop_some_stale(partitions.due(worker, workers).map(|(_, partition)| partition), is_over);
