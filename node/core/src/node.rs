@@ -405,10 +405,10 @@ impl Node {
         self.engine().set_outside_bytes(bytes);
     }
 
-    /// Evicts a few entries if the engine is above its limit.
-    pub fn trim_step(&self) {
+    /// Evicts a few entries if the engine is above its limit. Returns `true` if there may be more to evict.
+    pub fn trim_step(&self) -> bool {
         const ENTRIES: usize = 64;
-        self.engine().trim_step(ENTRIES, self.unix_ms());
+        self.engine().trim_step(ENTRIES, self.unix_ms()) >= ENTRIES
     }
 
     /// Allows clients to use the `DEBUG` command.

@@ -141,6 +141,14 @@ impl Worker {
         }
     }
 
+    /// Writes the pending replication messages now. A blocked link takes memory even while nothing is received.
+    fn write_replication(&self) {
+        let shared = &self.shared;
+        if shared.replication_links.flush(&shared.core) > 0 {
+            shared.memory.check_burst(&shared.core, &shared.buffers);
+        }
+    }
+
     fn stop(&self) {
         self.stopping.set(true);
         self.connections.borrow().values().for_each(|notify| notify.notify());
@@ -319,7 +327,7 @@ fn run(
                             has_backlog = worker.shared.core.maintain(index, count);
                         }
                     }
-                    worker.shared.replication_links.flush(&worker.shared.core);
+                    worker.write_replication();
                     worker.pulse.beat_when_due();
                     if !has_backlog {
                         allocator::shrink_cache();
@@ -356,7 +364,7 @@ async fn flush_when_due(worker: Rc<Worker>) {
             let _ = event_loop::timeout(delay, worker.changed.notified()).await;
         }
         worker.is_flush_scheduled.set(false);
-        worker.shared.replication_links.flush(core);
+        worker.write_replication();
     }
 }
 

@@ -11,7 +11,7 @@
 //! treated differently ([`outside_max`]).
 //!
 //! Large writes fill buffers faster than a timer could notice. On a nearly full node, the workers therefore also take a
-//! sample as they receive data, and subtract the excess immediately.
+//! sample as they receive data or find a replication link blocked, and subtract the excess immediately.
 
 mod heap;
 
@@ -32,10 +32,16 @@ const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 const RECEIVED_PART: u64 = 256;
 const RECEIVED_BYTES_MIN: u64 = 256 << 10;
 
-/// The maximum excess that is subtracted from the limit immediately, and the number of samples over which that amount
-/// is restored. It is restored slowly, because another burst often follows.
-const BURST_BYTES_MAX: u64 = 64 << 20;
-const BURST_SAMPLES: u64 = 16;
+/// The maximum excess that is subtracted from the limit immediately.
+const BURST_BYTES_MAX: u64 = 128 << 20;
+
+/// Each timed sample restores 1/`RESTORED_PART` of the limit, but at most `RESTORED_BYTES_MAX`. This is slow on purpose,
+/// because another burst often follows.
+const RESTORED_PART: u64 = 24;
+const RESTORED_BYTES_MAX: u64 = 4 << 20;
+
+/// Maximum number of eviction steps per sample while resident memory is close to the documented bound.
+const URGENT_TRIM_STEPS: usize = 64;
 
 /// The distance from the documented bound that is kept for the growth between two samples.
 const HEADROOM_BYTES: u64 = 6 << 20;
@@ -77,7 +83,7 @@ impl Monitor {
             let (resident @ (taken, _), (engine, limit)) = (os::anonymous_and_file_bytes(), core.memory());
             let mut deduction = self.0.lock();
             deduction.excess.observe(taken, engine, limit);
-            deduction.burst = deduction.burst.saturating_sub(burst_max(limit) / BURST_SAMPLES);
+            deduction.burst = deduction.burst.saturating_sub(RESTORED_BYTES_MAX.min(limit / RESTORED_PART));
             deduction.update(core, buffers, resident);
             let unexplained = deduction.excess.reported.saturating_sub(buffers.held());
             // A node that loads its files counts as idle.
@@ -90,11 +96,15 @@ impl Monitor {
     /// Takes a sample on a worker. Returns the number of received bytes after which the next one is due.
     pub fn check_burst(&self, core: &Node, buffers: &Buffers) -> usize {
         let (engine, limit) = core.memory();
-        if engine + 2 * BURST_BYTES_MAX + self.0.lock().bytes > limit {
+        if engine + BURST_BYTES_MAX + self.0.lock().bytes > limit {
             let resident = os::anonymous_and_file_bytes();
             self.0.lock().update(core, buffers, resident);
             // A gateway's buffers can grow without a write of its own.
-            core.trim_step();
+            if core.trim_step() && spare_bytes(resident, limit) < 2 * HEADROOM_BYTES {
+                // Eviction has fallen behind. Catch up before receiving more, and release the freed pages.
+                let _ = (1..URGENT_TRIM_STEPS).all(|_| core.trim_step());
+                core.set_outside_bytes(self.0.lock().bytes);
+            }
         }
         (limit / RECEIVED_PART).max(RECEIVED_BYTES_MIN) as usize
     }
@@ -103,7 +113,7 @@ impl Monitor {
 impl Deduction {
     fn update(&mut self, core: &Node, buffers: &Buffers, (taken, code): (u64, u64)) {
         let (engine, limit) = core.memory();
-        let burst = burst_of((taken, code), engine, limit).max(self.burst);
+        let burst = burst_of((taken, code), engine, buffers.held(), limit).max(self.burst);
         // Below half the limit, a deduction could only reject the large value that is arriving.
         self.burst = if engine + self.bytes > limit / 2 { burst } else { 0 };
         let bytes = self.excess.reported.min(outside_max(buffers.held(), limit)).max(self.burst);
@@ -113,7 +123,7 @@ impl Deduction {
             core.set_outside_bytes(bytes);
         }
         // Much of the mapped code has run only once, for example during startup.
-        let spare = (limit + granted_overhead(limit)).saturating_sub(taken + code);
+        let spare = spare_bytes((taken, code), limit);
         let is_in_the_way =
             code > CODE_BYTES + HEADROOM_BYTES && spare < CODE_BYTES || code > CODE_BYTES && spare < HEADROOM_BYTES / 2;
         if is_in_the_way && self.unmapped_at.is_none_or(|at| at.elapsed() > UNMAP_INTERVAL) {
@@ -141,18 +151,26 @@ fn outside_max(buffered: u64, limit: u64) -> u64 {
 ///
 /// Mapped `code` takes most of what the bound grants a small node. Below 64 MiB it counts less and less, because too
 /// little would be left for entries.
-fn burst_of((taken, code): (u64, u64), engine: u64, limit: u64) -> u64 {
+fn burst_of((taken, code): (u64, u64), engine: u64, buffered: u64, limit: u64) -> u64 {
     let within_bound = granted_overhead(limit).saturating_sub(code.min(CODE_BYTES + HEADROOM_BYTES) + HEADROOM_BYTES);
     let above_bound = taken.saturating_sub(engine + within_bound.max((64u64 << 20).saturating_sub(limit) / 3));
-    above_allowance(taken, engine, limit).max(above_bound).min(burst_max(limit))
+    above_allowance(taken, engine, limit).max(above_bound).min(burst_max(buffered, limit))
 }
 
 fn granted_overhead(limit: u64) -> u64 {
     limit * OVERHEAD_PERCENT / 100 + CODE_BYTES
 }
 
-fn burst_max(limit: u64) -> u64 {
-    BURST_BYTES_MAX.min(limit / 3 * 2)
+/// Returns the distance of resident memory from the documented bound.
+fn spare_bytes((taken, code): (u64, u64), limit: u64) -> u64 {
+    (limit + granted_overhead(limit)).saturating_sub(taken + code)
+}
+
+/// Returns the maximum immediate deduction. It is halved while client buffers are very large, because they may hold a
+/// value that needs space in the cache.
+fn burst_max(buffered: u64, limit: u64) -> u64 {
+    let half = BURST_BYTES_MAX / 2;
+    (limit / 3 * 2).min(if buffered > half { half } else { BURST_BYTES_MAX })
 }
 
 /// A tracker of the overhead that stays above the allowance for several samples.
@@ -184,9 +202,16 @@ mod tests {
 
     #[test]
     fn burst_deduction_allows_for_code_and_is_bounded() {
-        let deducted = |[limit, overhead, code]: [u64; 3]| burst_of((overhead * MIB, code * MIB), 0, limit * MIB) / MIB;
+        let deducted =
+            |[limit, overhead, code]: [u64; 3]| burst_of((overhead * MIB, code * MIB), 0, 0, limit * MIB) / MIB;
         assert_eq!([[64, 13, 18], [64, 20, 18], [64, 20, 28], [64, 400, 18]].map(deducted), [0, 7, 16, 42]);
         assert_eq!([[16, 10, 45], [256, 25, 45]].map(deducted), [0, 0]);
+    }
+
+    #[test]
+    fn queues_to_slow_peers_are_deducted_in_full() {
+        let deducted = |buffered: u64| burst_of((125 * MIB, 25 * MIB), 0, buffered * MIB, 256 * MIB) / MIB;
+        assert_eq!([16, 100].map(deducted), [100, 64]);
     }
 
     #[test]

@@ -47,28 +47,29 @@ impl ReplicationLinks {
         self.0.write().entry(node).or_insert_with(|| Arc::new(link())).clone()
     }
 
-    /// Writes the pending replication messages of all partitions to their links.
-    pub fn flush(&self, core: &dcache_core::Node) {
+    /// Writes the pending replication messages of all partitions to their links. Returns the bytes that the sockets
+    /// did not accept.
+    pub fn flush(&self, core: &dcache_core::Node) -> usize {
         core.replication().flush();
-        self.write_queued(core);
+        self.write_queued(core)
     }
 
-    /// Writes the messages that are already queued, such as acknowledgements, without adding new log entries.
-    pub fn write_queued(&self, core: &dcache_core::Node) {
-        for (node, queue) in core.replication().queues.filled() {
-            self.of(node, &queue).write();
-        }
+    /// Writes the messages that are already queued, such as acknowledgements, without adding new log entries. Returns
+    /// the bytes that the sockets did not accept.
+    pub fn write_queued(&self, core: &dcache_core::Node) -> usize {
+        core.replication().queues.filled().into_iter().map(|(node, queue)| self.of(node, &queue).write()).sum()
     }
 }
 
 impl ReplicationLink {
     /// Writes queued messages until none are left or the socket would block. Drops them if the link is disconnected.
-    pub(crate) fn write(&self) {
+    /// Returns the bytes that the socket did not accept.
+    pub(crate) fn write(&self) -> usize {
         let mut carrier = self.carrier.lock();
         let Carrier { stream, unsent, sent, traffic, .. } = &mut *carrier;
         let Some(connected) = stream else {
             self.queue.clear();
-            return;
+            return 0;
         };
         loop {
             if *sent == unsent.len() {
@@ -76,7 +77,7 @@ impl ReplicationLink {
                 *sent = 0;
                 self.queue.drain_into(unsent);
                 if unsent.is_empty() {
-                    return;
+                    return 0;
                 }
             }
             match connected.try_write(&unsent[*sent..]) {
@@ -86,13 +87,13 @@ impl ReplicationLink {
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
                     self.is_full.notify_one();
-                    return;
+                    return unsent.len() - *sent;
                 }
                 Err(_) => {
                     // The link's task will reconnect.
                     *stream = None;
                     self.is_full.notify_one();
-                    return;
+                    return 0;
                 }
             }
         }
@@ -107,7 +108,7 @@ impl ReplicationLink {
         *carrier = Carrier { stream: Some(stream), number, traffic, ..Carrier::default() };
         drop(carrier);
         match was_good {
-            true => self.write(),
+            true => _ = self.write(),
             false => self.queue.clear(),
         }
         number
