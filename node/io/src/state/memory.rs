@@ -43,7 +43,7 @@ const RESTORED_BYTES_MAX: u64 = 4 << 20;
 /// Maximum number of eviction steps per sample while resident memory is close to the documented bound.
 const URGENT_TRIM_STEPS: usize = 64;
 
-/// The distance from the documented bound that is kept for the growth between two samples.
+/// The minimum distance from the documented bound that is kept for the growth between two samples.
 const HEADROOM_BYTES: u64 = 6 << 20;
 
 /// Number of consecutive samples that must show an excess before it counts, so that a brief large request evicts
@@ -152,7 +152,9 @@ fn outside_max(buffered: u64, limit: u64) -> u64 {
 /// Mapped `code` takes most of what the bound grants a small node. Below 64 MiB it counts less and less, because too
 /// little would be left for entries.
 fn burst_of((taken, code): (u64, u64), engine: u64, buffered: u64, limit: u64) -> u64 {
-    let within_bound = granted_overhead(limit).saturating_sub(code.min(CODE_BYTES + HEADROOM_BYTES) + HEADROOM_BYTES);
+    // One flush can fill a replication queue, which holds up to 1/16 of the limit.
+    let headroom = HEADROOM_BYTES.max(limit / 16);
+    let within_bound = granted_overhead(limit).saturating_sub(code.min(CODE_BYTES + HEADROOM_BYTES) + headroom);
     let above_bound = taken.saturating_sub(engine + within_bound.max((64u64 << 20).saturating_sub(limit) / 3));
     above_allowance(taken, engine, limit).max(above_bound).min(burst_max(buffered, limit))
 }
@@ -205,7 +207,7 @@ mod tests {
         let deducted =
             |[limit, overhead, code]: [u64; 3]| burst_of((overhead * MIB, code * MIB), 0, 0, limit * MIB) / MIB;
         assert_eq!([[64, 13, 18], [64, 20, 18], [64, 20, 28], [64, 400, 18]].map(deducted), [0, 7, 16, 42]);
-        assert_eq!([[16, 10, 45], [256, 25, 45]].map(deducted), [0, 0]);
+        assert_eq!([[16, 10, 45], [256, 16, 45], [256, 25, 45], [1024, 73, 45]].map(deducted), [0, 0, 8, 0]);
     }
 
     #[test]
