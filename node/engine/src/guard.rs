@@ -280,7 +280,7 @@ impl<'a> Guard<'a> {
         namespace: NamespaceId,
         now_ms: u64,
     ) -> Result<(), Refused> {
-        let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
+        let is_journaled = self.stripe.begin_change(self.slot);
         let (database, key) = (draft.database, draft.key);
         if saves_undo() {
             self.save_replaced((database, key, hash), found, namespace)?;
@@ -329,7 +329,7 @@ impl<'a> Guard<'a> {
         }
         self.save_range((database, key, hash), &found, at, patch.len())?;
         let namespace = self.stripe.namespace_of(found.word);
-        let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
+        let is_journaled = self.stripe.begin_change(self.slot);
         let change = EntryChange::Splice { database, key, hash, at: at as u64, bytes: patch, namespace };
         if fits {
             if is_journaled && !self.stripe.record(self.slot, change) {
@@ -392,7 +392,7 @@ impl<'a> Guard<'a> {
         let (database, key, length) = (layout.database(bytes), bytes[layout.key()].to_vec(), layout.len());
         let (hash, found) = self.present(database, &key, now_ms);
         self.note_expiry(hash, namespace, layout.expires_at_ms(bytes), now_ms);
-        let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
+        let is_journaled = self.stripe.begin_change(self.slot);
         if is_journaled {
             let value = ValueRef::String(&bytes[layout.value()]);
             let expires_at_ms = Some(layout.expires_at_ms(bytes)).filter(|at| *at != NEVER);
@@ -552,7 +552,7 @@ impl<'a> Guard<'a> {
         expires_at_ms: Option<u64>,
         now_ms: u64,
     ) -> Result<(), Refused> {
-        if self.stripe.role(self.slot) == SlotRole::Journaled {
+        if self.stripe.begin_change(self.slot) {
             let namespace = self.stripe.namespace_of(found.word);
             let change = EntryChange::Expiry { database, key, hash, expires_at_ms, namespace };
             if !self.stripe.record(self.slot, change) {

@@ -4,11 +4,17 @@
 //! entries are evicted only as a last resort. In a slot that has replicas ([`SlotRole::Journaled`]), each change is
 //! reported before it is applied, and in order, so that it can be replayed elsewhere. The engine knows nothing about
 //! nodes or replication; it only calls the [`Journal`] that it was given.
+//!
+//! Whatever its role, a slot also remembers whether it has changed; see [`Engine::take_changed`].
 
-use crate::{NamespaceId, Tags, ValueRef};
+use crate::{Engine, NamespaceId, Tags, ValueRef};
 use std::fmt::Debug;
 use std::sync::atomic::{AtomicBool, AtomicU8, Ordering::Relaxed};
 use std::sync::{Arc, OnceLock};
+
+/// The flag of a slot that has not changed since [`Engine::take_changed`]. It shares a byte with the role, which every
+/// write reads anyway, and only the first change stores to that byte.
+const UNCHANGED: u8 = 0x80;
 
 /// The engine's authority over a slot's entries.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -162,9 +168,26 @@ pub trait Journal: Send + Sync + Debug {
     }
 }
 
+impl Engine {
+    /// Returns whether an entry of `slot` may have been written or removed since the previous call. The first call
+    /// returns `true`.
+    pub fn take_changed(&self, slot: u16) -> bool {
+        let state = &self.watch.roles[usize::from(slot)];
+        if state.load(Relaxed) & UNCHANGED != 0 {
+            return false;
+        }
+
+        // LOCK: a change that has already passed the flag must be complete before the caller reads the slot.
+        let _stripe = self.stripes[self.stripe_of(slot)].lock();
+        state.fetch_or(UNCHANGED, Relaxed);
+        true
+    }
+}
+
 /// The role of each slot, and the journal.
 #[derive(Debug)]
 pub(crate) struct JournalRoles {
+    /// Each slot's [`SlotRole`] and [`UNCHANGED`] flag. LOCK: written only under the slot's stripe lock.
     roles: Box<[AtomicU8]>,
     pub journal: OnceLock<Arc<dyn Journal>>,
     is_watched: AtomicBool,
@@ -181,11 +204,24 @@ impl JournalRoles {
 
     #[inline]
     pub fn role(&self, slot: u16) -> SlotRole {
-        match self.roles[usize::from(slot)].load(Relaxed) {
+        match self.roles[usize::from(slot)].load(Relaxed) & !UNCHANGED {
             0 => SlotRole::Own,
             1 => SlotRole::Journaled,
             _ => SlotRole::Kept,
         }
+    }
+
+    /// Marks a slot as changed, and returns whether its role is [`SlotRole::Journaled`].
+    #[inline]
+    pub fn begin_change(&self, slot: u16) -> bool {
+        let state = &self.roles[usize::from(slot)];
+        let mut bits = state.load(Relaxed);
+        if bits & UNCHANGED != 0 {
+            bits &= !UNCHANGED;
+            state.store(bits, Relaxed);
+        }
+
+        bits == SlotRole::Journaled as u8
     }
 
     /// Prefetches a slot's role, which every write reads.
@@ -195,7 +231,8 @@ impl JournalRoles {
     }
 
     pub fn set_role(&self, slot: u16, role: SlotRole) {
-        self.roles[usize::from(slot)].store(role as u8, Relaxed);
+        let state = &self.roles[usize::from(slot)];
+        state.store(role as u8 | (state.load(Relaxed) & UNCHANGED), Relaxed);
     }
 
     #[inline]

@@ -114,7 +114,7 @@ impl Guard<'_> {
         }
         let tags = self.tags_beside(&found, namespace);
         let tags = Tags::of_own(&tags);
-        let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
+        let is_journaled = self.stripe.begin_change(self.slot);
         if is_journaled {
             let value = ValueRef::Large(&large);
             let change = EntryChange::Set { database, key, hash, value, expires_at_ms, tags, namespace };
@@ -232,14 +232,13 @@ impl Guard<'_> {
         namespace: NamespaceId,
         now_ms: u64,
     ) -> Result<(), Refused> {
-        let is_journaled = self.stripe.role(self.slot) == SlotRole::Journaled;
         if let (true, Some(handle), Some(found)) = (edit.was_large(), handle, &found) {
             let of_entry = self.stripe.namespace_of(found.word);
             let is_empty = edit.is_empty() && !edit.is_repeat();
             let edit_is_changed = edit.is_changed();
             let mut is_refused =
                 edit_is_changed && saves_undo() && self.save_edit((database, key, hash), found, &mut edit).is_err();
-            if edit_is_changed && !is_refused && !is_empty && is_journaled {
+            if edit_is_changed && !is_refused && !is_empty && self.stripe.begin_change(self.slot) {
                 let JournalNote::Ops(ops) = edit.journal_note() else {
                     unreachable!("edits of a large collection are journaled as operations")
                 };

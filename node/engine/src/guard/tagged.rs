@@ -139,7 +139,7 @@ impl Guard<'_> {
     pub fn set_tags_as(&mut self, database: u16, key: &[u8], tags: Tags<'_>, now_ms: u64) -> Result<bool, Refused> {
         let (hash, Some(found)) = self.present(database, key, now_ms) else { return Ok(false) };
         self.save_entry((database, key, hash), &found)?;
-        if self.stripe.role(self.slot) == SlotRole::Journaled {
+        if self.stripe.begin_change(self.slot) {
             let namespace = self.stripe.namespace_of(found.word);
             if !self.stripe.record(self.slot, EntryChange::Tags { database, key, hash, tags, namespace }) {
                 return Err(Refused::Journal);

@@ -172,6 +172,12 @@ impl Stripe {
         self.watch.role(slot)
     }
 
+    /// Marks a slot as changed, and returns whether the change must be passed to [`Stripe::record`].
+    #[inline]
+    pub fn begin_change(&self, slot: u16) -> bool {
+        self.watch.begin_change(slot)
+    }
+
     /// Passes a change to the journal, if there is one. Returns whether the change may be applied.
     pub fn record(&self, slot: u16, change: EntryChange<'_>) -> bool {
         self.watch.record(slot, change)
@@ -232,6 +238,7 @@ impl Stripe {
 
     /// Removes an entry from its hash table and its segment.
     pub fn remove(&mut self, slot: u16, found: &Found) {
+        self.begin_change(slot);
         self.tables.remove(self.local(slot), found.place);
         self.release(found.word, found.layout);
         self.kill(found.word, found.layout);

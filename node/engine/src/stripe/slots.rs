@@ -5,6 +5,10 @@ use super::*;
 impl Stripe {
     /// Removes all entries and returns their number.
     pub fn clear(&mut self) -> u64 {
+        for (slot, ..) in self.slot_stats() {
+            self.begin_change(slot);
+        }
+
         let mut items = 0;
         self.discard_all();
         for number in 1..self.segments.len() as u32 {
@@ -107,6 +111,7 @@ impl Stripe {
         for (word, hash, namespace) in moving {
             if let Some((place, word)) = self.tables.find_at(local, hash, word.segment(), word.offset()) {
                 let layout = Layout::read(self.bytes_at(word));
+                self.begin_change(slot);
                 self.move_to(slot, hash, &Found { place, word, layout }, namespace, now);
             }
         }
