@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import multiprocessing
 import os
 import random
 import signal
@@ -19,6 +20,7 @@ import uuid
 from collections import Counter
 from collections.abc import Callable, Iterable
 
+import cluster_load
 from copies import Cluster
 from tags import Client, request
 
@@ -141,17 +143,19 @@ def trace(cluster: Cluster, _: random.Random) -> None:
             time.sleep(0.002)
         return 1000 * sorted(waits)[len(waits) * 99 // 100]
 
-    port = cluster.doors[0].rsplit(":", 1)[1]
-    with subprocess.Popen(f"redis-benchmark -q --cluster -p {port} -P 16 -r 100000 -t get -l".split(), stdout=subprocess.DEVNULL) as load:
-        try:
-            before = p99_ms()
-            words = [cluster.dcache, "trace", "--client", "a", "--for", "4s", "-o", "ndjson"]
-            with subprocess.Popen(words, env=cluster.environment, stdout=subprocess.PIPE) as tracer:
-                meanwhile = p99_ms()
-                lines = [json.loads(line) for line in tracer.communicate()[0].splitlines()]
-            rate = sum(node["report"]["windows"][0]["opsPerSecond"] for node in cluster.status()["nodes"])
-        finally:
-            load.kill()
+    cluster_load.run(cluster, "GET", "key:__rand_int__", 1000)
+    load = multiprocessing.get_context("fork").Process(target=cluster_load.run, args=(cluster, "GET", "key:__rand_int__", 10**12))
+    load.start()
+    try:
+        before = p99_ms()
+        words = [cluster.dcache, "trace", "--client", "a", "--for", "4s", "-o", "ndjson"]
+        with subprocess.Popen(words, env=cluster.environment, stdout=subprocess.PIPE) as tracer:
+            meanwhile = p99_ms()
+            lines = [json.loads(line) for line in tracer.communicate()[0].splitlines()]
+        rate = sum(node["report"]["windows"][0]["opsPerSecond"] for node in cluster.status()["nodes"])
+        assert load.is_alive(), "the load has failed"
+    finally:
+        load.kill()
     off = max(abs(sum(line["stages"].values()) - line["value"]) for line in lines)
     print(f"trace among {rate:.0f} requests a second: {dict(Counter(line['client'] for line in lines))}; stages are {off} us off at most")
     print(f"another client's p99: {before:.1f} ms before, {meanwhile:.1f} ms meanwhile")

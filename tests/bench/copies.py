@@ -7,8 +7,8 @@ two nodes. Python 3 and redis-benchmark. Not here: full syncs (sync.py), failove
     copies.py latency [--rounds 5] [--requests 20000] PATH_TO_DCACHE
     copies.py growth [--rounds 7] [--requests 200000] PATH_TO_DCACHE
 
-`cost`: three nodes, one further copy each, 100 B values, 50 connections, pipeline 16, by redis-benchmark as a cluster-aware client,
-whose connections keep to a slot each; with --gateway by a plain client of one node's gateway, keys at random over all slots.
+`cost`: three nodes, one further copy each, 100 B values, 50 connections, pipeline 16, with random keys over all slots. The client is
+cluster-aware (cluster_load.py); with --gateway it is redis-benchmark on one node's gateway.
 The namespaces take turns within each round; printed are medians over the rounds, and medians of the rounds' ratios. CPU is user and
 system time of the three processes, so it has the copying and acknowledging of all nodes in it; what heartbeats and such take
 meanwhile is measured on the idle cluster and printed beside it.
@@ -28,6 +28,8 @@ import subprocess
 import sys
 import tempfile
 import time
+
+import cluster_load
 
 TICK = os.sysconf("SC_CLK_TCK")
 NAMESPACES = {"none": "n:", "eventual": "e:", "strong": "s:"}
@@ -98,9 +100,11 @@ class Cluster:
 
 
 def benchmark(cluster, requests, *command, pipeline=16, clients=50, gateway=False):
-    host, port = (cluster.gateways if gateway else cluster.doors)[0].rsplit(":", 1)
-    mode = [] if gateway else ["--cluster"]
-    done = subprocess.run(["redis-benchmark", "-h", host, "-p", port, *mode, "-c", str(clients), "-P", str(pipeline),
+    if not gateway:
+        cluster_load.run(cluster, command[0], command[1], requests, pipeline, clients)
+        return
+    host, port = cluster.gateways[0].rsplit(":", 1)
+    done = subprocess.run(["redis-benchmark", "-h", host, "-p", port, "-c", str(clients), "-P", str(pipeline),
                            "-n", str(requests), "-r", "100000", "-q", *command], capture_output=True, text=True, timeout=300)
     if done.returncode != 0 or "requests per second" not in done.stdout:
         raise RuntimeError(done.stdout + done.stderr)
@@ -120,7 +124,7 @@ def cost(cluster, rounds, requests, gateway):
             names = list(NAMESPACES)
             random.Random(turn).shuffle(names)
             for name in names:
-                key = NAMESPACES[name] + ("__rand_int__" if gateway else "{tag}:__rand_int__")
+                key = NAMESPACES[name] + "__rand_int__"
                 began, before = time.monotonic(), cluster.cpu()
                 command = ("SET", key, value) if verb == "SET" else ("GET", key)
                 benchmark(cluster, requests, *command, gateway=gateway)
@@ -130,7 +134,7 @@ def cost(cluster, rounds, requests, gateway):
                 if turn > 0:  # the first fills tables and caches
                     rows[f"{verb} {name}"].append(took / requests * 1e6)
     print(f"{'':14} {'us a request':>14} {'ratio':>7}   (medians of {rounds} rounds of {requests} requests)")
-    for verb, base in (("SET", "none"), ("GET", "eventual")):
+    for verb, base in (("SET", "none"), ("GET", "none")):
         for name in NAMESPACES:
             row, over = rows[f"{verb} {name}"], rows[f"{verb} {base}"]
             ratio = statistics.median(one / other for one, other in zip(row, over))
@@ -138,7 +142,7 @@ def cost(cluster, rounds, requests, gateway):
 
 
 def growth(dcache: str, rounds: int, requests: int, shapes: list[tuple[int, ...]]) -> None:
-    commands = {"SET": ("SET", "e:{tag}:__rand_int__", "x" * 100), "GET": ("GET", "e:{tag}:__rand_int__")}
+    commands = {"SET": ("SET", "e:__rand_int__", "x" * 100), "GET": ("GET", "e:__rand_int__")}
     with contextlib.ExitStack() as stack:
         clusters = [stack.enter_context(Cluster(dcache, "256MiB", 1, count, partitions)) for count, partitions in shapes]
         time.sleep(5)

@@ -89,14 +89,14 @@ def of_cluster(name: str, cluster: Cluster, key: str, requests: int, clients: in
 
 def gateway(bench: Bench) -> None:
     with Cluster(bench.args.dcache) as cluster:
-        of_cluster("at its node", cluster, "n:{tag}:__rand_int__", 1_000_000, 50, False)
+        of_cluster("at its node", cluster, "n:__rand_int__", 1_000_000, 50, False)
         of_cluster("through a gateway", cluster, "n:__rand_int__", 500_000, 50, True)
 
 
 def nodes(bench: Bench) -> None:
     for count in (3, 9):
         with Cluster(bench.args.dcache, "256MiB", 1, count) as cluster:
-            of_cluster(f"{count} nodes", cluster, "e:{tag}:__rand_int__", 1_000_000, 60, False)
+            of_cluster(f"{count} nodes", cluster, "e:__rand_int__", 1_000_000, 60, False)
 
 
 def scripts(bench: Bench) -> None:

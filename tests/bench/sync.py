@@ -36,9 +36,9 @@ def resident(pid):
 class Load(threading.Thread):
     """Requests at a fixed rate, each timed from when it was due."""
 
-    def __init__(self, address, prefix, rate, value, number):
+    def __init__(self, address, keys, rate, value, number):
         super().__init__(daemon=True)
-        self.wire, self.prefix, self.rate, self.value = Wire(address), prefix, rate, value
+        self.wire, self.keys, self.rate, self.value = Wire(address), keys, rate, value
         self.dice, self.times, self.is_over = random.Random(number), [], False
         self.errors = 0
 
@@ -48,7 +48,7 @@ class Load(threading.Thread):
             due += 1 / self.rate
             while (wait := due - time.perf_counter()) > 0:
                 time.sleep(wait)
-            key = f"{self.prefix}{self.dice.randrange(10_000)}"
+            key = self.dice.choice(self.keys)
             try:
                 self.wire.ask("SET", key, self.value) if self.dice.random() < 0.5 else self.wire.ask("GET", key)
             except RuntimeError:
@@ -109,12 +109,12 @@ def main():
         count = fill(cluster, int(args.gib * 1.5 * (1 << 30)), args.value)
         print(f"{count} entries of {args.value} B; resident MiB", [resident(pid) // MIB for pid in cluster.pids()])
         doors = [node["addresses"]["gateway"] for node in cluster.status()["nodes"]]
-        # A key's slot is that of its tag: of a slot that each of the first two serves.
-        tags = []
+        # Each client uses keys in all partitions of its own node.
+        keys = []
         for door in [node["addresses"]["cluster"] for node in cluster.status()["nodes"]][:2]:
             wire = Wire(door)
-            tags.append(next(n for n in range(10_000) if is_own(wire, f"e:{{{n}}}")))
-        loads = [Load(door, f"e:{{{tag}}}", args.rate, "x" * 100, n) for n, (door, tag) in enumerate(zip(doors, tags))]
+            keys.append([f"e:load:{n}" for n in range(30_000) if is_own(wire, f"e:load:{n}")])
+        loads = [Load(door, own, args.rate, "x" * 100, n) for n, (door, own) in enumerate(zip(doors, keys))]
         for load in loads:
             load.start()
         time.sleep(1)
