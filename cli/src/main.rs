@@ -16,6 +16,7 @@ use dcache_app::error::CliError;
 use dcache_app::exit::Exit;
 use dcache_app::flags::{Colour, Format};
 use dcache_app::output::Output;
+use dcache_app::process_title;
 use help::{complete, suggestions};
 use std::process::ExitCode;
 
@@ -30,10 +31,18 @@ fn run() -> Exit {
         return Exit::Ok;
     }
     bug::on_demand();
-    let args = match command::redis_server::is_program() {
+
+    let is_redis_server = command::redis_server::is_program();
+    #[allow(unsafe_code)]
+    // SAFETY: no thread has been started yet.
+    unsafe {
+        process_title::hide_passwords(is_redis_server);
+    }
+
+    let args = match is_redis_server {
         // The node reads the real arguments as directives. The environment supplies its flags.
         true => ["dcache", "node", "start"].map(Into::into).into(),
-        false => std::env::args_os().collect(),
+        false => process_title::original_args().to_vec(),
     };
     let tree = help::tree();
     let line = CommandLine::new(&tree, args);

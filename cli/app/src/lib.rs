@@ -12,6 +12,7 @@ pub mod flags;
 pub mod gateway;
 pub mod os;
 pub mod output;
+pub mod process_title;
 pub mod signals;
 pub mod verbs;
 

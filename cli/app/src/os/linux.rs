@@ -14,6 +14,16 @@ pub fn command_line(pid: u32) -> Option<Vec<String>> {
     Some(bytes.split(|&byte| byte == 0).map(|arg| String::from_utf8_lossy(arg).into_owned()).collect())
 }
 
+/// Returns the address of `argv[0]`, in the memory from which the system reads the command line of this process.
+#[allow(unsafe_code)]
+pub(crate) fn first_arg() -> *mut libc::c_char {
+    unsafe extern "C" {
+        static program_invocation_name: *mut libc::c_char;
+    }
+    // SAFETY: the C library sets the variable before `main`, and nothing changes it afterwards.
+    unsafe { program_invocation_name }
+}
+
 /// Returns whether this process ignores `signal`, as it does with SIGHUP under `nohup`.
 pub fn is_signal_ignored(signal: i32) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();

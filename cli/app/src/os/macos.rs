@@ -22,6 +22,11 @@ pub fn command_line(pid: u32) -> Option<Vec<String>> {
     parse_procargs(buffer.get(..size)?)
 }
 
+pub(crate) fn first_arg() -> *mut libc::c_char {
+    // SAFETY: the loader sets `argv` before `main`, and the array has at least its terminating element.
+    unsafe { **libc::_NSGetArgv() }
+}
+
 /// macOS does not report how long a single thread has waited for a CPU.
 pub fn thread_times() -> (Duration, Option<Duration>) {
     (super::thread_cpu_time(), None)

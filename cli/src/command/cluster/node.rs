@@ -8,6 +8,7 @@ use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
 use dcache_app::output::format_us;
 use dcache_app::output::{Column, Output, Style, Table, clean, paint};
+use dcache_app::process_title::original_args;
 use dcache_app::{App, is_describing};
 use dcache_node::{Config, ExitAction, Hooks, StartOptions, TlsOptions};
 use dcache_protocol::control::{ClusterStatus, DiskStats, NodeStatus, Window};
@@ -77,7 +78,7 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     // Resolve the path now, so that a restart runs the new binary if this one is replaced on disk in the meantime.
     let program =
         std::env::current_exe().map_err(|error| CliError::failed("cannot find the dcache executable").why(error))?;
-    let (mut argv, mut again) = (std::env::args_os(), Command::new(&program));
+    let (mut argv, mut again) = (original_args().iter().cloned(), Command::new(&program));
     again.arg0(argv.next().unwrap_or_else(|| program.clone().into())).args(argv);
     let (config, app) = (Config::load(&options)?, app.clone());
     if redis_server::must_daemonize(&config.redis) {

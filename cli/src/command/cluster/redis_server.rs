@@ -4,6 +4,7 @@
 
 use dcache_app::error::{CliError, Result};
 use dcache_app::exit::Exit;
+use dcache_app::process_title::original_args;
 use dcache_node::config::redis::RedisConfig;
 use dcache_protocol::{REDIS_VERSION, VERSION};
 use std::io::{BufRead, BufReader, Write};
@@ -30,7 +31,7 @@ pub fn is_program() -> bool {
 pub fn args() -> Result<Option<Vec<String>>> {
     let text =
         |arg: std::ffi::OsString| arg.into_string().map_err(|_| CliError::usage("an argument is not valid UTF-8"));
-    is_program().then(|| std::env::args_os().skip(1).map(text).collect()).transpose()
+    is_program().then(|| original_args().iter().skip(1).cloned().map(text).collect()).transpose()
 }
 
 /// Returns the text to print instead of starting a node, if the arguments ask for one.
