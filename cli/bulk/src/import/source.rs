@@ -90,12 +90,44 @@ impl ImportSource {
             source.parts = files::parts_of(path)?;
         }
         if !source.parts.is_empty() {
-            source.bytes = Some(source.parts.iter().map(|part| gzip::verified_length(part)).sum::<Result<u64>>()?);
+            source.bytes = Some(source.parts.iter().map(|part| source.verified_length(part)).sum::<Result<u64>>()?);
         } else if own.is_file() {
             // A pipe has no length and cannot be read twice.
-            source.bytes = Some(gzip::verified_length(path)?);
+            source.bytes = Some(source.verified_length(path)?);
         }
         Ok(source)
+    }
+
+    /// Returns the decompressed length of one of the source's files. A gzip file can expand a thousandfold, so one
+    /// that cannot be imported is rejected by its first bytes.
+    fn verified_length(&self, path: &Path) -> Result<u64> {
+        if gzip::is_compressed(path) {
+            let mut begin = Vec::new();
+            let read = gzip::open(path, 0).and_then(|input| input.take(BEGIN_BYTES).read_to_end(&mut begin));
+
+            // A shorter file is quick to verify, and the verification reports any damage.
+            if read.is_ok_and(|length| length as u64 == BEGIN_BYTES) {
+                self.check_begin(&begin)?;
+            }
+        }
+
+        gzip::verified_length(path)
+    }
+
+    /// Fails if input that starts with `begin` is in none of the supported formats.
+    fn check_begin(&self, begin: &[u8]) -> Result<()> {
+        let foreign = CliError::usage(format!("cannot import {}", self.name));
+        if self.detect(begin)? != FileFormat::Rdb {
+            let is_binary = begin.starts_with(&[0, 0]);
+            return if is_binary { Err(foreign.why("the file starts with NUL bytes")) } else { Ok(()) };
+        }
+
+        let mut reader = FileReader::new();
+        reader.feed(begin);
+        match reader.next_record() {
+            Err(Damage { why, is_foreign: true, .. }) => Err(foreign.why(why)),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the files of a multi-part AOF, or an empty list for any other input.

@@ -106,6 +106,7 @@ impl std::error::Error for Damage {}
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::import::source::ImportSource;
 
     #[test]
     fn resuming_counts_decompressed_bytes() -> io::Result<()> {
@@ -115,6 +116,21 @@ mod tests {
         }
         assert_eq!(verified_length(file.path()).ok(), Some(6));
         assert_eq!(io::read_to_string(open(file.path(), 4)?)?, "ef");
+        Ok(())
+    }
+
+    #[test]
+    fn foreign_data_is_rejected_before_its_end() -> io::Result<()> {
+        for suffix in [".rdb.gz", ".csv.gz"] {
+            let mut file = tempfile::NamedTempFile::with_suffix(suffix)?;
+            let zeros = io::repeat(0).take(1 << 16);
+            let length = io::copy(&mut flate2::read::GzEncoder::new(zeros, flate2::Compression::fast()), &mut file)?;
+            file.as_file().set_len(length - 1)?;
+
+            let error = ImportSource::open(file.path(), None).expect_err("not importable");
+
+            assert!(error.why.is_some_and(|why| !why.contains("truncated")));
+        }
         Ok(())
     }
 }

@@ -14,6 +14,10 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 const DEPTH_MAX: usize = 16;
 const FILES_MAX: usize = 1000;
 
+/// Limits on all files together. Redis's annotated example has about 110 kB and 70 directives.
+const TOTAL_BYTES_MAX: usize = 16 << 20;
+const DIRECTIVES_MAX: usize = 50_000;
+
 /// One line of configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Directive {
@@ -32,6 +36,7 @@ pub struct Reader {
     /// The directory that `dir` has selected so far. Relative paths start there.
     pub dir: PathBuf,
     files: usize,
+    bytes: usize,
 }
 
 impl Reader {
@@ -69,10 +74,24 @@ impl Reader {
             return Err(ConfigError::usage(format!("cannot include {}", path.display()))
                 .why(format!("the includes form a loop, or exceed {DEPTH_MAX} levels or {FILES_MAX} files")));
         }
-        lines_of(path)?.iter().try_for_each(|(line, place)| self.add(parse_line(line, place)?, depth))
+
+        let bytes = contents_of(path)?;
+        self.bytes += bytes.len();
+        if self.bytes > TOTAL_BYTES_MAX {
+            return Err(unreadable(path, "the configuration and its includes are larger than 16 MiB in total"));
+        }
+
+        split_lines(path, &bytes)?.iter().try_for_each(|(line, place)| self.add(parse_line(line, place)?, depth))
     }
 
     fn add(&mut self, directive: Directive, depth: usize) -> Result<(), ConfigError> {
+        if self.directives.len() >= DIRECTIVES_MAX {
+            let place = &directive.place;
+            return Err(ConfigError::usage(format!(
+                "{place}: there are more than {DIRECTIVES_MAX} directives in total"
+            )));
+        }
+
         match (&*directive.name, &directive.args[..]) {
             ("dir", [dir]) => self.dir.push(dir),
             ("include", [pattern]) => {
@@ -87,7 +106,15 @@ impl Reader {
 
 /// Returns the lines of a file that are neither blank nor comments, each with its place.
 pub fn lines_of(path: &Path) -> Result<Vec<(String, String)>, ConfigError> {
-    let failed = |why: &str| ConfigError::usage(format!("cannot read {}", path.display())).why(why);
+    split_lines(path, &contents_of(path)?)
+}
+
+fn unreadable(path: &Path, why: &str) -> ConfigError {
+    ConfigError::usage(format!("cannot read {}", path.display())).why(why)
+}
+
+fn contents_of(path: &Path) -> Result<Vec<u8>, ConfigError> {
+    let failed = |why: &str| unreadable(path, why);
     let mut bytes = Vec::new();
     let read = std::fs::File::open(path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes));
     if read.map_err(|error| failed(&error.to_string()))? as u64 > FILE_BYTES_MAX {
@@ -96,14 +123,23 @@ pub fn lines_of(path: &Path) -> Result<Vec<(String, String)>, ConfigError> {
     if bytes.contains(&0) {
         return Err(failed("the file is binary or UTF-16; save it as UTF-8"));
     }
+    Ok(bytes)
+}
+
+fn split_lines(path: &Path, bytes: &[u8]) -> Result<Vec<(String, String)>, ConfigError> {
     // Comments may be in any encoding.
-    let text = String::from_utf8_lossy(&bytes).replace("\r\n", "\n");
+    let text = String::from_utf8_lossy(bytes).replace("\r\n", "\n");
     let lines = text.split(['\n', '\r']).map(|line| line.trim_start_matches('\u{feff}').trim_ascii()).zip(1..);
     let with_place = |(line, number): (&str, u32)| match line.contains(char::REPLACEMENT_CHARACTER) {
-        true => Err(failed(&format!("line {number} is not valid UTF-8"))),
+        true => Err(unreadable(path, &format!("line {number} is not valid UTF-8"))),
         false => Ok((line.to_owned(), format!("{}, line {number}", path.display()))),
     };
-    lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#')).map(with_place).collect()
+
+    let lines = lines.filter(|(line, _)| !line.is_empty() && !line.starts_with('#'));
+    if lines.clone().count() > DIRECTIVES_MAX {
+        return Err(unreadable(path, &format!("the file has more than {DIRECTIVES_MAX} directives")));
+    }
+    lines.map(with_place).collect()
 }
 
 fn parse_line(line: &str, place: &str) -> Result<Directive, ConfigError> {
@@ -132,4 +168,23 @@ fn matching(pattern: &Path) -> Result<Vec<PathBuf>, ConfigError> {
     let is_match = |file: &[u8]| !file.starts_with(b".") && glob::matches(name, file, Case::Sensitive);
     let found = entries.iter().filter(|entry| is_match(entry.file_name().as_encoded_bytes()));
     Ok(found.map(std::fs::DirEntry::path).collect::<std::collections::BTreeSet<_>>().into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn includes_are_bounded_in_total() -> std::io::Result<()> {
+        for text in ["hz 1\n".repeat(10_000), "#".repeat(1 << 20)] {
+            let file = tempfile::NamedTempFile::new()?;
+            std::fs::write(&file, text)?;
+
+            let args = vec![format!("--include {}", file.path().display()); 20];
+            let error = Reader::default().read_args(&args).expect_err("too large");
+
+            assert!(format!("{error:?}").contains("in total"), "{error:?}");
+        }
+        Ok(())
+    }
 }
