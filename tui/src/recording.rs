@@ -5,6 +5,7 @@
 
 use crate::Recorded;
 use crate::event::{PollResult, Wants};
+use dcache_protocol::text::escape_json;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Read, Seek, SeekFrom, Write};
@@ -94,7 +95,7 @@ impl Recorder {
     /// Writes and flushes one JSON line, so that the recording is complete up to the last poll even if the process is
     /// killed.
     fn line(&mut self, value: &impl Serialize) -> io::Result<()> {
-        let mut line = serde_json::to_vec(value)?;
+        let mut line = escape_json(&serde_json::to_vec(value)?).into_owned();
         line.push(b'\n');
         self.done.bytes += line.len() as u64;
         self.file.write_all(&line)?;

@@ -9,9 +9,11 @@
 
 mod jsonpath;
 mod progress;
+mod yaml;
 
 pub use jsonpath::Template;
 pub use progress::{Board, BoardReading, LiveLine, TransferProgress, WorkProgress};
+pub use yaml::to_yaml;
 
 use crate::error::{CliError, Result, nearest};
 use crate::exit::Exit;
@@ -19,7 +21,7 @@ use crate::flags::{Colour, Format, Global};
 use comfy_table::{CellAlignment, TableStyle};
 use dcache_protocol::control::{Envelope, List};
 pub use dcache_protocol::text::quoted;
-use dcache_protocol::text::{escape_unsafe, is_unsafe_to_display};
+use dcache_protocol::text::{escape_json, escape_unsafe, is_unsafe_to_display};
 use serde::Serialize;
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
@@ -177,7 +179,7 @@ impl Output {
         }
         let mut text = serde_json::to_string(item).map_err(|error| CliError::new(Exit::Bug, error.to_string()))?;
         text.push('\n');
-        self.data(text.as_bytes())
+        self.data(&escape_json(text.as_bytes()))
     }
 
     /// Writes the parts of `value` that `template` selects. If `ends_line` is set, adds a missing final newline.
@@ -202,13 +204,13 @@ impl Output {
         }
         let bug = |why: String| CliError::new(Exit::Bug, "cannot serialize the result in the selected format").why(why);
         let text = match self.format {
-            Format::Yaml => serde_yaml::to_string(value).map_err(|error| bug(error.to_string()))?,
+            Format::Yaml => to_yaml(value).map_err(|error| bug(error.to_string()))?,
             Format::Json if self.is_terminal => {
                 serde_json::to_string_pretty(value).map_err(|error| bug(error.to_string()))? + "\n"
             }
             _ => serde_json::to_string(value).map_err(|error| bug(error.to_string()))? + "\n",
         };
-        self.data(text.as_bytes())
+        self.data(&escape_json(text.as_bytes()))
     }
 
     /// Writes a table to stdout. With `-o name`, writes only the first column.

@@ -13,7 +13,7 @@ mod one_line;
 pub mod options;
 pub mod recent;
 
-use one_line::OneLine;
+use one_line::{JsonLine, OneLine};
 use options::LogFormat;
 use parking_lot::Mutex;
 use std::io::{self, IsTerminal, Write};
@@ -67,7 +67,7 @@ pub fn start(format: LogFormat, file: Option<LogFile>, level: Option<&str>) {
         // Otherwise a failed write is reported on stderr, which panics if stderr is also failing.
         .log_internal_errors(false);
     let output = if json {
-        output.with_writer(lines).json().flatten_event(true).boxed()
+        output.with_writer(move || JsonLine(lines.clone())).json().flatten_event(true).boxed()
     } else {
         let lines = OneLine { inner: lines, allowed: if colour { &['\x1b'] } else { &[] } };
         output.with_writer(move || lines.clone()).with_target(false).boxed()

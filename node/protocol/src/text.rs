@@ -27,6 +27,43 @@ pub fn escape_unsafe<'a>(text: &'a str, allowed: &[char]) -> Cow<'a, str> {
     escaped.into()
 }
 
+/// Replaces the characters of serialized JSON that are [unsafe to display](is_unsafe_to_display) with `\u` escapes,
+/// which keeps its meaning. A serializer escapes only those below U+0020.
+pub fn escape_json(json: &[u8]) -> Cow<'_, [u8]> {
+    if json.is_ascii() && !json.contains(&0x7f) {
+        return json.into();
+    }
+
+    let mut escaped = String::with_capacity(json.len());
+    for c in String::from_utf8_lossy(json).chars() {
+        if c > ' ' && is_unsafe_to_display(c) {
+            escaped.push_str(&format!("\\u{:04x}", u32::from(c)));
+        } else {
+            escaped.push(c);
+        }
+    }
+    escaped.into_bytes().into()
+}
+
+/// Percent-encodes the spaces and [unsafe characters](is_unsafe_to_display) of `bytes`, and any invalid UTF-8, so that
+/// the result is one word of a text line.
+pub fn escape_word(bytes: &[u8]) -> String {
+    let encoded = |byte: u8| format!("%{byte:02X}");
+    let mut word = String::with_capacity(bytes.len());
+
+    for chunk in bytes.utf8_chunks() {
+        for c in chunk.valid().chars() {
+            if c == ' ' || is_unsafe_to_display(c) {
+                word.extend(c.encode_utf8(&mut [0; 4]).bytes().map(encoded));
+            } else {
+                word.push(c);
+            }
+        }
+        word.extend(chunk.invalid().iter().copied().map(encoded));
+    }
+    word
+}
+
 /// Returns `count` followed by `noun`, which gets an `s` unless the count is 1.
 pub fn counted(count: impl std::fmt::Display, noun: &str) -> String {
     let count = count.to_string();

@@ -11,6 +11,7 @@ mod apply;
 mod body;
 mod change_events;
 mod error;
+mod escape;
 mod invalidate;
 mod links;
 mod logs;
@@ -110,6 +111,7 @@ fn router(cluster: Arc<Cluster>) -> Router {
         .fallback(error::no_such_path)
         .method_not_allowed_fallback(error::no_such_method)
         .layer(axum::extract::DefaultBodyLimit::max(body::BYTES_MAX))
+        .layer(axum::middleware::map_response(escape::json_response))
         .with_state(cluster)
 }
 

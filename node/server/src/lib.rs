@@ -21,7 +21,7 @@ mod startup;
 /// The command table, from which the CLI generates documentation.
 pub use dcache_core::command as commands;
 
-pub use config::yaml::{load_yaml, parse_yaml, read_config};
+pub use config::yaml::{check_nothing_dropped, load_yaml, parse_yaml, read_config};
 pub use config::{CheckReport, Config, StartOptions, TlsOptions, check};
 pub use dcache_node_io::error::ConfigError;
 pub use dcache_node_io::persist::{KeySource, snapshot};

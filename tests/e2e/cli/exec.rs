@@ -86,3 +86,15 @@ fn get_reads_every_page_of_a_collection() {
         assert!(entry["ttlMs"].is_u64());
     }
 }
+
+#[test]
+fn structured_output_escapes_unsafe_characters() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &[]);
+    let value = "a\u{9b}b\u{202e}";
+
+    for format in ["json", "ndjson", "yaml"] {
+        let outcome = node.ok(&home, &["exec", "-o", format, "ECHO", value]);
+        assert!(outcome.text().is_ascii() && outcome.text().contains(r"b\u202e"), "{:?}", outcome.text());
+    }
+}

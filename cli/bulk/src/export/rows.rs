@@ -1,6 +1,7 @@
 //! NDJSON and CSV output for `dcache export`. The export's RDB stream is parsed and converted to one row per key.
 
 use crate::rows::{Row, RowMaker};
+use dcache_protocol::text::escape_json;
 use dcache_rdb::file::FileReader;
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -37,7 +38,7 @@ impl RowWriter {
             let Some(row) = self.rows.take(record) else { continue };
             match self.format {
                 TextFormat::Ndjson => {
-                    serde_json::to_writer(&mut text, &row)?;
+                    text.extend_from_slice(&escape_json(&serde_json::to_vec(&row)?));
                     text.push(b'\n');
                 }
                 TextFormat::Csv => write_record(&mut text, &fields_of(row))?,

@@ -267,7 +267,7 @@ async fn check(app: &App, control: &Control, before: Option<&NamespaceSpec>, spe
 /// Opens the namespace in the user's editor, in the format of `namespace set -f`, then applies the changes.
 async fn edit(app: &App, control: &Control, name: &str) -> Result<Exit> {
     let before = find(control, name).await?.spec;
-    let text = serde_yaml::to_string(&before).map_err(|error| CliError::failed(error.to_string()))?;
+    let text = dcache_app::output::to_yaml(&before).map_err(|error| CliError::failed(error.to_string()))?;
     let text = format!("# Namespace {name}. For the available fields, see dcache help config\n{text}");
     let Some(edited) = crate::edit::edit(&text, app.global.no_input)? else {
         app.out.status("nothing was changed");

@@ -246,7 +246,7 @@ fn after(plan: &Plan) -> Option<String> {
 /// Writes a plan to `path` as YAML, for `rebalance apply`.
 pub fn save(app: &App, plan: &Plan, path: &Path) -> Result<()> {
     let failed = |why: String| CliError::failed(format!("cannot write {}", path.display())).why(why);
-    let text = serde_yaml::to_string(&Envelope::new("Plan", plan)).map_err(|error| failed(error.to_string()))?;
+    let text = dcache_app::output::to_yaml(&Envelope::new("Plan", plan)).map_err(|error| failed(error.to_string()))?;
     std::fs::write(path, text).map_err(|error| failed(error.to_string()))?;
     app.out.status(&format!("plan {} written to {}", clean(&plan.id), clean(&path.display().to_string())));
     Ok(())
@@ -270,6 +270,8 @@ pub fn load(path: &Path) -> Result<Plan> {
 }
 
 fn parse(text: &str) -> std::result::Result<Plan, String> {
+    dcache_node::check_nothing_dropped(text)?;
+
     // Allow only as many YAML nodes as the largest plan needs. Plans do not use aliases.
     let options = serde_yaml::options! { budget: serde_yaml::budget! { max_nodes: 1_000_000, max_events: 2_000_000 } };
     let mut fields: serde_json::Map<String, serde_json::Value> =

@@ -13,6 +13,7 @@ use dcache_protocol::VERSION;
 use dcache_protocol::control::ClusterStatus;
 use dcache_protocol::log::{LINES_MAX, LogLevel, LogQuery};
 use dcache_protocol::size::format_size;
+use dcache_protocol::text::escape_json;
 use dcache_protocol::time::rfc3339_seconds;
 use flate2::Compression;
 use flate2::write::GzEncoder;
@@ -60,7 +61,7 @@ impl Bundle {
     ) -> io::Result<()> {
         match result {
             Ok(result) => {
-                let mut text = serde_json::to_vec_pretty(&result)?;
+                let mut text = escape_json(&serde_json::to_vec_pretty(&result)?).into_owned();
                 text.push(b'\n');
                 self.add(name, &text)
             }

@@ -8,6 +8,7 @@ use crate::access::permissions::Permissions;
 use crate::node::Node;
 use crate::view::View;
 use dcache_protocol::Slot;
+use dcache_protocol::text::escape_word;
 use std::fmt::Write;
 
 /// Number of entries to scan per step.
@@ -81,15 +82,14 @@ impl Dump {
             show_meta(node, entry, now_ms, out);
             return true;
         };
-        let end = format!(" [{} b; {} s]\r\n", entry.value_bytes, expires_at.unwrap_or(0));
-        let length = "ITEM ".len() + entry.key.len() + end.len();
+        let line =
+            format!("ITEM {} [{} b; {} s]\r\n", escape_word(&entry.key), entry.value_bytes, expires_at.unwrap_or(0));
+        let length = line.len();
         if *items == 0 || *bytes < length {
             return false;
         }
         (*items, *bytes) = (*items - 1, *bytes - length);
-        out.extend_from_slice(b"ITEM ");
-        out.extend_from_slice(&entry.key);
-        out.extend_from_slice(end.as_bytes());
+        out.extend_from_slice(line.as_bytes());
         true
     }
 }

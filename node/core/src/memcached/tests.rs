@@ -568,3 +568,14 @@ fn memcached_requests_appear_in_traces_and_errors() {
     let kinds: Vec<(&str, u64)> = errors.iter().map(|row| (row.kind.as_str(), row.count)).collect();
     assert!(kinds.contains(&("CLIENT_ERROR", 1)) && kinds.contains(&("ERROR", 1)), "{kinds:?}");
 }
+
+#[test]
+fn dumps_escape_line_breaks_in_keys() {
+    let cluster = Cluster::new(1);
+    let mut client = cluster.client(0, ListenerKind::Memcached);
+    // The key is "a\r\n:b".
+    client.send(b"stats detail on\r\nms YQ0KOmI= 1 b\r\nx\r\n");
+
+    assert_eq!(client.send(b"stats cachedump 1 0\r\n"), b"ITEM a%0D%0A:b [1 b; 0 s]\r\nEND\r\n");
+    assert_eq!(client.send(b"stats detail dump\r\n"), b"PREFIX a%0D%0A get 0 hit 0 set 1 del 0\r\nEND\r\n");
+}

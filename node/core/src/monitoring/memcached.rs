@@ -4,6 +4,7 @@
 //! cache line contention between workers.
 
 use dcache_protocol::control::Traffic;
+use dcache_protocol::text::escape_word;
 use parking_lot::Mutex;
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
@@ -150,7 +151,7 @@ impl MemcachedStats {
         let mut lines = Vec::new();
         for (prefix, Detail { gets, hits, sets, deletes }) in &*self.details.lock() {
             lines.extend_from_slice(b"PREFIX ");
-            lines.extend_from_slice(prefix);
+            lines.extend_from_slice(escape_word(prefix).as_bytes());
             lines.extend_from_slice(format!(" get {gets} hit {hits} set {sets} del {deletes}\r\n").as_bytes());
         }
         lines

@@ -1,9 +1,9 @@
-//! Keeps each event of the text log on one line.
+//! Keeps each event of the log on one line.
 //!
 //! Messages can contain text from clients, such as the arguments of `redis.log`. Unescaped, a line break would let a
 //! client forge log lines.
 
-use dcache_protocol::text::escape_unsafe;
+use dcache_protocol::text::{escape_json, escape_unsafe};
 use std::io::{self, Write};
 
 /// A writer that escapes everything unsafe to display in an event, except its final newline. The formatter passes each
@@ -24,5 +24,19 @@ impl<W: Write> Write for OneLine<W> {
 
     fn flush(&mut self) -> io::Result<()> {
         self.inner.flush()
+    }
+}
+
+/// The equivalent of [`OneLine`] for events in JSON.
+pub(super) struct JsonLine<W>(pub W);
+
+impl<W: Write> Write for JsonLine<W> {
+    fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        self.0.write_all(&escape_json(event))?;
+        Ok(event.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
     }
 }

@@ -3,6 +3,10 @@
 //! Byte-order marks and UTF-16 are supported. Invalid or ambiguous input is rejected with an error that uses the file's
 //! own terms and points at the line with a caret.
 
+mod dropped;
+
+pub use dropped::check_nothing_dropped;
+
 use dcache_node_io::error::ConfigError;
 use serde::Deserializer;
 use serde::de::{DeserializeOwned, SeqAccess, Visitor};
@@ -85,6 +89,8 @@ fn decode(bytes: &[u8]) -> Result<String, String> {
 /// Parses one YAML document. `file` is its name in error messages.
 pub fn parse_yaml<T: DeserializeOwned>(text: &str, file: &str) -> Result<T, ConfigError> {
     let text = plain(text);
+    check_nothing_dropped(&text).map_err(|why| ConfigError::usage(format!("{file}: {why}")))?;
+
     serde_yaml::from_str(&text).map_err(|error| {
         let printed = error.to_string();
         // The parser prints a headline, then `--> <input>:line:column` and the excerpt.
@@ -375,5 +381,17 @@ mod tests {
         let endless = load_yaml::<Sample>(Path::new("/dev/zero")).expect_err("too large");
         assert!(endless.why.is_some_and(|why| why.contains("limited to")));
         assert!(read(&"[".repeat(1_000_000)).is_err());
+    }
+
+    #[test]
+    fn words_are_not_lost_to_anchors_or_tags() {
+        for field in ["name: &news:* ~*", "name: &* ~*", "join: &a", "join: [&a, b]", "name: !a b"] {
+            let message = refusal(&format!("weight: 1\n{field}\n\ndata-dir: d\n")).message;
+            assert!(message.contains("line 2") && message.contains("quote the value"), "{field}: {message}");
+        }
+
+        for (text, name) in [("name: '&a b'", "&a b"), ("data-dir: &a b\nname: *a", "b"), ("name: !!str 1", "1")] {
+            assert_eq!(read(text).expect(text).name, name);
+        }
     }
 }

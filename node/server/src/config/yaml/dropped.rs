@@ -1,0 +1,40 @@
+//! Finds the text of an unquoted value that YAML would drop.
+//!
+//! In `rules: &news ~*`, the first word is an anchor and not part of the value. A word that starts with `!` is a tag.
+//! An anchor is taken to be intended if an alias refers to it.
+
+use serde_yaml::granit_parser::{Event, Parser, ScalarStyle};
+use std::collections::BTreeMap;
+
+/// Fails if an unquoted value has an unused anchor or an unknown tag. The message does not quote the value, which may
+/// be a secret. Syntax errors are left to the deserializer.
+pub fn check_nothing_dropped(text: &str) -> Result<(), String> {
+    let mut unused_anchors = BTreeMap::new();
+
+    for event in Parser::new_from_str(text) {
+        let Ok((event, span)) = event else { return Ok(()) };
+        match event {
+            Event::Scalar(_, ScalarStyle::Plain, _, Some(tag)) if !tag.is_yaml_core_schema() => {
+                return Err(message(span.start.line(), '!', "a tag"));
+            }
+            Event::Scalar(_, ScalarStyle::Plain, anchor @ 1.., _) => {
+                unused_anchors.insert(anchor, span.start.line());
+            }
+            Event::Alias(anchor) => {
+                unused_anchors.remove(&anchor);
+            }
+            _ => {}
+        }
+    }
+
+    match unused_anchors.into_values().next() {
+        Some(line) => Err(message(line, '&', "an anchor")),
+        None => Ok(()),
+    }
+}
+
+fn message(line: usize, sign: char, meaning: &str) -> String {
+    format!(
+        "line {line}: YAML drops the word that starts with `{sign}` as {meaning}; quote the value or remove the word"
+    )
+}
