@@ -7,12 +7,26 @@ pub(crate) mod acl_log;
 pub(crate) mod failed_logins;
 pub mod permissions;
 
+pub use failed_logins::LoginAttempt;
+
 use crate::command::Command;
+use dcache_cluster::metadata::Command as Change;
+use dcache_cluster::metadata::users::Users;
 use permissions::{Denied, Permissions, UserPermissions};
 use std::sync::{Arc, LazyLock};
 use std::time::Duration;
 
 static WHILE_UNKNOWN: LazyLock<Arc<Permissions>> = LazyLock::new(|| Arc::new(Permissions::while_unknown()));
+
+/// The file behind `ACL LOAD` and `ACL SAVE`. Its methods run on a script thread and may block. Their errors are sent
+/// to the client.
+pub trait AclStore: std::fmt::Debug + Send + Sync {
+    /// Reads the file, and returns the change that replaces `users` with its contents.
+    fn load(&self, users: &Users) -> Result<Change, String>;
+
+    /// Replaces the file's contents with `users`.
+    fn save(&self, users: &Users) -> Result<(), String>;
+}
 
 /// A client's authentication state. The default value is unrestricted and stands for a peer node, which has already
 /// checked the request.

@@ -11,10 +11,13 @@ mod topology;
 use crate::cluster::Cluster;
 use crate::cluster::rpc::{Call, Response};
 use dcache_core::ListenerKind;
+use dcache_core::access::LoginAttempt;
 use dcache_node_io::data::tls_acceptor::{HANDSHAKE_TIMEOUT, TLS_ONLY, is_encrypted};
+use dcache_node_io::data::worker::WorkerPool;
 use dcache_node_io::net::stream::{Incoming, Stream};
 use dcache_node_io::state::protected_mode;
 use dcache_node_io::sys::{process, sockets};
+use dcache_node_io::telemetry::audit::AuditEvent;
 use dcache_protocol::resp::parse::{Limits, Parser, Progress};
 use dcache_protocol::tls::TlsMode;
 use dcache_protocol::token::is_hash_of;
@@ -25,11 +28,12 @@ use parking_lot::Mutex;
 use session::Session;
 use std::collections::BTreeMap;
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use topology::Topology;
 
@@ -46,18 +50,22 @@ struct Sentinel {
     /// The Sentinel address of each process that has been asked. It is not in the metadata, which older releases share.
     addresses: Mutex<BTreeMap<Incarnation, Option<String>>>,
     topology: watch::Sender<Arc<Topology>>,
-    connections: Semaphore,
+    /// The owner of the client limit, which this port shares with the others.
+    pool: WorkerPool,
+}
+
+/// The properties of a connection that are recorded for a failed login.
+#[derive(Clone, Copy)]
+struct ConnectionInfo {
+    remote: SocketAddr,
+    local: SocketAddr,
+    is_encrypted: bool,
 }
 
 /// Serves the Sentinel port until the process exits.
-pub async fn serve(
-    listener: std::net::TcpListener,
-    cluster: Arc<Cluster>,
-    password: Option<String>,
-    clients_max: usize,
-) {
-    let (addresses, topology, connections) = (Mutex::default(), watch::Sender::default(), Semaphore::new(clients_max));
-    let sentinel = Arc::new(Sentinel { cluster, password, addresses, topology, connections });
+pub async fn serve(listener: std::net::TcpListener, cluster: Arc<Cluster>, password: Option<String>, pool: WorkerPool) {
+    let sentinel =
+        Arc::new(Sentinel { cluster, password, addresses: Mutex::default(), topology: watch::Sender::default(), pool });
     for listener in sockets::with_beside(listener) {
         match TcpListener::from_std(listener) {
             Ok(listener) => drop(tokio::spawn(sentinel.clone().accept(listener))),
@@ -111,8 +119,7 @@ impl Sentinel {
         let mut refusals = sockets::Refusals::of("the Sentinel port");
         loop {
             match listener.accept().await {
-                // An error means that the client has gone.
-                Ok((stream, _)) => drop(tokio::spawn(self.clone().admit(stream))),
+                Ok((stream, _)) => self.spawn_or_refuse(stream),
                 Err(error) => {
                     refusals.note(&error);
                     sleep(POLL_INTERVAL).await;
@@ -121,39 +128,65 @@ impl Sentinel {
         }
     }
 
-    /// Applies the gateway port's rules for TLS and remote clients, and then serves the client.
-    async fn admit(self: Arc<Self>, mut stream: TcpStream) -> io::Result<()> {
-        let shared = &self.cluster.shared;
-        let Ok(_permit) = self.connections.try_acquire() else {
-            return stream.write_all(b"-ERR max number of clients reached\r\n").await;
+    /// Serves a client if the limit allows. Otherwise closes it at once, so that a burst holds no file descriptors.
+    fn spawn_or_refuse(self: &Arc<Self>, stream: TcpStream) {
+        let Some(permit) = self.pool.reserve() else {
+            self.cluster.shared.core.clients().refuse();
+            if let Ok(stream) = stream.into_std() {
+                Incoming::plain(stream).refuse(b"-ERR max number of clients reached\r\n");
+            }
+            return;
         };
+
+        let sentinel = self.clone();
+        tokio::spawn(async move {
+            // An error means that the client has gone.
+            let _ = sentinel.admit(stream).await;
+            drop(permit);
+        });
+    }
+
+    /// Applies the gateway port's rules for TLS and remote clients, and then serves the client.
+    async fn admit(&self, mut stream: TcpStream) -> io::Result<()> {
+        let shared = &self.cluster.shared;
         sockets::tune_client(&stream, sockets::CLIENT_KEEPALIVE)?;
         let (remote, local) = (stream.peer_addr()?, stream.local_addr()?);
+        let mut connection = ConnectionInfo { remote, local, is_encrypted: false };
+
         let mut stream = match shared.tls.as_ref().map(|tls| (tls, tls.settings.listeners.gateway)) {
             Some((tls, TlsMode::Optional | TlsMode::Required)) if is_encrypted(&stream).await? == Some(true) => {
                 let (stream, session) = timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await??.into_inner();
+                connection.is_encrypted = true;
                 Stream::new(Incoming { stream: stream.into_std()?, session: Some(Box::new(session.into())) })?
             }
             Some((_, TlsMode::Required)) => return stream.write_all(format!("-ERR {TLS_ONLY}\r\n").as_bytes()).await,
             _ => Stream::new(Incoming::plain(stream.into_std()?))?,
         };
+
         match protected_mode::refusal(shared, ListenerKind::Gateway)
             .filter(|_| protected_mode::is_remote(remote, local))
         {
             Some(refusal) => stream.write_all(refusal.as_bytes()).await,
-            None => self.converse(stream, Session::new(remote.ip(), self.password.is_none())).await,
+            None => self.converse(stream, connection).await,
         }
     }
 
-    async fn converse(&self, mut stream: Stream, mut session: Session) -> io::Result<()> {
+    async fn converse(&self, mut stream: Stream, connection: ConnectionInfo) -> io::Result<()> {
         let (mut input, mut out, mut changes) = (Vec::new(), Vec::new(), self.topology.subscribe());
         let mut parser = Parser::new(Limits { request_bytes_max: REQUEST_BYTES_MAX, ..Limits::default() });
-        let ip = session.ip;
+        let mut session = Session::new(connection.remote.ip(), self.password.is_none());
+        let address = Some(connection.remote.ip());
+
         while !session.is_closed {
             let mut delay = Duration::ZERO;
             let mut log_in = |user: &str, password: &[u8]| {
                 let is_accepted = self.accepts(user, password);
-                delay += self.cluster.shared.core.login_delay(Some(ip), user.as_bytes(), is_accepted);
+                if !is_accepted {
+                    self.record_failed_login(user, connection);
+                }
+
+                let attempt = LoginAttempt { address, user: user.as_bytes(), password, is_accepted };
+                delay += self.cluster.shared.core.login_delay(attempt);
                 is_accepted
             };
             match parser.parse(&input) {
@@ -179,6 +212,14 @@ impl Sentinel {
             out.clear();
         }
         Ok(())
+    }
+
+    fn record_failed_login(&self, user: &str, connection: ConnectionInfo) {
+        let shared = &self.cluster.shared;
+        let event = AuditEvent::failed_login("sentinel", connection.remote, connection.is_encrypted);
+
+        shared.audit.record_counted(AuditEvent { user: Some(user.into()), ..event });
+        shared.core.note_failed_login(user, connection.remote, connection.local);
     }
 
     /// Checks a login against the Sentinel password or, if there is none, against the cluster's users.

@@ -22,6 +22,7 @@
 //! snapshot      writes or probes one snapshot directory; started on demand
 //! ```
 
+mod acl_store;
 mod banner;
 mod listeners;
 mod redis;
@@ -246,6 +247,7 @@ fn serve(
     let (beats, heartbeat_messages) = mpsc::unbounded_channel();
     let handles = [&control_runtime, &heartbeat_runtime].map(|runtime| runtime.handle().clone());
     let cluster = Cluster::new(shared.clone(), identity, me.clone(), metadata, inputs, beats, handles);
+    acl_store::install(&config, &cluster);
     *cluster.warnings.lock() = ConfigWarnings::of(&config);
     if let Some(address) = bound.sentinel {
         let host = me.addresses.gateway.rsplit_once(':').map(|(host, _)| host);
@@ -263,10 +265,10 @@ fn serve(
     start_control(control_runtime, &cluster, pool.clone(), peers, control_inputs, config.join.clone())?;
     start_heartbeat(heartbeat_runtime, &cluster, heartbeat_messages)?;
     let http = start_http(&cluster, control_listener, config.host_names.as_slice().into())?;
-    let acceptor = start_acceptor(&cluster, clients, pool, config.redis.is_standalone, hooks.on_accepting)?;
+    let acceptor = start_acceptor(&cluster, clients, pool.clone(), config.redis.is_standalone, hooks.on_accepting)?;
     if let Some(listener) = sentinel {
         let runtime = runtime().context("cannot create the Sentinel runtime")?;
-        let serve = sentinel::serve(listener, cluster.clone(), config.sentinel_password, clients_max);
+        let serve = sentinel::serve(listener, cluster.clone(), config.sentinel_password, pool);
         threads::spawn_beside("sentinel", move || runtime.block_on(serve))?;
     }
     let export = config.otlp.and_then(|endpoint| {

@@ -1,5 +1,7 @@
 //! The binary under the name `redis-server`.
 
+mod access;
+
 use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::os::unix::process::CommandExt;

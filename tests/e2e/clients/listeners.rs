@@ -4,6 +4,7 @@ use super::pubsub::three;
 use dcache_harness::resp::RespClient;
 use dcache_harness::*;
 use std::io::Write;
+use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 
@@ -79,4 +80,49 @@ fn sentinel_password_is_required_if_set() {
     assert!(sentinel.request(&["AUTH", "wrong"]).starts_with("-WRONGPASS"));
     assert_eq!(sentinel.request(&["AUTH", "secret"]), "+OK\r\n");
     assert!(sentinel.request(&["INFO"]).contains(&format!("name=mymaster,status=ok,address={},", node.gateway)));
+}
+
+#[test]
+fn sentinel_port_records_failed_logins() {
+    let home = Home::new();
+    let node = Node::start(&home, "n1", &["--sentinel", &home.free_address(), "--audit", "stderr"]);
+
+    assert!(sentinel_of(&node).request(&["AUTH", "ana", "wrong"]).starts_with("-WRONGPASS"));
+
+    assert!(RespClient::connect(&node.gateway).request(&["ACL", "LOG"]).contains("ana"));
+    let is_event = |line: &str| ["login.failed", "sentinel", "ana"].iter().all(|part| line.contains(part));
+    wait_until("the failure is audited", || node.log().lines().any(is_event).then_some(()));
+}
+
+#[test]
+fn failed_login_is_audited_if_client_leaves() {
+    let home = Home::new();
+    let file = home.file("password", "secret\n");
+    let node = Node::start(&home, "n1", &["--password-file", file.to_str().unwrap(), "--audit", "stderr"]);
+
+    // The response to the first request shows that the node has read the second.
+    let mut stream = TcpStream::connect(&node.control).unwrap();
+    let requests = "GET /healthz HTTP/1.1\r\n\r\nGET /v1/users HTTP/1.1\r\nAuthorization: Basic YW5hOng=\r\n\r\n";
+    stream.write_all(requests.as_bytes()).unwrap();
+    stream.peek(&mut [0]).unwrap();
+    drop(stream);
+
+    wait_until("the failure is audited", || node.log().contains("login.failed").then_some(()));
+}
+
+#[test]
+fn sentinel_port_shares_the_client_limit() {
+    let home = Home::new();
+    let file = home.file("redis.conf", format!("maxclients 2\nsave ''\ndir {:?}\n", home.path()));
+    let node = Node::start(&home, "n1", &["--sentinel", &home.free_address(), "--redis-conf", file.to_str().unwrap()]);
+    let connect_to_both = || [sentinel_of(&node), RespClient::connect(&node.gateway)];
+
+    let mut admitted = connect_to_both();
+    for client in &mut admitted {
+        assert_eq!(client.request(&["PING"]), "+PONG\r\n");
+    }
+
+    for mut client in connect_to_both() {
+        assert_eq!(client.reply(), b"-ERR max number of clients reached\r\n");
+    }
 }

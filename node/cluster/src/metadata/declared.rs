@@ -19,7 +19,7 @@ pub type Owners = BTreeMap<ObjectKind, BTreeMap<String, String>>;
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct ChangeSet {
-    /// The owner of the objects that are created.
+    /// The owner of the objects that are created, or an empty string for none.
     pub owner: String,
     /// The user who requested the changes, or an empty string if unknown.
     pub by: String,
@@ -69,7 +69,7 @@ impl Metadata {
         let users = set.rules.keys().map(|name| (ObjectKind::User, name));
         let settings = set.settings.keys().map(|name| (ObjectKind::Setting, name));
         for (kind, name) in namespaces.chain(users).chain(settings) {
-            if !self.has_object(kind, name) {
+            if !set.owner.is_empty() && !self.has_object(kind, name) {
                 next.owners.entry(kind).or_default().insert(name.clone(), set.owner.clone());
             }
         }

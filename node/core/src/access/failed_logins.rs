@@ -5,11 +5,15 @@
 //! backlog reaches [`DELAY_MAX`]. The reply to a correct password waits for the backlog too, without adding to it.
 //! Otherwise a guesser could stop waiting as soon as a reply is late.
 //!
+//! Repeating a recent wrong password is not a new guess, so it adds nothing to the backlog. Clients that keep retrying
+//! an old password therefore do not delay the others on their host.
+//!
 //! A correct password is never rejected, and failures from one address do not delay logins from another.
 
 use dcache_engine::TagHash;
+use dcache_protocol::user::hash_password;
 use parking_lot::Mutex;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 use std::time::Duration;
 
@@ -21,15 +25,50 @@ const DELAY_MAX: Duration = Duration::from_secs(5);
 /// Maximum number of backlogs. Further sources get only [`DELAY_PER_FAILURE`] until some backlogs have passed.
 const SOURCES_MAX: usize = 16_384;
 
+/// Number of wrong passwords remembered for each source. It is small because a guesser can repeat these at no cost.
+const REMEMBERED_MAX: usize = 16;
+
+/// Time for which wrong passwords are remembered after their backlog has passed, unless the table is full.
+const RETENTION: Duration = Duration::from_secs(600);
+
+/// A login with a password.
+#[derive(Clone, Copy)]
+pub struct LoginAttempt<'a> {
+    /// The client's address, or `None` on a Unix socket.
+    pub address: Option<IpAddr>,
+    /// The user name that the client sent.
+    pub user: &'a [u8],
+    /// The password that the client sent.
+    pub password: &'a [u8],
+    /// Whether the login succeeded.
+    pub is_accepted: bool,
+}
+
+impl LoginAttempt<'_> {
+    /// Returns a hash of the credentials. It is cryptographic, so that a new guess cannot pass for a repetition.
+    fn fingerprint(&self) -> u64 {
+        let parts = hash_password(self.user) + &hash_password(self.password);
+        let digest = hash_password(parts.as_bytes());
+        u64::from_str_radix(&digest[..16], 16).expect("a hash is hexadecimal")
+    }
+}
+
 /// The backlogs of recent failed logins on one node.
 #[derive(Debug, Default)]
 pub(crate) struct FailedLogins(Mutex<Backlogs>);
 
 #[derive(Debug, Default)]
 struct Backlogs {
-    /// The monotonic time at which each source's backlog ends.
-    ends: BTreeMap<Source, Duration>,
+    by_source: BTreeMap<Source, Backlog>,
     next_prune: Duration,
+}
+
+#[derive(Debug, Default)]
+struct Backlog {
+    /// The monotonic time at which the backlog has passed.
+    end: Duration,
+    /// The fingerprints of the latest wrong passwords, oldest first.
+    failures: VecDeque<u64>,
 }
 
 /// A client address and a one-byte hash of a user name. The hash is short so that one address cannot fill the table by
@@ -38,22 +77,53 @@ type Source = (Option<IpAddr>, u8);
 
 impl FailedLogins {
     /// Records a login attempt, and returns the time for which its reply must be delayed.
-    pub fn delay(&self, address: Option<IpAddr>, user: &[u8], is_accepted: bool, now: Duration) -> Duration {
-        let source = (address.map(network_of), TagHash::of(user).0.to_le_bytes()[0]);
+    pub fn delay(&self, attempt: LoginAttempt<'_>, now: Duration) -> Duration {
+        let source = (attempt.address.map(network_of), TagHash::of(attempt.user).0.to_le_bytes()[0]);
+        if attempt.is_accepted {
+            let backlogs = self.0.lock();
+            return backlogs.by_source.get(&source).map_or(Duration::ZERO, |backlog| backlog.end.saturating_sub(now));
+        }
+
+        let fingerprint = attempt.fingerprint();
         let mut backlogs = self.0.lock();
-        let known = backlogs.ends.get(&source).copied();
-        let backlog = known.unwrap_or_default().saturating_sub(now);
-        if is_accepted {
-            return backlog;
+        backlogs.prune(now);
+        if backlogs.is_full() && !backlogs.by_source.contains_key(&source) {
+            return DELAY_PER_FAILURE;
         }
-        if now >= backlogs.next_prune {
-            backlogs.ends.retain(|_, end| *end > now);
-            backlogs.next_prune = now + DELAY_PER_FAILURE;
+
+        backlogs.by_source.entry(source).or_default().add_failure(fingerprint, now)
+    }
+}
+
+impl Backlogs {
+    fn is_full(&self) -> bool {
+        self.by_source.len() >= SOURCES_MAX
+    }
+
+    fn prune(&mut self, now: Duration) {
+        if now < self.next_prune {
+            return;
         }
-        let delay = (backlog + DELAY_PER_FAILURE).min(DELAY_MAX);
-        if known.is_some() || backlogs.ends.len() < SOURCES_MAX {
-            backlogs.ends.insert(source, now + delay);
+
+        let retention = if self.is_full() { Duration::ZERO } else { RETENTION };
+        self.by_source.retain(|_, backlog| backlog.end + retention > now);
+        self.next_prune = now + DELAY_PER_FAILURE;
+    }
+}
+
+impl Backlog {
+    /// Records a wrong password, and returns the delay of its reply.
+    fn add_failure(&mut self, fingerprint: u64, now: Duration) -> Duration {
+        let delay = (self.end.saturating_sub(now) + DELAY_PER_FAILURE).min(DELAY_MAX);
+        if self.failures.contains(&fingerprint) {
+            return delay;
         }
+
+        if self.failures.len() == REMEMBERED_MAX {
+            self.failures.pop_front();
+        }
+        self.failures.push_back(fingerprint);
+        self.end = now + delay;
         delay
     }
 }
@@ -69,11 +139,41 @@ fn network_of(address: IpAddr) -> IpAddr {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use std::sync::atomic::{AtomicU64, Ordering};
 
     const NOW: Duration = Duration::from_secs(100);
 
+    const STALE: LoginAttempt<'_> = LoginAttempt { address: None, user: b"ana", password: b"old", is_accepted: false };
+
+    /// Logs in with a password that has not been used before.
     fn delay_ms(logins: &FailedLogins, address: &str, user: &str, is_accepted: bool) -> u128 {
-        logins.delay(address.parse().ok(), user.as_bytes(), is_accepted, NOW).as_millis()
+        static NEXT: AtomicU64 = AtomicU64::new(0);
+        let password = &NEXT.fetch_add(1, Ordering::Relaxed).to_le_bytes();
+        let attempt = LoginAttempt { address: address.parse().ok(), user: user.as_bytes(), password, is_accepted };
+        logins.delay(attempt, NOW).as_millis()
+    }
+
+    #[test]
+    fn repeated_old_password_delays_only_itself() {
+        let logins = FailedLogins::default();
+        logins.delay(STALE, NOW);
+
+        let later = NOW + Duration::from_secs(1);
+        for _ in 0..100 {
+            assert_eq!(logins.delay(STALE, later), DELAY_PER_FAILURE);
+        }
+
+        let correct = LoginAttempt { password: b"new", is_accepted: true, ..STALE };
+        assert_eq!(logins.delay(correct, later), Duration::ZERO);
+    }
+
+    #[test]
+    fn replaying_many_guesses_is_still_limited() {
+        let logins = FailedLogins::default();
+        for now in [NOW, NOW + DELAY_MAX] {
+            let delays = (0..100).map(|guess| logins.delay(LoginAttempt { password: &[guess], ..STALE }, now));
+            assert_eq!(delays.max(), Some(DELAY_MAX));
+        }
     }
 
     #[test]
@@ -93,10 +193,10 @@ mod tests {
         let longest = (0..100).map(|_| delay_ms(&logins, "192.0.2.1", "ana", false)).max();
         assert_eq!(longest, Some(DELAY_MAX.as_millis()));
         for number in 0..=SOURCES_MAX as u32 {
-            logins.delay(Some(number.to_be_bytes().into()), b"ana", false, NOW);
+            logins.delay(LoginAttempt { address: Some(number.to_be_bytes().into()), ..STALE }, NOW);
         }
-        assert_eq!(logins.0.lock().ends.len(), SOURCES_MAX);
-        assert_eq!(logins.delay(None, b"ana", false, NOW + DELAY_MAX), DELAY_PER_FAILURE);
-        assert_eq!(logins.0.lock().ends.len(), 1);
+        assert_eq!(logins.0.lock().by_source.len(), SOURCES_MAX);
+        assert_eq!(logins.delay(STALE, NOW + DELAY_MAX), DELAY_PER_FAILURE);
+        assert_eq!(logins.0.lock().by_source.len(), 1);
     }
 }

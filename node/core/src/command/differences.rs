@@ -47,8 +47,6 @@ pub const GENERAL: &[(&str, &str)] = &[
 const REDIS_7_4: &str = "Added in Redis 7.4.";
 const REDIS_8: &str = "Added in Redis 8.";
 const VALKEY_8_1: &str = "Added in Valkey 8.1. Applies only to the receiving node.";
-const KEPT: &str =
-    "Has no effect and returns OK: there is no ACL file, and all nodes store users as soon as they are set.";
 const NOT_ON_DISK: &str = "Refused: use dcache namespace set --persist or dcache snapshot.";
 const OF_NODE: &str = "Applies only to the receiving node.";
 const REPLICAS: &str = "Refused: nodes replicate each other's keys automatically. See dcache cluster init --replicas and \
@@ -72,13 +70,16 @@ pub const DIFFERENCES: &[(&str, &str)] = &[
              waiting for.",
     ),
     ("acl|deluser", CHANGES),
-    ("acl|load", KEPT),
+    ("acl|load", "Refused in a cluster, whose members share their users: use dcache user import."),
     (
         "acl|log",
         "Shows only the receiving node's log. Denials inside a script are logged on the node that owns the \
              script's keys. dcache user log merges the logs of all nodes.",
     ),
-    ("acl|save", KEPT),
+    (
+        "acl|save",
+        "Writes the file of the receiving node. Without an aclfile it returns OK, because users are always stored.",
+    ),
     ("acl|setuser", CHANGES),
     ("asking", "Has no effect, because a slot has exactly one owner at any time."),
     ("auth", "The reply to a wrong password is delayed by 100 ms."),

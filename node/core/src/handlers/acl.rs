@@ -1,10 +1,11 @@
 //! Handlers for `ACL`, which manages the cluster-wide users and their rules.
 //!
-//! Read-only subcommands run here. `SETUSER` and `DELUSER` are proposed to the metadata log by a script thread
+//! Read-only subcommands run here. `SETUSER`, `DELUSER` and `LOAD` are proposed to the metadata log by a script thread
 //! (`script/change.rs`), and reply once all nodes have applied them. `ACL LOG` is local to each node. `ACL CAT` is in
 //! [`super::docs`], because it describes the command table.
 
 use super::Context;
+use crate::access::AclStore;
 use crate::access::acl_log::AclLogEntry;
 use crate::access::permissions::{Denied, Permissions, Scope, check_command};
 use crate::command::resolve;
@@ -153,16 +154,27 @@ pub(crate) fn change_of_password(password: &[u8]) -> Change {
     Change::SetUsers { rules: UserRules::from([(DEFAULT_USER.to_owned(), rules)]), roles: UserRoles::new() }
 }
 
-/// Rejects `ACL SETUSER` and `ACL DELUSER` inside an atomic transaction. Otherwise the session proposes them to the
-/// metadata log without calling this handler.
+/// Rejects `ACL SETUSER`, `DELUSER`, `LOAD` and `SAVE` inside an atomic transaction. Otherwise the session passes them
+/// to a script thread without calling this handler.
 pub fn acl_change(_: &mut Context<'_>) -> Result<(), WireError> {
     Err(other("ERR users cannot be changed inside an atomic transaction"))
 }
 
-/// Handles `ACL LOAD` and `ACL SAVE`, which have no effect because all nodes store users as soon as they are set.
-pub fn acl_kept(context: &mut Context<'_>) -> Result<(), WireError> {
-    context.reply.ok();
-    Ok(())
+/// Builds the metadata change for `ACL LOAD`.
+pub(crate) fn change_from_file(node: &Node, store: Option<&dyn AclStore>) -> Result<Change, String> {
+    let store = store
+        .ok_or("This Redis instance is not configured to use an ACL file. Set aclfile, or run dcache user import")?;
+
+    let metadata = node.view().metadata.clone();
+    store.load(&metadata.users)
+}
+
+/// Handles `ACL SAVE`. It also succeeds without an ACL file, because the users are stored in the metadata.
+pub(crate) fn save_to_file(node: &Node, store: Option<&dyn AclStore>) -> Result<(), String> {
+    let Some(store) = store else { return Ok(()) };
+
+    let metadata = node.view().metadata.clone();
+    store.save(&metadata.users)
 }
 
 /// Handles `ACL DRYRUN user command [argument ...]`.
@@ -336,9 +348,9 @@ pub fn acl_help(context: &mut Context<'_>) -> Result<(), WireError> {
             ("GENPASS [<bits>]", "Generate a secure password of <bits> bits (default: 256)."),
             ("GETUSER <username>", "Describe a user."),
             ("LIST", "List the users and their rules."),
-            ("LOAD", "Has no effect: user changes already apply on all nodes."),
+            ("LOAD", "Replace the users with those in the ACL file."),
             ("LOG [<count>|RESET]", "List the denied commands and failed logins on this node, or clear the list."),
-            ("SAVE", "Has no effect: user changes are already stored on all nodes."),
+            ("SAVE", "Write the users to the ACL file, if there is one."),
             ("SETUSER <username> <attribute> [<attribute> ...]", "Create a user or change its rules on all nodes."),
             ("USERS", "List the user names."),
             ("WHOAMI", "Return the name of this connection's user."),

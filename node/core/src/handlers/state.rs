@@ -5,7 +5,7 @@
 
 use crate::access::acl_log::{DenialContext, DenialReason};
 use crate::access::permissions::Permissions;
-use crate::access::{Access, LoginDelay};
+use crate::access::{Access, LoginAttempt, LoginDelay};
 use crate::clients::Client;
 use crate::clients::order::RequestOrder;
 use crate::clients::traced::TraceParent;
@@ -229,7 +229,9 @@ impl ClientState {
         // A token is too long to guess, and a `nopass` user has no secret to protect.
         if token.is_none() && !user.is_some_and(|user| user.account.rules.is_open) {
             let remote = self.client.as_ref().and_then(|client| client.remote.parse::<SocketAddr>().ok());
-            let duration = node.login_delay(remote.map(|remote| remote.ip()), name, user.is_some());
+            let address = remote.map(|remote| remote.ip());
+            let duration =
+                node.login_delay(LoginAttempt { address, user: name, password, is_accepted: user.is_some() });
             let duration = self.access.login_delay.map_or(duration, |earlier| earlier.duration.max(duration));
             self.access.login_delay =
                 (!duration.is_zero()).then_some(LoginDelay { duration, has_failed: user.is_none() });

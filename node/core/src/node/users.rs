@@ -1,6 +1,7 @@
 //! Records access denials and failed logins, and disconnects clients whose access is revoked or has expired.
 
 use super::Node;
+use crate::access::LoginAttempt;
 use crate::access::acl_log::{DenialContext, DenialReason};
 use crate::access::permissions::{Denied, Permissions};
 use crate::clients::Client;
@@ -9,7 +10,7 @@ use crate::command::{Command, name_of};
 use crate::monitoring::audited::Audited;
 use crate::view::View;
 use dcache_protocol::resp::parse::Args;
-use std::net::IpAddr;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -22,8 +23,14 @@ impl Node {
 
     /// Records a login with a password, and returns the time for which the reply must be delayed to slow down guessing.
     /// The delay applies even if the password was accepted.
-    pub fn login_delay(&self, address: Option<IpAddr>, user: &[u8], is_accepted: bool) -> Duration {
-        self.failed_logins.delay(address, user, is_accepted, self.now())
+    pub fn login_delay(&self, attempt: LoginAttempt<'_>) -> Duration {
+        self.failed_logins.delay(attempt, self.now())
+    }
+
+    /// Adds a failed login to the ACL log, for a connection that has no session on this node.
+    pub fn note_failed_login(&self, user: &str, remote: SocketAddr, local: SocketAddr) {
+        let client = format!("addr={remote} laddr={local}");
+        self.acl_log.note(DenialReason::Auth, DenialContext::TopLevel, user, b"AUTH", client, self.wall_ms());
     }
 
     /// Records a denied request in the ACL log and the audit log.

@@ -13,6 +13,7 @@ use super::machine::Machine;
 use super::repeats::Repeats;
 use super::run::ScriptOutcome;
 use super::{ScriptReply, Scripts, WakeCell};
+use crate::access::AclStore;
 use crate::clients::Wake;
 use crate::command::Command;
 use crate::node::Node;
@@ -27,8 +28,8 @@ use dcache_protocol::resp::parse::Args;
 use dcache_protocol::resp::reply::{Reply, Version};
 use dcache_rdb::payload;
 use parking_lot::Mutex;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 const NOT_TEXT: &str = "library code must be valid UTF-8";
@@ -58,6 +59,8 @@ pub(super) struct PendingProposals {
     is_awaited: AtomicBool,
     open: AtomicUsize,
     wake: WakeCell,
+    /// The source of the proposals of `ACL LOAD`, if the node has an `aclfile`.
+    acl_store: OnceLock<Box<dyn AclStore>>,
 }
 
 impl Scripts {
@@ -152,6 +155,11 @@ impl PendingProposals {
 }
 
 impl Node {
+    /// Sets the file for `ACL LOAD` and `ACL SAVE`. Must be called at most once.
+    pub fn set_acl_store(&self, store: Box<dyn AclStore>) {
+        assert!(self.scripts.proposals.acl_store.set(store).is_ok(), "a node has one ACL file");
+    }
+
     /// Records that `proposal` was committed at `epoch`. The client gets its reply once this node has applied that
     /// epoch.
     pub fn on_committed(&self, proposal: Proposal, epoch: Epoch) {
@@ -180,6 +188,8 @@ impl Machine {
         }
         let mut reply = Vec::new();
         let repeats = request.is_one_slot.then_some(&node.scripts.repeats);
+        let acl_store = node.scripts.proposals.acl_store.get().map(Box::as_ref);
+
         let change = match command.name {
             "function|load" => self.change_to_load(node, repeats, args).map(|(name, change)| {
                 Reply::new(&mut reply, request.version).bulk(&name);
@@ -190,6 +200,8 @@ impl Machine {
                 Reply::new(&mut reply, request.version).integer(count as i64);
                 Some(change)
             }),
+            "acl|load" => crate::handlers::acl::change_from_file(node, acl_store).map(Some),
+            "acl|save" => crate::handlers::acl::save_to_file(node, acl_store).map(|()| None),
             "function|delete" => change_to_delete(node, repeats, args),
             "function|flush" => change_to_flush(node, repeats, args).map(Some),
             "config|set" => {

@@ -194,6 +194,8 @@ pub struct WorkerPool {
     clients_max: usize,
     /// Number of accepted clients that have not been passed to a worker yet.
     arriving: Arc<AtomicUsize>,
+    /// Number of clients that are served outside the workers.
+    reserved: Arc<AtomicUsize>,
 }
 
 struct WorkerHandle {
@@ -217,12 +219,43 @@ impl Drop for ArrivalPermit {
     }
 }
 
+/// A permit that counts a connection towards the client limit until it is dropped.
+pub struct ClientPermit(Arc<AtomicUsize>);
+
+impl Drop for ClientPermit {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
 impl WorkerPool {
+    /// Returns the number of further clients that the limit allows, on all ports together.
+    pub fn room(&self) -> usize {
+        // Pending TLS handshakes hold file descriptors too. The caller may be one of them.
+        let pending = self.arriving.load(Ordering::Relaxed).saturating_sub(ARRIVING_ABOVE_MAX + 1);
+        self.clients_max.saturating_sub(self.served() + pending)
+    }
+
+    /// Returns a permit for a client that no worker will serve, or `None` if the client limit has been reached.
+    pub fn reserve(&self) -> Option<ClientPermit> {
+        if self.room() == 0 {
+            return None;
+        }
+
+        self.reserved.fetch_add(1, Ordering::Relaxed);
+        Some(ClientPermit(self.reserved.clone()))
+    }
+
+    fn served(&self) -> usize {
+        let on_workers: usize = self.workers.iter().map(|handle| handle.connections.load(Ordering::Relaxed)).sum();
+        on_workers + self.reserved.load(Ordering::Relaxed)
+    }
+
     /// Returns a permit for a client that is not ready for a worker yet, or `None` if there are too many clients.
     ///
     /// A few permits are issued beyond the client limit, so that those clients can be sent an error.
     pub fn arrive(&self) -> Option<ArrivalPermit> {
-        let served: usize = self.workers.iter().map(|handle| handle.connections.load(Ordering::Relaxed)).sum();
+        let served = self.served();
         let arriving = ArrivalPermit(self.clone());
         let before = self.arriving.fetch_add(1, Ordering::Relaxed);
         (served + before < self.clients_max + ARRIVING_ABOVE_MAX).then_some(arriving)
@@ -231,8 +264,7 @@ impl WorkerPool {
     /// Passes a connection to the worker with the fewest connections. Returns a client connection in the error if the
     /// client limit has been reached.
     pub fn give(&self, arrival: Arrival) -> Result<(), SocketRefused> {
-        let loads = self.workers.iter().map(|handle| handle.connections.load(Ordering::Relaxed));
-        if matches!(arrival, Arrival::Client(..)) && loads.sum::<usize>() >= self.clients_max {
+        if matches!(arrival, Arrival::Client(..)) && self.room() == 0 {
             return Err(SocketRefused::Full(arrival));
         }
         let least = self.workers.iter().min_by_key(|handle| handle.connections.load(Ordering::Relaxed));
@@ -260,7 +292,10 @@ pub fn start(shared: &Arc<Shared>, count: usize, clients_max: usize) -> io::Resu
         let body = move || run(index, count, shared, dialer, incoming, (connections, activity));
         running.push(threads::spawn_by(builder, &format!("worker-{index}"), body)?);
     }
-    Ok((WorkerPool { workers: Arc::new(pool), clients_max, arriving: Arc::default() }, running))
+    Ok((
+        WorkerPool { workers: Arc::new(pool), clients_max, arriving: Arc::default(), reserved: Arc::default() },
+        running,
+    ))
 }
 
 fn run(

@@ -15,11 +15,13 @@ use crate::sys::threads;
 use crate::telemetry::options::AuditTo;
 use dcache_core::clients::Client;
 use dcache_protocol::Role;
+use dcache_protocol::text::escape_json;
 use dcache_protocol::time::rfc3339;
 use serde::Serialize;
 use std::collections::HashMap;
 use std::fs::{self, File};
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -176,6 +178,18 @@ pub fn listen(core: &dcache_core::Node, audit: Arc<Audit>) {
 }
 
 impl AuditEvent {
+    /// Creates the event for credentials that were rejected on the listener `via`.
+    pub fn failed_login(via: &'static str, from: SocketAddr, is_encrypted: bool) -> AuditEvent {
+        AuditEvent {
+            event: "login.failed".into(),
+            from: Some(from.to_string()),
+            via: Some(via),
+            tls: Some(is_encrypted),
+            result: "refused",
+            ..AuditEvent::default()
+        }
+    }
+
     /// Truncates the text fields, which come from clients and can have any length.
     fn bounded(mut self) -> AuditEvent {
         for text in [&mut self.user, &mut self.from, &mut self.target, &mut self.reason].into_iter().flatten() {
@@ -271,7 +285,7 @@ impl AuditWriter {
         let line = AuditLine { at: rfc3339(at_unix_ms), node: &self.node, event, count };
         let written = serde_json::to_vec(&line).map_err(io::Error::from).and_then(|mut line| {
             line.push(b'\n');
-            self.sink.write(&line)
+            self.sink.write(&escape_json(&line))
         });
         if let Err(error) = &written
             && !self.has_failed

@@ -23,6 +23,7 @@ use dcache_node_io::error::ConfigError;
 use dcache_node_io::net::tls::token::Enrollment;
 use dcache_node_io::net::tls::token::{JoinSecret, hash_of};
 use dcache_node_io::net::tls::trust::newcomer;
+use dcache_node_io::telemetry::audit::AuditEvent;
 use dcache_protocol::FailureTimeout;
 use dcache_protocol::NodeId;
 use dcache_protocol::control::{ApiError, ErrorCode};
@@ -30,6 +31,7 @@ use dcache_protocol::peer::{Hello, LinkKind};
 use dcache_protocol::tls::{JoinToken, TlsMode};
 use rustls::{CertificateError, ClientConfig};
 use std::io;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
@@ -121,12 +123,25 @@ async fn request(
 }
 
 /// Handles an enrollment request, which is the only request allowed from a node without a certificate.
-pub async fn respond(stream: &mut (impl AsyncRead + AsyncWrite + Unpin), cluster: &Arc<Cluster>) -> io::Result<()> {
+pub async fn respond(
+    stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    remote: SocketAddr,
+    cluster: &Arc<Cluster>,
+) -> io::Result<()> {
     let (id, body) = read_frame(stream, QUESTION_BYTES_MAX).await?;
     let response = match serde_json::from_slice(&body)? {
         Call::Enroll { secret, node } => match cluster.let_in(&secret, node).await {
             Ok(enrollment) => Response::Enrolled(Box::new(enrollment)),
-            Err(error) => Response::Failed(error),
+            Err(error) => {
+                if error.code == ErrorCode::Forbidden {
+                    let event = AuditEvent::failed_login("peers", remote, true);
+                    cluster
+                        .shared
+                        .audit
+                        .record_counted(AuditEvent { reason: Some("invalid join token".into()), ..event });
+                }
+                Response::Failed(error)
+            }
         },
         _ => return Err(io::Error::other("a peer without a certificate sent a request other than enrollment")),
     };

@@ -41,6 +41,9 @@ use tokio_rustls::server::TlsStream;
 /// Maximum number of connections that have not identified themselves yet.
 const ARRIVING_MAX: usize = 256;
 
+/// Number of those connections that are allowed even if clients have used up their limit.
+const ARRIVING_RESERVED: usize = 32;
+
 /// Limits the number of concurrent enrollments.
 static ENROLLMENT_PERMITS: Semaphore = Semaphore::const_new(64);
 
@@ -79,7 +82,7 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool
         match listener.accept().await {
             Ok((stream, remote)) => {
                 let (cluster, pool, stop) = (cluster.clone(), pool.clone(), stop.clone());
-                let (handshakes, lost_place) = (handshakes.clone(), arriving.take_place());
+                let (handshakes, lost_place) = (handshakes.clone(), arriving.take_place(pool.room()));
                 tokio::spawn(async move {
                     let greeted = tokio::select! {
                         greeted = greet(stream, &cluster, &handshakes) => greeted,
@@ -109,11 +112,14 @@ struct Unidentified(VecDeque<oneshot::Sender<()>>);
 impl Unidentified {
     /// Registers a new connection, evicting the oldest if the queue is full. The returned receiver completes if the
     /// connection is evicted, and dropping it releases the entry.
-    fn take_place(&mut self) -> oneshot::Receiver<()> {
-        if self.0.len() >= ARRIVING_MAX {
+    ///
+    /// `room` is the unused part of the client limit, whose file descriptors the queue may borrow.
+    fn take_place(&mut self, room: usize) -> oneshot::Receiver<()> {
+        let limit = ARRIVING_MAX.min(ARRIVING_RESERVED + room);
+        if self.0.len() >= limit {
             self.0.retain(|place| !place.is_closed());
         }
-        if self.0.len() >= ARRIVING_MAX {
+        while self.0.len() >= limit {
             self.0.pop_front();
         }
         let (place, lost_place) = oneshot::channel();
@@ -205,9 +211,10 @@ async fn serve(
         Greeted::Enters(mut encrypted) => {
             // If no permit is free, close the connection. The peer retries later.
             let _permit = ENROLLMENT_PERMITS.try_acquire().map_err(io::Error::other)?;
+            let remote = encrypted.get_ref().0.peer_addr()?;
             let entered = async {
                 read_hello(&mut encrypted, &cluster).await?;
-                enroll::respond(&mut encrypted, &cluster).await
+                enroll::respond(&mut encrypted, remote, &cluster).await
             };
             return tokio::time::timeout(cluster.shared.failure_timeout().bootstrap(), entered).await?;
         }

@@ -12,12 +12,14 @@ mod syntax;
 mod table;
 #[cfg(test)]
 mod tests;
+mod users;
 
 pub use options::ExtraGateway;
 pub use table::{Verdict, classify};
+pub use users::{UserSources, check_command_names};
 
+use super::StartOptions;
 use super::data_dir::Identity;
-use super::{StartOptions, acl_file};
 use dcache_core::settings::{bytes_of, check_directive};
 use dcache_node_io::error::ConfigError;
 use dcache_node_io::sys::paths::expand_dir;
@@ -71,6 +73,8 @@ pub struct RedisConfig {
     pub settings: BTreeMap<String, String>,
     /// The rules of each user.
     pub users: BTreeMap<String, Vec<String>>,
+    /// The directives that define those users.
+    pub user_sources: UserSources,
     /// Gateway listeners besides the advertised one.
     pub extra_gateways: Vec<ExtraGateway>,
     /// The flags of the ports that take a free number if their default is in use, so that servers can share a host.
@@ -246,18 +250,13 @@ impl RedisConfig {
     }
 
     fn read_users(&mut self, directives: &[Directive]) -> Result<(), ConfigError> {
-        let mut users = acl_file::Reader::default();
-        let failed = |place: &str, why: String| ConfigError::usage(format!("{place}: {why}"));
-        for Directive { args, place, .. } in directives.iter().filter(|directive| directive.name == "user") {
-            let args: Vec<Vec<u8>> = args.iter().map(|arg| arg.clone().into_bytes()).collect();
-            users.add_user(&args).map_err(|why| failed(place, why))?;
+        self.user_sources = UserSources::new(self, directives);
+        let file = self.user_sources.read()?;
+
+        // The command may belong to a module, so it does not stop the start.
+        if let Err(why) = check_command_names(&file.users) {
+            self.report.insert("user".into(), Verdict::Differs(format!("a rule has no effect: {why}")));
         }
-        for (line, place) in self.path("aclfile").map_or(Ok(Vec::new()), |path| syntax::lines_of(&path))? {
-            users.read_line(&line, 0).map_err(|why| failed(&place, why))?;
-        }
-        users.password = self.value("requirepass").into();
-        users.allows_all_channels = self.value("acl-pubsub-default") == "allchannels";
-        let file = users.finish();
         self.report.extend(file.warnings.into_iter().map(|text| ("requirepass".into(), Verdict::Differs(text))));
         self.users = file.users;
         Ok(())

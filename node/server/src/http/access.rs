@@ -14,6 +14,7 @@ use axum::extract::{Query, Request};
 use axum::http::{HeaderMap, Uri, header};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
+use dcache_core::access::LoginAttempt;
 use dcache_core::access::permissions::Permissions;
 use dcache_node_io::state::protected_mode::{self, NO_PASSWORD};
 use dcache_node_io::sys::process;
@@ -112,12 +113,17 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
     };
     let identity = caller.identify(route, request.headers(), request.uri());
     let delay = caller.login_delay(shown(request.headers()), &identity);
-    if !delay.is_zero() {
-        tokio::time::sleep(delay).await;
-    }
+    let throttle = async {
+        if !delay.is_zero() {
+            tokio::time::sleep(delay).await;
+        }
+    };
+
     let (refusal, event) = match identity {
         Ok(operator) if operator.role >= needs => {
             caller.note_login(&operator);
+            throttle.await;
+
             let (subject, who) = (AccessSubject::default(), operator.clone());
             request.extensions_mut().insert(operator);
             request.extensions_mut().insert(subject.clone());
@@ -150,7 +156,10 @@ pub async fn guard(route: HttpRoute, needs: Role, mut request: Request, next: Ne
             (caller.unknown(needs, why), event)
         }
     };
+
+    // Record the event first, because this future is dropped if the client disconnects during the delay.
     caller.audit().record_counted(event);
+    throttle.await;
     Failure::from(refusal).into_response()
 }
 
@@ -240,13 +249,17 @@ impl Caller {
     /// Returns the time for which the response must be delayed to slow down guessing. Passwords share their delay with
     /// the logins of Redis and memcached clients.
     fn login_delay(&self, credentials: Credentials, identity: &Result<Operator, NoLogin>) -> Duration {
-        let delay = |user: &str, is_accepted| {
-            self.cluster.shared.core.login_delay(Some(self.remote.ip()), user.as_bytes(), is_accepted)
+        let delay = |user: &str, password: &[u8], is_accepted| {
+            let attempt =
+                LoginAttempt { address: Some(self.remote.ip()), user: user.as_bytes(), password, is_accepted };
+            self.cluster.shared.core.login_delay(attempt)
         };
         match (credentials, identity) {
-            (Credentials::Password { user, .. }, Ok(operator)) if !operator.is_by_token => delay(&user, true),
-            (Credentials::Password { user, .. }, Err(NoLogin::Wrong { .. } | NoLogin::ForeignHost(_))) => {
-                delay(&user, false)
+            (Credentials::Password { user, password }, Ok(operator)) if !operator.is_by_token => {
+                delay(&user, &password, true)
+            }
+            (Credentials::Password { user, password }, Err(NoLogin::Wrong { .. } | NoLogin::ForeignHost(_))) => {
+                delay(&user, &password, false)
             }
             (_, Err(NoLogin::Wrong { .. })) => WRONG_TOKEN_DELAY,
             _ => Duration::ZERO,

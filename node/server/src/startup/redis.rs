@@ -9,7 +9,7 @@ use crate::config::Config;
 use crate::config::data_dir::{Identity, replace_file};
 use crate::config::redis::RedisConfig;
 use anyhow::{Context as _, anyhow};
-use dcache_cluster::metadata::users::find;
+use dcache_cluster::metadata::users::{UserRules, Users, find};
 use dcache_cluster::metadata::{ChangeRefused, Command, Metadata};
 use dcache_node_io::data::worker::{Arrival, WorkerPool};
 use dcache_node_io::net::stream::Incoming;
@@ -19,7 +19,7 @@ use dcache_protocol::namespace::DEFAULT;
 use dcache_protocol::user::{DEFAULT_USER, any_command};
 use dcache_protocol::{NamespaceSpec, Persist};
 use serde::{Deserialize, Serialize};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::OwnedFd;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -109,19 +109,12 @@ fn changes(redis: &RedisConfig, before: &Record, metadata: &Metadata) -> Result<
         (redis.maxmemory(), Some(redis.persist()).filter(|mode| *mode != Persist::Off));
     let mut values: BTreeMap<_, _> = before.settings.iter().map(|name| (name.clone(), None)).collect();
     values.extend(redis.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
-    let mut rules = redis.users.clone();
-    if before.users.iter().any(|name| name == DEFAULT_USER) {
-        rules.entry(DEFAULT_USER.into()).or_default().splice(..0, OPEN_RULES.map(String::from));
-    }
-    let is_removed = |name: &&String| !rules.contains_key(*name) && metadata.users.contains_key(*name);
+    let is_removed = |name: &&String| {
+        *name != DEFAULT_USER && !redis.users.contains_key(*name) && metadata.users.contains_key(*name)
+    };
     let names: Vec<String> = before.users.iter().filter(is_removed).cloned().collect();
-    // Setting a password again would revoke the user's API tokens.
-    rules.retain(|name, rules| {
-        find(&metadata.users, name).is_none_or(|known| {
-            let mut after = known.rules.clone();
-            after.apply_all(rules, &any_command).is_err() || after != known.rules
-        })
-    });
+    let rules = changed_rules(redis.users.clone(), &before.users, &metadata.users);
+
     let commands = [
         Some(Command::SetNamespace { spec: Box::new(spec) }),
         (!values.is_empty()).then(|| Command::ChangeSettings { values, by: "redis.conf".into(), revision: None }),
@@ -129,6 +122,36 @@ fn changes(redis: &RedisConfig, before: &Record, metadata: &Metadata) -> Result<
         (!rules.is_empty()).then(|| Command::SetUsers { rules, roles: BTreeMap::new() }),
     ];
     Ok(commands.into_iter().flatten().collect())
+}
+
+/// Returns those of the configured `rules` that change `users`. `recorded` names the users that were configured before.
+pub(super) fn changed_rules(mut rules: UserRules, recorded: &[String], users: &Users) -> UserRules {
+    if recorded.iter().any(|name| name == DEFAULT_USER) {
+        rules.entry(DEFAULT_USER.into()).or_default().splice(..0, OPEN_RULES.map(String::from));
+    }
+
+    // Setting a password again would revoke the user's API tokens.
+    rules.retain(|name, rules| {
+        find(users, name).is_none_or(|known| {
+            let mut after = known.rules.clone();
+            after.apply_all(rules, &any_command).is_err() || after != known.rules
+        })
+    });
+    rules
+}
+
+/// Records that the configuration now defines `names` too, so that a start deletes them once their lines are removed.
+/// Forgets the names that are no longer in `users`. Returns the names that were recorded before.
+pub(super) fn record_users(dir: &Path, mut names: BTreeSet<String>, users: &Users) -> anyhow::Result<Vec<String>> {
+    let bytes = std::fs::read(dir.join(RECORD_FILE)).context("cannot read redis-conf.json")?;
+    let mut record: Record = serde_json::from_slice(&bytes).context("invalid redis-conf.json")?;
+
+    names.extend(record.users.iter().filter(|name| users.contains_key(*name)).cloned());
+    let before = std::mem::replace(&mut record.users, names.into_iter().collect());
+    if record.users != before {
+        record.save(dir)?;
+    }
+    Ok(before)
 }
 
 /// Writes the `pidfile`, if there is one. As in Redis, a failure is not fatal.

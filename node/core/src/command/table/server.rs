@@ -450,29 +450,27 @@ pub(super) const ROWS: &[Command] = &[
         )
     },
     Command {
-        docs: docs("server", "6.0.0", "O(1)", "Has no effect, because user changes already apply on all nodes.", &[]),
+        docs: docs("server", "6.0.0", "O(N)", "Replaces the users with those in the ACL file.", &[]),
+        internal_flags: InternalFlags::AUDITED,
+        gateway: Gateway::Proposed,
         ..command(
             "acl|load",
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_kept),
+            Run::Node(acl::acl_change),
         )
     },
     Command {
-        docs: docs(
-            "server",
-            "6.0.0",
-            "O(1)",
-            "Has no effect, because user changes are already stored on all nodes.",
-            &[],
-        ),
+        docs: docs("server", "6.0.0", "O(N)", "Writes the users to the ACL file.", &[]),
+        internal_flags: InternalFlags::AUDITED,
+        gateway: Gateway::Proposed,
         ..command(
             "acl|save",
             2,
             Flags::ADMIN.or(Flags::NOSCRIPT).or(Flags::LOADING).or(Flags::STALE),
             Categories::NONE,
-            Run::Node(acl::acl_kept),
+            Run::Node(acl::acl_change),
         )
     },
     Command {

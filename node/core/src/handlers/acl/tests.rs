@@ -98,7 +98,10 @@ fn acl_replies_match_redis_format() {
         ("ACL SETUSER \"a b\"", "-ERR Usernames can't contain spaces or null characters|"),
         ("ACL DELUSER u default", "-ERR The 'default' user cannot be removed|"),
         ("ACL SAVE", "+OK|"),
-        ("ACL LOAD", "+OK|"),
+        (
+            "ACL LOAD",
+            "-ERR This Redis instance is not configured to use an ACL file. Set aclfile, or run dcache user import|",
+        ),
     ] {
         assert_eq!(client.request(line), reply, "{line}");
     }
