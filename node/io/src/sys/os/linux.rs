@@ -76,11 +76,27 @@ pub fn decline_huge_pages() {
 /// Lowers the priority of the calling thread, and of threads that it starts later, below that of the workers.
 pub fn yield_to_workers() {
     use rustix::process::{getpriority_process, setpriority_process};
+
+    if may_have_fatal_call_filter() {
+        return;
+    }
+
     // On Linux, niceness belongs to the thread.
     if let Ok(niceness) = getpriority_process(None) {
         // On failure the thread keeps the priority of a worker, which is harmless.
         let _ = setpriority_process(None, (niceness + BACKGROUND_NICENESS).min(19));
     }
+}
+
+/// Returns whether a seccomp filter might kill this process for an optional system call, as the filter of Debian's
+/// `redis-server.service` does for `setpriority`. A process cannot read its own filter.
+fn may_have_fatal_call_filter() -> bool {
+    // The filters of container engines return an error instead. systemd sets the variable for its services.
+    let is_container = std::process::id() == 1 && std::env::var_os("INVOCATION_ID").is_none();
+    let is_own_unit = std::env::var_os("_DCACHE_FILTER_RETURNS_ERRORS").is_some();
+    let is_unfiltered = read("/proc/self/status").lines().any(|line| line == "Seccomp:\t0");
+
+    !is_container && !is_own_unit && !is_unfiltered
 }
 
 /// Makes the allocator map blocks of at least `bytes` separately, and keep at most twice that free at the top of a heap.
