@@ -21,13 +21,14 @@
 //! share. In that case the stripe that holds the most evicts.
 
 mod admission;
+mod unevictable;
 
 pub use admission::Writer;
 
 use crate::pages::{Arena, Need, PAGE, PageRun};
 use crate::policy::Policy;
 use crate::stripe::{Prepared, ReclaimUrgency, Stripe};
-use crate::{Engine, NAMESPACES, NamespaceConfig, NamespaceCounters, NamespaceId, OutOfMemory};
+use crate::{Engine, NAMESPACES, NamespaceConfig, NamespaceCounters, NamespaceId, OutOfMemory, overdraft};
 use parking_lot::MutexGuard;
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -82,6 +83,13 @@ struct NamespaceBudget {
 }
 
 impl NamespaceBudget {
+    /// Returns the maximum that applies to this thread, or `u64::MAX` if there is none.
+    #[inline]
+    fn max(&self) -> u64 {
+        let max = self.max_bytes.load(Relaxed);
+        if max != u64::MAX && overdraft::lifts_namespace_max() { u64::MAX } else { max }
+    }
+
     fn evictable_share(&self, stripe: usize) -> u64 {
         self.shares[stripe].load(Relaxed).saturating_sub(self.protected_shares[stripe].load(Relaxed))
     }
@@ -89,7 +97,7 @@ impl NamespaceBudget {
     /// Charges `pages` to the account and returns their size in bytes. Returns `None` if that would exceed the maximum.
     fn raise(&self, pages: u32, need: Need) -> Option<u64> {
         let bytes = u64::from(pages) * PAGE as u64;
-        let max = self.max_bytes.load(Relaxed);
+        let max = self.max();
         let max = if need == Need::Write { soft(max) } else { max };
         let grown = |now: u64| now.checked_add(bytes).filter(|sum| *sum <= max);
         self.bytes.fetch_update(Relaxed, Relaxed, grown).ok()?;
@@ -273,7 +281,7 @@ impl Budget {
 
     fn is_near_max(&self, namespace: NamespaceId) -> bool {
         let account = self.of(namespace);
-        let max = account.max_bytes.load(Relaxed);
+        let max = account.max();
         max != u64::MAX && account.bytes.load(Relaxed) >= soft(soft(max))
     }
 
@@ -281,7 +289,7 @@ impl Budget {
     /// space.
     fn must_give_itself(&self, namespace: NamespaceId, bytes: u64) -> bool {
         let account = self.of(namespace);
-        let max = account.max_bytes.load(Relaxed);
+        let max = account.max();
         // Runs are rounded up to whole pages.
         let wanted = bytes.saturating_add(self.arena.run_bytes_min() as u64);
         let is_passed = account.bytes.load(Relaxed).saturating_add(wanted) > soft(max);
@@ -362,7 +370,7 @@ impl Budget {
     /// must fail.
     pub fn is_hopeless(&self, writer: NamespaceId, bytes: u64) -> bool {
         let account = self.of(writer);
-        let own_max = soft(account.max_bytes.load(Relaxed));
+        let own_max = soft(account.max());
         if bytes > own_max.min(self.arena.limit_bytes()) {
             return true;
         }
@@ -392,6 +400,14 @@ pub(crate) struct ReclaimProgress {
     steps: usize,
     /// Namespaces with at least this surplus have been tried and have nothing to reclaim.
     victims_below: u64,
+}
+
+impl ReclaimProgress {
+    /// Starts a failed search again with one more limit lifted. Returns `false` if no overdraft allows that.
+    pub(crate) fn restart_with_overdraft(&mut self) -> bool {
+        *self = ReclaimProgress::default();
+        overdraft::lift_next_limit()
+    }
 }
 
 impl Default for ReclaimProgress {
@@ -474,11 +490,12 @@ impl Engine {
         bytes: u64,
         now_ms: u64,
     ) -> Result<(), OutOfMemory> {
-        let found = self.yield_now(search, stripe, namespace, bytes, now_ms);
-        found.ok_or_else(|| {
-            self.budget.of(namespace).refused.fetch_add(1, Relaxed);
-            OutOfMemory
-        })
+        if self.yield_now(search, stripe, namespace, bytes, now_ms).is_some() || search.restart_with_overdraft() {
+            return Ok(());
+        }
+
+        self.budget.of(namespace).refused.fetch_add(1, Relaxed);
+        Err(OutOfMemory)
     }
 
     fn yield_now(

@@ -23,7 +23,7 @@ use crate::stripe::{Found, Frames, GROWTH_PADDING_DIVISOR, Prepared, ReclaimUrge
 use crate::table::Word;
 use crate::tags::Tags;
 use crate::value::{Kind, ValueRef};
-use crate::{Engine, NamespaceId, OutOfMemory, Refused, TABLE_SHARE};
+use crate::{Engine, NamespaceId, OutOfMemory, Overdraft, Refused, TABLE_SHARE, overdraft};
 use parking_lot::MutexGuard;
 use stale::LookupPurpose;
 
@@ -509,6 +509,10 @@ impl<'a> Guard<'a> {
             }
             word = self.stripe.append(namespace, target, (self.slot, hash), draft, Need::Reclaim, &mut run);
         }
+        while word.is_none() && overdraft::lift_next_limit() {
+            word = self.stripe.append(namespace, target, (self.slot, hash), draft, Need::Reclaim, &mut run);
+        }
+
         if let Some(prepared) = self.prepared.as_mut() {
             prepared.run = run;
         }
@@ -531,7 +535,7 @@ impl<'a> Guard<'a> {
     /// access.
     ///
     /// Adding an expiry enlarges the header, which relocates the entry. If there is no memory for that, the entry is
-    /// evicted.
+    /// evicted, unless its namespace protects entries.
     pub fn set_expiry(
         &mut self,
         database: u16,
@@ -554,7 +558,17 @@ impl<'a> Guard<'a> {
     ) -> Result<(), Refused> {
         if self.stripe.begin_change(self.slot) {
             let namespace = self.stripe.namespace_of(found.word);
-            let change = EntryChange::Expiry { database, key, hash, expires_at_ms, namespace };
+            let mut change = EntryChange::Expiry { database, key, hash, expires_at_ms, namespace };
+
+            // A replica may have evicted the entry while it had an expiry, and needs all of it from now on.
+            let original;
+            if found.layout.has_expiry() && self.stripe.protects(namespace, expires_at_ms.is_some()) {
+                original = self.decompressed(found);
+                let entry = self.entry(*found);
+                let value = original.as_deref().map_or(entry.value, ValueRef::String);
+                change = EntryChange::Set { database, key, hash, value, expires_at_ms, tags: entry.tags(), namespace };
+            }
+
             if !self.stripe.record(self.slot, change) {
                 return Err(Refused::Journal);
             }
@@ -571,7 +585,8 @@ impl<'a> Guard<'a> {
         Ok(())
     }
 
-    /// Relocates an entry whose header changes size. Evicts the entry if there is no memory for that.
+    /// Relocates an entry whose header changes size. If there is no memory for that, evicts the entry or, in a
+    /// namespace that protects entries, uses an overdraft.
     fn rewrite(
         &mut self,
         (database, key, hash): (u16, &[u8], u64),
@@ -600,7 +615,10 @@ impl<'a> Guard<'a> {
         // Hold on to a large collection meanwhile, so that it survives if making space evicts the entry.
         let handle = self.stripe.handle_at(found);
         let large = handle.and_then(|handle| self.stripe.lend_large(handle));
-        let word = self.append(namespace, target, hash, &draft, now_ms);
+        let word = match self.stripe.must_keep(namespace, false) {
+            true => Overdraft::Large.allow(|| self.append(namespace, target, hash, &draft, now_ms)),
+            false => self.append(namespace, target, hash, &draft, now_ms),
+        };
         let found = self.stripe.find(self.slot, hash, database, key);
         if let (Some(handle), Some(large)) = (handle, large) {
             self.stripe.return_large(handle, large);

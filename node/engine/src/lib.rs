@@ -38,9 +38,9 @@
 //!
 //! The engine guarantees:
 //!
-//! - [`Engine::used_bytes`] never exceeds the limit, even briefly. It counts all pages of segments and tables, so it
-//!   bounds resident memory. Not counted are about 100 bytes per slot and segment, and the leases and miss-cause
-//!   records, which each take at most 1% of the limit.
+//! - [`Engine::used_bytes`] exceeds the limit only to keep an entry that must not be evicted ([`Overdraft`]). It counts
+//!   all pages of segments and tables, so it bounds resident memory. Not counted are about 100 bytes per slot and
+//!   segment, and the leases and miss-cause records, which each take at most 1% of the limit.
 //! - An operation's cost depends only on its own key and value, unless its documentation says otherwise.
 //!
 //! | state | synchronization |
@@ -57,6 +57,7 @@ mod inspect;
 mod invalidations;
 mod item;
 mod journal;
+mod overdraft;
 mod pages;
 mod policy;
 mod prefetch;
@@ -79,6 +80,7 @@ pub use invalidations::{
     SavedEntry,
 };
 pub use journal::{Cause, EntryChange, Journal, SlotRole};
+pub use overdraft::Overdraft;
 pub use pages::prefetch as prefetch_address;
 pub use policy::{CURVE_MISSES_MIN, Choice, CurveStats, MissesAtSize, Policy, UnknownPolicy};
 pub use refresh::Refresh;
@@ -680,7 +682,12 @@ impl Engine {
     ///
     /// Access counts and times are preserved. `classify` receives the database and key, and must not call the engine.
     pub fn reclassify_slot(&self, slot: u16, now_ms: u64, classify: &dyn Fn(u16, &[u8]) -> NamespaceId) -> usize {
-        self.stripes[self.stripe_of(slot)].lock().reclassify(slot, item::tick_of(now_ms), classify)
+        let visited = self.stripes[self.stripe_of(slot)].lock().reclassify(slot, item::tick_of(now_ms), classify);
+
+        // Protected entries move even if the engine is full, so the space that they left must be freed as they go.
+        while visited > 0 && self.used_bytes() > self.limit_bytes() && self.compact_step(now_ms) {}
+
+        visited
     }
 
     /// Returns the counters, indexed by namespace id up to the highest id ever used. Locks each stripe once.

@@ -15,7 +15,7 @@
 //!   granted      pages in runs that have an owner         ≤ soft limit for writes, ≤ limit for reclamation
 //!   kept         freed pages, still backed by memory      reused first, without a system call
 //!   clean        addresses not backed by memory           best fit, lowest address first
-//!   granted + kept ≤ limit, always: kept pages are returned to the OS before a fresh page would exceed it
+//!   granted + kept ≤ limit, but for overdrafts: kept pages are returned to the OS before a fresh page would exceed it
 //! ```
 //!
 //! A run can also start as reserved addresses and grow into them, for data that arrives in chunks.
@@ -28,6 +28,7 @@
 #[cfg(not(miri))]
 mod os;
 
+use crate::overdraft;
 use parking_lot::Mutex;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ptr::NonNull;
@@ -281,6 +282,11 @@ impl Arena {
         }
     }
 
+    /// Returns whether the granted pages may rise to `pages`.
+    fn may_grant(&self, pages: u64, need: Need) -> bool {
+        pages <= self.bound(need) || overdraft::covers(pages, self.limit_pages)
+    }
+
     /// Returns the limit on granted and kept pages, except for reclamation's temporary allocations.
     fn lasting_pages(&self) -> u64 {
         self.limit_pages - self.outside_pages.load(Relaxed)
@@ -329,12 +335,11 @@ impl Arena {
     /// Allocates a run of `pages`, rounded up as by [`Arena::pages_for`]. Returns `None` if the limit is reached or no
     /// address range is free. The run may contain old data.
     pub fn take(self: &Arc<Self>, pages: u32, need: Need) -> Option<PageRun> {
-        let limit = self.bound(need);
         let pages = self.whole(pages);
         let mut holes = self.holes.lock();
         // `granted_pages` only changes under this lock. It is atomic so that readers need no lock.
         let granted = self.granted_pages.load(Relaxed) + u64::from(pages);
-        if granted > limit {
+        if !self.may_grant(granted, need) {
             return None;
         }
         let first = match holes.take_kept(pages) {
@@ -382,10 +387,9 @@ impl Arena {
     /// Charges `pages` against the limit until [`Arena::discharge_pages`] is called. Returns `false` if the limit would
     /// be exceeded.
     pub fn charge_pages(&self, pages: u64, need: Need) -> bool {
-        let limit = self.bound(need);
         let mut holes = self.holes.lock();
         let granted = self.granted_pages.load(Relaxed) + pages;
-        if granted > limit {
+        if !self.may_grant(granted, need) {
             return false;
         }
         while holes.kept_pages > 0 && granted + holes.kept_pages > self.lasting_pages() {
@@ -573,10 +577,9 @@ impl PageRun {
     pub fn grow(&mut self, pages: u32, need: Need) -> bool {
         let arena = &self.arena;
         let pages = arena.whole(pages);
-        let limit = arena.bound(need);
         let mut holes = arena.holes.lock();
         let granted = arena.granted_pages.load(Relaxed) + u64::from(pages);
-        if granted > limit || pages > self.reserved {
+        if !arena.may_grant(granted, need) || pages > self.reserved {
             return false;
         }
         while holes.kept_pages > 0 && granted + holes.kept_pages > arena.lasting_pages() {

@@ -19,7 +19,7 @@ use crate::item::{self, HEADER_MAX, Head, NEVER, tick_of};
 use crate::pages::{PageRun, pages_for};
 use crate::tags::{TAGS_MAX, Tags, max_tag_bytes};
 use crate::value::{Kind, Large, Value};
-use crate::{Engine, NamespaceId, OutOfMemory, Refused, charge};
+use crate::{Engine, NamespaceId, OutOfMemory, Refused, charge, overdraft};
 use std::sync::Arc;
 
 /// Bytes reserved before the key: enough for the longest header.
@@ -240,7 +240,7 @@ impl Engine {
             u64::from(u32::try_from(value_bytes).map_err(|_| OutOfMemory)?),
         );
         let bytes = u32::try_from(bytes).map_err(|_| OutOfMemory)? as usize;
-        if self.budget.is_hopeless(namespace, bytes as u64) {
+        if self.budget.is_hopeless(namespace, bytes as u64) && !overdraft::is_allowed() {
             return Err(OutOfMemory);
         }
         let arena = self.budget.shared_arena();

@@ -71,6 +71,12 @@ pub fn check_level(level: u16) -> Result<(), WireError> {
 /// Implements `TAG ADD key tag [tag ...]`.
 pub fn add(context: &mut Context<'_>) -> Result<(), WireError> {
     context.may_have_tags()?;
+
+    // A full engine still relocates a protected entry, so the memory for its growth is checked here.
+    let key = context.arg(2);
+    let namespace = context.namespaces.of(context.database, key);
+    drop(context.reserve_and_lock(key, namespace, dcache_engine::max_tag_bytes(TAGS_MAX))?);
+
     change(context, |tags, named| named.iter().filter(|tag| tags.insert(**tag)).count())
 }
 

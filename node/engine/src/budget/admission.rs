@@ -1,13 +1,13 @@
 //! Decides how much memory a write may use in a namespace that cannot evict, depending on who writes.
 //!
 //! ```text
-//!   0 ──────────────────────────► clients stop ──► imports stop ──► replication and loading stop
+//!   0 ──────────────────────────► clients stop ──► imports stop ──► the limit
 //!                                 └──────── headroom of compressed namespaces ────────┘
 //! ```
 //!
 //! A node that restarts or joins trains its own dictionaries, and may need a few percent more for the same keys. The
 //! headroom covers that. Keys that were acknowledged elsewhere may also use the part of the limit that is set aside for
-//! buffers, because rejecting them would lose them.
+//! buffers, because rejecting them would lose them. Beyond the limit, they need an overdraft (`overdraft.rs`).
 
 use super::{Budget, Reservation, soft};
 use crate::stripe::ReclaimUrgency;

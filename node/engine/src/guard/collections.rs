@@ -154,7 +154,9 @@ impl Guard<'_> {
             return Ok(());
         }
         let mut search = ReclaimProgress::default();
-        while self.engine.reclaim_step_beside(&mut search, self.number, &mut self.stripe, (namespace, bytes), now_ms) {
+        while self.engine.reclaim_step_beside(&mut search, self.number, &mut self.stripe, (namespace, bytes), now_ms)
+            || search.restart_with_overdraft()
+        {
             if self.stripe.reserve_heap(namespace, bytes, Need::Write) {
                 return Ok(());
             }

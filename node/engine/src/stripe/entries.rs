@@ -258,6 +258,12 @@ impl Stripe {
             if self.tables.insert(local, hash, word, hash_of).is_ok() {
                 return self.note_written(hash, word);
             }
+            if self.must_keep_entry(word)
+                && crate::overdraft::force(|| self.tables.insert(local, hash, word, hash_of)).is_ok()
+            {
+                return self.note_written(hash, word);
+            }
+
             let Some(victim) = self.tables.guess_any(local, hash) else { break };
             let hash_of_victim = hash_of_entry(&self.hasher, self.bytes_at(victim.1));
             if !self.may_evict(slot, hash_of_victim, victim.1) {

@@ -27,7 +27,7 @@ impl Stripe {
     }
 
     #[inline]
-    pub(super) fn protects(&self, namespace: NamespaceId, has_expiry: bool) -> bool {
+    pub fn protects(&self, namespace: NamespaceId, has_expiry: bool) -> bool {
         self.protecting[namespace.index()] && !has_expiry
     }
 
@@ -35,9 +35,18 @@ impl Stripe {
         self.protects(self.namespace_of(word), Layout::read(self.bytes_at(word)).has_expiry())
     }
 
+    /// Returns whether such an entry must never be evicted, because of this protection or of [`Policy::None`].
+    pub fn must_keep(&self, namespace: NamespaceId, has_expiry: bool) -> bool {
+        self.policies[namespace.index()] == Policy::None || self.protects(namespace, has_expiry)
+    }
+
+    pub(super) fn must_keep_entry(&self, word: Word) -> bool {
+        self.must_keep(self.namespace_of(word), Layout::read(self.bytes_at(word)).has_expiry())
+    }
+
     /// Like [`Stripe::may_go`], for an eviction that the caller can do without.
     pub(super) fn may_evict(&self, slot: u16, hash: u64, word: Word) -> bool {
-        !self.is_protected(word) && self.may_go(slot, hash, word, Cause::Evicted)
+        !self.must_keep_entry(word) && self.may_go(slot, hash, word, Cause::Evicted)
     }
 
     /// Reports the namespace's protected memory to the budget, so that eviction is balanced by the rest.

@@ -3,6 +3,7 @@
 //! The policies in `policy/` decide which entries to evict, and `budget.rs` decides which namespace to reclaim from.
 
 use super::*;
+use crate::overdraft;
 
 /// Number of entries scanned ahead, so that their hash table buckets are prefetched before they are evaluated.
 const LOOKAHEAD: usize = 16;
@@ -333,7 +334,12 @@ impl Stripe {
         if self.forward(namespace, hash, slot, &found, (queue, uses)) {
             return true;
         }
-        if keeps_all || !self.may_evict(slot, hash, word) {
+
+        // An overdraft may have taken the reserve for copying, and only compaction can repay it.
+        if keeps_all || self.must_keep_entry(word) {
+            return overdraft::force(|| self.forward(namespace, hash, slot, &found, (queue, uses)));
+        }
+        if !self.may_evict(slot, hash, word) {
             return false;
         }
         done.bytes += length as u64;
@@ -398,15 +404,20 @@ impl Stripe {
         true
     }
 
-    /// Moves an entry to another namespace, or evicts it if there is no space.
+    /// Moves an entry to another namespace, or evicts it if there is no space and both namespaces allow that.
     pub(super) fn move_to(&mut self, slot: u16, hash: u64, found: &Found, namespace: NamespaceId, now: u32) {
         let queue = self.target(namespace, hash, found.layout.len(), now).0;
         let target = (self.queue_for(namespace, queue, found.layout.has_expiry()), found.word.uses());
         let old = self.namespace_of(found.word);
         let heap = self.heap_of(self.bytes_at(found.word), &found.layout) as u64;
-        if self.forward(namespace, hash, slot, found, target) {
+        let must_keep = self.must_keep(namespace, found.layout.has_expiry()) || self.must_keep_entry(found.word);
+
+        let mut forward = || self.forward(namespace, hash, slot, found, target);
+        let is_moved = forward() || (must_keep && overdraft::force(forward));
+
+        if is_moved {
             self.heap_moves(old, namespace, heap);
-        } else if target.0 != PROTECTED && self.may_evict(slot, hash, found.word) {
+        } else if !must_keep && self.may_evict(slot, hash, found.word) {
             self.count_gone(slot, hash, found.word, Cause::Evicted);
             self.remove(slot, found);
         }

@@ -37,6 +37,12 @@ impl Stripe {
         (wanted + 1).next_power_of_two().clamp(self.budget.arena().run_bytes_min(), max)
     }
 
+    /// Returns the bytes of the deleted entries in a namespace's segments.
+    pub fn dead_bytes(&self, namespace: NamespaceId) -> u64 {
+        let segments = self.segments.iter().flatten().filter(|segment| segment.namespace == namespace);
+        segments.map(|segment| u64::from(segment.len - segment.live)).sum()
+    }
+
     fn pages_for(&self, bytes: usize) -> u32 {
         self.budget.arena().pages_for(bytes)
     }

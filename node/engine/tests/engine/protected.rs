@@ -98,3 +98,59 @@ fn refused_write_moves_no_entries() {
         assert!((0..count).map(address).eq(before), "{length}");
     }
 }
+
+/// Returns a full engine and its number of keys, for each way to protect keys.
+fn full_engines() -> [(Engine, u32); 2] {
+    [engine(Policy::None, false), engine(Policy::Lru, true)].map(|engine| {
+        let count = (0..100_000).take_while(|key| set(&engine, *key, None).is_ok()).count();
+        (engine, count as u32)
+    })
+}
+
+#[test]
+fn overdraft_is_bounded_and_can_be_repaid() {
+    for (engine, full) in full_engines() {
+        let load = |key: &u32| Overdraft::Small.allow(|| set(&engine, *key, None)).is_ok();
+        let count = full + (full..100_000).take_while(load).count() as u32;
+
+        assert!((full + full / 16..full + full / 8).contains(&count), "{full} grew to {count}");
+        assert_eq!(held(&engine, 0..count), count as usize);
+        assert!(set(&engine, 101_000, None).is_err(), "other writes get no overdraft");
+
+        for key in (0..count).step_by(5) {
+            engine.lock(key as u16 % 16).remove(0, &key.to_be_bytes(), 0).unwrap();
+        }
+        set(&engine, 101_000, None).unwrap();
+        assert!(engine.used_bytes() <= engine.limit_bytes());
+    }
+}
+
+#[test]
+fn expiry_on_a_full_engine_keeps_the_key() {
+    let engine = engine(Policy::None, false);
+    let key = 0u32.to_be_bytes();
+    let mut guard = engine.reserve_and_lock(0, NAMESPACE, charge(4, 5 << 20), 0).unwrap();
+    guard.set(0, &key, ValueRef::String(&vec![7; 5 << 20]), None, NAMESPACE, 0).unwrap();
+    drop(guard);
+
+    set_expiry(&engine, 0, LATER);
+
+    assert_eq!(held(&engine, 0..1), 1);
+    assert!(engine.used_bytes() <= engine.limit_bytes());
+}
+
+#[test]
+fn new_namespace_keeps_protected_keys_above_its_maximum() {
+    for (engine, count) in full_engines() {
+        let unlimited = NamespaceConfig { policy: Policy::None, ..NamespaceConfig::default() };
+        engine.configure(&[Some(unlimited), Some(NamespaceConfig { memory_max_bytes: Some(1 << 20), ..unlimited })]);
+
+        for slot in 0..16 {
+            engine.reclassify_slot(slot, 0, &|_, _| NamespaceId(1));
+            assert!(engine.used_bytes() <= engine.limit_bytes() / 8 * 9);
+        }
+
+        assert_eq!(held(&engine, 0..count), count as usize);
+        assert_eq!(engine.stats()[1].items, u64::from(count));
+    }
+}

@@ -1,0 +1,52 @@
+//! Measures the memory that eviction cannot free, so that a node can refuse data before it has to store it.
+
+use super::soft;
+use crate::stripe::ReclaimUrgency;
+use crate::{Engine, NamespaceId};
+
+impl Engine {
+    /// Returns the bytes that would stay in use after a write to `writer` had evicted all that it may. Dead space counts
+    /// until it is compacted.
+    pub fn unevictable_bytes(&self, writer: NamespaceId) -> u64 {
+        let budget = &self.budget;
+        let used = self.used_bytes();
+        if used > self.limit_bytes() {
+            // An overdraft starts only when nothing is left to evict.
+            return used;
+        }
+
+        let mut evictable = budget.bytes(writer).saturating_sub(budget.unevictable(writer));
+        for id in budget.ids() {
+            if id != writer && budget.is_evictable(id) {
+                evictable += budget.surplus(id);
+            }
+        }
+
+        used.saturating_sub(evictable)
+    }
+
+    /// Returns whether a namespace's unevictable entries take more memory than its maximum allows for writes.
+    pub fn is_overdrawn(&self, namespace: NamespaceId) -> bool {
+        self.budget.unevictable(namespace) > soft(self.budget.of(namespace).max())
+    }
+
+    /// Returns the memory charged to a namespace, in bytes. Takes no lock.
+    pub fn namespace_bytes(&self, namespace: NamespaceId) -> u64 {
+        self.budget.bytes(namespace)
+    }
+
+    /// Returns the bytes of a namespace's deleted entries that have not been compacted yet. Scans all segments.
+    pub fn dead_bytes(&self, namespace: NamespaceId) -> u64 {
+        self.stripes.iter().map(|stripe| stripe.lock().dead_bytes(namespace)).sum()
+    }
+
+    /// Compacts a little dead space in any namespace. Returns `false` if a scan of all segments found none.
+    pub fn compact_step(&self, now_ms: u64) -> bool {
+        self.budget.ids().any(|id| !self.reclaim_anywhere(id, now_ms, ReclaimUrgency::DeadSpace).is_stuck)
+    }
+
+    /// Counts a write that was rejected because another node lacks the memory for it.
+    pub fn count_refused(&self, namespace: NamespaceId) {
+        self.budget.of(namespace).refused.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+    }
+}
