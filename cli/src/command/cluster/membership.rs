@@ -293,10 +293,35 @@ pub async fn maintenance(app: &App, args: &ClusterMaintenance) -> Result<Exit> {
     let status = control.cluster().await?;
     let node = node::find(&status, &args.node)?;
     match args.what {
-        OnOff::On => maintenance_on(app, &control, node, args).await,
+        OnOff::On => {
+            if let Some(warning) = quorum_warning(&status, node) {
+                app.out.status(&format!("{} {}", paint(Style::Yellow, "▲"), clean(&warning)));
+            }
+            maintenance_on(app, &control, node, args).await
+        }
         OnOff::Off if args.time.is_some() => Err(CliError::usage("--for can only be used with `on`")),
         OnOff::Off => maintenance_off(app, &control, node, status.at_unix_ms, args.dry_run).await,
     }
+}
+
+/// Returns a warning if the quorum would be lost once `node` and the other nodes in maintenance have stopped.
+fn quorum_warning(status: &ClusterStatus, node: &NodeStatus) -> Option<String> {
+    let voters: Vec<&NodeStatus> = status.nodes.iter().filter(|node| node.voter).collect();
+    let stays = |voter: &NodeStatus| {
+        let can_vote = voter.reachable && voter.report.as_ref().is_none_or(|report| report.log_stopped.is_none());
+        voter.id != node.id && can_vote && voter.maintenance_until_unix_ms <= status.at_unix_ms
+    };
+
+    let remaining = voters.iter().filter(|voter| stays(voter)).count();
+    if !node.voter || status.nodes.len() == 1 || remaining > voters.len() / 2 {
+        return None;
+    }
+
+    Some(format!(
+        "stopping {} would lose the quorum: {remaining} of {} voters would be up and not in maintenance, and writes would fail",
+        node.name,
+        voters.len()
+    ))
 }
 
 async fn maintenance_on(app: &App, control: &Control, node: &NodeStatus, args: &ClusterMaintenance) -> Result<Exit> {
