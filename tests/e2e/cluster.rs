@@ -3,6 +3,7 @@
 mod address_change;
 mod bootstrap;
 mod failure_timeout;
+mod full_nodes;
 mod invalidation;
 mod joined_under_load;
 mod joining;

@@ -128,6 +128,7 @@ pub fn assess(snapshot: ClusterSnapshot<'_>) -> (Health, Vec<Finding>) {
     findings.extend(configuration::findings(snapshot.nodes));
     findings.extend(snapshot.nodes.iter().filter_map(off));
     findings.extend(snapshot.nodes.iter().filter_map(refusing));
+    findings.extend(snapshot.nodes.iter().filter_map(replicas_out_of_memory));
     findings.extend(snapshot.nodes.iter().filter_map(mostly_protected));
     findings.extend_from_slice(snapshot.metadata_findings);
     findings.cold_sort_by_key(|finding| std::cmp::Reverse(finding.level));
@@ -244,6 +245,17 @@ fn refusing(node: &NodeStatus) -> Option<Finding> {
             "raise the namespace's memory limit, or enable eviction: dcache namespace set NAME --eviction lru --evict all".into();
         finding("MEM-01", Some(&node.name), message, Some(hint))
     })
+}
+
+fn replicas_out_of_memory(node: &NodeStatus) -> Option<Finding> {
+    let count = node.report.as_ref()?.replication.out_of_memory;
+    if count == 0 {
+        return None;
+    }
+
+    let message = format!("{} has no memory for {count} of its replicas, which are out of sync", node.name);
+    let hint = "stop no other node; delete keys, add a node, or restart this one with more --memory";
+    Some(finding("COPY-04", Some(&node.name), message, Some(hint.into())))
 }
 
 /// Reports a namespace whose keys without a TTL leave little memory that can be evicted.

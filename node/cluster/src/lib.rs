@@ -4,6 +4,7 @@
 //! ([`ring`], [`placement`]) and the planning of moves ([`plan`]). All of it is pure: it uses no I/O, clocks,
 //! randomness or async code, and only deterministic containers.
 
+pub mod capacity;
 pub mod control;
 pub mod disk_recovery;
 pub mod events;

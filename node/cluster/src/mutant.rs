@@ -40,6 +40,8 @@ pub enum Rule {
     ZoneReadsSeeOwnWrites,
     /// A read that is sent to another node's replica carries the namespace's staleness bound.
     ZoneReadsKeepTheBound,
+    /// A replica that is out of memory drops no key that must not be evicted.
+    ReplicasKeepProtectedKeys,
     /// Unreplicated keys are transferred when their partition moves.
     UnreplicatedKeysMove,
     /// An entry has the same invalidation time on the primary and all replicas.

@@ -7,7 +7,7 @@
 //! waiting ── its nodes are up and have capacity ─► moving ── the partition settles ─► done
 //!    ▲                                               │
 //!    └── a target node is down for a while ──────────┤
-//!              cancelled, or a target is removed ────┴─► failed: the move is rolled back
+//!      cancelled, or a target is removed or full ────┴─► failed: the move is rolled back
 //! ```
 //!
 //! All durable state is in the metadata, so a new leader resumes where the previous one stopped. Only state that can be
@@ -46,11 +46,16 @@ const ADAPT_INTERVAL: Duration = Duration::from_secs(2);
 /// Maximum number of moves that one command starts.
 const BEGIN_MAX: usize = 256;
 
-/// The latency that clients currently experience.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+/// Time for which a target node may decline data before its moves fail. Other moves may free its memory meanwhile.
+const OUT_OF_MEMORY_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// The current strain on the cluster.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Pressure {
     /// The highest recent p99 latency of any node, in microseconds, or `None` if unknown.
     pub p99_us: Option<u64>,
+    /// The nodes that have no memory for some of their replicas.
+    pub full_nodes: BTreeSet<NodeId>,
 }
 
 /// The leader's volatile state for the operation in progress.
@@ -58,6 +63,8 @@ pub struct Pressure {
 pub struct Operations {
     of: Option<OperationId>,
     away_since: BTreeMap<NodeId, Duration>,
+    /// The time since which each running move has been waiting for a node that is out of memory.
+    blocked_since: BTreeMap<PartitionId, Duration>,
     calm_p99_us: Option<u64>,
     /// The throttled limit on concurrent moves per node. If `None`, the limit from the operation's pace applies.
     allowed: Option<u16>,
@@ -77,7 +84,7 @@ impl Operations {
 
     /// Returns the rise in client p99 latency, in microseconds, since the operation started or this node became the
     /// leader.
-    pub fn p99_rise_us(&self, pressure: Pressure) -> i64 {
+    pub fn p99_rise_us(&self, pressure: &Pressure) -> i64 {
         match (pressure.p99_us, self.calm_p99_us) {
             (Some(now), Some(calm)) => now as i64 - calm as i64,
             _ => 0,
@@ -91,7 +98,7 @@ impl Operations {
 
     /// Returns the commands to propose now. While an operation is in progress, call this frequently and after every
     /// metadata change.
-    pub fn step(&mut self, now: Duration, metadata: &Metadata, pressure: Pressure) -> Vec<Command> {
+    pub fn step(&mut self, now: Duration, metadata: &Metadata, pressure: &Pressure) -> Vec<Command> {
         let Some(operation) = metadata.operation() else {
             self.follow();
             return Vec::new();
@@ -133,7 +140,7 @@ impl Operations {
         }
     }
 
-    fn adapt(&mut self, now: Duration, operation: &Operation, pressure: Pressure) {
+    fn adapt(&mut self, now: Duration, operation: &Operation, pressure: &Pressure) {
         let guard = operation.pace.guard_p99_us;
         let most = operation.pace.moves_at_once;
         if self.calm_p99_us.is_none() {
@@ -157,9 +164,9 @@ impl Operations {
         now: Duration,
         operation: &Operation,
         metadata: &Metadata,
-        pressure: Pressure,
+        pressure: &Pressure,
     ) -> Vec<NextAction> {
-        let mut steps = Vec::new();
+        let mut steps = self.fail_moves_to_full_nodes(now, operation, metadata, pressure);
         let away = |node: &NodeId| self.away_since.get(node).map(|since| now.saturating_sub(*since));
         let longest_away = |each: &Move| each.to.iter().filter_map(|node| Some((away(node)?, *node))).max();
         let name = |node: NodeId| metadata.nodes.get(&node).map_or_else(|| node.to_string(), |node| node.name.clone());
@@ -210,13 +217,52 @@ impl Operations {
         steps
     }
 
+    /// Returns the steps that end all moves to a node which has been unable to store one of them for too long.
+    fn fail_moves_to_full_nodes(
+        &mut self,
+        now: Duration,
+        operation: &Operation,
+        metadata: &Metadata,
+        pressure: &Pressure,
+    ) -> Vec<NextAction> {
+        let full_target = |each: &Move, partition: &Configuration| {
+            let is_in_sync = |node: &NodeId| partition.in_sync.iter().any(|member| member.node == *node);
+            each.to.iter().copied().find(|node| pressure.full_nodes.contains(node) && !is_in_sync(node))
+        };
+
+        let before = std::mem::take(&mut self.blocked_since);
+        let mut exhausted = None;
+        for (each, partition) in of_state(operation, metadata, MoveState::Moving) {
+            if let Some(node) = full_target(each, partition) {
+                let since = before.get(&each.partition).copied().unwrap_or(now);
+                self.blocked_since.insert(each.partition, since);
+                if now >= since + OUT_OF_MEMORY_TIMEOUT {
+                    exhausted = metadata.nodes.get(&node);
+                }
+            }
+        }
+
+        let mut steps = Vec::new();
+        let Some(node) = exhausted else { return steps };
+        let why = format!("{} has no memory for keys that must not be evicted", node.name);
+        let is_blocked = |(each, partition): &(&Move, &Configuration)| full_target(each, partition) == Some(node.id);
+
+        for (each, _) in of_state(operation, metadata, MoveState::Waiting).filter(is_blocked) {
+            push_give_up(&mut steps, each.partition, why.clone());
+        }
+        for (each, partition) in of_state(operation, metadata, MoveState::Moving).filter(is_blocked) {
+            push_cancel_move(&mut steps, (each.partition, partition.version), false, why.clone());
+        }
+        steps
+    }
+
     /// Returns the moves to start now. If no move is running or can start, also returns the reason.
     fn begin(
         &self,
         now: Duration,
         operation: &Operation,
         metadata: &Metadata,
-        pressure: Pressure,
+        pressure: &Pressure,
     ) -> (Vec<(PartitionId, u64)>, Option<String>) {
         let concurrency = u64::from(self.allowed.unwrap_or(operation.pace.moves_at_once));
         let is_turn = self.until_turn(now).is_zero();
@@ -398,7 +444,7 @@ mod tests {
     fn begun(metadata: &mut Metadata, ms: std::ops::Range<u64>) -> Vec<(u64, usize)> {
         let (mut operations, mut begun) = (Operations::default(), Vec::new());
         for ms in ms {
-            for command in operations.step(Duration::from_millis(ms), metadata, Pressure::default()) {
+            for command in operations.step(Duration::from_millis(ms), metadata, &Pressure::default()) {
                 metadata.apply(&command, 0).expect("the proposal is valid");
                 let Command::StepOperation { operation, step: OperationStep::Begin(moves) } = command else { continue };
                 begun.push((ms, moves.len()));
@@ -417,7 +463,7 @@ mod tests {
         let mut operations = Operations::default();
         let mut is_moving_after = |metadata: &mut Metadata, seconds: std::ops::Range<u64>| {
             for now in seconds.map(Duration::from_secs) {
-                for command in operations.step(now, metadata, Pressure::default()) {
+                for command in operations.step(now, metadata, &Pressure::default()) {
                     metadata.apply(&command, 0).expect("the proposal is valid");
                 }
             }
@@ -446,12 +492,12 @@ mod tests {
     fn raised_rate_applies_immediately() {
         let slow = Pace { rate_bytes: 64 << 10, moves_at_once: 1, guard_p99_us: 0 };
         let (mut metadata, mut operations, now) = (growing(slow), Operations::default(), Duration::from_secs(1));
-        operations.step(now, &metadata, Pressure::default());
+        operations.step(now, &metadata, &Pressure::default());
         assert_eq!(operations.until_turn(now), Duration::from_secs(64));
         let operation = metadata.operation().expect("in progress").id;
         let step = OperationStep::Pace(Pace { rate_bytes: 0, ..slow });
         metadata.apply(&Command::StepOperation { operation, step }, 0).expect("a valid pace");
-        operations.step(now, &metadata, Pressure::default());
+        operations.step(now, &metadata, &Pressure::default());
         assert_eq!(operations.until_turn(now), Duration::ZERO);
     }
 

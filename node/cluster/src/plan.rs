@@ -89,7 +89,7 @@ pub struct NodeLoad {
 }
 
 impl Load {
-    fn of(&self, partition: usize) -> PartitionLoad {
+    pub(crate) fn of(&self, partition: usize) -> PartitionLoad {
         self.partitions.get(partition).copied().unwrap_or_default()
     }
 }

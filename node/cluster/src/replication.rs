@@ -34,6 +34,9 @@
 //! promoted, it does not serve until it is the only in-sync member. It then restarts its log at a position that no
 //! other replica has. This forces them all into a full sync, so a key that was reported missing cannot reappear.
 //!
+//! That is acceptable only for keys that may be evicted. A replica that lacks other keys is *incomplete*, and gives up
+//! its place instead (`replication/incomplete.rs`).
+//!
 //! # Scope
 //!
 //! The protocol follows PacificA (Lin et al., 2008) and Viewstamped Replication Revisited (Liskov, Cowling, 2012). The
@@ -46,6 +49,7 @@
 
 mod backup;
 mod dirty;
+mod incomplete;
 mod log;
 mod moving;
 mod primary;
@@ -281,6 +285,8 @@ pub enum Mutant {
     LossyServesImmediately,
     /// A primary that has evicted keys on its own lets replicas resume from its log instead of forcing a full sync.
     LossyResumesFromLog,
+    /// An incomplete primary replaces the other replicas, as a lossy one does.
+    IncompleteReplacesOthers,
 }
 
 /// The completeness of a replica's store.
@@ -307,6 +313,8 @@ pub struct Replica {
     data: ReplicaData,
     /// Whether the store has lost entries that other replicas hold.
     is_lossy: bool,
+    /// Whether the lost entries may include some that must not be evicted. Implies `is_lossy`.
+    is_incomplete: bool,
     /// Whether the store has writes that the new primary may lack, and is kept only because this member is listed as
     /// departed. The replica then ignores all messages, and is cleared once it is no longer listed.
     is_diverged: bool,
@@ -371,6 +379,7 @@ impl Replica {
             failure_timeout: FailureTimeout::DEFAULT,
             data: ReplicaData::None,
             is_lossy: false,
+            is_incomplete: false,
             is_diverged: false,
             log: Log::default(),
             applied: 0,
@@ -741,6 +750,8 @@ impl Replica {
         if !self.must_be_alone() || !is_alone || !self.is_primary() || !self.has_data() {
             return;
         }
+
+        self.is_incomplete = false;
         if broken!(self, LossyResumesFromLog) {
             self.is_lossy = false;
             return;
@@ -756,6 +767,7 @@ impl Replica {
     fn clear(&mut self, out: &mut Vec<ReplicaOutput>) {
         self.log.begin(Position::default());
         (self.data, self.applied, self.is_lossy) = (ReplicaData::None, 0, false);
+        self.is_incomplete = false;
         self.is_diverged = false;
         (self.attempt, self.awaits_sync) = (self.attempt + 1, false);
         out.push(ReplicaOutput::Clear);
@@ -767,7 +779,10 @@ impl Replica {
 
     /// Returns whether this replica has no pending work, so that calls to [`Replica::tick`] can be skipped.
     pub fn is_idle(&self) -> bool {
-        if self.is_primary() { self.is_primary_idle() } else { self.data == ReplicaData::All && !self.awaits_sync }
+        match self.is_primary() {
+            true => self.is_primary_idle(),
+            false => self.has_data() && !self.awaits_sync && !self.is_incomplete,
+        }
     }
 
     /// Handles a message from another holder of the partition.
@@ -789,6 +804,7 @@ impl Replica {
         }
         let is_primarys = self.configuration.primary == Some(from);
         match body {
+            Body::Append { .. } if is_primarys && self.is_incomplete => self.request_replacement(out),
             Body::Append { previous, entries, commit, term_start } if is_primarys => {
                 let response = self.append(previous, entries, commit, term_start, out);
                 out.push(ReplicaOutput::Send(from, self.message(response)));

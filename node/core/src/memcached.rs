@@ -118,9 +118,9 @@ fn id_of(value: &[u8]) -> u64 {
     (hash ^ (hash >> 31)) >> 1 | 1
 }
 
-/// Two command descriptors outside the command table, one for memcached reads and one for writes. They are used for
-/// routing, consistency checks and stats. They share the counters of `GET` and `SET`.
-static ROWS: LazyLock<[Command; 2]> = LazyLock::new(|| {
+/// Command descriptors outside the command table: for memcached's reads, for writes that store data, and for other
+/// writes. They are used for routing, consistency checks and stats. They share the counters of `GET` and `SET`.
+static ROWS: LazyLock<[Command; 3]> = LazyLock::new(|| {
     const KEY: &[KeySpec] = &[KeySpec { first: 1, last: 0, step: 1, flags: &[], notes: None, find: Find::Range }];
     let row = |name: &'static str, flags: Flags| {
         let like = command::lookup(name.as_bytes()).expect("GET and SET are commands");
@@ -134,7 +134,7 @@ static ROWS: LazyLock<[Command; 2]> = LazyLock::new(|| {
             ..*like
         }
     };
-    [row("get", Flags::READONLY), row("set", Flags::WRITE.or(Flags::DENYOOM))]
+    [row("get", Flags::READONLY), row("set", Flags::WRITE.or(Flags::DENYOOM)), row("set", Flags::WRITE)]
 });
 
 /// Returns the read or the write command descriptor for a memcached command. `mg` is a read unless it has one of the
@@ -145,7 +145,13 @@ pub(crate) fn row_of<'w>(verb: &[u8], mut args: impl Iterator<Item = &'w [u8]>) 
         b"mg" => !args.any(|word| matches!(word.first(), Some(b'N' | b'R' | b'T' | b'E'))),
         _ => false,
     };
-    if reads { &ROWS[0] } else { &ROWS[1] }
+
+    let [read, store, update] = &*ROWS;
+    match verb {
+        _ if reads => read,
+        b"delete" | b"md" | b"touch" | b"gat" | b"gats" | b"mg" => update,
+        _ => store,
+    }
 }
 
 /// memcached's reply to a malformed command line.

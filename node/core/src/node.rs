@@ -534,10 +534,18 @@ impl Node {
         &self.keyspace.engine
     }
 
-    /// Returns `true` if the command may allocate and the namespace of its first key is full and does not evict.
-    pub(crate) fn is_out_of_memory_for(&self, view: &View, command: &Command, args: Args<'_>, database: u16) -> bool {
+    /// Returns `true` if the command may allocate and the namespace of its first key is full and does not evict,
+    /// here or on a replica.
+    pub(crate) fn is_out_of_memory_for(
+        &self,
+        view: &View,
+        command: &'static Command,
+        args: Args<'_>,
+        database: u16,
+    ) -> bool {
         let namespace = || view.namespace_of(database, command.first_key(args).unwrap_or_default());
-        command.may_allocate() && self.is_full(namespace())
+        command.may_allocate()
+            && (self.is_full(namespace()) || self.check_replica_memory(view, command, args, database).is_err())
     }
 
     pub(crate) fn topology_pushes(&self) -> &TopologyPushes {

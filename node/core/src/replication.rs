@@ -23,6 +23,8 @@
 
 mod apply;
 mod avoided;
+mod backpressure;
+mod capacity;
 pub mod commit_wait;
 mod comparing;
 mod disk_recovery;
@@ -158,6 +160,11 @@ pub struct Replication {
     kinds: [AtomicU8; 256],
     allows_replica_reads: AtomicBool,
     has_strong: AtomicBool,
+    /// Whether any namespace has keys that must not be evicted.
+    has_protected: AtomicBool,
+    /// Total size of such keys in the entries that this node has acknowledged but not applied yet.
+    reserved_bytes: AtomicU64,
+    backpressure: backpressure::Backpressure,
     /// Number of requests that [`crate::Node::all_or_nothing`] has run.
     local_rounds: AtomicU64,
     /// Partitions that have unsent log entries.
@@ -318,6 +325,7 @@ struct PartitionState {
     comparing: Comparing,
     deletions: Vec<AwaitedDeletion>,
     rounds: round_records::RoundRecords,
+    reservations: capacity::Reservations,
 }
 
 impl std::fmt::Debug for PartitionState {
@@ -364,6 +372,9 @@ impl Replication {
             kinds: [const { AtomicU8::new(0) }; 256],
             allows_replica_reads: AtomicBool::new(false),
             has_strong: AtomicBool::new(false),
+            has_protected: AtomicBool::new(false),
+            reserved_bytes: AtomicU64::new(0),
+            backpressure: Default::default(),
             local_rounds: AtomicU64::new(0),
             changed: Mutex::default(),
             has_changed: AtomicBool::new(false),

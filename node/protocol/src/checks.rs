@@ -81,6 +81,14 @@ pub const CHECKS: &[Check] = &[
                   any operation in progress.",
     },
     Check {
+        id: "COPY-04",
+        level: Warning,
+        finds: "a node has no memory for replicas of keys that must not be evicted",
+        why: "those replicas are out of sync, so stopping their primary would lose the keys",
+        runbook: "Delete keys, add a node, or restart the full node with more `--memory`. The replicas then sync \
+                  automatically.",
+    },
+    Check {
         id: "META-01",
         level: Critical,
         finds: "the metadata has no Raft quorum",
@@ -110,6 +118,13 @@ pub const CHECKS: &[Check] = &[
         finds: "removed voters have not been replaced yet",
         why: "the quorum tolerates fewer failures than usual",
         runbook: "Wait a few seconds for the replacement before you stop another node.",
+    },
+    Check {
+        id: "META-05",
+        level: Warning,
+        finds: "the cluster has too few voters to keep its quorum if one stops",
+        why: "the remaining nodes would reject writes, and nothing would fail over",
+        runbook: "Join a third node. It becomes a voter automatically, even if it holds no partitions.",
     },
     Check {
         id: "OPER-01",

@@ -8,7 +8,7 @@
 //! the older release. A node whose level is below the cluster's is rejected with an explanation.
 
 /// The highest protocol level that this build supports.
-pub const LEVEL: u16 = 9;
+pub const LEVEL: u16 = 10;
 
 /// The first level at which values may be collections, which have their own replication format.
 pub const COLLECTIONS: u16 = 2;
@@ -128,6 +128,12 @@ pub const COMPRESSION: u16 = 9;
 
 /// The first level at which a replica serves reads that another node of its zone forwards.
 pub const ZONE_READS: u16 = 9;
+
+/// The first level at which a full node asks primaries to reject the writes that it would have to replicate.
+pub const MEMORY_REPORTS: u16 = 10;
+
+/// The first level at which a node announces that it is busy with a long command.
+pub const BUSY_NOTICES: u16 = 10;
 
 /// The lowest protocol level that this build supports.
 pub const LEVEL_OLDEST: u16 = 1;

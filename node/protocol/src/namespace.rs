@@ -5,6 +5,7 @@
 
 mod fit;
 mod maxmemory_policy;
+mod memory;
 mod pins;
 
 pub use fit::{ClusterShape, Misfit, MisfitKind};
@@ -554,6 +555,16 @@ impl NamespaceSpec {
     /// because they depend on the primary seeing every miss.
     pub fn reads_in_zone(&self) -> bool {
         self.reads == Reads::Zone && self.grace_ms.is_none() && self.fills_ms.is_none()
+    }
+
+    /// Returns whether a key with or without a TTL must never be evicted.
+    pub fn protects(&self, has_ttl: bool) -> bool {
+        self.eviction == Eviction::None || (self.evict == EvictionScope::Expiring && !has_ttl)
+    }
+
+    /// Returns whether at least some keys must never be evicted.
+    pub fn protects_keys(&self) -> bool {
+        self.protects(false)
     }
 
     /// Returns the lowest protocol level that supports every feature this spec uses. See [`crate::level`].

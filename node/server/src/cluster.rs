@@ -7,6 +7,7 @@
 
 pub mod apply;
 pub mod bootstrap;
+mod capacity;
 pub mod catch_up;
 pub mod certificates;
 pub mod control_loop;

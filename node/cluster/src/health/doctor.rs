@@ -73,6 +73,18 @@ fn finding(id: &str, node: Option<&str>, message: String, hint: &str) -> Finding
     checks::finding(id, node, message, Some(hint.into()))
 }
 
+/// Reports a cluster that tolerates no stop even with all voters up. `META-02` covers voters that are down.
+fn too_few_voters(nodes: &[NodeStatus]) -> Option<Finding> {
+    let voters: Vec<&str> = nodes.iter().filter(|node| node.voter).map(|node| node.name.as_str()).collect();
+    if nodes.len() != 2 || voters.is_empty() {
+        return None;
+    }
+
+    let message =
+        format!("stopping {} would lose the quorum, and the other node would reject writes", voters.join(" or "));
+    Some(finding("META-05", None, message, "join a third node: dcache node start --join ADDRESS"))
+}
+
 /// Runs all checks and returns their findings together with those of the status, most severe first.
 pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
     let nodes = &evidence.status.nodes;
@@ -107,6 +119,7 @@ pub fn diagnose(evidence: Evidence<'_>) -> Vec<Finding> {
         let (name, hint) = (&node.name, format!("assign partitions to it: dcache cluster add {}", node.name));
         finding("NODE-03", Some(name), format!("{name} has joined but holds no partitions"), &hint)
     }));
+    findings.extend(too_few_voters(nodes));
     findings.extend(lost_partitions(evidence.metadata, evidence.status.at_unix_ms));
     findings.extend(remote_scripts(nodes, evidence.metadata));
     findings.extend(hot_partition(evidence.partitions));

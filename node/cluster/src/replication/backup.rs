@@ -70,6 +70,7 @@ impl Replica {
         if let Some(primary) = primary
             && is_awaited
             && self.has_data()
+            && !self.is_incomplete
             && self.cut_term == *term
         {
             out.push(ReplicaOutput::Send(*primary, self.message(self.ack(self.commit))));
@@ -80,7 +81,7 @@ impl Replica {
     /// has no data.
     fn known(&self) -> Option<Position> {
         let known = || self.log.position(self.commit).unwrap_or(self.log.base());
-        (self.data != ReplicaData::None).then(known)
+        (self.data != ReplicaData::None && !self.is_incomplete).then(known)
     }
 
     /// Discards the entries after sequence number `after`.
@@ -89,7 +90,7 @@ impl Replica {
         self.log.cut(after);
     }
 
-    fn behind_of(&mut self, known: Option<Position>) -> Body {
+    pub(super) fn behind_of(&mut self, known: Option<Position>) -> Body {
         self.awaits_sync |= !matches!(self.data, ReplicaData::Some { .. });
         Body::Behind { known, attempt: self.attempt }
     }
@@ -132,8 +133,8 @@ impl Replica {
         if index < due {
             return Some(Body::Loaded { attempt, index: due - 1 });
         }
-        if index > due {
-            // A chunk was lost or reordered. Chunks are never resent, so restart the sync.
+        if index > due || (index > 0 && self.is_incomplete) {
+            // A chunk was lost, reordered or only partly stored. Chunks are never resent, so restart the sync.
             return self.request_new_sync(out);
         }
         if index == 0 {

@@ -38,8 +38,8 @@ pub(super) struct ReplicaProgress {
     sync: Option<Sync>,
     /// The number of syncs that have timed out since one last completed.
     silent_syncs: u32,
-    /// The time of the first resend of the whole log since this peer's last acknowledgement. Set if a peer that commits
-    /// wait for rejects an `Append` and has no position to resume from.
+    /// The time since which a peer that commits wait for has reported that it has no position to resume from. Its next
+    /// acknowledgement clears this.
     rewound_at: Option<Duration>,
 }
 
@@ -262,7 +262,8 @@ impl Replica {
         }
         match peer.acked {
             Some(acked) if resends && acked < peer.sent => peer.sent = acked,
-            Some(_) if peer.sent < end || (resends && (peer.applied < commit || is_late)) => {}
+            Some(_)
+                if peer.sent < end || (resends && (peer.applied < commit || is_late || peer.rewound_at.is_some())) => {}
             // The peer has not responded yet, so probe whether it has the end of this log.
             None if resends => peer.sent = end,
             _ => return,
@@ -306,7 +307,7 @@ impl Replica {
     /// Handles timeouts: resends unacknowledged entries and proposes any configuration change that is due.
     pub fn tick(&mut self, now: Duration, out: &mut Vec<ReplicaOutput>) {
         if !self.is_primary() {
-            return;
+            return self.report_if_incomplete(now, out);
         }
         self.end_silent_syncs(now, out);
         self.flush(now, out);
@@ -325,6 +326,10 @@ impl Replica {
         let change = match (self.leaving(now), self.parked, self.pending) {
             (Some(member), ..) => Change::Shrink(member),
             _ if !self.configuration.departed.is_empty() => Change::ClearDeparted,
+            _ if self.must_step_down() => match self.complete_successor() {
+                Some(successor) => Change::Transfer(successor),
+                None => return,
+            },
             (None, Some(successor), _) if self.commit == end || broken!(self, TransferWithoutParking) => {
                 Change::Transfer(successor)
             }
@@ -339,22 +344,32 @@ impl Replica {
     fn leaving(&self, now: Duration) -> Option<Member> {
         let end = self.log.last().seq;
         let counted = || self.counted();
-        if self.must_be_alone() {
+        if self.must_be_alone() && !self.must_step_down() {
             return counted().next();
         }
+
         let is_silent = |member: &Member| {
             // A pending member that has gone away is no longer a peer, and counts as silent.
             self.peer(*member).is_none_or(|peer| {
-                let awaited = peer.acked.is_none_or(|acked| acked < end);
+                let awaited = peer.rewound_at.is_some() || peer.acked.is_none_or(|acked| acked < end);
                 let since = peer.rewound_at.unwrap_or(peer.silent_since).min(peer.silent_since);
-                awaited && now.saturating_sub(since) > self.failure_timeout.silent_replica()
+                // A silent member may hold the only complete copy. If it has failed, its lease expires.
+                let may_leave = peer.rewound_at.is_some() || !self.must_step_down();
+                may_leave && awaited && now.saturating_sub(since) > self.failure_timeout.silent_replica()
             })
         };
         let slowest = || {
             let acked = |member: &Member| self.peer(*member).and_then(|peer| peer.acked).unwrap_or(0);
             counted().min_by_key(acked).filter(|member| acked(member) < end)
         };
-        counted().find(is_silent).or_else(|| slowest().filter(|_| self.is_held_up))
+        counted().find(is_silent).or_else(|| slowest().filter(|_| self.is_held_up && !self.must_step_down()))
+    }
+
+    /// Returns an in-sync replica that has acknowledged the whole log, which an incomplete one never does.
+    fn complete_successor(&self) -> Option<Member> {
+        let is_complete = |peer: &ReplicaProgress| peer.has_data && peer.rewound_at.is_none();
+        let successor = self.others().find(|member| self.peer(*member).is_some_and(is_complete));
+        successor.filter(|_| self.commit == self.log.last().seq)
     }
 
     fn propose(&mut self, now: Duration, change: Change, out: &mut Vec<ReplicaOutput>) {
@@ -389,10 +404,13 @@ impl Replica {
                 self.flush(now, out);
             }
             // An in-sync peer has every committed entry, including the log's base, so resend from there.
-            None if counts && now.saturating_sub(peer.sent_at) >= RESEND_AFTER => {
+            None if counts => {
                 peer.rewound_at.get_or_insert(now);
-                (peer.acked, peer.sent) = (Some(peer.acked.unwrap_or(0).max(base)), base);
-                self.flush(now, out);
+                if now.saturating_sub(peer.sent_at) >= RESEND_AFTER {
+                    peer.acked = Some(peer.acked.unwrap_or(0).max(base));
+                    peer.sent = base;
+                    self.flush(now, out);
+                }
             }
             // Start a full sync, unless this primary has evicted keys on its own: those keys must not come back from
             // other replicas.
@@ -583,7 +601,7 @@ impl Replica {
         // Entries from before this term may have been acknowledged to clients.
         let needed = self.commit.max(self.term_start);
         let has_all = |peer: &ReplicaProgress| {
-            let has_data = peer.has_data || broken!(self, ExpandsBeforeEnd);
+            let has_data = (peer.has_data && peer.rewound_at.is_none()) || broken!(self, ExpandsBeforeEnd);
             // The learner's log must start at a committed entry. Otherwise it could not follow a promoted replica that
             // lacks that entry.
             has_data && peer.begins <= self.commit && peer.acked.is_some_and(|acked| acked >= needed)

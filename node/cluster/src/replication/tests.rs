@@ -694,6 +694,40 @@ fn lossy_primary_serves_only_once_alone_in_sync() {
 }
 
 #[test]
+fn incomplete_replica_of_an_idle_primary_is_rebuilt() {
+    let mut pair = Pair::new(&[1, 2]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
+    pair.write(1, 7);
+    pair.tick(1, ms(100));
+
+    pair.of(2).note_incomplete();
+    pair.tick(2, ms(100));
+    pair.tick(1, ms(500));
+    assert_eq!(pair.proposed, [Change::Shrink(member(2))]);
+
+    pair.configure(&configuration(1, 1, 2, Some(1), &[1]), &[2]);
+    pair.tick(1, ms(600));
+    assert!(!pair.of(2).is_incomplete());
+    assert_eq!((pair.store(2), pair.proposed.last()), (&[7][..], Some(&Change::Expand(member(2)))));
+}
+
+#[test]
+fn incomplete_primary_steps_down() {
+    let mut pair = Pair::new(&[1, 2]);
+    pair.configure(&configuration(1, 1, 1, Some(1), &[1, 2]), &[]);
+    pair.write(1, 7);
+    pair.tick(1, ms(100));
+
+    pair.of(2).note_incomplete();
+    pair.configure(&configuration(1, 2, 2, Some(2), &[1, 2]), &[]);
+    pair.tick(2, ms(100));
+    pair.tick(2, ms(200));
+
+    assert!(!pair.of(2).serves(ms(0)));
+    assert_eq!(pair.proposed, [Change::Transfer(member(1))]);
+}
+
+#[test]
 fn clearing_the_store_resets_the_lossy_flag() {
     let mut learner = Learner::new();
     learner.replica.note_lossy();

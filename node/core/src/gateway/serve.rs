@@ -162,12 +162,15 @@ pub(super) fn dispatch(
             if !route::is_all_mine(view, command, args, database) {
                 return DataStatus::NotOwner;
             }
-            run_served(node, view, worker, command, args, &mut state, out, commit_waits)
+            node.check_replica_memory(view, command, args, database)
+                .and_then(|()| run_served(node, view, worker, command, args, &mut state, out, commit_waits))
         }
         Some(PeerCommand::Memcached) | None => match command::resolve(args) {
             Ok(command) if !route::is_all_mine(view, command, args, database) => return DataStatus::NotOwner,
             Ok(command) => {
-                let ran = run_served(node, view, worker, command, args, &mut state, out, commit_waits);
+                let ran = node
+                    .check_replica_memory(view, command, args, database)
+                    .and_then(|()| run_served(node, view, worker, command, args, &mut state, out, commit_waits));
                 node.after_write(view, worker, command, args);
                 ran
             }

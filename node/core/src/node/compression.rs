@@ -32,7 +32,7 @@ impl Node {
     }
 
     /// Returns the time for compaction, which must not expire what a running script can still see.
-    fn compaction_ms(&self) -> u64 {
+    pub(crate) fn compaction_ms(&self) -> u64 {
         self.unix_ms().saturating_sub(self.scripts.longest_run_ms(self.now()))
     }
 

@@ -197,6 +197,10 @@ impl Node {
                 stats.stale_hits = engine.stale_hits;
                 stats.leases = engine.leases;
             }
+            if spec.protects_keys() {
+                stats.reclaimable_bytes = self.engine().dead_bytes(id);
+            }
+
             let counters = by_id.get(usize::from(id.0)).copied().unwrap_or_default();
             stats.compression = super::compression::stats_of(spec.compress, &counters);
             let choice = self.engine().choice(id);

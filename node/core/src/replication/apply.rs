@@ -4,6 +4,7 @@
 //! Keys are prefetched for many messages at a time, because each replicated write would otherwise stall on cache
 //! misses. The state machines decide when an effect or chunk is due.
 
+use super::capacity::protected_namespace;
 use super::comparing::Inventory;
 use super::prefetch::{prefetch, prefetch_bytes};
 use super::staging::Stagings;
@@ -14,7 +15,7 @@ use bytes::Bytes;
 use dcache_cluster::failover::Member;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::{Replica, ReplicaOutput};
-use dcache_engine::{Engine, OutOfMemory, Spliced, Tags, ValueRef, Writer, charge};
+use dcache_engine::{Engine, OutOfMemory, Overdraft, Spliced, Tags, ValueRef, Writer, charge};
 use dcache_protocol::{NodeId, PartitionId};
 use effect::Effect;
 use parking_lot::MutexGuard;
@@ -29,6 +30,16 @@ const CHUNKS_PER_STEP: usize = 4;
 /// Maximum number of keys per prefetch, and number of messages scanned ahead to find them.
 const PREFETCH_MAX: usize = 64;
 pub(super) const FRAMES_AHEAD: usize = 32;
+
+/// The result of applying acknowledged effects, from best to worst.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Stored {
+    All,
+    /// A key that may be evicted did not fit in memory.
+    LostEvictable,
+    /// A key that must not be evicted did not fit, even with an overdraft.
+    LostProtected,
+}
 
 /// The context for applying effects to one partition.
 pub(super) struct Applier<'a> {
@@ -49,28 +60,43 @@ impl Applier<'_> {
         self.engine.prefetch(&keys);
     }
 
-    /// Decodes and applies an effect. Returns `false` if a replicated value did not fit in memory.
-    fn apply_bytes(&mut self, bytes: &[u8]) -> bool {
+    /// Decodes and applies an effect from the log.
+    fn apply_bytes(&mut self, bytes: &[u8]) -> Stored {
         if round_records::is_record(bytes) {
             self.partition.receive_record(bytes);
-            return true;
+            return Stored::All;
         }
+
         let (addressee, bytes) = effect::addressed(bytes);
         match effect::decode_tagged(bytes) {
-            Some(tagged) if addressee.is_none() => self.apply(tagged),
+            Some(tagged) if addressee.is_none() => self.apply_within(Overdraft::Large, tagged),
             // This key is unreplicated, so the replica is still complete if it does not fit.
             Some(tagged) if addressee == Some(self.me) => {
-                if !self.apply(tagged) && tagged.1.ends_value() {
+                if self.apply_within(Overdraft::Large, tagged) != Stored::All && tagged.1.ends_value() {
                     self.partition.refused_keys.fetch_add(1, Relaxed);
                 }
-                true
+                Stored::All
             }
-            _ => true,
+            _ => Stored::All,
         }
     }
 
-    /// Applies an effect. Returns `false` if the value did not fit in memory, in which case the key has been removed.
-    pub fn apply(&mut self, (tags, effect): (Tags<'_>, Effect<'_>)) -> bool {
+    /// Applies an effect for which no memory is reserved. Returns `false` if the value did not fit, in which case the
+    /// key has been removed.
+    pub fn apply(&mut self, tagged: (Tags<'_>, Effect<'_>)) -> bool {
+        self.apply_within(Overdraft::Small, tagged) == Stored::All
+    }
+
+    /// Applies an effect, with `overdraft` if its key must not be evicted. A key that does not fit is removed.
+    pub fn apply_within(&mut self, overdraft: Overdraft, tagged: (Tags<'_>, Effect<'_>)) -> Stored {
+        match protected_namespace(self.view, &tagged.1) {
+            Some(_) if !overdraft.allow(|| self.store(tagged)) => Stored::LostProtected,
+            None if !self.store(tagged) => Stored::LostEvictable,
+            _ => Stored::All,
+        }
+    }
+
+    fn store(&mut self, (tags, effect): (Tags<'_>, Effect<'_>)) -> bool {
         let Applier { engine, view, now_ms, partition, .. } = *self;
         if effect.place().is_some_and(|(_, slot, _)| !partition.slots().contains(&slot)) {
             return true;
@@ -184,19 +210,20 @@ pub(super) struct After {
 }
 
 impl Node {
-    /// Applies the state machine's `changes` to the engine. Returns `false` if any value did not fit in memory.
+    /// Applies the state machine's `changes` to the engine.
     pub(super) fn carry_out(
         &self,
         partition: &Partition,
         changes: Vec<ReplicaOutput>,
         after: After,
         inventory: &mut Option<Inventory>,
-    ) -> bool {
+    ) -> Stored {
         let view = self.view();
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
         applier.stagings.note_term(after.term);
-        let mut all_fit = true;
+
+        let mut stored = Stored::All;
         let mut changes = changes.into_iter().peekable();
         while let Some(change) = changes.next() {
             let Some(change) = Inventory::follow(inventory, self.engine(), change, changes.peek()) else { continue };
@@ -211,7 +238,9 @@ impl Node {
                         if index > 0 {
                             applier.prefetch(run);
                         }
-                        run.iter().for_each(|effect| all_fit &= applier.apply_bytes(effect));
+                        for effect in run {
+                            stored = stored.max(applier.apply_bytes(effect));
+                        }
                     }
                 }
                 ReplicaOutput::Clear => {
@@ -219,11 +248,11 @@ impl Node {
                     partition.end_tenure(false);
                     self.drop_everything(partition, changes.peek().is_none() && !after.has_data);
                 }
-                ReplicaOutput::Load(chunk) => all_fit &= applier.load(&chunk, inventory),
+                ReplicaOutput::Load(chunk) => stored = stored.max(applier.load(&chunk, inventory)),
                 _ => {}
             }
         }
-        all_fit
+        stored
     }
 
     /// Processes replication messages from another node, as framed by its queue. Returns `false` if a frame is
@@ -240,6 +269,10 @@ impl Node {
             keys.clear();
             frames.iter().all(|frame| self.receive_replication_frame(from, frame))
         }) && {
+            if self.replication.has_protected.load(Relaxed) {
+                self.report_memory();
+            }
+
             // The messages may have requested more chunks.
             self.read_chunks();
             self.read_unreplicated_chunks();

@@ -20,7 +20,7 @@
 //! on the primary is not later than that of the learner's file. Values that are sent in several parts have no
 //! fingerprint and are always sent.
 
-use super::apply::{Applier, CHUNK_BYTES};
+use super::apply::{Applier, CHUNK_BYTES, Stored};
 use super::effect::{self, Effect};
 use super::queue::ReplicationQueue;
 use super::{Partition, Replication, WantedChunk, walk, wire};
@@ -183,17 +183,22 @@ impl Inventory {
 }
 
 impl Applier<'_> {
-    /// Loads an ordinary or differential chunk. Returns `false` if this replica now lacks data that the primary has.
-    pub(super) fn load(&mut self, chunk: &[u8], inventory: &mut Option<Inventory>) -> bool {
+    /// Loads an ordinary or differential chunk.
+    pub(super) fn load(&mut self, chunk: &[u8], inventory: &mut Option<Inventory>) -> Stored {
         let compared = split(chunk);
         let (kept, effects) = compared.unwrap_or((&[], chunk));
-        let mut has_all = compared.is_none() || inventory.is_some();
-        effect::decode_chunk(effects).for_each(|tagged| has_all &= self.apply(tagged));
+
+        // A differential chunk omits entries of any kind, which only the inventory accounts for.
+        let mut stored = if compared.is_none() || inventory.is_some() { Stored::All } else { Stored::LostProtected };
+        for tagged in effect::decode_chunk(effects) {
+            stored = stored.max(self.apply_within(dcache_engine::Overdraft::Large, tagged));
+        }
+
         self.partition.load_records(effects);
         if let Some(inventory) = inventory.take_if(|_| !kept.is_empty()) {
             inventory.drop_left_over(kept, self);
         }
-        has_all
+        stored
     }
 }
 

@@ -119,7 +119,10 @@ impl Replication {
             let mut state = partition.state.lock();
             if let Some(replica) = state.replica.as_mut().filter(|replica| replica.has_data() && !replica.is_primary())
             {
-                replica.note_lossy();
+                match self.has_protected.load(Relaxed) {
+                    true => replica.note_incomplete(),
+                    false => replica.note_lossy(),
+                }
                 partition.fresh_at.store(0, Relaxed);
                 partition.raise(&partition.is_busy);
             }

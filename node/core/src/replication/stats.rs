@@ -86,6 +86,10 @@ impl Node {
             let state = partition.state.lock();
             let Some(replica) = &state.replica else { continue };
             stats.log_bytes += replica.log_bytes();
+
+            let is_in_sync = replica.configuration().in_sync.contains(&self.config.member());
+            stats.out_of_memory += u64::from(!is_in_sync && state.reservations.has_declined());
+
             for lag in replica.lags() {
                 let link = links.entry(lag.member.node).or_insert_with(|| LinkLag {
                     node: view.node(lag.member.node).map(|node| node.name.clone()).unwrap_or_default(),

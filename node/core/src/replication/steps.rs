@@ -3,7 +3,8 @@
 //! This module applies committed configurations, steps each partition's state machine, processes messages from other
 //! nodes, starts switchovers, and drops partitions that this node no longer holds.
 
-use super::apply::{After, Applier};
+use super::apply::{After, Applier, Stored};
+use super::capacity::Reservations;
 use super::comparing::{Comparing, Comparison, Inventory};
 use super::effect::Effect;
 use super::persistence_hook;
@@ -62,6 +63,14 @@ impl Node {
         self.replication.allows_replica_reads.store(self.replication.kinds.iter().any(is_any), Relaxed);
         let is_strong = |kind: &AtomicU8| kind.load(Relaxed) & STRONG != 0;
         self.replication.has_strong.store(self.replication.kinds.iter().any(is_strong), Relaxed);
+
+        let before = self.view();
+        self.replication.has_protected.store(view.namespaces().any(|(_, spec)| spec.protects_keys()), Relaxed);
+        if before.metadata.namespaces != metadata.namespaces {
+            self.replication.backpressure.reset();
+            self.rebuild_for_new_protection(&before, view);
+        }
+
         let all = || Partitions::new(metadata.partitions);
         if !metadata.is_formed() {
             if metadata.nodes.contains_key(&self.config.id) {
@@ -146,7 +155,11 @@ impl Node {
             }
         }
         let was_kept = config.moving.is_none() && partition.is_goal.swap(false, Relaxed);
-        self.step(number, partition, |replica, now, out| {
+        self.step_with_reservations(number, partition, |replica, reservations, now, out| {
+            if config.in_sync.contains(&me) && !replica.configuration().in_sync.contains(&me) {
+                reservations.on_caught_up();
+            }
+
             let (before, committed) = (&replica.configuration().in_sync, replica.commit());
             let left = before.iter().find(|member| **member != me && !config.in_sync.contains(member)).copied();
             replica.configure(now, config, config.learners(registry), out);
@@ -179,6 +192,7 @@ impl Node {
             state.ended = (replica.configuration().term, replica.commit().max(replica.last().seq));
         }
         state.comparing = Comparing::default();
+        state.reservations.release(None, &self.replication.reserved_bytes);
         self.replication.trim(partition, None);
         partition.in_sync.store(1, Relaxed);
         partition.addressee.store(0, Release);
@@ -197,6 +211,7 @@ impl Node {
         let mut state = partition.state.lock();
         if state.replica.take().is_some() {
             state.comparing = Comparing::default();
+            state.reservations.release(None, &self.replication.reserved_bytes);
             self.replication.trim(partition, None);
             partition.fresh_at.store(0, Relaxed);
             std::mem::take(&mut state.waiters).into_iter().for_each(|(_, wake)| wake());
@@ -230,16 +245,29 @@ impl Node {
         partition: &Partition,
         step: impl FnOnce(&mut Replica, Duration, &mut Vec<ReplicaOutput>) -> R,
     ) -> Option<R> {
+        self.step_with_reservations(number, partition, |replica, _, now, out| step(replica, now, out))
+    }
+
+    fn step_with_reservations<R>(
+        &self,
+        number: PartitionId,
+        partition: &Partition,
+        step: impl FnOnce(&mut Replica, &mut Reservations, Duration, &mut Vec<ReplicaOutput>) -> R,
+    ) -> Option<R> {
         let _order = partition.order.lock();
         let mut state = partition.state.lock();
-        let PartitionState { replica, waiters, ended, checkpoints, awaited_level, tap, comparing, .. } = &mut *state;
+        let PartitionState {
+            replica, waiters, ended, checkpoints, awaited_level, tap, comparing, reservations, ..
+        } = &mut *state;
         let (replica, outputs) = (replica.as_mut()?, &mut Vec::new());
         let before = (replica.configuration().term, replica.is_primary(), replica.commit());
         let was_moving = replica.addressee().is_some();
         let (discarded, was_lossy) = (replica.discarded(), replica.is_lossy());
         replica.drain_before_parking();
         let now = self.now();
-        let result = step(replica, now, outputs);
+        let result = step(replica, reservations, now, outputs);
+        reservations.release(Some(replica), &self.replication.reserved_bytes);
+
         let is_drained =
             replica.is_draining() && (self.intents.drain(partition.slots(), now) || is_broken(Rule::SwitchoversDrain));
         if is_drained {
@@ -324,13 +352,16 @@ impl Node {
             // A move has carried the unreplicated keys to the new primary.
             self.drop_unreplicated(partition, before.1 && !was_moving);
         }
-        let mut lossy = false;
+        let mut stored = Stored::All;
         if !changes.is_empty() {
             let applied = changes
                 .iter()
                 .filter_map(|change| if let ReplicaOutput::Apply(effects) = change { Some(effects) } else { None });
             let clears = applied.flatten().any(|effect| super::effect::is_clear(effect));
-            lossy = !self.carry_out(partition, changes, after, &mut inventory) || keeps_loss;
+            stored = self.carry_out(partition, changes, after, &mut inventory);
+            if keeps_loss {
+                stored = stored.max(Stored::LostEvictable);
+            }
             if partition.refused_keys.load(Relaxed) > 0 {
                 self.lost_keys().add(LossCause::NoMemory, partition.refused_keys.swap(0, Relaxed));
             }
@@ -355,9 +386,15 @@ impl Node {
             state.review_deletions(self.config.member());
         }
         if let Some(replica) = state.replica.as_mut() {
-            match lossy {
-                true => replica.note_lossy(),
-                false => fresh_at.into_iter().for_each(|requested_at| partition.note_fresh(requested_at)),
+            match (stored, fresh_at) {
+                (Stored::All, Some(requested_at)) => partition.note_fresh(requested_at),
+                (Stored::All, None) => {}
+                (Stored::LostEvictable, _) => replica.note_lossy(),
+                (Stored::LostProtected, _) => replica.note_incomplete(),
+            }
+            if stored != Stored::All {
+                partition.fresh_at.store(0, Relaxed);
+                partition.raise(&partition.is_busy);
             }
             if replica.serves(Duration::ZERO) {
                 partition.serving.store(replica.configuration().term, Release);
@@ -376,6 +413,9 @@ impl Node {
                 Some(NodeMessage::Levels { requested_at, levels }) => {
                     self.receive_freshness(from, requested_at, &levels)
                 }
+                Some(NodeMessage::MemoryReport { full_namespaces }) => {
+                    self.receive_memory_report(from.node, &full_namespaces)
+                }
                 None => return self.receive_inventory(from, frame),
             }
             return true;
@@ -388,12 +428,18 @@ impl Node {
             |partition: &&Partition| partition.admits(&message.body) && !self.is_too_early(partition, &message.body);
         let wanted = self.replication.of(number).filter(is_wanted);
         let stepped = wanted.and_then(|partition| {
-            self.step(number, partition, |replica, now, out| {
+            self.step_with_reservations(number, partition, |replica, reservations, now, out| {
                 // Discard the file inside the step, so that it happens before the acknowledgement and no save can
                 // finish in between.
                 if discards_file {
                     self.replication.discard(Some(number));
                 }
+
+                let has_protected = self.replication.has_protected.load(Relaxed);
+                if has_protected && !self.reserve_for(reservations, replica, &message.body) {
+                    return replica.decline(&message, out);
+                }
+
                 let committed = replica.commit();
                 replica.receive(now, message, out);
                 // Record this now: waiting writes resume before the step returns, and their slow log entries name this
@@ -449,6 +495,7 @@ impl Node {
         self.read_unreplicated_chunks();
         if worker == 0 {
             is_busy |= self.query_freshness();
+            is_busy |= self.maintain_backpressure(is_over);
         }
         is_busy
     }

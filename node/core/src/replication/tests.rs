@@ -113,7 +113,7 @@ impl Target {
                         .for_each(|effect| assert!(self.receive(decode_tagged(effect).expect("the effect is valid"))));
                 }
                 Some(ReplicaOutput::Load(chunk)) => {
-                    assert!(self.with_applier(|applier| applier.load(&chunk, inventory)))
+                    assert!(self.with_applier(|applier| applier.load(&chunk, inventory) == super::apply::Stored::All))
                 }
                 other => assert_eq!(other, None),
             }

@@ -3,7 +3,7 @@
 //! A tentative change is applied and replicated like any other, and so is its undo. Undo data is a sequence of effects.
 //! It is either kept in memory, or *logged* in the partition (`round_records.rs`) so that it survives a failover.
 
-use super::apply::Applier;
+use super::apply::{Applier, Stored};
 use super::commit_wait::CommitWait;
 use super::effect::{self, Effect};
 use super::{PRIMARY, Partition, Replication};
@@ -204,7 +204,8 @@ impl Node {
         self.replication.log_end(number, id, ending == Ending::CommitAlone)
     }
 
-    /// Applies one encoded undo effect. If other writes have taken the memory for the old value, the key is lost.
+    /// Applies one encoded undo effect. If other writes have taken the memory for the old value, an evictable key
+    /// is lost.
     fn undo(&self, view: &View, bytes: &[u8], is_held: impl Fn(PartitionId) -> bool) -> Result<(), WireError> {
         let Some((tags, effect)) = effect::decode_tagged(bytes) else { return Ok(()) };
         let Some((database, slot, key)) = effect.place() else { return Ok(()) };
@@ -233,7 +234,7 @@ impl Node {
             _ => false,
         };
         let mut applier = Applier { engine, view, now_ms, partition, me: view.me, stagings: partition.stagings.lock() };
-        if !is_done && !applier.apply((tags, effect)) {
+        if !is_done && applier.apply_within(dcache_engine::Overdraft::Large, (tags, effect)) != Stored::All {
             self.lost_keys().add(LossCause::NoMemory, 1);
         }
         Ok(())

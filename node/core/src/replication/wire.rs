@@ -26,6 +26,7 @@
 //! ```text
 //!  query     8     requested at u64
 //!  levels    9     requested at u64 │ count u32, each partition u16, term u64, seq u64
+//!  memory   12     the names of the full namespaces, each followed by a line feed
 //! ```
 //!
 //! Integers are little-endian. The entries in an append are consecutive, so their sequence numbers follow from
@@ -46,6 +47,16 @@ const ALL: u16 = u16::MAX;
 pub enum NodeMessage {
     FreshnessQuery { requested_at: u64 },
     Levels { requested_at: u64, levels: Vec<Level> },
+    MemoryReport { full_namespaces: Vec<String> },
+}
+
+pub fn encode_memory_report(full_namespaces: &[&str], out: &mut Vec<u8>) {
+    out.extend_from_slice(&ALL.to_le_bytes());
+    out.push(MEMORY_REPORT);
+    for name in full_namespaces {
+        out.extend_from_slice(name.as_bytes());
+        out.push(b'\n');
+    }
 }
 
 pub fn encode_freshness_query(requested_at: u64, out: &mut Vec<u8>) {
@@ -72,7 +83,14 @@ pub fn decode_of_all(bytes: &[u8]) -> Option<NodeMessage> {
     if u16::from_le_bytes(rest.take()?) != ALL {
         return None;
     }
-    let ([kind], requested_at) = (rest.take()?, rest.number()?);
+
+    let [kind] = rest.take()?;
+    if kind == MEMORY_REPORT {
+        let names = std::str::from_utf8(rest.0).ok()?.lines().take(dcache_engine::NAMESPACES);
+        return Some(NodeMessage::MemoryReport { full_namespaces: names.map(String::from).collect() });
+    }
+
+    let requested_at = rest.number()?;
     let message = match kind {
         8 => NodeMessage::FreshnessQuery { requested_at },
         9 => {
@@ -179,6 +197,7 @@ pub fn encode(partition: PartitionId, message: &Message, level: u16, logical_tim
 const APPEND: u8 = 1;
 const APPEND_WITH_CLOCK: u8 = 10;
 const INVENTORY: u8 = 11;
+const MEMORY_REPORT: u8 = 12;
 
 /// Returns the sender's invalidation clock, if the message is an append that carries one.
 pub fn logical_time_of(bytes: &[u8]) -> Option<u64> {

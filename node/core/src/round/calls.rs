@@ -238,7 +238,12 @@ pub(super) fn run_batch(
         let intents = std::iter::once(()).flat_map(|()| node.intents_of(cx.view, command, args, database));
         let only_slot = call.only_place().map(|place| place.slot.number());
         let Some(_turn) = node.intents.enter(cx.thread, only_slot, intents) else { break };
-        if !put_reply(&mut state, out, |state, out| calls.invocation(cx, call, now_ms).run(state, out, commit_waits)) {
+
+        let has_replied = put_reply(&mut state, out, |state, out| {
+            node.check_replica_memory(cx.view, command, args, database)?;
+            calls.invocation(cx, call, now_ms).run(state, out, commit_waits)
+        });
+        if !has_replied {
             break;
         }
         node.after_write(cx.view, cx.thread, command, args);

@@ -351,8 +351,9 @@ impl Task for Share {
     }
 }
 
-/// Checks the lease, the term and the number of replicas for a call, without running it.
+/// Checks the lease, the term and the replicas for a call, without running it.
 fn check(cx: &Context<'_>, calls: &Calls, call: &ParsedCall) -> Result<(), WireError> {
     let (Context { node, view, now, .. }, ParsedCall { command, database, place, .. }) = (*cx, *call);
+    node.check_replica_memory(view, command, calls.args(call), database)?;
     GuardedRequest { node, view, now, command, args: calls.args(call), database, place }.begin().map(drop)
 }

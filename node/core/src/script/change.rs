@@ -180,7 +180,7 @@ impl Machine {
         &mut self,
         node: &Node,
         request: &EncodedRequest,
-        command: &Command,
+        command: &'static Command,
         args: Args<'_>,
     ) -> ScriptOutcome {
         if node.is_out_of_memory_for(&node.view(), command, args, request.database) {

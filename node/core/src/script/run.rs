@@ -345,7 +345,9 @@ impl Machine {
             }
             let first_key = args.get(3).filter(|_| keys > 0);
             let namespace = || view.namespace_of(database, first_key.unwrap_or_default());
-            if !rules.is_for_full_nodes && node.is_full(namespace()) {
+            let has_full_replica =
+                |key| node.has_full_replicas() && node.check_replicas_of(&view, database, key).is_err();
+            if !rules.is_for_full_nodes && (node.is_full(namespace()) || first_key.is_some_and(has_full_replica)) {
                 return fails(
                     "OOM allow-oom flag is not set on the script, can not run it when used memory > 'maxmemory'",
                 );

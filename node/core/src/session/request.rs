@@ -362,6 +362,11 @@ impl Request<'_> {
         out: &mut Vec<u8>,
         commit_waits: &mut Vec<CommitWait>,
     ) -> Result<(), WireError> {
+        // Only the commands of a transaction defer their events, and `EXEC` has checked them all.
+        if !self.defers_events {
+            self.node.check_replica_memory(self.view, command, self.args, state.database)?;
+        }
+
         self.invocation(command, state).run(state, out, commit_waits)
     }
 

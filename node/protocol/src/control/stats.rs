@@ -204,6 +204,8 @@ pub struct ReplicationStats {
     pub copied: u64,
     /// Bytes transferred for the syncs counted in `compared` and `copied`.
     pub sync_bytes: u64,
+    /// The number of replicas on this node that are out of sync because it has no memory for their keys.
+    pub out_of_memory: u64,
     /// Lagging replicas of this node's primary partitions, furthest behind first. Limited to [`ReplicaLag::MAX`].
     pub behind: Vec<ReplicaLag>,
 }
@@ -296,6 +298,9 @@ pub struct NamespaceStats {
     pub memory_used_bytes: u64,
     /// Estimate of the memory of keys that cannot be evicted because they have no TTL.
     pub protected_bytes: u64,
+    /// The part of `memory_used_bytes` that deleted entries still take. Measured only if the namespace has keys that
+    /// must not be evicted.
+    pub reclaimable_bytes: u64,
     /// The configured memory maximum, if any.
     pub memory_max_bytes: Option<u64>,
     /// The configured memory minimum, if any.
@@ -337,6 +342,7 @@ impl NamespaceStats {
         self.stored_bytes += other.stored_bytes;
         self.memory_used_bytes += other.memory_used_bytes;
         self.protected_bytes += other.protected_bytes;
+        self.reclaimable_bytes += other.reclaimable_bytes;
         self.hits += other.hits;
         self.misses += other.misses;
         self.sets += other.sets;

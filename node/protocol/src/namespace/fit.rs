@@ -140,10 +140,21 @@ impl NamespaceSpec {
     /// Returns the warnings for a change from `before` to this spec.
     pub fn warnings(&self, before: Option<&NamespaceSpec>, shape: ClusterShape) -> Vec<String> {
         let mut warnings: Vec<_> = self.misfits(shape).into_iter().map(|misfit| misfit.message).collect();
-        if self.compress == Compress::Off && before.is_some_and(|before| before.compress != Compress::Off) {
+        let Some(before) = before else { return warnings };
+
+        if self.compress == Compress::Off && before.compress != Compress::Off && !self.protects(true) {
             warnings
                 .push("without compression, a node that restarts or joins loses the keys that no longer fit".into());
         }
+        if before.replicas == Some(0) && self.replicas != Some(0) && shape.replicas.is_some_and(|count| count > 0) {
+            warnings.push(match self.protects_keys() {
+                true => {
+                    "all replicas are rebuilt to include the existing keys; stop no node until they are in sync".into()
+                }
+                false => "existing keys are not copied to the replicas until they are set again".into(),
+            });
+        }
+
         warnings
     }
 

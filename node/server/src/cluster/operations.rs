@@ -61,7 +61,7 @@ pub async fn drive(cluster: Arc<Cluster>) {
                 let (cluster, felt) = (cluster.clone(), felt.clone());
                 tokio::spawn(async move { felt.send_replace(cluster.feel().await) });
             }
-            let pressure = *pressure.borrow();
+            let pressure = &pressure.borrow().clone();
             for command in operations.step(process::monotonic(), &metadata, pressure) {
                 let committed = match cluster.log() {
                     Some(log) => log
@@ -102,14 +102,17 @@ pub async fn drive(cluster: Arc<Cluster>) {
 }
 
 impl Cluster {
-    /// Returns the highest client p99 latency among the nodes that respond.
+    /// Returns the highest client p99 latency among the nodes that respond, and those that are out of memory.
     async fn feel(self: &Arc<Cluster>) -> Pressure {
         let worst =
             |report: &NodeReport| (report.latency.count >= REQUESTS_LEAST).then_some(report.latency.p99_us as u64);
-        Pressure { p99_us: self.reports().await.iter().filter_map(worst).max() }
+        let reports = self.reports().await;
+        let full = reports.iter().filter(|report| report.replication.out_of_memory > 0);
+
+        Pressure { p99_us: reports.iter().filter_map(worst).max(), full_nodes: full.map(|report| report.id).collect() }
     }
 
-    async fn reports(self: &Arc<Cluster>) -> Vec<NodeReport> {
+    pub(super) async fn reports(self: &Arc<Cluster>) -> Vec<NodeReport> {
         let metadata = self.metadata();
         let up = metadata.nodes.values().filter(|node| node.state == NodeState::Up);
         let calls = up.map(|node| self.report_of(node));
@@ -160,6 +163,7 @@ impl Cluster {
             if plan.kind == OperationKind::Restart {
                 self.require_running(&metadata, &plan.nodes).await?;
             }
+            self.check_plan_fits(&metadata, &plan).await?;
             return Ok(plan);
         }
         if request.kind == OperationKind::Secure {
@@ -168,10 +172,15 @@ impl Cluster {
         let load = self.load(&metadata).await;
         // A plan for a large cluster takes long enough to delay Raft or the health probes.
         let request = request.clone();
-        self.unblock(move || plan::plan(&metadata, &load, &request)).await?.map_err(|error| plan_error(&error))
+        let planned_for = Arc::clone(&metadata);
+        let plan = self.unblock(move || plan::plan(&planned_for, &load, &request)).await?;
+        let plan = plan.map_err(|error| plan_error(&error))?;
+
+        self.check_plan_fits(&metadata, &plan).await?;
+        Ok(plan)
     }
 
-    async fn load(self: &Arc<Cluster>, metadata: &Metadata) -> Load {
+    pub(super) async fn load(self: &Arc<Cluster>, metadata: &Metadata) -> Load {
         let table = self.partition_table().await;
         let reports = self.reports().await;
         let at = |column: &[u64], number: usize| column.get(number).copied().unwrap_or_default();
@@ -202,6 +211,8 @@ impl Cluster {
         let metadata = self.metadata();
         self.expect_none(&metadata)?;
         let moves = plan::check(&plan, &metadata).map_err(|error| plan_error(&error))?;
+        self.check_plan_fits(&metadata, &plan).await?;
+
         let alone = moves.iter().filter(|each| each.to.len() == 1 && each.from.len() > 1).count();
         if alone > 0 && !force.iter().any(|check| check == "last-replica") {
             if plan.kind == OperationKind::Replicas {

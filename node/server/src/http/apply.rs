@@ -35,6 +35,8 @@ async fn apply(
         ChangeRefused::Invalid(why) => Failure::invalid(why),
         refusal => Failure::new(ErrorCode::Conflict, refusal.to_string()),
     })?;
+    cluster.check_namespaces_fit(&request.namespaces).await?;
+
     if !request.dry_run && !result.changes.is_empty() {
         if request.plan.is_some_and(|plan| plan != result.plan) {
             let message = "the cluster has changed since the diff was computed; nothing was applied".to_string();

@@ -56,6 +56,17 @@ fn writes_are_durable_and_linearizable_under_faults() {
     );
 }
 
+#[test]
+fn incomplete_replicas_never_replace_complete_ones() {
+    let first = number("DCACHE_SIM_FIRST", 1);
+    let seeds = number("DCACHE_SIM_SEEDS", 60);
+
+    for seed in first..first + seeds {
+        let outcome = World::run(seed, Setting { protects_keys: true, ..setting(seed) });
+        assert_eq!(find_violation(&outcome), None, "seed {seed}");
+    }
+}
+
 #[cfg(debug_assertions)]
 mod mutants {
     use super::*;
@@ -88,8 +99,10 @@ mod mutants {
             Mutant::KeepsNoLogForSync,
             Mutant::LossyServesImmediately,
             Mutant::LossyResumesFromLog,
+            Mutant::IncompleteReplacesOthers,
         ] {
-            let seed = caught(|seed| Setting { mutant: Some(mutant), ..setting(seed) });
+            let protects_keys = mutant == Mutant::IncompleteReplacesOthers;
+            let seed = caught(|seed| Setting { mutant: Some(mutant), protects_keys, ..setting(seed) });
             eprintln!("{mutant:?}: seed {seed:?}");
             unseen.extend(seed.is_none().then(|| format!("{mutant:?}")));
         }

@@ -66,6 +66,8 @@ pub struct Setting {
     pub moves: bool,
     /// Whether to repeatedly cut the primary off from its successor and kill it a moment later.
     pub is_aimed: bool,
+    /// Whether replicas decline messages, and become incomplete instead of lossy.
+    pub protects_keys: bool,
     pub is_traced: bool,
 }
 
@@ -438,7 +440,10 @@ impl World {
             Event::Message(message) => {
                 let replica = &mut self.nodes[index].replica;
                 let had_data = replica.has_data();
-                replica.receive(now, message, &mut out);
+                match self.setting.protects_keys && self.random.chance(3) {
+                    true => replica.decline(&message, &mut out),
+                    false => replica.receive(now, message, &mut out),
+                }
                 self.outcome.synced += u64::from(!had_data && replica.has_data());
             }
             Event::ReadChunk { to, attempt, cursor } => {
@@ -542,7 +547,10 @@ impl World {
             let nth = self.random.within(0..node.store.len() as u64) as usize;
             if let Some(key) = node.store.keys().nth(nth).copied() {
                 self.outcome.lossy += 1;
-                node.replica.note_lossy();
+                match self.setting.protects_keys {
+                    true => node.replica.note_incomplete(),
+                    false => node.replica.note_lossy(),
+                }
                 node.store.remove(&key);
             }
         }
@@ -592,6 +600,10 @@ impl World {
                 }
                 ReplicaOutput::Propose { version, change } => {
                     let from = node.member;
+                    if let Change::Shrink(member) = change {
+                        self.check_removal(index, member);
+                    }
+
                     let to = self.leader.node;
                     self.send(index, to, None, Event::Proposal { from, version, change });
                 }
@@ -614,6 +626,17 @@ impl World {
                     self.send(index, to, None, Event::Fetch { from: index });
                 }
             }
+        }
+    }
+
+    /// Checks that an incomplete primary removes no complete replica from the in-sync set.
+    fn check_removal(&mut self, primary: usize, removed: Member) {
+        let primary = &self.nodes[primary].replica;
+        let replica = &self.nodes[removed.node.0 as usize].replica;
+
+        let is_complete = replica.has_data() && !replica.is_incomplete();
+        if primary.is_incomplete() && is_complete && replica.configuration() == primary.configuration() {
+            self.outcome.violation.get_or_insert(format!("an incomplete primary removes {removed:?}"));
         }
     }
 

@@ -9,6 +9,7 @@
 mod audit;
 mod client;
 mod disk;
+mod full_nodes;
 mod invalidation_faults;
 mod ledger;
 mod net;
@@ -54,4 +55,12 @@ fn restarts_neither_lose_nor_revive_keys() {
         let outcome = world::run(seed, world::Setting { restarts: Some(INVALIDATIONS), ..world::Setting::default() });
         assert_eq!(outcome.violation, None, "seed {seed}");
     }
+}
+
+#[test]
+fn full_nodes_keep_protected_keys() {
+    let outcome = world::run(1, world::Setting { fills_nodes: true, ..world::Setting::default() });
+
+    assert_eq!(outcome.violation, None);
+    assert!(outcome.errors.keys().any(|error| error.contains("OOM")), "no node was full");
 }

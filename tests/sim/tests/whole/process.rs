@@ -129,7 +129,7 @@ impl Process {
             id: record.id,
             incarnation: record.incarnation,
             workers: 1,
-            memory_bytes: 64 << 20,
+            memory_bytes: record.memory_bytes,
             clock: Clock { monotonic: net::monotonic, unix_ms: net::unix_ms },
             clients_max: 1000,
             seed: record.incarnation.0,
@@ -514,7 +514,7 @@ async fn operate(process: Rc<Process>, world: Rc<World>) {
         }
         let metadata = process.core.view().metadata.clone();
         let now = process.with(|_| net::monotonic());
-        for command in operations.step(now, &metadata, Pressure::default()) {
+        for command in operations.step(now, &metadata, &Pressure::default()) {
             world.note(&format!("{command:?}"));
             // Ignore failures, because the next step re-evaluates the operation.
             let _ = process.log.propose(command, Duration::from_secs(1)).await;

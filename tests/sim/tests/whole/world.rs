@@ -77,6 +77,8 @@ pub struct Setting {
     pub episode: Option<Episode>,
     /// If set, runs only the scenario of `transfers.rs`, in a namespace with this consistency.
     pub transfers: Option<Consistency>,
+    /// Whether to run only the scenario of `full_nodes.rs`.
+    pub fills_nodes: bool,
 }
 
 /// The result of a run.
@@ -320,7 +322,11 @@ impl World {
         let incarnation = 1000 + if self.setting.keeps_incarnation { index as u64 } else { self.incarnations.get() };
         NodeRecord {
             addresses: Addresses { gateway: address(1), cluster: address(2), control: address(3), peers: address(4) },
-            memory_bytes: 64 << 20,
+            memory_bytes: if self.setting.fills_nodes {
+                crate::full_nodes::memory_bytes(self.seed, index)
+            } else {
+                64 << 20
+            },
             zone: if self.setting.has_zones { format!("z{}", index % 2) } else { String::new() },
             ..NodeRecord::new(self.id_of(index), Incarnation(incarnation), format!("n{}", index + 1))
         }
@@ -415,6 +421,7 @@ impl World {
             NamespaceSpec { persist: Some(restarts::policy(self.seed)), ..NamespaceSpec::default_namespace() };
         let (namespaces, rebuild_after_ms) = match self.setting.restarts {
             Some(_) => (vec![strong, persisted], 300_000),
+            None if self.setting.fills_nodes => (vec![crate::full_nodes::protect(strong, self.seed)], 3000),
             None => (vec![strong, any, uncopied, filled], 3000),
         };
         let spec = ClusterSpec {
@@ -472,6 +479,10 @@ impl World {
         if let Some(consistency) = self.setting.transfers {
             return transfers::run(self, consistency).await;
         }
+        if self.setting.fills_nodes {
+            return crate::full_nodes::run(self).await;
+        }
+
         let tasks = self.start_clients_and_faults();
         sleep((CALM_FROM + MS * 500).saturating_sub(now())).await;
         self.heal().await;

@@ -154,6 +154,9 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
     let Some(upgrade) = &operation.upgrade else { return };
     let step = match upgrade.current.and_then(|node| metadata.nodes.get(&node)) {
         None => match next(cluster.shared.id, metadata, operation, upgrade) {
+            Some(next) if awaits_replicas(metadata, next) => {
+                OperationStep::Held(Some("the next node has partitions whose replicas are not in sync".into()))
+            }
             Some(next) => OperationStep::BeginNodeUpgrade(next),
             None if idle_ms(operation) < FAILBACK_TIMEOUT_MS && is_failback_pending(metadata, &upgrade.done) => return,
             None => OperationStep::End { state: OperationState::Done, why: None },
@@ -200,6 +203,16 @@ pub(crate) async fn step(cluster: &Arc<Cluster>, metadata: &Metadata) {
     }
     // A failed proposal is retried on the next iteration.
     let _ = cluster.propose(Command::StepOperation { operation: operation.id, step }).await;
+}
+
+/// Returns whether `node` holds the only complete copy of a partition whose replica is on a running node.
+fn awaits_replicas(metadata: &Metadata, node: NodeId) -> bool {
+    let is_up = |node: NodeId| metadata.nodes.get(&node).is_some_and(|node| node.state == NodeState::Up);
+
+    metadata.table.iter().any(|partition| {
+        let is_primary = partition.primary.is_some_and(|primary| primary.node == node);
+        is_primary && partition.in_sync.len() == 1 && partition.backups().any(is_up)
+    })
 }
 
 /// Returns whether `node`, whose turn it is, will not restart without an operator: either it went down before it was

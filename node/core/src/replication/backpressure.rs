@@ -1,0 +1,182 @@
+//! Makes primaries reject the writes that a full replica would have to store.
+//!
+//! A node that is out of memory for a namespace with protected keys reports that to all other nodes. They then answer
+//! `-OOM` for that namespace in the partitions that it replicates. A report is repeated while it holds, and expires
+//! otherwise, so a lost message or a failed node blocks nothing for long.
+//!
+//! Reports keep replicas in sync, but no key depends on them: `capacity.rs` handles the writes that arrive regardless.
+
+use super::wire;
+use crate::command::{self, Command};
+use crate::node::Node;
+use crate::view::View;
+use dcache_cluster::capacity::write_limit;
+use dcache_engine::NamespaceId;
+use dcache_protocol::NodeId;
+use dcache_protocol::error::WireError;
+use dcache_protocol::level::MEMORY_REPORTS;
+use dcache_protocol::resp::parse::Args;
+use parking_lot::{Mutex, RwLock};
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::Duration;
+
+/// Interval at which a full node repeats its report.
+const REPORT_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Interval at which a full node looks for dead space again after it found none.
+const COMPACT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The memory reports that this node has sent and received.
+#[derive(Debug, Default)]
+pub(super) struct Backpressure {
+    own: Mutex<OwnReport>,
+    full: RwLock<BTreeMap<(NodeId, NamespaceId), FullReplica>>,
+    /// Whether `full` has entries. Requests read this instead of taking the lock.
+    is_any_full: AtomicBool,
+}
+
+#[derive(Debug, Default)]
+struct OwnReport {
+    full: Vec<NamespaceId>,
+    sent_at: Duration,
+    compact_after: Duration,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct FullReplica {
+    reported_at: Duration,
+    /// The namespace's size on this node at the last two reports. If it is smaller now, keys were deleted that the
+    /// report may not reflect, so a write that follows a flush succeeds at once.
+    local_bytes: [u64; 2],
+}
+
+impl Backpressure {
+    /// Forgets the received reports, which a change of the namespaces has made obsolete.
+    pub fn reset(&self) {
+        self.full.write().clear();
+        self.own.lock().sent_at = Duration::ZERO;
+    }
+}
+
+impl Node {
+    /// Fails if the command may add data to a partition that has a replica on a full node. Call this once before a
+    /// request, and not between the writes of a transaction or script.
+    #[inline]
+    pub(crate) fn check_replica_memory(
+        &self,
+        view: &View,
+        command: &'static Command,
+        args: Args<'_>,
+        database: u16,
+    ) -> Result<(), WireError> {
+        match self.has_full_replicas() && command.may_allocate() {
+            true => command::keys_of(command, args).try_for_each(|key| self.check_replicas_of(view, database, key)),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns whether any other node has reported that it is full.
+    #[inline]
+    pub(crate) fn has_full_replicas(&self) -> bool {
+        self.replication.backpressure.is_any_full.load(Relaxed)
+    }
+
+    /// Fails if a node that replicates `key` has no memory left for its namespace.
+    #[cold]
+    pub(crate) fn check_replicas_of(&self, view: &View, database: u16, key: &[u8]) -> Result<(), WireError> {
+        let namespace = view.namespace_of(database, key);
+        let partition = view.partition_of(view.slot_in(database, key));
+        let bytes = self.engine().namespace_bytes(namespace);
+
+        let full = self.replication.backpressure.full.read();
+        for node in view.metadata.table[partition.index()].backups() {
+            if let Some(replica) = full.get(&(node, namespace))
+                && replica.local_bytes.iter().all(|before| bytes >= before - before / 128)
+            {
+                self.engine().count_refused(namespace);
+                return Err(WireError::OutOfMemory);
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends this node's report if it has changed or is due again. Returns whether any namespace is full.
+    pub(super) fn report_memory(&self) -> bool {
+        let view = self.view();
+        let mut own = self.replication.backpressure.own.lock();
+        let full: Vec<_> =
+            view.namespaces().map(|(id, _)| id).filter(|id| self.is_full_for_replicas(&view, *id)).collect();
+        if full.is_empty() && own.full.is_empty() {
+            return false;
+        }
+
+        let now = self.now();
+        let is_due = full != own.full || now >= own.sent_at + REPORT_INTERVAL;
+        if is_due && view.metadata.level >= MEMORY_REPORTS {
+            let names: Vec<&str> = full.iter().map(|id| view.namespace(*id).name.as_str()).collect();
+            for node in view.nodes().iter().filter(|node| node.is_up && node.id != view.me) {
+                self.replication.queues.of(node.id).push(|out| wire::encode_memory_report(&names, out));
+            }
+            own.sent_at = now;
+        }
+
+        own.full = full;
+        !own.full.is_empty()
+    }
+
+    fn is_full_for_replicas(&self, view: &View, namespace: NamespaceId) -> bool {
+        let engine = self.engine();
+
+        view.has_replicas()
+            && view.namespace(namespace).protects_keys()
+            && self.replication.is_replicated(namespace)
+            && (engine.is_overdrawn(namespace) || self.committed_bytes(namespace) > write_limit(engine.limit_bytes()))
+    }
+
+    /// Replaces the report of node `from` with the given namespaces.
+    pub(super) fn receive_memory_report(&self, from: NodeId, names: &[String]) {
+        let view = self.view();
+        let reported_at = self.now();
+        let backpressure = &self.replication.backpressure;
+        let mut full = backpressure.full.write();
+
+        for (id, spec) in view.namespaces() {
+            let previous = full.remove(&(from, id));
+            if names.contains(&spec.name) {
+                let bytes = self.engine().namespace_bytes(id);
+                let before = previous.map_or(bytes, |previous| previous.local_bytes[1]);
+                full.insert((from, id), FullReplica { reported_at, local_bytes: [before, bytes] });
+            }
+        }
+
+        backpressure.is_any_full.store(!full.is_empty(), Relaxed);
+    }
+
+    /// Expires and repeats reports. Returns `true` while any node is full.
+    pub(super) fn maintain_backpressure(&self, is_over: &dyn Fn() -> bool) -> bool {
+        let backpressure = &self.replication.backpressure;
+        let now = self.now();
+
+        if self.has_full_replicas() {
+            let mut full = backpressure.full.write();
+            full.retain(|_, replica| now < replica.reported_at + self.failure_timeout().lease());
+            backpressure.is_any_full.store(!full.is_empty(), Relaxed);
+        }
+
+        if !self.replication.has_protected.load(Relaxed) || !self.report_memory() {
+            return self.has_full_replicas();
+        }
+
+        // Writes normally compact the space of deleted keys, but no write arrives now.
+        if now >= backpressure.own.lock().compact_after {
+            while self.engine().compact_step(self.compaction_ms()) {
+                if is_over() {
+                    return true;
+                }
+            }
+            backpressure.own.lock().compact_after = now + COMPACT_INTERVAL;
+        }
+        true
+    }
+}
