@@ -372,6 +372,8 @@ async fn namespace_set(
     let metadata = cluster.metadata();
     let shape = dcache_cluster::health::namespaces::shape(&metadata);
     spec.check_fit(metadata.namespaces.get(&name), shape).map_err(Failure::invalid)?;
+    cluster.check_namespaces_fit(std::slice::from_ref(&spec)).await?;
+
     let warnings = spec.warnings(metadata.namespaces.get(&name), shape);
     commit_namespace(&cluster, Command::SetNamespace { spec: Box::new(spec) }).await?;
     Ok(axum::Json(Envelope { warnings, ..Envelope::new("Namespace", cluster.namespace(&name).await?) }))

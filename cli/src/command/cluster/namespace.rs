@@ -258,6 +258,15 @@ async fn check(app: &App, control: &Control, before: Option<&NamespaceSpec>, spe
     let Ok(status) = control.cluster().await else { return Ok(()) };
     let shape = ClusterShape::of(&status);
     spec.check_fit(before, shape).map_err(CliError::usage)?;
+
+    if let Some(before) = before {
+        for report in status.nodes.iter().filter_map(|node| node.report.as_ref()) {
+            spec.check_memory(before, status.replicas, report).map_err(|why| {
+                CliError::conflict(why).hint("first raise the limit, delete keys, or add a node: dcache cluster add")
+            })?;
+        }
+    }
+
     for warning in spec.warnings(before, shape) {
         app.out.status(&format!("{} {}", paint(Style::Yellow, "▲"), clean(&warning)));
     }
