@@ -138,7 +138,7 @@ impl<'a> FullCluster<'a> {
             }
         };
 
-        let operations = || self.run("op list -o json").json()["data"]["items"].as_array().unwrap().len();
+        let operations = || self.run("op list -o json").json()["items"].as_array().unwrap().len();
         let before = operations();
         let outcome = self.run(&line);
         assert!(codes.contains(&outcome.code), "{line}: {outcome:?}");

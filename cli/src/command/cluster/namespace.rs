@@ -262,7 +262,8 @@ async fn check(app: &App, control: &Control, before: Option<&NamespaceSpec>, spe
     if let Some(before) = before {
         for report in status.nodes.iter().filter_map(|node| node.report.as_ref()) {
             spec.check_memory(before, status.replicas, report).map_err(|why| {
-                CliError::conflict(why).hint("first raise the limit, delete keys, or add a node: dcache cluster add")
+                CliError::new(Exit::Conflict, why)
+                    .hint("first raise the limit, delete keys, or add a node: dcache cluster add")
             })?;
         }
     }
