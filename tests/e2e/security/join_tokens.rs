@@ -63,6 +63,11 @@ fn join_token_admits_only_its_number_of_uses() {
     let guessed = std::fs::read_to_string(&good).unwrap().trim_end()[..70].to_string() + &"0".repeat(32);
     let outcome = refused(&home, &first.peers, &home.file("guessed", guessed));
     assert!(outcome.code == 6 && outcome.stderr.contains("unknown join token"), "{outcome:?}");
+    wait_until("the rejection is audited", || {
+        let log = std::fs::read_to_string(home.path().join("data/dcache/n1/audit.log")).ok()?;
+        log.contains("invalid join token").then_some(())
+    });
+
     let late = token(&home, &first, "late", &["--for", "1ms"]);
     let outcome = refused(&home, &first.peers, &late);
     assert!(outcome.code == 6 && outcome.stderr.contains("the join token has expired"), "{outcome:?}");

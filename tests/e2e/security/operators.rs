@@ -402,10 +402,14 @@ fn concurrent_password_guesses_share_one_delay() {
     let (node, _) = with_password(&home);
     let started = std::time::Instant::now();
     std::thread::scope(|scope| {
-        for _ in 0..10 {
-            scope.spawn(|| assert_eq!(http(&node, "GET", "/v1/users", &basic("default", "a guess")).0, 401));
-            scope.spawn(|| {
-                assert!(RespClient::connect(&node.gateway).request(&["AUTH", "a guess"]).starts_with("-WRONGPASS"))
+        let node = &node;
+        for number in 0..10 {
+            let header = basic("default", &format!("HTTP guess {number}"));
+            scope.spawn(move || assert_eq!(http(node, "GET", "/v1/users", &header).0, 401));
+
+            let guess = format!("RESP guess {number}");
+            scope.spawn(move || {
+                assert!(RespClient::connect(&node.gateway).request(&["AUTH", &guess]).starts_with("-WRONGPASS"))
             });
         }
     });

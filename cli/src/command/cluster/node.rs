@@ -78,7 +78,8 @@ pub fn start(app: &App, args: NodeStart) -> Result<Exit> {
     // Resolve the path now, so that a restart runs the new binary if this one is replaced on disk in the meantime.
     let program =
         std::env::current_exe().map_err(|error| CliError::failed("cannot find the dcache executable").why(error))?;
-    let (mut argv, mut again) = (original_args().iter().cloned(), Command::new(&program));
+    let mut argv = original_args().iter().cloned();
+    let mut again = Command::new(&program);
     again.arg0(argv.next().unwrap_or_else(|| program.clone().into())).args(argv);
     let (config, app) = (Config::load(&options)?, app.clone());
     if redis_server::must_daemonize(&config.redis) {

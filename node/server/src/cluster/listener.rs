@@ -82,7 +82,8 @@ pub async fn accept(listener: std::net::TcpListener, cluster: Arc<Cluster>, pool
         match listener.accept().await {
             Ok((stream, remote)) => {
                 let (cluster, pool, stop) = (cluster.clone(), pool.clone(), stop.clone());
-                let (handshakes, lost_place) = (handshakes.clone(), arriving.take_place(pool.room()));
+                let handshakes = handshakes.clone();
+                let lost_place = arriving.take_place(pool.room());
                 tokio::spawn(async move {
                     let greeted = tokio::select! {
                         greeted = greet(stream, &cluster, &handshakes) => greeted,
