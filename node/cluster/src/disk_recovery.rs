@@ -59,6 +59,10 @@ pub struct StoredPartition {
     /// `is_empty` set and `is_final` unset, so that older releases ignore it.
     #[serde(default)]
     pub state: FileState,
+    /// Whether a flush of one database caused this record, or has been applied to this file. A leader that ignores the
+    /// field treats the flush as one of all databases.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partly_flushed: bool,
 }
 
 /// The state of a partition's file on one node, or the reason for its absence.
@@ -235,11 +239,19 @@ impl Evidence<'_> {
             matches!(entry.state, FileState::Empty | FileState::Refilled) && self.config.is_in_file_of(entry.generation)
         };
         let newest = usable.iter().copied().chain(self.found.iter().copied().filter(is_record));
-        let newest = newest.max_by_key(|(member, entry)| {
+        let rank = |(member, entry): &Found<'_>| {
             // A replica may record a flush just before it receives the log entry, so in-sync nodes win a tie.
             let position = (entry.generation, Position { term: entry.term, seq: entry.seq });
             (position, self.was_in_sync(member.node), entry.state == FileState::Intact, u64::MAX - entry.age_ms)
-        });
+        };
+        let mut newest = newest.max_by_key(rank);
+
+        // A flush of one database spares the older files to which it was applied. Other nodes may have missed it.
+        if newest.is_some_and(|(_, entry)| entry.state != FileState::Intact && entry.is_partly_flushed) {
+            let spared = usable.iter().filter(|(member, file)| file.is_partly_flushed && is_up_to_date(member.node));
+            newest = spared.copied().max_by_key(rank).or(newest);
+        }
+
         let is_missing_flushed = !has_flush_records || is_broken(Rule::MissingFilesAreNotFlushes);
         let newest = newest.filter(|_| !is_missing_flushed || returned == 0 || has_own_file);
         let is_damaged = self.holders_of(FileState::Damaged).next().is_some();
@@ -338,6 +350,7 @@ mod tests {
             is_final,
             is_empty: false,
             age_ms: 5,
+            is_partly_flushed: false,
             state: FileState::Intact,
         };
         of.iter()

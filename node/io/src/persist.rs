@@ -7,22 +7,23 @@
 //! at shutdown:    write everything that must be persisted, after the node has stopped serving
 //! ```
 //!
-//! Files are written in the background, and client requests never wait for them. The metadata log shares the disk, so
-//! partition files are deleted when free space runs low. `file.rs` defines the file format and `dir.rs` manages the
-//! files, through the trait in `disk.rs`. `replication/saving.rs` in `dcache-core` serializes a partition while it is
-//! taking writes. `journal.rs` records flushes and invalidations. A file that cannot be read is never treated as
-//! missing; see `unreadable.rs`.
+//! Files are written in the background, and client requests never wait for them. `file.rs` defines the file format and
+//! `dir.rs` manages the files, through the trait in `disk.rs`. `replication/saving.rs` in `dcache-core` serializes a
+//! partition while it is taking writes. `journal.rs` records flushes and invalidations. `retention.rs` decides when a
+//! file may be removed. A file that cannot be read is never treated as missing; see `unreadable.rs`.
 
 mod damaged;
 pub mod dir;
 pub mod disk;
 mod empty;
 mod file;
+mod flushed;
 mod invalidation_log;
 mod journal;
 mod key;
 mod last;
 mod reading;
+mod retention;
 mod rules;
 mod seal;
 pub mod snapshot;
@@ -91,6 +92,10 @@ pub struct Store {
     key_sum: u32,
     /// Set at shutdown to stop background writes, because only the final write matters.
     is_ending: AtomicBool,
+    /// Whether this process started as a standalone node, and therefore loaded the files that it wrote as one.
+    was_standalone: AtomicBool,
+    /// Set if a standalone node found files although persistence has been off since it started.
+    is_load_only: AtomicBool,
     /// Held while a partition file is written.
     writing: Mutex<WrittenFiles>,
     /// The corrupt files whose keys may still turn out to be lost.
@@ -124,9 +129,7 @@ impl Store {
     ) -> io::Result<Arc<Store>> {
         let owners = [owner, core.config().id];
         let dir = StoreDir::open(disk.clone(), data_dir, |head| owners.contains(&head.cluster) && head.level <= LEVEL)?;
-        // The node's files from before it joined a cluster are obsolete.
-        let obsolete = dir.files().into_values().filter(|known| known.head.cluster != owner);
-        obsolete.for_each(|known| dir.forget(Some(known.head.partition)));
+        retention::keep_standalone_files(&dir, owner)?;
         let empty = EmptyRecords::new(disk.clone(), data_dir);
         let unlocked = unreadable::unlock(&disk, data_dir, &dir, &empty, keys);
         let locked = unlocked.as_ref().err().cloned();
@@ -162,6 +165,8 @@ impl Store {
             keys: keys.to_vec(),
             retry_at: Mutex::default(),
             is_ending: AtomicBool::new(false),
+            was_standalone: AtomicBool::new(false),
+            is_load_only: AtomicBool::new(false),
             writing: Mutex::default(),
             damaged: Mutex::default(),
         });
@@ -189,13 +194,15 @@ impl Store {
             .files()
             .into_values()
             .map(|known| {
+                let is_partly_flushed = !self.dir.flushed(known.head.partition).is_empty();
                 let file = StoredPartition {
                     partition: known.head.partition,
                     generation: known.head.generation,
                     term: known.position.term,
                     seq: known.position.seq,
                     written_by: known.head.written_by,
-                    is_final: known.head.is_final,
+                    is_final: known.head.is_final && !is_partly_flushed,
+                    is_partly_flushed,
                     is_empty: false,
                     age_ms: now_ms.saturating_sub(known.head.written_unix_ms),
                     state: FileState::Intact,
@@ -206,11 +213,22 @@ impl Store {
         for (last, entry) in last.iter().flat_map(Last::entries) {
             let LastPartition { partition, generation, term, seq, is_empty } = *entry;
             let is_as_then = |file: &StoredPartition| (file.generation, file.term, file.seq) == (generation, term, seq);
-            if stored.get(&partition).map_or(is_empty, |file| !is_empty && is_as_then(file)) {
+            if stored.get(&partition).map_or(is_empty, |file| !is_empty && !file.is_partly_flushed && is_as_then(file))
+            {
                 let (written_by, age_ms) = (last.written_by, now_ms.saturating_sub(last.written_unix_ms));
                 let (is_final, state) = (true, FileState::Intact);
-                let file =
-                    StoredPartition { partition, generation, term, seq, written_by, is_final, is_empty, age_ms, state };
+                let file = StoredPartition {
+                    partition,
+                    generation,
+                    term,
+                    seq,
+                    written_by,
+                    is_final,
+                    is_empty,
+                    age_ms,
+                    state,
+                    is_partly_flushed: false,
+                };
                 stored.insert(partition, file);
             }
         }
@@ -223,12 +241,13 @@ impl Store {
         self.retry_unreadable();
         let mut command = None;
         if self.is_registered(metadata) {
+            self.drop_if_turned_off(metadata);
             self.return_due(metadata);
             self.read_due(metadata);
             self.count_damaged_files(metadata);
             command = self.serve_recovered(metadata);
             if self.locked.is_none() {
-                self.persist_invalidations(metadata.persists());
+                self.persist_invalidations(self.is_in_use(metadata));
                 // Writing files would delay the recovered partitions.
                 if command.is_none() {
                     self.write_due(metadata);
@@ -354,7 +373,7 @@ pub trait MetadataAccess {
 pub fn run(store: &Arc<Store>, cluster: &dyn MetadataAccess) {
     while !store.is_ending.load(Relaxed) {
         let is_unused =
-            store.core.is_idle() && !cluster.metadata().persists() && cluster.metadata().operation().is_none();
+            store.core.is_idle() && !store.is_in_use(&cluster.metadata()) && cluster.metadata().operation().is_none();
         std::thread::sleep(if is_unused { IDLE_POLL_INTERVAL } else { POLL_INTERVAL });
         let metadata = cluster.metadata();
         if let Some(command) = store.step(&metadata)

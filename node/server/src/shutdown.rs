@@ -116,19 +116,25 @@ pub async fn wait_and_stop(
             let _ = thread.join();
         }
         // The workers have stopped, so the data can no longer change.
-        match is_removed {
-            true => last.shared.store.drop_all(),
-            false => last.shared.store.write_last(&last.metadata(), persist_within),
+        if is_removed {
+            last.shared.store.drop_all();
+            return Ok(());
         }
+        last.shared.store.write_last(&last.metadata(), persist_within)
     });
-    tokio::select! {
-        _ = ended => {}
+
+    let saved = tokio::select! {
+        joined = ended => joined.unwrap_or_else(|error| Err(error.into())),
         () = signals.recv() => force(),
+    };
+    if let Err(error) = &saved {
+        tracing::error!("cannot save all keys: {error}");
     }
+
     shutdown_reason
 }
 
-fn force() {
+fn force() -> ! {
     tracing::warn!("received a second signal: exiting immediately");
     telemetry::finish();
     std::process::exit(130);

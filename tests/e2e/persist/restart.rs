@@ -1,7 +1,9 @@
 //! Persistence: which keys are restored after one node or all nodes are stopped or killed, and which must not come
 //! back.
 
+mod every_write;
 mod faulty_disks;
+mod retention;
 
 use dcache_harness::history::{formed_of, wait_until_healthy};
 use dcache_harness::resp::{RespClient, request};

@@ -51,9 +51,9 @@ pub fn flushdb(context: &mut Context<'_>) -> Result<(), WireError> {
             false => drop(context.node.engine().clear_database(database)),
             true => clear_own(context, Some(database))?,
         }
+        context.node.replication().discard_database(database);
     }
     context.node.stale_all();
-    context.node.replication().discard(None);
     context.reply.ok();
     Ok(())
 }

@@ -7,17 +7,21 @@
 //!
 //! A strong namespace must never expose an old value, so its keys are dropped unless the file is complete.
 //! Invalidations issued after the file was started must apply to its entries, so loading waits until this node has
-//! caught up on them. Keys that are dropped, do not fit in memory or cannot be verified are counted as lost.
+//! caught up on them. Keys that are dropped, or that cannot be verified, are counted as lost. A key that does not fit in
+//! memory is dropped only if its namespace could have evicted it.
 //!
 //! [`dcache_cluster::disk_recovery`] chooses the node that recovers a partition, and the caller reads the files.
 
 use super::apply::Applier;
+use super::effect::Effect;
 use super::invalidated::Loaded;
+use super::saving::Omissions;
 use super::{SAVED, effect};
 use crate::node::Node;
 use dcache_cluster::failover::DiskRecovery;
 use dcache_protocol::control::LossCause;
-use dcache_protocol::{Consistency, PartitionId};
+use dcache_protocol::namespace::EvictionScope;
+use dcache_protocol::{Consistency, Eviction, NamespaceSpec, PartitionId};
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 impl Node {
@@ -48,28 +52,52 @@ impl Node {
 
     /// Loads a chunk that was written by [`Node::save_on`]. `logical_time` is the invalidation time at which the file
     /// was started.
-    pub fn load_recovered_chunk(&self, number: PartitionId, is_complete: bool, logical_time: u64, chunk: &[u8]) {
-        let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return };
+    pub fn load_recovered_chunk(
+        &self,
+        number: PartitionId,
+        is_complete: bool,
+        logical_time: u64,
+        chunk: &[u8],
+    ) -> Omissions {
+        let (view, Some(partition)) = (self.view(), self.replication.of(number)) else { return Omissions::None };
         let _order = partition.order.lock();
         let (me, now_ms, stagings) = (self.config.id, self.unix_ms(), partition.stagings.lock());
         let mut applier = Applier { engine: self.engine(), view: &view, now_ms, partition, me, stagings };
+
+        // Like Redis, a standalone node loads its files even if it saves nothing.
+        let loads_all = !view.metadata.is_formed() && !view.metadata.persists();
+        let mut omissions = Omissions::None;
+
         for (tags, effect) in effect::decode_chunk(chunk) {
-            if let Some((database, _, key)) = effect.place() {
-                let namespace = view.namespace_of(database, key);
-                if self.replication.kind(namespace) & SAVED == 0 {
-                    continue;
-                }
-                if !is_complete && view.namespace(namespace).consistency == Consistency::Strong {
-                    self.lost_keys().add(LossCause::Abandoned, u64::from(effect.ends_value()));
-                    continue;
-                }
+            let Some((database, _, key)) = effect.place() else {
+                applier.apply((tags, effect));
+                continue;
+            };
+            let namespace = view.namespace_of(database, key);
+            if !loads_all && self.replication.kind(namespace) & SAVED == 0 {
+                continue;
             }
-            match applier.apply_saved((tags, effect), logical_time, !is_complete) {
-                Loaded::NoMemory if effect.ends_value() => self.lost_keys().add(LossCause::NoMemory, 1),
-                Loaded::Unverified if effect.ends_value() => self.lost_keys().add(LossCause::Unverified, 1),
-                _ => {}
+
+            let spec = view.namespace(namespace);
+            let cause = if !is_complete && spec.consistency == Consistency::Strong {
+                LossCause::Abandoned
+            } else {
+                match applier.apply_saved((tags, effect), logical_time, !is_complete) {
+                    Loaded::Done => continue,
+                    Loaded::NoMemory => LossCause::NoMemory,
+                    Loaded::Unverified => LossCause::Unverified,
+                }
+            };
+
+            if cause != LossCause::NoMemory {
+                omissions = Omissions::Unverified;
+            } else if !is_evictable(spec, effect) {
+                return Omissions::NoMemory;
             }
+            self.lost_keys().add(cause, u64::from(effect.ends_value()));
         }
+
+        omissions
     }
 
     /// Finishes recovering a partition. If the file could not be read completely (`is_whole` is `false`), the loaded
@@ -82,4 +110,17 @@ impl Node {
         }
         partition.is_recovered.store(is_whole, Release);
     }
+}
+
+/// Returns whether the namespace is known to allow the eviction of the key that `effect` writes.
+fn is_evictable(spec: &NamespaceSpec, effect: Effect<'_>) -> bool {
+    let has_ttl = match effect {
+        Effect::Set { expires_at_ms, .. }
+        | Effect::Block { expires_at_ms, .. }
+        | Effect::Part { expires_at_ms, .. }
+        | Effect::Elements { expires_at_ms, .. } => expires_at_ms.is_some(),
+        _ => false,
+    };
+
+    spec.eviction != Eviction::None && (spec.evict == EvictionScope::All || has_ttl)
 }

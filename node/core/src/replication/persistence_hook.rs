@@ -14,8 +14,9 @@ use std::sync::OnceLock;
 /// The methods are called on worker threads and must not block. They queue their I/O, and report its progress to
 /// [`Replication::disk_writes`].
 pub trait PersistenceHook: Send + Sync {
-    /// Marks the file of one partition as invalid, or all files if `partition` is `None`.
-    fn discard(&self, partition: Option<PartitionId>);
+    /// Marks the file of one partition as invalid, or all files if `partition` is `None`. If `database` is set, only
+    /// its keys become invalid.
+    fn discard(&self, partition: Option<PartitionId>, database: Option<u16>);
 
     /// Persists new invalidations. `record` is later passed to [`Node::load_persisted_invalidations`].
     fn record_invalidation(&self, record: &[u8]);
@@ -47,7 +48,18 @@ impl Replication {
 
     /// Marks the file of one partition, or all files, as invalid so that they are never loaded.
     pub(crate) fn discard(&self, partition: Option<PartitionId>) {
-        self.persistence_hook.0.get().into_iter().for_each(|persistence_hook| persistence_hook.discard(partition));
+        self.persistence_hook
+            .0
+            .get()
+            .into_iter()
+            .for_each(|persistence_hook| persistence_hook.discard(partition, None));
+    }
+
+    /// Marks the keys of `database` as invalid in all files.
+    pub(crate) fn discard_database(&self, database: u16) {
+        if let Some(hook) = self.persistence_hook.0.get() {
+            hook.discard(None, Some(database));
+        }
     }
 }
 

@@ -83,6 +83,17 @@ pub enum SavingStep {
     Discarded,
 }
 
+/// The saved keys that loading has left out, in order of severity.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Omissions {
+    /// Only keys that were invalidated, are no longer persisted, or may be evicted.
+    None,
+    /// Keys that must not be served, because they may be out of date.
+    Unverified,
+    /// A key that must not be evicted and does not fit in memory. The partition must not be served.
+    NoMemory,
+}
+
 impl TapBuffer {
     /// Buffers a change for the save in progress. Returns `false` if the buffer has overflowed.
     fn push(&mut self, change: Bytes) -> bool {
@@ -196,7 +207,26 @@ impl Node {
     /// Starts saving a partition. `is_final` means that this node has stopped serving and nothing else is running.
     /// Returns `None` if this node's data is incomplete.
     pub fn begin_saving(&self, number: PartitionId, is_final: bool) -> Option<Saving> {
-        self.begin_save(number, is_final, Some(if is_final { SAVED } else { SAVED_WHILE_RUNNING }))
+        // Without periodic saves, a running node only replaces files that were written at shutdown.
+        let is_periodic = self.replication.kinds.iter().any(|kind| kind.load(Relaxed) & SAVED_WHILE_RUNNING != 0);
+        let wanted = if is_periodic && !is_final { SAVED_WHILE_RUNNING } else { SAVED };
+
+        self.begin_save(number, is_final, Some(wanted))
+    }
+
+    /// Returns whether the partition's entries may have changed since the previous call.
+    pub fn take_changed(&self, number: PartitionId) -> bool {
+        let mut has_changed = false;
+        for slot in self.replication.of(number).into_iter().flat_map(Partition::slots) {
+            has_changed |= self.engine().take_changed(slot);
+        }
+        has_changed
+    }
+
+    /// Returns whether this node has any entries of the partition.
+    pub fn has_entries(&self, number: PartitionId) -> bool {
+        let mut slots = self.replication.of(number).into_iter().flat_map(Partition::slots);
+        slots.any(|slot| self.engine().count_in_slot_of_all(slot) > 0)
     }
 
     /// Starts saving all namespaces of a partition while this node is running.

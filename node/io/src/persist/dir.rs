@@ -2,13 +2,15 @@
 //!
 //! A file is written under a temporary name, synced and renamed, so a crash leaves either the old or the new version.
 //! Files that become invalid are removed before the request that invalidated them is answered. To discard all files at
-//! once, the directory is renamed. The removal is synced to disk shortly afterwards.
+//! once, the directory is renamed. The removal is synced to disk shortly afterwards. A flush of one database only
+//! renames the files; see `flushed.rs`.
 //!
 //! A corrupt file is renamed to `*.bad`. A file that fails to read for any other reason is left as it is, and is listed
 //! as unreadable until it can be read or is discarded.
 
 use super::disk::{Disk, LocalDisk, unless_missing};
 use super::file::{FileHead, FileSummary, PartitionWriter, inspect, inspect_head, is_corrupt, read_from};
+use super::flushed::{FlushedDatabases, Flushes};
 use super::last::{LAST_FILE, Last};
 use super::seal::{KEYS_FILE, SecretKey};
 use dcache_cluster::replication::Position;
@@ -24,6 +26,9 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 /// so a larger reserve would only waste space on a large disk.
 const FREE_PART: u64 = 20;
 const MAX_FREE_BYTES: u64 = 1 << 30;
+
+/// The directory, next to `store/`, for files with keys that were not loaded. A node never reads it.
+pub const KEPT_DIR: &str = "kept";
 
 /// Returns the number of bytes to keep free on a disk of `all` bytes.
 fn kept_free(all: u64) -> u64 {
@@ -78,6 +83,9 @@ struct StoreDirState {
     files: BTreeMap<PartitionId, FileSummary>,
     /// The files that exist but cannot be read at the moment, each with its path and the error. None is in `files`.
     unreadable: BTreeMap<PartitionId, String>,
+    /// The partitions in `unreadable` whose keys do not fit in memory. They are not retried.
+    oversized: BTreeSet<PartitionId>,
+    flushes: Flushes,
     /// The partitions whose files were found corrupt, and have not been replaced since.
     damaged: BTreeSet<PartitionId>,
     /// The corrupt files that [`StoreDir::take_casualties`] has not returned yet, each with its header if intact.
@@ -118,13 +126,20 @@ impl StoreDir {
         }
         let (state, names, is_unsynced) = Default::default();
         let store = StoreDir { disk, dir: data_dir.join("store"), key: None, state, names, is_unsynced };
-        for path in unless_missing(store.disk.list(&store.dir))?.into_iter().flatten() {
-            let extension = path.extension().unwrap_or_default();
-            let number = path.file_stem().and_then(|stem| stem.to_str()?.parse().ok()).map(PartitionId);
-            if extension == "tmp" {
-                store.disk.remove_file(&path)?;
-            } else if let Some(partition) = number.filter(|_| extension == "part") {
-                let known = inspect(&*store.disk, &path).and_then(|known| {
+        let paths = BTreeSet::from_iter(unless_missing(store.disk.list(&store.dir))?.unwrap_or_default());
+        for path in &paths {
+            let name = path.file_name().unwrap_or_default().to_string_lossy();
+            if name.ends_with(".tmp") {
+                store.disk.remove_file(path)?;
+            } else if let Some((partition, flushed)) = FlushedDatabases::parse(&name) {
+                // An older release has ignored this file and written a newer one.
+                if !flushed.is_empty() && paths.contains(&store.path_with(partition, "part")) {
+                    store.disk.remove_file(path)?;
+                    continue;
+                }
+
+                store.state.lock().flushes.add_file(partition, flushed);
+                let known = inspect(&*store.disk, path).and_then(|known| {
                     let foreign =
                         io::Error::new(io::ErrorKind::InvalidData, "it was written for another cluster or node");
                     if is_own(&known.head) && known.head.partition == partition { Ok(known) } else { Err(foreign) }
@@ -170,15 +185,48 @@ impl StoreDir {
 
     /// Reads an unreadable file in full. If that succeeds, lists the file as intact and returns its summary.
     pub fn retry(&self, partition: PartitionId) -> Option<FileSummary> {
-        let path = self.path(partition);
-        let read = read_from(&*self.disk, &path, self.key.as_ref(), |_, _| ());
-        let known = read.and_then(|()| inspect(&*self.disk, &path));
+        if self.state.lock().oversized.contains(&partition) {
+            return None;
+        }
+
+        let known = self.with_file(partition, |path| {
+            read_from(&*self.disk, path, self.key.as_ref(), |_, _| ())?;
+            inspect(&*self.disk, path)
+        });
         let known = known.inspect_err(|error| self.note_failure(partition, error)).ok()?;
         let mut state = self.state.lock();
         // The file may have been discarded in the meantime.
         state.unreadable.remove(&partition)?;
         state.files.insert(partition, known.clone());
         Some(known)
+    }
+
+    /// Lists a file as unreadable until the next start, because its keys do not fit in memory.
+    pub fn note_oversized(&self, partition: PartitionId) {
+        let path = self.path(partition);
+        let why = format!("not enough memory (raise --memory or maxmemory) for the keys of {}", path.display());
+
+        let mut state = self.state.lock();
+        if state.files.remove(&partition).is_some() {
+            state.oversized.insert(partition);
+            state.unreadable.insert(partition, why);
+        }
+    }
+
+    /// Preserves the partition's file in [`KEPT_DIR`]. To bound the space, only the first and the latest such file of
+    /// each partition remain.
+    pub fn keep_copy(&self, partition: PartitionId) -> io::Result<()> {
+        let name = FlushedDatabases::default().file_name(partition);
+        let kept = self.dir.with_file_name(KEPT_DIR);
+        let has_first = unless_missing(self.disk.open(&kept.join("first").join(&name)))?.is_some();
+        let dir = kept.join(if has_first { "latest" } else { "first" });
+
+        self.disk.create_dir_all(&dir)?;
+        unless_missing(self.disk.remove_file(&dir.join(&name)))?;
+        self.with_file(partition, |path| self.disk.link_or_copy(path, &dir.join(&name)))?;
+
+        self.disk.sync_dir(&dir)?;
+        self.disk.sync_dir(&kept)
     }
 
     /// Lists the partition's file as missing, damaged or unreadable, depending on `error`.
@@ -206,7 +254,71 @@ impl StoreDir {
     }
 
     fn path(&self, partition: PartitionId) -> PathBuf {
-        self.dir.join(format!("{:05}.part", partition.0))
+        self.dir.join(self.state.lock().flushes.file_name(partition))
+    }
+
+    fn path_with(&self, partition: PartitionId, extension: &str) -> PathBuf {
+        self.dir.join(format!("{:05}.{extension}", partition.0))
+    }
+
+    /// Calls `open` with the path of the partition's file, and again if a flush has just renamed the file.
+    fn with_file<T>(&self, partition: PartitionId, mut open: impl FnMut(&Path) -> io::Result<T>) -> io::Result<T> {
+        loop {
+            let path = self.path(partition);
+            match open(&path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                    let _names = self.names.lock();
+                    if self.path(partition) == path {
+                        return Err(error);
+                    }
+                }
+                result => return result,
+            }
+        }
+    }
+
+    /// Invalidates the keys of `database` in the file and the draft of one partition, or of all if `partition` is
+    /// `None`. Does no I/O: [`StoreDir::rename_flushed`] makes the change durable.
+    pub fn flush_database(&self, partition: Option<PartitionId>, database: u16) {
+        self.state.lock().flushes.flush(partition, database);
+    }
+
+    /// Returns the databases that were flushed after the partition's file was started.
+    pub fn flushed(&self, partition: PartitionId) -> FlushedDatabases {
+        self.state.lock().flushes.since_file(partition)
+    }
+
+    /// Records the flushed databases in the names of the files. After a failure, the next call tries again.
+    pub fn rename_flushed(&self) -> io::Result<()> {
+        let names = self.names.lock();
+        let misnamed = self.state.lock().flushes.misnamed();
+        if misnamed.is_empty() {
+            return Ok(());
+        }
+
+        for partition in misnamed {
+            self.update_name(&names, partition)?;
+        }
+        unless_missing(self.disk.sync_dir(&self.dir)).map(drop)
+    }
+
+    fn update_name(&self, _names: &MutexGuard<'_, VoidDirs>, partition: PartitionId) -> io::Result<()> {
+        let flushed = self.flushed(partition);
+        let from = self.path(partition);
+        let to = self.dir.join(flushed.file_name(partition));
+
+        if from != to {
+            // Without a file, the name still applies to the draft that is in progress.
+            unless_missing(self.disk.rename(&from, &to))?;
+            self.is_unsynced.store(true, Relaxed);
+            self.state.lock().flushes.set_name(partition, flushed);
+        }
+        Ok(())
+    }
+
+    /// Returns whether the partition has an intact file.
+    pub fn has_file(&self, partition: PartitionId) -> bool {
+        self.state.lock().files.contains_key(&partition)
     }
 
     /// Returns a summary of each partition file.
@@ -231,9 +343,11 @@ impl StoreDir {
         self.disk.replace(&self.dir.join(LAST_FILE), "tmp", &serde_json::to_vec(last)?)
     }
 
-    /// Fails with `StorageFull` if writing `bytes` more bytes would use the disk's reserve.
-    pub fn require_free_space(&self, bytes: u64) -> io::Result<()> {
-        require_free_space(self.free(), bytes)
+    /// Fails with `StorageFull` if writing `bytes` more bytes would use the disk's reserve, of which at most
+    /// `reserve_max` bytes count.
+    pub fn require_free_space(&self, bytes: u64, reserve_max: u64) -> io::Result<()> {
+        let space = self.free().map(|(free, reserve)| (free, reserve.min(reserve_max)));
+        require_free_space(space, bytes)
     }
 
     /// Returns the free and the reserved bytes of the disk. If they are unknown, callers assume that there is enough
@@ -248,24 +362,14 @@ impl StoreDir {
         Some((self.key.as_ref()?, self.dir.with_file_name(KEYS_FILE)))
     }
 
-    /// Forgets the oldest partition file if free space is below half the reserve. The node cannot vote unless the
-    /// metadata log has space.
-    pub fn evict_oldest(&self) {
-        if self.free().is_some_and(|(free, wanted)| free < wanted / 2)
-            && let Some(oldest) = self.files().into_values().min_by_key(|known| known.head.written_unix_ms)
-        {
-            tracing::warn!("the disk is nearly full: deleting the file of partition {}", oldest.head.partition.0);
-            self.forget(Some(oldest.head.partition));
-        }
-    }
-
     /// Starts a new file for the partition in `head`, under a temporary name.
     pub fn create(&self, head: FileHead) -> io::Result<DraftFile> {
         let head = FileHead { salt: self.key.as_ref().map(|_| SecretKey::salt()), ..head };
         let discards = self.state.lock().discards_of(head.partition);
+        self.state.lock().flushes.begin_draft(head.partition);
         drop(self.lock_names(head.partition)?);
         self.disk.create_dir_all(&self.dir)?;
-        let file = self.disk.create(&self.path(head.partition).with_extension("tmp"))?;
+        let file = self.disk.create(&self.path_with(head.partition, "tmp"))?;
         let writer = PartitionWriter::new(file, &head, self.key.as_ref())?;
         Ok(DraftFile { writer, head, discards })
     }
@@ -274,14 +378,18 @@ impl StoreDir {
     /// while the draft was being written.
     pub fn finish(&self, draft: DraftFile, position: Position) -> io::Result<bool> {
         let DraftFile { writer, head, discards } = draft;
-        let (path, bytes) = (self.path(head.partition), writer.bytes());
+        let partition = head.partition;
+        let bytes = writer.bytes();
         writer.finish(position)?;
-        let _names = self.lock_names(head.partition)?;
+
+        let names = self.lock_names(head.partition)?;
         if self.state.lock().discards_of(head.partition) != discards {
             self.give_up(head.partition);
             return Ok(false);
         }
-        self.disk.rename(&path.with_extension("tmp"), &path)?;
+
+        // Replace the file under its current name first, so that a crash never leaves a partition with two files.
+        self.disk.rename(&self.path_with(partition, "tmp"), &self.path(partition))?;
         self.is_unsynced.store(true, Relaxed);
         let mut state = self.state.lock();
         // If the partition was forgotten during the rename, the removal of its file is still pending.
@@ -290,6 +398,10 @@ impl StoreDir {
         }
         state.unlist(head.partition);
         state.files.insert(head.partition, FileSummary { head, position, bytes });
+        state.flushes.finish_draft(partition);
+        drop(state);
+
+        self.update_name(&names, partition)?;
         Ok(true)
     }
 
@@ -304,15 +416,17 @@ impl StoreDir {
     /// Deletes the partition's unfinished draft.
     pub fn give_up(&self, partition: PartitionId) {
         // The draft may already have been removed with the directory.
-        let _ = self.disk.remove_file(&self.path(partition).with_extension("tmp"));
+        let _ = self.disk.remove_file(&self.path_with(partition, "tmp"));
     }
 
     /// Calls `show` for each frame of the partition's file. After an error, the file is no longer listed as intact.
-    pub fn read(&self, partition: PartitionId, show: impl FnMut(&FileHead, &[u8])) -> io::Result<()> {
+    pub fn read(&self, partition: PartitionId, mut show: impl FnMut(&FileHead, &[u8])) -> io::Result<()> {
         if self.state.lock().was_empty(partition) {
             return Ok(());
         }
-        let read = read_from(&*self.disk, &self.path(partition), self.key.as_ref(), show);
+
+        let mut show_valid = |head: &FileHead, frame: &[u8]| show(head, &self.flushed(partition).filter(frame));
+        let read = self.with_file(partition, |path| read_from(&*self.disk, path, self.key.as_ref(), &mut show_valid));
         read.inspect_err(|error| self.note_failure(partition, error))
     }
 
@@ -393,6 +507,7 @@ impl StoreDirState {
     /// Removes the partition from the index.
     fn unlist(&mut self, partition: PartitionId) {
         self.damaged.remove(&partition);
+        self.oversized.remove(&partition);
         self.files.remove(&partition);
         self.unreadable.remove(&partition);
     }

@@ -50,6 +50,11 @@ pub trait Disk: Debug + Send + Sync {
         Ok(Some(bytes))
     }
 
+    /// Gives the contents of `from`, which never change, the additional path `to`.
+    fn link_or_copy(&self, from: &Path, to: &Path) -> io::Result<()> {
+        copy(self, from, to)
+    }
+
     /// Replaces a file atomically and durably, through a temporary file with the given `extension`.
     fn replace(&self, path: &Path, extension: &str, bytes: &[u8]) -> io::Result<()> {
         let fresh = path.with_extension(extension);
@@ -124,6 +129,10 @@ impl Disk for LocalDisk {
         fs::rename(from, to)
     }
 
+    fn link_or_copy(&self, from: &Path, to: &Path) -> io::Result<()> {
+        fs::hard_link(from, to).or_else(|_| copy(self, from, to))
+    }
+
     fn remove_file(&self, path: &Path) -> io::Result<()> {
         fs::remove_file(path)
     }
@@ -163,4 +172,11 @@ pub(super) fn unless_missing<T>(result: io::Result<T>) -> io::Result<Option<T>> 
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
+}
+
+fn copy(disk: &(impl Disk + ?Sized), from: &Path, to: &Path) -> io::Result<()> {
+    let mut source = disk.open(from)?;
+    let mut target = disk.create(to)?;
+    io::copy(&mut source, &mut target)?;
+    target.sync()
 }

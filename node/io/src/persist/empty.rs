@@ -28,12 +28,22 @@ pub struct EmptyRecord {
     seq: u64,
     /// Whether the partition has received keys since.
     is_refilled: bool,
+    /// Whether only one database was flushed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_partly_flushed: bool,
 }
 
 impl EmptyRecord {
     /// Creates the record of a partition that has no keys at `position`.
     pub fn new(partition: PartitionId, generation: u64, position: Position) -> EmptyRecord {
-        EmptyRecord { partition, generation, term: position.term, seq: position.seq, is_refilled: false }
+        EmptyRecord {
+            partition,
+            generation,
+            term: position.term,
+            seq: position.seq,
+            is_refilled: false,
+            is_partly_flushed: false,
+        }
     }
 }
 
@@ -89,23 +99,35 @@ impl EmptyRecords {
     }
 
     /// Replaces the file durably if the records have changed, or if the last call failed. Calls must not overlap.
-    pub fn write(&self) -> io::Result<()> {
+    ///
+    /// `prepare` runs after the records have been read, and must succeed before they are written.
+    pub fn write(&self, prepare: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
         let mut state = self.state.lock();
         if !std::mem::take(&mut state.is_dirty) {
             return Ok(());
         }
         let records: Vec<EmptyRecord> = state.records.values().copied().collect();
         drop(state);
-        let written = self.disk.replace(&self.path, "tmp", &serde_json::to_vec(&records)?);
+
+        let written = prepare().and_then(|()| self.disk.replace(&self.path, "tmp", &serde_json::to_vec(&records)?));
         written.inspect_err(|_| self.state.lock().is_dirty = true)
     }
 
     /// Returns the records in the form that is reported to the leader.
     pub fn stored(&self) -> Vec<StoredPartition> {
         let stored = |record: &EmptyRecord| {
-            let EmptyRecord { partition, generation, term, seq, is_refilled } = *record;
+            let EmptyRecord { partition, generation, term, seq, is_refilled, is_partly_flushed } = *record;
             let state = if is_refilled { FileState::Refilled } else { FileState::Empty };
-            StoredPartition { partition, generation, term, seq, is_empty: true, state, ..StoredPartition::default() }
+            StoredPartition {
+                partition,
+                generation,
+                term,
+                seq,
+                is_empty: true,
+                state,
+                is_partly_flushed,
+                ..StoredPartition::default()
+            }
         };
         self.state.lock().records.values().map(stored).collect()
     }

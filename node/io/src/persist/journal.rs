@@ -65,17 +65,23 @@ impl Queue {
 pub(super) struct StoreHook(pub Weak<Store>);
 
 impl PersistenceHook for StoreHook {
-    fn discard(&self, partition: Option<PartitionId>) {
+    fn discard(&self, partition: Option<PartitionId>, database: Option<u16>) {
         let Some(store) = self.0.upgrade() else { return };
+
+        let has_files = store.writing.is_locked() || !store.dir.is_empty();
+        if has_files {
+            match database {
+                Some(database) => store.dir.flush_database(partition, database),
+                None => store.dir.forget(partition),
+            }
+        }
+
         let view = store.core.view();
         let is_recorded = partition.is_none() && view.metadata.persists();
         if is_recorded {
-            store.record_flush(&view.metadata);
+            store.record_flush(&view.metadata, database.is_some());
         }
-        let has_files = !store.dir.is_empty() || store.writing.is_locked();
-        if has_files {
-            store.dir.forget(partition);
-        }
+
         if is_recorded || has_files {
             store.enqueue(|_| {});
         }
@@ -111,7 +117,10 @@ impl Store {
     pub fn write_journal(&self) {
         let mut is_failing = self.journal.is_failing.lock();
         let Queue { newest, has_gap, records, .. } = std::mem::take(&mut *self.journal.queue.lock());
-        let recorded = self.empty.write().map_err(|error| format!("{EMPTY_FILE}: {error}"));
+
+        let renamed = self.dir.rename_flushed().map_err(|error| format!("renaming partition files: {error}"));
+        // The record of a flush that arrived just now would rule out the files that are not renamed yet.
+        let recorded = self.empty.write(|| self.dir.rename_flushed()).map_err(|error| format!("{EMPTY_FILE}: {error}"));
         let removed = self.dir.remove_forgotten().map_err(|error| format!("removing partition files: {error}"));
         match (has_gap, &self.locked) {
             // `check` reports a failure.
@@ -119,7 +128,7 @@ impl Store {
             (true, None) => self.invalidations.abandon("the disk is too slow"),
             (false, _) => records.iter().for_each(|record| self.invalidations.add(record)),
         }
-        let result = recorded.and(removed).and(self.invalidations.check());
+        let result = renamed.and(recorded).and(removed).and(self.invalidations.check());
         self.core.replication().disk_writes.finish(newest, result.is_ok());
         match (std::mem::replace(&mut *is_failing, result.is_err()), result) {
             (false, Err(why)) => {

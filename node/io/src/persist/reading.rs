@@ -1,11 +1,15 @@
 //! Loads partition files after a restart, both for partitions without a primary and for this node's replicas.
 
 use super::Store;
+use super::dir::KEPT_DIR;
 use super::file::FileSummary;
 use super::rules::DiskRules;
 use dcache_cluster::failover::DiskRecovery;
 use dcache_cluster::metadata::Metadata;
+use dcache_core::replication::saving::Omissions;
 use dcache_protocol::PartitionId;
+use parking_lot::Mutex;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::time::Instant;
 
@@ -25,27 +29,64 @@ impl Store {
             due.iter_mut().for_each(|(partition, recovery)| recovery.is_complete = complete.contains(partition));
         }
         let (begun, next) = (Instant::now(), AtomicUsize::new(0));
+        let all_omissions = Mutex::new(BTreeSet::new());
         self.in_parallel(due.len(), || {
-            while let Some((partition, disk_recovery)) = due.get(next.fetch_add(1, Relaxed)) {
-                self.core.begin_disk_recovery(*partition);
-                let read = self.dir.read(*partition, |head, frame| {
-                    self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
-                    self.core.load_recovered_chunk(*partition, disk_recovery.is_complete, head.logical_time, frame);
-                });
-                match &read {
-                    Ok(()) => _ = self.counts.partitions_read.fetch_add(1, Relaxed),
-                    Err(error) => {
-                        self.counts.errors.fetch_add(1, Relaxed);
-                        tracing::error!("cannot read partition {} from disk: {error}", partition.0);
-                    }
-                }
-                // A standalone node has no replica to fall back on, so it keeps whatever it could read of a corrupt
-                // file.
-                let is_all = read.is_ok() || !metadata.is_formed() && !self.dir.unreadable().contains_key(partition);
-                self.core.end_disk_recovery(*partition, is_all);
+            while let Some((partition, recovery)) = due.get(next.fetch_add(1, Relaxed)) {
+                let omissions = self.recover(metadata, *partition, recovery.is_complete);
+                all_omissions.lock().insert(omissions);
             }
         });
+
         tracing::info!(partitions = due.len(), "read from disk in {} ms", begun.elapsed().as_millis());
+        for omissions in all_omissions.into_inner() {
+            match omissions {
+                Omissions::None => {}
+                Omissions::Unverified => tracing::warn!(
+                    "some saved keys may be out of date and were not loaded; their files stay in {} until you delete \
+                     them",
+                    self.data_dir.join(KEPT_DIR).display()
+                ),
+                Omissions::NoMemory => tracing::error!(
+                    "saved keys that must not be evicted do not fit in memory; their files are kept, and their \
+                     partitions are not served: restart the node with more memory"
+                ),
+            }
+        }
+    }
+
+    /// Loads one partition. If keys are left out, ensures that the next save does not destroy their only copy.
+    fn recover(&self, metadata: &Metadata, partition: PartitionId, is_complete: bool) -> Omissions {
+        self.core.begin_disk_recovery(partition);
+
+        let mut omissions = Omissions::None;
+        let read = self.dir.read(partition, |head, frame| {
+            self.counts.bytes_read.fetch_add(frame.len() as u64, Relaxed);
+            if omissions != Omissions::NoMemory {
+                let of_frame = self.core.load_recovered_chunk(partition, is_complete, head.logical_time, frame);
+                omissions = omissions.max(of_frame);
+            }
+        });
+
+        if let Err(error) = &read {
+            self.counts.errors.fetch_add(1, Relaxed);
+            tracing::error!("cannot read partition {} from disk: {error}", partition.0);
+
+            // A standalone node has no replica to fall back on, so it keeps whatever it could read of a corrupt file.
+            let is_served = !metadata.is_formed() && !self.dir.unreadable().contains_key(&partition);
+            self.core.end_disk_recovery(partition, is_served);
+            return Omissions::None;
+        }
+
+        match omissions {
+            Omissions::None => {}
+            Omissions::Unverified => self.keep_copy(partition),
+            Omissions::NoMemory => self.dir.note_oversized(partition),
+        }
+
+        let is_served = omissions != Omissions::NoMemory;
+        self.counts.partitions_read.fetch_add(u64::from(is_served), Relaxed);
+        self.core.end_disk_recovery(partition, is_served);
+        omissions
     }
 
     /// Loads this node's replicas of partitions that other nodes serve, so that only later changes have to be
@@ -62,7 +103,7 @@ impl Store {
         let rules = rules.filter(|rules| !rules.has_off && !rules.has_unlogged);
         let has_all = |known: &&FileSummary| {
             let is_by = |rules: &DiskRules| known.head.rules == rules.sum && (known.head.is_final || !rules.has_stop);
-            rules.as_ref().is_some_and(is_by)
+            rules.as_ref().is_some_and(is_by) && self.dir.flushed(known.head.partition).is_empty()
         };
         let (begun, next, returned) = (Instant::now(), AtomicUsize::new(0), AtomicUsize::new(0));
         self.in_parallel(due.len(), || {
@@ -77,6 +118,10 @@ impl Store {
                     is_of_use && read.is_ok()
                 });
                 let as_of = known.filter(has_all).map(|known| known.position).filter(|position| position.seq > 0);
+                if as_of.is_some() {
+                    // The partition now equals its file, so loading it does not count as a change.
+                    self.core.take_changed(*partition);
+                }
                 self.core.end_returning(*partition, known.map(|known| known.head.logical_time), as_of);
                 returned.fetch_add(usize::from(known.is_some()), Relaxed);
             }

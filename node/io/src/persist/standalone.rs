@@ -30,9 +30,23 @@ struct UnservedFile {
 /// Marks the persisted partitions of a standalone node for recovery, so that they are loaded before they are served.
 /// `before` is the incarnation of the previous process.
 pub fn recover_standalone(store: &Store, metadata: &mut Metadata, before: Option<Incarnation>) {
-    if metadata.is_formed() || !metadata.persists() {
+    if metadata.is_formed() || !store.is_registered(metadata) {
         return;
     }
+
+    store.was_standalone.store(true, Relaxed);
+    if !metadata.persists() {
+        if store.dir.is_empty() {
+            return;
+        }
+        store.is_load_only.store(true, Relaxed);
+        tracing::warn!(
+            "persistence is off, but {} has saved keys: they are loaded at every start, and changes to them are not \
+             saved; FLUSHALL deletes them",
+            store.data_dir.display()
+        );
+    }
+
     // If the list cannot be read, the files count as incomplete, which is safe.
     let bytes = store.disk.read(&store.data_dir.join(UNSERVED_FILE)).ok().flatten();
     let file = bytes.and_then(|bytes| serde_json::from_slice::<UnservedFile>(&bytes).ok());
@@ -151,7 +165,7 @@ mod tests {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let (store, metadata) = start(dir.path(), 1);
         assert_eq!(serve(&store, &metadata, "SET k old\r\n"), "+OK\r\n");
-        store.write_last(&metadata, TIMEOUT);
+        store.write_last(&metadata, TIMEOUT).expect("the keys are saved");
         let (store, metadata) = start(dir.path(), 2);
         second(&store, &metadata);
         let (store, metadata) = start(dir.path(), 3);
@@ -162,7 +176,7 @@ mod tests {
     fn stopping_before_recovery_commits_keeps_keys() {
         let value = value_after(|store, metadata| {
             assert!(store.step(metadata).is_some());
-            store.write_last(metadata, TIMEOUT);
+            store.write_last(metadata, TIMEOUT).expect("the keys are saved");
         });
         assert_eq!(value, "$3\r\nold\r\n");
     }
@@ -170,7 +184,7 @@ mod tests {
     #[test]
     fn loading_that_outlasts_shutdown_keeps_keys() {
         let value = value_after(|store, metadata| {
-            store.write_last(metadata, TIMEOUT);
+            store.write_last(metadata, TIMEOUT).expect("the keys are saved");
             store.step(metadata);
         });
         assert_eq!(value, "$3\r\nold\r\n");
@@ -181,7 +195,7 @@ mod tests {
         for (timeout, expected) in [(TIMEOUT, "$3\r\nnew\r\n"), (Duration::ZERO, "$-1\r\n")] {
             let value = value_after(|store, outdated| {
                 assert_eq!(serve(store, outdated, "SET k new\r\n"), "+OK\r\n");
-                store.write_last(outdated, timeout);
+                store.write_last(outdated, timeout).expect("the keys are saved");
             });
             assert_eq!(value, expected);
         }

@@ -9,7 +9,6 @@ use super::empty::EmptyRecord;
 use super::file::{FileHead, FileSummary, PartitionWriter};
 use super::last::{Last, LastPartition};
 use super::rules::DiskRules;
-use dcache_cluster::failover::Configuration;
 use dcache_cluster::metadata::Metadata;
 use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_cluster::replication::Position;
@@ -31,15 +30,19 @@ const RATE: u64 = 64 << 20;
 /// Retry delay after a disk error or a lack of space.
 const AGAIN_AFTER: Duration = Duration::from_secs(10);
 
-/// Maximum delay before writing resumes after a write was abandoned, for example because of a flush. Clients may flush
-/// repeatedly.
-const DELAY_AFTER_DISCARD: Duration = Duration::from_secs(30);
+/// Number of consecutive abandoned writes of a partition that count as a failure.
+const ABANDONED_MAX: u32 = 3;
+
+/// Free space, in bytes, that is left for the node's small files if it has no metadata log to append to.
+const SMALL_RESERVE: u64 = 1 << 20;
 
 /// State of the periodic writer.
 #[derive(Debug, Default)]
 pub struct WrittenFiles {
-    /// Each partition's request count at its last write. It detects changes in partitions that have no replication log.
-    ops: BTreeMap<PartitionId, u64>,
+    /// The partitions that the engine has reported as changed, and that have not been written since.
+    changed: BTreeSet<PartitionId>,
+    /// The number of consecutive abandoned writes of each partition that is still due.
+    abandoned: BTreeMap<PartitionId, u32>,
     /// The partitions whose files are dated before invalidations that they may already reflect. Loading such a file
     /// would drop a key that was written again after its invalidation, so it is replaced even if nothing changes.
     backdated: BTreeSet<PartitionId>,
@@ -52,6 +55,15 @@ pub struct WrittenFiles {
 }
 
 impl Store {
+    /// Adds the partitions that have changed since the previous call to `written.changed`.
+    fn collect_changes(&self, written: &mut WrittenFiles, all: &[Savable]) {
+        for &Savable { partition, .. } in all {
+            if self.core.take_changed(partition) || !self.dir.flushed(partition).is_empty() {
+                written.changed.insert(partition);
+            }
+        }
+    }
+
     /// Returns whether a file must be replaced because of its invalidation time, although its partition is unchanged.
     fn needs_new_date(&self, written: &WrittenFiles, head: &FileHead) -> bool {
         self.core.is_file_expiring(head.partition, head.logical_time)
@@ -79,51 +91,17 @@ impl Store {
         }
     }
 
-    /// Forgets files that no restart could use, and files with keys that are no longer meant to be persisted.
-    fn drop_useless(&self, metadata: &Metadata, rules: Option<&DiskRules>) {
-        let Some(rules) = rules else {
-            if !self.dir.is_empty() {
-                // Flushes are not recorded while persistence is off, so rule out the files of absent nodes now.
-                self.record_flush(metadata);
-                self.dir.forget(None);
-            }
-            return;
-        };
-        let (owner, me) = (metadata.cluster_id.unwrap_or(self.core.config().id), self.core.config().id);
-        for FileSummary { head, .. } in self.dir.files().into_values() {
-            let config = metadata.table.get(head.partition.index());
-            let is_of_it =
-                |config: &Configuration| config.is_in_file_of(head.generation) && config.replicas.contains(&me);
-            let is_served = config.is_some_and(|config| config.primary.is_some());
-            let is_needed = head.cluster == owner
-                && head.partitions == metadata.partitions
-                && (!metadata.is_formed() || config.is_some_and(is_of_it))
-                // With periodic writes, a file written under old rules is kept until a new one replaces it.
-                && (head.rules == rules.sum || rules.every_ms.is_some() || !is_served);
-            if !is_needed {
-                self.dir.forget(Some(head.partition));
-            }
-        }
-        // An unreadable file is obsolete once its partition is served, and this node is in sync or not needed.
-        let member = self.core.config().member();
-        let is_obsolete = |config: &Configuration| {
-            config.primary.is_some() && (config.in_sync.contains(&member) || !config.replicas.contains(&me))
-        };
-        for partition in self.dir.unreadable().into_keys() {
-            if metadata.table.get(partition.index()).is_some_and(is_obsolete) {
-                self.dir.forget(Some(partition));
-            }
-        }
-    }
-
     /// Records that the files of this node's partitions are invalid up to their current positions, on all nodes.
-    pub(super) fn record_flush(&self, metadata: &Metadata) {
+    /// `is_partial` means that only one database was flushed.
+    pub(super) fn record_flush(&self, metadata: &Metadata, is_partial: bool) {
         if !metadata.is_formed() || is_broken(Rule::FlushesAreRecorded) {
             return;
         }
         let record = |partition: PartitionId| {
             let generation = metadata.table.get(partition.index())?.generation;
-            Some(EmptyRecord::new(partition, generation, self.core.last_position(partition)?))
+            let mut record = EmptyRecord::new(partition, generation, self.core.last_position(partition)?);
+            record.is_partly_flushed = is_partial;
+            Some(record)
         };
         self.empty.update(&(0..metadata.partitions).map(PartitionId).filter_map(record).collect::<Vec<_>>(), &[]);
     }
@@ -177,61 +155,98 @@ impl Store {
         if now < written.not_before {
             return;
         }
-        written.not_before = now + WRITE_INTERVAL;
-        let rules = self.rules(metadata);
-        self.drop_useless(metadata, rules.as_ref());
-        self.dir.evict_oldest();
-        if rules.as_ref().is_none_or(|rules| rules.every_ms.is_none()) {
+
+        // A move may be waiting for its file.
+        let is_moving = metadata.table.iter().any(|config| config.moving.is_some());
+        written.not_before = if is_moving { now } else { now + WRITE_INTERVAL };
+
+        let Some(rules) = self.rules(metadata) else {
             self.core.jobs().remove(Job::Persist);
-        }
-        let Some(rules) = &rules else { return };
-        let all = self.core.savable();
-        self.record_empty(metadata, rules, &all, &mut written);
-        let Some(every_ms) = rules.every_ms else { return };
-        let (files, stats, now_ms) = (self.dir.files(), self.core.partition_stats(), self.unix_ms());
-        let mut is_complete = true;
-        for held @ Savable { partition, position, items, .. } in all {
-            let ops = stats.ops.get(partition.index()).copied().unwrap_or(0);
-            let is_due = files.get(&partition).map_or(items > 0, |known| {
-                let is_old = now_ms.saturating_sub(known.head.written_unix_ms) >= every_ms;
-                let has_log = position.seq > 0 && !rules.has_unlogged;
-                let is_same = position == known.position && (has_log || written.ops.get(&partition) == Some(&ops));
-                let is_expiring = self.core.is_file_expiring(partition, known.head.logical_time);
-                let is_outdated = !is_same || self.needs_new_date(&written, &known.head);
-                known.head.rules != rules.sum || is_old && is_outdated || is_expiring
-            });
-            if !is_due || self.is_ending.load(Relaxed) {
-                continue;
+            return;
+        };
+
+        let result = self.drop_superseded(metadata).and_then(|()| self.write_pass(metadata, &rules, &mut written));
+        let was_failing = std::mem::replace(&mut written.is_failing, result.is_err());
+        if let Err(error) = result {
+            self.counts.errors.fetch_add(1, Relaxed);
+            if !was_failing {
+                tracing::error!("cannot write partitions to disk: {error}; keeping the previous files");
             }
-            let dated = self.core.file_invalidation_time(partition);
-            match self.write(metadata, held, rules, None) {
-                Ok(true) => {
-                    match dated < self.core.engine().invalidations().clock() {
-                        true => written.backdated.insert(partition),
-                        false => written.backdated.remove(&partition),
-                    };
-                    written.ops.insert(partition, ops);
-                    written.is_failing = false;
-                }
-                // The partition was flushed or moved during the write, or it changes faster than the disk can write.
-                Ok(false) => {
-                    is_complete = false;
-                    written.not_before = now + DELAY_AFTER_DISCARD.min(Duration::from_millis(every_ms));
-                }
-                Err(error) => {
-                    self.counts.errors.fetch_add(1, Relaxed);
-                    if !std::mem::replace(&mut written.is_failing, true) {
-                        tracing::error!("cannot write partitions to disk: {error}; keeping the previous files");
-                    }
-                    self.core.jobs().record(Job::Persist, self.unix_ms(), Err(error.to_string()));
-                    written.not_before = now + AGAIN_AFTER;
-                    return;
-                }
-            }
-        }
-        if is_complete {
+            self.core.jobs().record(Job::Persist, self.unix_ms(), Err(error.to_string()));
+            written.not_before = now + AGAIN_AFTER;
+        } else if rules.every_ms.is_none() {
+            self.core.jobs().remove(Job::Persist);
+        } else if written.abandoned.is_empty() {
             self.core.jobs().record(Job::Persist, self.unix_ms(), Ok(()));
         }
+    }
+
+    /// Writes every partition that is due. A failure does not hold up the others; the first error is returned.
+    fn write_pass(&self, metadata: &Metadata, rules: &DiskRules, written: &mut WrittenFiles) -> io::Result<()> {
+        let mut due = self.core.savable();
+        self.record_empty(metadata, rules, &due, written);
+        self.collect_changes(written, &due);
+
+        let files = self.dir.files();
+        due.retain(|held| self.is_due(held, files.get(&held.partition), rules, written));
+        written.abandoned.retain(|partition, _| due.iter().any(|held| held.partition == *partition));
+
+        let mut result = Ok(());
+        for held in due {
+            if !self.is_ending.load(Relaxed) {
+                result = result.and(self.write_while_serving(metadata, held, rules, written));
+            }
+        }
+        result
+    }
+
+    fn is_due(&self, held: &Savable, file: Option<&FileSummary>, rules: &DiskRules, written: &WrittenFiles) -> bool {
+        let Some(FileSummary { head, position, .. }) = file else {
+            return held.items > 0 && rules.every_ms.is_some();
+        };
+        // The file may contain keys that must no longer be on disk.
+        if head.rules != rules.sum {
+            return true;
+        }
+        let Some(every_ms) = rules.every_ms else { return false };
+
+        // A clock that was set back must not suspend the saves.
+        let is_old = self.unix_ms().checked_sub(head.written_unix_ms).is_none_or(|age_ms| age_ms >= every_ms);
+        let is_outdated = written.changed.contains(&held.partition)
+            || *position != held.position
+            || self.needs_new_date(written, head);
+
+        (is_old && is_outdated) || self.core.is_file_expiring(held.partition, head.logical_time)
+    }
+
+    fn write_while_serving(
+        &self,
+        metadata: &Metadata,
+        held: Savable,
+        rules: &DiskRules,
+        written: &mut WrittenFiles,
+    ) -> io::Result<()> {
+        let partition = held.partition;
+        let dated = self.core.file_invalidation_time(partition);
+
+        // A write is abandoned if the partition is flushed or moved, or changes faster than the disk can write.
+        if !self.write(metadata, held, rules, None)? {
+            let count = written.abandoned.entry(partition).or_default();
+            *count += 1;
+            if *count >= ABANDONED_MAX {
+                return Err(io::Error::other(format!("partition {} changes faster than it can be saved", partition.0)));
+            }
+            return Ok(());
+        }
+
+        written.changed.remove(&partition);
+        written.abandoned.remove(&partition);
+        if dated < self.core.engine().invalidations().clock() {
+            written.backdated.insert(partition);
+        } else {
+            written.backdated.remove(&partition);
+        }
+        Ok(())
     }
 
     /// Writes one partition. Returns `false` if the write was abandoned.
@@ -244,19 +259,23 @@ impl Store {
         rules: &DiskRules,
         last_until: Option<Instant>,
     ) -> io::Result<bool> {
-        self.dir.require_free_space(bytes)?;
         let is_final = last_until.is_some();
+        let may_vote = metadata.is_formed() && !is_final;
+        self.dir.require_free_space(bytes, if may_vote { u64::MAX } else { SMALL_RESERVE })?;
+
         // The header comes first, so that its invalidation time precedes every change in the file.
         let head = FileHead { keys: items, ..self.head_of(metadata, partition, rules.sum, is_final) };
-        let Some(mut saving) = self.core.begin_saving(partition, is_final) else { return Ok(false) };
+        // The draft precedes the save, so that it learns of every flush that affects a buffered change.
         let written = self.dir.create(head).and_then(|draft| {
+            let Some(mut saving) = self.core.begin_saving(partition, is_final) else { return Ok(false) };
             let written = self.fill(draft, &mut saving, last_until);
-            if !matches!(written, Ok(true)) {
-                self.dir.give_up(partition);
-            }
+            self.core.end_saving(&saving);
             written
         });
-        self.core.end_saving(&saving);
+
+        if !matches!(written, Ok(true)) {
+            self.dir.give_up(partition);
+        }
         written
     }
 
@@ -296,17 +315,14 @@ impl Store {
         }
     }
 
-    /// Deletes all partition files and stops writing. Called when the node has been removed from its cluster.
-    pub fn drop_all(&self) {
-        self.is_ending.store(true, Relaxed);
-        self.dir.forget(None);
-        self.sweep();
-    }
-
     /// Writes all changed partitions at shutdown, after the node has stopped serving. A partition that is not written
-    /// within `timeout` keeps its previous file.
-    pub fn write_last(&self, metadata: &Metadata, timeout: Duration) {
+    /// within `timeout` keeps its previous file. Fails if any key that should be persisted is not on disk, unless
+    /// `timeout` is zero.
+    pub fn write_last(&self, metadata: &Metadata, timeout: Duration) -> io::Result<()> {
         self.is_ending.store(true, Relaxed);
+        if self.is_registered(metadata) {
+            self.drop_if_turned_off(metadata);
+        }
         self.write_journal();
         let mut written = self.writing.lock();
         // The caller's metadata can lag behind the view, which decided whether requests were served.
@@ -315,19 +331,28 @@ impl Store {
         if !metadata.is_formed() {
             self.record_all_unserved(metadata);
         }
-        let rules = self.rules(metadata).filter(|_| !timeout.is_zero() && self.locked.is_none());
-        let Some(rules) = rules else { return };
+
+        let Some(rules) = self.rules(metadata).filter(|_| !timeout.is_zero()) else { return self.dir.sweep() };
         let (begun, mut all, next) = (Instant::now(), self.core.savable(), AtomicUsize::new(0));
         if !metadata.is_formed() {
             // A partition that is listed as unserved must keep its file, even if its recovery has just committed.
             all.retain(|held| metadata.table.get(held.partition.index()).is_some_and(|it| it.disk_recovery.is_none()));
         }
+        if let Some(why) = &self.locked {
+            let has_keys = all.iter().any(|held| held.items > 0);
+            return if has_keys { Err(io::Error::other(why.clone())) } else { Ok(()) };
+        }
+
+        self.collect_changes(&mut written, &all);
         // Recording takes two calls. Unlike `last.json`, the records rule out the older files of other nodes even if
         // this node is no longer in sync.
         for _ in 0..2 {
             self.record_empty(metadata, &rules, &all, &mut written);
         }
-        let (files, as_before, failed) = (self.dir.files(), Mutex::new(Vec::new()), AtomicUsize::new(0));
+
+        let files = self.dir.files();
+        let as_before = Mutex::new(Vec::new());
+        let errors = Mutex::new(Vec::new());
         self.in_parallel(all.len(), || {
             while let Some(held @ Savable { partition, position: done, items, .. }) =
                 all.get(next.fetch_add(1, Relaxed))
@@ -342,6 +367,7 @@ impl Store {
                         && Some(known.position) == position
                         && is_by_rules
                         && has_log
+                        && !written.changed.contains(partition)
                         && !self.needs_new_date(&written, &known.head)
                 };
                 // A replica is not empty if its log has entries that are not applied yet. Those are written too.
@@ -358,16 +384,21 @@ impl Store {
                     as_before.lock().push(LastPartition { partition, generation, term, seq, is_empty });
                     continue;
                 }
-                let written = self.write(metadata, *held, &rules, Some(begun + timeout));
-                let is_written = written.unwrap_or_else(|error| {
-                    tracing::error!("cannot write partition {} to disk: {error}", partition.0);
-                    false
-                });
-                failed.fetch_add(usize::from(!is_written), Relaxed);
+                match self.write(metadata, *held, &rules, Some(begun + timeout)) {
+                    Ok(true) => {}
+                    Ok(false) if begun.elapsed() >= timeout => {
+                        errors.lock().push("--persist-timeout has passed".into())
+                    }
+                    // The partition has just moved to another node.
+                    Ok(false) => {}
+                    Err(error) => errors.lock().push(error.to_string()),
+                }
             }
         });
+
         let partitions = as_before.into_inner();
-        let (written, failed) = (all.len() - partitions.len() - failed.load(Relaxed), failed.into_inner());
+        let errors = errors.into_inner();
+        let due = all.len() - partitions.len();
         let written_by = self.core.config().incarnation;
         let held: BTreeSet<PartitionId> = all.iter().map(|held| held.partition).collect();
         let before = self.dir.last().filter(|_| !is_broken(Rule::ShutdownRecordsAreKept));
@@ -375,16 +406,18 @@ impl Store {
         let last = Last { written_by, written_unix_ms: self.unix_ms(), partitions, earlier };
         self.write_journal();
         self.invalidations.sync();
-        if let Err(error) = self.dir.write_last(&last).and_then(|()| self.dir.sync()) {
-            tracing::error!("cannot sync the partition files, so a power loss could lose them: {error}");
+        let recorded = self.dir.write_last(&last);
+        let synced = self.dir.sync();
+
+        if let Some(why) = errors.first() {
+            let message = format!("{} of {due} partitions keep their previous files: {why}", errors.len());
+            return Err(io::Error::other(message));
         }
+        recorded.and(synced).and(self.dir.remove_forgotten())?;
+        self.invalidations.check().map_err(io::Error::other)?;
+
         let took_ms = begun.elapsed().as_millis();
-        match failed {
-            0 => tracing::info!("wrote {written} partitions to disk in {took_ms} ms; the others were unchanged"),
-            _ => tracing::warn!(
-                "wrote {written} partitions to disk in {took_ms} ms; {failed} were not written and keep their \
-                 previous files"
-            ),
-        }
+        tracing::info!("wrote {due} partitions to disk in {took_ms} ms; the others were unchanged");
+        Ok(())
     }
 }

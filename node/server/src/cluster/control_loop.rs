@@ -100,8 +100,15 @@ fn propose_changes(cluster: &Arc<Cluster>, proposing: &Arc<Semaphore>, proposals
     if !replication.has_proposals() {
         return;
     }
-    let from = cluster.shared.core.config().member();
-    let command = Command::Change { from, changes: replication.take_proposals() };
+
+    let view = cluster.shared.core.view();
+    let mut changes = replication.take_proposals();
+    changes.retain(|(partition, _, change)| !cluster.shared.store.must_defer(&view.metadata, *partition, change));
+    if changes.is_empty() {
+        return;
+    }
+
+    let command = Command::Change { from: cluster.shared.core.config().member(), changes };
     let (cluster, proposals) = (cluster.clone(), proposals.clone());
     tokio::spawn(async move {
         if let Err(error) = cluster.propose(command).await {

@@ -84,7 +84,7 @@ impl Cluster {
         if metadata.table.iter().any(|partition| partition.holder().is_none()) || metadata.table.is_empty() {
             return Some("no partition table yet".into());
         }
-        if let Some(why) = self.shared.store.unreadable().filter(|_| metadata.persists()) {
+        if let Some(why) = self.shared.store.unreadable().filter(|_| self.shared.store.is_in_use(&metadata)) {
             return Some(format!("cannot read the persisted files: {why}"));
         }
         if self.is_importing.load(Acquire) {
@@ -137,7 +137,7 @@ impl Cluster {
             tracing::info!(node = name, "node started in {} ms, not ready yet: {why}", begun.elapsed().as_millis());
             while self.unready().is_some() {
                 let metadata = self.metadata();
-                if metadata.persists() && self.shared.store.should_restart(&metadata) {
+                if self.shared.store.is_in_use(&metadata) && self.shared.store.should_restart(&metadata) {
                     tracing::info!("the persisted files have become readable; restarting to load them");
                     self.start_again(self.shared.core.config().incarnation);
                 }

@@ -82,7 +82,8 @@ pub async fn stop(world: &Rc<World>, index: usize) {
     let _ = timeout(MS * 700, leave(&process, world)).await;
     world.crash(index);
     if let Some(store) = &process.store {
-        process.with(|core| store.write_last(&core.view().metadata, Duration::from_secs(3600)));
+        let saved = process.with(|core| store.write_last(&core.view().metadata, Duration::from_secs(3600)));
+        world.note(&format!("node {index} has stopped: {saved:?}"));
     }
 }
 

@@ -5,6 +5,8 @@
 //! their disks have failed to record it. After each episode the cluster must become healthy, and every key is compared
 //! with the [`Ledger`]. There is one client, and it is idle when a fault begins, so the expected values are exact.
 
+mod retention;
+
 use crate::client::Connection;
 use crate::ledger::Ledger;
 use crate::net::{MS, now};
@@ -81,6 +83,8 @@ pub enum Episode {
     Outage(Plan),
     KillAfterInvalidation,
     FailingDisks,
+    KillAfterDatabaseFlush,
+    FullDisks,
 }
 
 /// The course of one outage.
@@ -152,6 +156,8 @@ impl Scenario<'_> {
                 Episode::Outage(plan) => self.outage(plan).await?,
                 Episode::KillAfterInvalidation => self.kill_after_invalidation().await?,
                 Episode::FailingDisks => self.failing_disks().await?,
+                Episode::KillAfterDatabaseFlush => self.kill_after_database_flush().await?,
+                Episode::FullDisks => self.full_disks().await?,
             }
             self.until_healthy().await?;
             self.verify().await?;
@@ -526,11 +532,21 @@ impl Scenario<'_> {
 
     /// Sends a request through random nodes until it succeeds.
     async fn request(&self, args: &[&str]) -> Result<String, String> {
+        self.request_in(None, args).await
+    }
+
+    /// Like [`Scenario::request`], but selects `database` first.
+    async fn request_in(&self, database: Option<&str>, args: &[&str]) -> Result<String, String> {
         let (until, mut reply) = (now() + TIMEOUT, None);
         while now() < until {
             let node = self.some_node();
             let Some(process) = self.world.process(node).filter(|_| Some(node) != self.absent) else { continue };
-            reply = Connection::open(process).request(self.world, args, TIMEOUT).await;
+            let mut connection = Connection::open(process);
+            if let Some(database) = database {
+                connection.request(self.world, &["SELECT", database], TIMEOUT).await;
+            }
+
+            reply = connection.request(self.world, args, TIMEOUT).await;
             self.world.note(&format!("{args:?} at node {node}: {reply:?}"));
             if let Some(reply) = reply.take_if(|reply| !reply.starts_with('-')) {
                 return Ok(reply);

@@ -183,6 +183,16 @@ fn failing_disks_cause_no_false_success() {
 }
 
 #[test]
+fn database_flush_spares_other_saved_keys() {
+    sweep_episode(Episode::KillAfterDatabaseFlush, 10);
+}
+
+#[test]
+fn full_disks_keep_their_files() {
+    sweep_episode(Episode::FullDisks, 3);
+}
+
+#[test]
 fn interrupted_shutdown_revives_no_deleted_key() {
     sweep_episode(Episode::Outage(EMPTIED), 5);
 }

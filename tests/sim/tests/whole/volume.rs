@@ -36,6 +36,8 @@ pub struct Volume {
     pub changes_left: Option<u64>,
     /// Files whose paths end with this text cannot be opened for reading.
     pub unreadable: Option<&'static str>,
+    /// The free and the total bytes that are reported, if any.
+    pub space: Option<(u64, u64)>,
 }
 
 impl Volume {
@@ -147,7 +149,7 @@ impl Disk for Mount {
     }
 
     fn space(&self, _: &Path) -> Option<(u64, u64)> {
-        None
+        self.volume.lock().space
     }
 
     fn is_simulated(&self) -> bool {

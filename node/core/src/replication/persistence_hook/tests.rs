@@ -18,7 +18,7 @@ const PARTITION: PartitionId = PartitionId(0);
 struct DiscardCounter(Arc<AtomicUsize>);
 
 impl PersistenceHook for DiscardCounter {
-    fn discard(&self, partition: Option<PartitionId>) {
+    fn discard(&self, partition: Option<PartitionId>, _: Option<u16>) {
         self.0.fetch_add(usize::from(partition == Some(PARTITION)), Relaxed);
     }
 

@@ -121,3 +121,25 @@ fn deferred_removal_spares_a_later_file() {
         assert_eq!(names(&open()), [1]);
     }
 }
+
+#[test]
+fn database_flush_applies_only_to_earlier_drafts() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let open = || StoreDir::open(Arc::new(LocalDisk), dir.path(), |_| true).expect("opened");
+    let name_on_disk = || open().path(PartitionId(1));
+    let directory = open();
+    write(&directory, 1);
+
+    directory.flush_database(None, 3);
+    let draft = directory.create(head(1)).expect("created");
+    directory.flush_database(None, 5);
+    directory.rename_flushed().expect("renamed");
+    assert!(dir.path().join("store/00001.flushed-3-5.part").exists());
+
+    assert!(directory.finish(draft, Position::default()).expect("finished"));
+    assert!(name_on_disk().ends_with("00001.flushed-5.part"));
+
+    write(&directory, 1);
+    assert_eq!(fs::read_dir(dir.path().join("store")).expect("there").count(), 1);
+    assert!(name_on_disk().ends_with("00001.part"));
+}

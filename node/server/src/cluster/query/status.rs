@@ -34,7 +34,7 @@ impl Cluster {
         let mut report = self.shared.core.report(process::resident_bytes(), self.shared.buffers.held());
         report.links = self.shared.links.stats();
         report.server_certificate = self.shared.tls.as_ref().map(|tls| (&tls.certificate()).into());
-        report.disk = self.metadata().persists().then(|| self.shared.store.stats());
+        report.disk = self.shared.store.is_in_use(&self.metadata()).then(|| self.shared.store.stats());
         report.connections_cut = self.shared.cut.all();
         report.host = self.shared.host.stats();
         report.insecure = self.shared.is_insecure;

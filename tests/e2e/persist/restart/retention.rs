@@ -1,0 +1,172 @@
+//! Saved keys are removed only if a newer copy is on disk, or the operator asks.
+
+use super::*;
+
+const VALUE: &str = "of-a-client";
+
+/// Starts a standalone node, sets `flags` on its default namespace, fills it with the prefix `{k}:`, and stops it.
+fn saved_node(home: &Home, flags: &[&str], value: &str) -> Node {
+    let mut node = Node::start(home, "n1", &[]);
+    node.ok(home, &[&["namespace", "set", "default", "--persist", "stop"], flags].concat());
+    fill(&node.gateway, "{k}:", value);
+    stop(&mut node);
+    node
+}
+
+fn restart(home: &Home, node: &mut Node) {
+    *node = node.again(home, binary());
+    node.wait_until_ready();
+}
+
+fn crash(home: &Home, node: &mut Node) {
+    kill(std::slice::from_mut(node));
+    restart(home, node);
+}
+
+fn client_of_database_1(node: &Node) -> RespClient {
+    let mut client = RespClient::connect(&node.gateway);
+    assert_eq!(client.request(&["SELECT", "1"]), "+OK\r\n");
+    client
+}
+
+fn saved_keys(home: &Home, node: &str, prefix: &str) -> usize {
+    files(home, node).iter().map(|file| keys_in(file, prefix, VALUE)).sum()
+}
+
+fn cluster(home: &Home, nodes: usize, replicas: u8, persist: &str) -> Vec<Node> {
+    let nodes = (1..=nodes).map(|number| Node::start(home, &format!("n{number}"), &[])).collect();
+    let spec = format!("partitions: 16\ncopies: {replicas}\nnamespaces:\n  - {{name: default, persist: {persist}}}\n");
+    formed_of(home, nodes, &spec)
+}
+
+/// Saves keys in databases 0 and 1, flushes database 1, and kills all nodes.
+fn check_flushdb_then_crash(home: &Home, nodes: &mut [Node]) {
+    fill(&nodes[0].gateway, "k:", VALUE);
+    assert_eq!(client_of_database_1(&nodes[0]).request(&["MSET", "a", "1", "b", "1"]), "+OK\r\n");
+    nodes.iter_mut().for_each(stop);
+    start_all(home, nodes);
+    assert_eq!(served(&nodes[0].gateway, "k:"), KEYS);
+
+    assert_eq!(client_of_database_1(&nodes[0]).request(&["FLUSHDB"]), "+OK\r\n");
+    kill(nodes);
+    start_all(home, nodes);
+
+    assert_eq!(served(&nodes[0].gateway, "k:"), KEYS);
+    nodes.iter().for_each(Node::wait_until_ready);
+    assert_eq!(client_of_database_1(&nodes[0]).request(&["EXISTS", "a", "b"]), ":0\r\n");
+}
+
+#[test]
+fn flushdb_spares_other_databases_of_a_node() {
+    let home = Home::new();
+    let mut node = Node::start(&home, "n1", &[]);
+    node.ok(&home, &["namespace", "set", "default", "--persist", "stop"]);
+    check_flushdb_then_crash(&home, std::slice::from_mut(&mut node));
+
+    // The flush does not apply to later writes.
+    client_of_database_1(&node).request(&["SET", "a", "2"]);
+    stop(&mut node);
+    restart(&home, &mut node);
+    assert_eq!(client_of_database_1(&node).request(&["MGET", "a", "b"]), "*2\r\n$1\r\n2\r\n$-1\r\n");
+}
+
+#[test]
+fn flushdb_spares_other_databases_without_replicas() {
+    let home = Home::for_failover();
+    check_flushdb_then_crash(&home, &mut cluster(&home, 2, 0, "1h"));
+}
+
+#[test]
+fn namespace_change_rewrites_the_files() {
+    let home = Home::new();
+    let mut node = saved_node(&home, &[], VALUE);
+    restart(&home, &mut node);
+
+    node.ok(&home, &["namespace", "set", "private", "--prefix", "{k}:199", "--persist", "off"]);
+    wait_until("the private keys have left the disk", || (saved_keys(&home, "n1", "{k}:199") == 0).then_some(()));
+
+    crash(&home, &mut node);
+    assert_eq!(served(&node.gateway, "{k}:"), KEYS - 11);
+
+    node.ok(&home, &["namespace", "set", "default", "--persist", "off"]);
+    stop(&mut node);
+    assert!(files(&home, "n1").is_empty());
+}
+
+#[test]
+fn start_with_too_little_memory_loses_nothing() {
+    let home = Home::new();
+    let mut node = saved_node(&home, &["--eviction", "none"], &"v".repeat(20_000));
+
+    let mut small = Node::start(&home, "n1", &["--memory", "32MiB"]);
+    faulty_disks::wait_until_blocked(&home, &small);
+    wait_until("loading has ended", || small.log().contains("restart the node with more memory").then_some(()));
+    stop(&mut small);
+
+    restart(&home, &mut node);
+    assert_eq!(served(&node.gateway, "{k}:"), KEYS);
+}
+
+#[test]
+fn strong_keys_can_be_restored_after_a_crash() {
+    let home = Home::new();
+    let mut node = saved_node(&home, &["--consistency", "strong"], VALUE);
+    let store = files(&home, "n1")[0].parent().unwrap().to_owned();
+    restart(&home, &mut node);
+    crash(&home, &mut node);
+    assert_eq!(served(&node.gateway, "{k}:"), 0);
+
+    node.ok(&home, &["namespace", "set", "default", "--consistency", "eventual", "--yes"]);
+    stop(&mut node);
+    std::fs::remove_dir_all(&store).unwrap();
+    std::fs::rename(store.with_file_name("kept/first"), &store).unwrap();
+
+    restart(&home, &mut node);
+    assert_eq!(served(&node.gateway, "{k}:"), KEYS);
+}
+
+#[test]
+fn joining_sets_standalone_files_aside() {
+    let home = Home::new();
+    saved_node(&home, &[], VALUE);
+    let others = formed_of(&home, vec![Node::start(&home, "n2", &[])], "partitions: 16\ncopies: 0\n");
+
+    let _joined = Node::start(&home, "n1", &["--join", &others[0].peers]);
+    let is_kept = |file: &std::path::PathBuf| file.parent().unwrap().ends_with("kept/first");
+    wait_until("the files have left the store", || files(&home, "n1").iter().all(is_kept).then_some(()));
+    assert_eq!(saved_keys(&home, "n1", "{k}:"), KEYS);
+}
+
+#[test]
+fn move_ends_after_its_target_has_saved() {
+    let home = Home::for_failover();
+    let mut nodes = cluster(&home, 2, 0, "1s");
+    fill(&nodes[0].gateway, "k:", VALUE);
+    let saved = |node| saved_keys(&home, node, "k:");
+    wait_until("all keys are on disk", || (saved("n1") + saved("n2") == KEYS).then_some(()));
+
+    nodes[0].ok(&home, &["cluster", "drain", "n2", "--yes"]);
+    kill(&mut nodes);
+    assert_eq!(saved("n1"), KEYS);
+}
+
+#[test]
+fn start_without_save_loads_and_keeps_files() {
+    let home = Home::new();
+    let start = |save: &str| {
+        let file = home.file("redis.conf", format!("dir {}\nsave {save}\n", home.path().display()));
+        let node = Node::start(&home, "n1", &["--redis-conf", file.to_str().unwrap()]);
+        node.wait_until_ready();
+        node
+    };
+    let mut node = start("60 1");
+    fill(&node.gateway, "{k}:", VALUE);
+    stop(&mut node);
+
+    for save in ["''", "''", "60 1"] {
+        let mut node = start(save);
+        assert_eq!(served(&node.gateway, "{k}:"), KEYS, "save {save}");
+        RespClient::connect(&node.gateway).request(&["DEL", "{k}:1"]);
+        stop(&mut node);
+    }
+}
