@@ -57,6 +57,8 @@ pub enum Rule {
     InvalidationsAreCaughtUp,
     /// A flush is recorded on disk, so that older files on other nodes are not loaded.
     FlushesAreRecorded,
+    /// A flush of one database keeps the saved keys of the others.
+    FlushesSpareOtherDatabases,
     /// A missing or damaged file does not prevent recovery from another node's file.
     MissingFilesAreNotFlushes,
     /// A lost partition waits for a file that cannot be read at the moment.

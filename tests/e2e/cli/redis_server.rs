@@ -68,6 +68,8 @@ fn directives_apply_until_they_are_removed() {
 fn dump_is_imported_once_and_survives_a_crash() {
     let home = Home::new();
     let file = home.file("dump.rdb", dump(0));
+    // A server that saves nothing does not use the dump up.
+    stop(start(&home, &["--save", ""]).0);
     drop(start(&home, &["--requirepass", "secret"]));
     let (server, mut client) = start(&home, &[]);
     assert_eq!(client.request(&["GETSET", "key", "new"]), "$3\r\nold\r\n");

@@ -5,7 +5,7 @@ use dcache_protocol::checks::finding;
 use dcache_protocol::control::Finding;
 use dcache_protocol::namespace::{ClusterShape, MisfitKind};
 use dcache_protocol::size::format_size;
-use dcache_protocol::{Persist, Share};
+use dcache_protocol::{Consistency, Persist, Share};
 
 /// Returns the cluster's replica count, node count and smallest node memory, which limit namespace settings.
 pub fn shape(metadata: &Metadata) -> ClusterShape {
@@ -44,6 +44,24 @@ pub fn findings(metadata: &Metadata) -> Vec<Finding> {
         let (reserved, limit) = (format_size(reserved), format_size(limit));
         let message = format!("the namespaces reserve {reserved} per node, but the smallest node has only {limit}");
         findings.push(finding("NS-01", None, message, Some("lower their --memory-min".into())));
+    }
+    findings
+}
+
+/// Returns a finding for each persisted strong namespace that a single crash would empty.
+pub fn strong_without_replicas(metadata: &Metadata) -> Vec<Finding> {
+    if metadata.table.iter().all(|config| config.replicas.len() > 1) {
+        return Vec::new();
+    }
+
+    let mut findings = Vec::new();
+    for (name, spec) in &metadata.namespaces {
+        if spec.consistency == Consistency::Strong && metadata.persist_of(spec) != Persist::Off {
+            let message = format!("namespace {name} is strong and has no replicas, so it starts empty after a crash");
+            let hint =
+                format!("add replicas, or accept older values: dcache namespace set {name} --consistency eventual");
+            findings.push(finding("NS-01", None, message, Some(hint)));
+        }
     }
     findings
 }

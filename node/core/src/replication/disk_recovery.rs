@@ -13,15 +13,14 @@
 //! [`dcache_cluster::disk_recovery`] chooses the node that recovers a partition, and the caller reads the files.
 
 use super::apply::Applier;
-use super::effect::Effect;
+use super::capacity::protected_namespace;
 use super::invalidated::Loaded;
 use super::saving::Omissions;
 use super::{SAVED, effect};
 use crate::node::Node;
 use dcache_cluster::failover::DiskRecovery;
 use dcache_protocol::control::LossCause;
-use dcache_protocol::namespace::EvictionScope;
-use dcache_protocol::{Consistency, Eviction, NamespaceSpec, PartitionId};
+use dcache_protocol::{Consistency, PartitionId};
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 impl Node {
@@ -91,7 +90,7 @@ impl Node {
 
             if cause != LossCause::NoMemory {
                 omissions = Omissions::Unverified;
-            } else if !is_evictable(spec, effect) {
+            } else if protected_namespace(&view, &effect).is_some() {
                 return Omissions::NoMemory;
             }
             self.lost_keys().add(cause, u64::from(effect.ends_value()));
@@ -110,17 +109,4 @@ impl Node {
         }
         partition.is_recovered.store(is_whole, Release);
     }
-}
-
-/// Returns whether the namespace is known to allow the eviction of the key that `effect` writes.
-fn is_evictable(spec: &NamespaceSpec, effect: Effect<'_>) -> bool {
-    let has_ttl = match effect {
-        Effect::Set { expires_at_ms, .. }
-        | Effect::Block { expires_at_ms, .. }
-        | Effect::Part { expires_at_ms, .. }
-        | Effect::Elements { expires_at_ms, .. } => expires_at_ms.is_some(),
-        _ => false,
-    };
-
-    spec.eviction != Eviction::None && (spec.evict == EvictionScope::All || has_ttl)
 }

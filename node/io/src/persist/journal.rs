@@ -14,6 +14,7 @@
 
 use super::Store;
 use super::empty::EMPTY_FILE;
+use dcache_cluster::mutant::{Rule, is_broken};
 use dcache_core::clients::Wake;
 use dcache_core::replication::persistence_hook::PersistenceHook;
 use dcache_protocol::PartitionId;
@@ -70,7 +71,7 @@ impl PersistenceHook for StoreHook {
 
         let has_files = store.writing.is_locked() || !store.dir.is_empty();
         if has_files {
-            match database {
+            match database.filter(|_| !is_broken(Rule::FlushesSpareOtherDatabases)) {
                 Some(database) => store.dir.flush_database(partition, database),
                 None => store.dir.forget(partition),
             }

@@ -121,8 +121,10 @@ impl RedisConfig {
         if let Some(ms) = config.persist().every_ms() {
             let every = format_duration_ms(ms);
             let text = format!(
-                "applied as --persist {every}: a crash can lose the last {every} of writes, plus the time that a save \
-                 takes; no RDB or append-only file is written"
+                "applied as --persist {every}: a crash loses the writes of up to {every}, plus one second and the time \
+                 that a save takes, or more while saves fail; keys are saved at different times, so a transaction, a \
+                 script or a command on several keys can survive in part; strong namespaces start empty; no RDB or \
+                 append-only file is written"
             );
             let name = if config.value("appendonly") == "yes" { "appendonly" } else { "save" };
             config.report.insert(name.into(), Verdict::Differs(text));

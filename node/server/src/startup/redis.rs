@@ -105,8 +105,9 @@ pub fn apply(
 fn changes(redis: &RedisConfig, before: &Record, metadata: &Metadata) -> Result<Vec<Command>, String> {
     let mut spec = metadata.namespaces.get(DEFAULT).cloned().unwrap_or_else(NamespaceSpec::default_namespace);
     spec.set_maxmemory_policy(redis.value("maxmemory-policy"))?;
-    (spec.memory_max_bytes, spec.persist) =
-        (redis.maxmemory(), Some(redis.persist()).filter(|mode| *mode != Persist::Off));
+    spec.memory_max_bytes = redis.maxmemory();
+    spec.persist = default_persistence(redis, spec.persist, metadata);
+
     let mut values: BTreeMap<_, _> = before.settings.iter().map(|name| (name.clone(), None)).collect();
     values.extend(redis.settings.iter().map(|(name, value)| (name.clone(), Some(value.clone()))));
     let is_removed = |name: &&String| {
@@ -154,6 +155,25 @@ pub(super) fn record_users(dir: &Path, mut names: BTreeSet<String>, users: &User
     Ok(before)
 }
 
+/// Returns the persistence of the default namespace, which was `before` in the previous process.
+fn default_persistence(redis: &RedisConfig, before: Option<Persist>, metadata: &Metadata) -> Option<Persist> {
+    if redis.persist() != Persist::Off {
+        return Some(redis.persist());
+    }
+
+    // All namespaces share the files, so saving another one would delete the saved keys of this one.
+    let is_on = |persist: Option<Persist>| persist.is_some_and(|mode| mode != Persist::Off);
+    let other = metadata.namespaces.values().find(|spec| spec.name != DEFAULT && is_on(spec.persist))?;
+    if is_on(before) {
+        tracing::warn!(
+            "save is empty, but the default namespace is still saved because it shares its files with namespace {}; \
+             to delete its saved keys, run: dcache namespace set default --persist off",
+            other.name
+        );
+    }
+    before
+}
+
 /// Writes the `pidfile`, if there is one. As in Redis, a failure is not fatal.
 pub fn write_pid_file(redis: &RedisConfig) -> Option<OwnedFile> {
     // A path such as `/dev/null` must not be changed or removed.
@@ -192,7 +212,11 @@ impl PendingImport {
         pool.give(arrival).map_err(|_| anyhow!("the node is stopping"))?;
         let summary = cluster.shared.store.save_after(&cluster.metadata(), || importer(&self.file, client));
         tracing::info!("imported {}: {}", self.file.display(), summary.map_err(|why| anyhow!(why))?);
-        self.record.is_imported = true;
+
+        // Unless the keys have been saved, the dump is still their only copy, and the next start must load it too.
+        let metadata = cluster.metadata();
+        let persist = metadata.namespaces.get(DEFAULT).and_then(|spec| spec.persist);
+        self.record.is_imported = persist.is_some_and(|mode| mode != Persist::Off);
         self.record.save(&self.data_dir)
     }
 }

@@ -113,6 +113,9 @@ fn strong_keys_can_be_restored_after_a_crash() {
     let mut node = saved_node(&home, &["--consistency", "strong"], VALUE);
     let store = files(&home, "n1")[0].parent().unwrap().to_owned();
     restart(&home, &mut node);
+    let report = String::from_utf8(node.run(&home, &["doctor"]).stdout).unwrap();
+    assert!(report.contains("is strong and has no replicas"), "{report}");
+
     crash(&home, &mut node);
     assert_eq!(served(&node.gateway, "{k}:"), 0);
 

@@ -367,6 +367,7 @@ mod mutants {
             (Rule::InvalidationsArePersisted, kill, "came back"),
             (Rule::RepliesAwaitTheDisk, kill, "came back"),
             (Rule::DiskErrorsAreReported, Some(Episode::FailingDisks), "came back"),
+            (Rule::FlushesSpareOtherDatabases, Some(Episode::KillAfterDatabaseFlush), "lost its value"),
             (Rule::KeyRecordsApplyToFiles, kill, "came back"),
             (Rule::DeletionsAreReplicated, kill, "came back"),
             (Rule::IsolatedNodesStopServing, absence, "at the isolated node"),

@@ -189,6 +189,6 @@ impl RedisConfig {
 /// Returns whether `dir` has the persisted keys of a standalone node that is not running.
 fn is_unused(dir: &Path) -> bool {
     let state = Identity::peek(dir).ok().flatten().filter(|state| state.cluster.is_none());
-    state.and_then(|state| state.standalone).is_some_and(|metadata| metadata.persists())
+    state.and_then(|state| state.standalone).is_some_and(|metadata| metadata.persists() || dir.join("store").exists())
         && std::fs::File::open(dir.join("lock")).is_ok_and(|lock| lock.try_lock().is_ok())
 }
