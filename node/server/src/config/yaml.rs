@@ -390,7 +390,9 @@ mod tests {
             assert!(message.contains("line 2") && message.contains("quote the value"), "{field}: {message}");
         }
 
-        for (text, name) in [("name: '&a b'", "&a b"), ("data-dir: &a b\nname: *a", "b"), ("name: !!str 1", "1")] {
+        for (text, name) in
+            [("name: '&a b'", "&a b"), ("data-dir: &a b\nname: *a", "b"), ("name: !!str 1", "1"), ("name: &a b", "b")]
+        {
             assert_eq!(read(text).expect(text).name, name);
         }
     }

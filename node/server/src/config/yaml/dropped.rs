@@ -1,7 +1,8 @@
 //! Finds the text of an unquoted value that YAML would drop.
 //!
 //! In `rules: &news ~*`, the first word is an anchor and not part of the value. A word that starts with `!` is a tag.
-//! An anchor is taken to be intended if an alias refers to it.
+//! An anchor is taken to be intended if an alias refers to it, or if it labels a single word that is no ACL rule, as in
+//! `memory: &size 1GiB`.
 
 use serde_yaml::granit_parser::{Event, Parser, ScalarStyle};
 use std::collections::BTreeMap;
@@ -10,14 +11,18 @@ use std::collections::BTreeMap;
 /// be a secret. Syntax errors are left to the deserializer.
 pub fn check_nothing_dropped(text: &str) -> Result<(), String> {
     let mut unused_anchors = BTreeMap::new();
+    let mut is_after_rules_key = false;
 
     for event in Parser::new_from_str(text) {
         let Ok((event, span)) = event else { return Ok(()) };
+        let is_rule = is_after_rules_key;
+        is_after_rules_key = matches!(&event, Event::Scalar(key, ..) if key == "rules");
+
         match event {
             Event::Scalar(_, ScalarStyle::Plain, _, Some(tag)) if !tag.is_yaml_core_schema() => {
                 return Err(message(span.start.line(), '!', "a tag"));
             }
-            Event::Scalar(_, ScalarStyle::Plain, anchor @ 1.., _) => {
+            Event::Scalar(value, ScalarStyle::Plain, anchor @ 1.., _) if is_rule || !is_ordinary_word(&value) => {
                 unused_anchors.insert(anchor, span.start.line());
             }
             Event::Alias(anchor) => {
@@ -31,6 +36,10 @@ pub fn check_nothing_dropped(text: &str) -> Result<(), String> {
         Some(line) => Err(message(line, '&', "an anchor")),
         None => Ok(()),
     }
+}
+
+fn is_ordinary_word(value: &str) -> bool {
+    !value.is_empty() && !value.starts_with(['~', '+', '-', '%']) && !value.contains(char::is_whitespace)
 }
 
 fn message(line: usize, sign: char, meaning: &str) -> String {
