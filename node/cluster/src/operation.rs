@@ -478,6 +478,23 @@ mod tests {
     }
 
     #[test]
+    fn moves_to_a_full_node_fail_in_the_end() {
+        let mut metadata = growing(Pace::default());
+        let mut operations = Operations::default();
+        let pressure = Pressure { p99_us: None, full_nodes: [NodeId(4)].into() };
+        let is_assigned = |metadata: &Metadata| metadata.table.iter().any(|each| each.replicas.contains(&NodeId(4)));
+
+        for now in (1..30).map(Duration::from_secs) {
+            for command in operations.step(now, &metadata, &pressure) {
+                metadata.apply(&command, 0).expect("the proposal is valid");
+            }
+            assert!(is_assigned(&metadata) || now > OUT_OF_MEMORY_TIMEOUT, "other moves may still free memory");
+        }
+
+        assert!(!is_assigned(&metadata));
+    }
+
+    #[test]
     fn small_moves_start_in_batches() {
         for (moves_at_once, bytes, started) in [(2, 0, 32), (2, 1 << 20, 8), (2, 1 << 30, 2), (1, 0, 1)] {
             let mut metadata = growing(Pace { moves_at_once, ..Pace::default() });
