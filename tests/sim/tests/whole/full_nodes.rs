@@ -8,9 +8,9 @@ use crate::client::Connection;
 use crate::net::{MS, now};
 use crate::world::World;
 use crate::{operator, persistence};
-use dcache_protocol::{Eviction, EvictionScope, NamespaceSpec};
+use dcache_protocol::{Eviction, EvictionScope, NamespaceSpec, NodeId};
 use futures_util::future::join_all;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 use tokio::time::sleep;
@@ -40,6 +40,13 @@ pub fn protect(spec: NamespaceSpec, seed: u64) -> NamespaceSpec {
     }
 }
 
+/// Returns the nodes that would report to the leader that they have no memory for some replicas.
+pub fn out_of_memory(world: &World) -> BTreeSet<NodeId> {
+    let processes = world.nodes().filter_map(|node| world.process(node));
+    let full = processes.filter(|process| process.with(|core| core.replication_stats().out_of_memory > 0));
+    full.map(|process| process.record.id).collect()
+}
+
 /// Runs the scenario, and reports the first violation to the world.
 pub async fn run(world: &Rc<World>) {
     match episodes(world).await {
@@ -57,6 +64,7 @@ async fn episodes(world: &Rc<World>) -> Result<(), String> {
         lengths.extend(written.into_iter().flatten());
 
         inject_fault(world).await;
+        until_no_operation(world).await?;
 
         for (key, length) in &lengths {
             let reply = request_until_served(world, &["STRLEN", key]).await?;
@@ -101,8 +109,8 @@ async fn inject_fault(world: &Rc<World>) {
     let node = world.random(0..world.nodes().len() as u64) as usize;
     let id = world.id_of(node);
     let metadata = world.metadata();
-    let is_dispensable = metadata.operation().is_none()
-        && metadata.table.iter().all(|partition| partition.in_sync.iter().any(|member| member.node != id));
+    let is_dispensable =
+        metadata.table.iter().all(|partition| partition.in_sync.iter().any(|member| member.node != id));
 
     let kind = world.random(0..5);
     world.note(&format!("fault {kind} on node {node}, dispensable: {is_dispensable}"));
@@ -161,4 +169,16 @@ async fn until_in_sync(world: &Rc<World>) -> Result<(), String> {
             Some(_) => sleep(MS * 100).await,
         }
     }
+}
+
+/// Waits for the running operation, which must fail rather than hang if its moves do not fit.
+async fn until_no_operation(world: &Rc<World>) -> Result<(), String> {
+    let deadline = now() + TIMEOUT * 2;
+    while let Some(operation) = world.metadata().operation() {
+        if now() > deadline {
+            return Err(format!("an operation hangs: {operation:?}"));
+        }
+        sleep(MS * 100).await;
+    }
+    Ok(())
 }

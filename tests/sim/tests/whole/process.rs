@@ -513,8 +513,13 @@ async fn operate(process: Rc<Process>, world: Rc<World>) {
             continue;
         }
         let metadata = process.core.view().metadata.clone();
+        let mut pressure = Pressure::default();
+        if world.setting.fills_nodes {
+            pressure.full_nodes = crate::full_nodes::out_of_memory(&world);
+        }
+
         let now = process.with(|_| net::monotonic());
-        for command in operations.step(now, &metadata, &Pressure::default()) {
+        for command in operations.step(now, &metadata, &pressure) {
             world.note(&format!("{command:?}"));
             // Ignore failures, because the next step re-evaluates the operation.
             let _ = process.log.propose(command, Duration::from_secs(1)).await;

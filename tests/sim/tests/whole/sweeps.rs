@@ -142,6 +142,18 @@ fn invalidations_hold_despite_targeted_faults() {
 }
 
 #[test]
+fn protected_keys_survive_faults_on_full_nodes() {
+    let first = number("DCACHE_SIM_FIRST", 1);
+    let seeds = number("DCACHE_SIM_SEEDS", 24);
+    let is_traced = std::env::var("DCACHE_SIM_TRACE").is_ok();
+
+    for seed in first..first + seeds {
+        let outcome = world::run(seed, Setting { fills_nodes: true, is_traced, ..Setting::default() });
+        assert_eq!(outcome.violation, None, "seed {seed}");
+    }
+}
+
+#[test]
 fn zone_reads_are_fresh_under_faults() {
     let (first, seeds) = (number("DCACHE_SIM_FIRST", 1), number("DCACHE_SIM_SEEDS", 40).div_ceil(4));
     (first..first + seeds).for_each(crate::zone_reads::check_seed);
@@ -307,6 +319,15 @@ mod mutants {
     fn caught(rule: Option<Rule>, setting: Setting) -> Option<(u64, String)> {
         let mut seeds = known_seeds(rule).iter().copied().chain(1..=number("DCACHE_SIM_SEEDS", 150));
         seeds.find_map(|seed| Some((seed, world::run(seed, setting).violation?)))
+    }
+
+    #[test]
+    fn full_nodes_catch_a_replica_that_drops_keys() {
+        let rule = Some(Rule::ReplicasKeepProtectedKeys);
+        break_rule(rule);
+
+        let (_, violation) = caught(rule, Setting { fills_nodes: true, ..Setting::default() }).expect("a violation");
+        assert!(violation.contains("was acknowledged"), "{violation}");
     }
 
     #[test]
